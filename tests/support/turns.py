@@ -1,7 +1,8 @@
 """What takes turns: `make test` is quick, and plays each day another part of the slowest tests. `RELET_TEST_ALL=1` plays all
 of them, as CI does.
 
-A test with the mark `by_turns(n)` runs one in n of its variants (engines, seeds, gaps).
+A test with the mark `by_turns(n)` runs one in n of its variants (engines, seeds, gaps). One with the mark `slow`, which needs
+many processes or other people's programs, runs only among all.
 """
 
 import os
@@ -22,7 +23,7 @@ def resting(items: Sequence[pytest.Item], day: int = DAY) -> list[pytest.Item]:
     for item in items:
         if item.get_closest_marker("by_turns") is not None:
             variants[item.nodeid.partition("[")[0]].append(item)
-    return [
+    return [item for item in items if item.get_closest_marker("slow")] + [
         item
         for alike in variants.values()
         for place, item in enumerate(alike)

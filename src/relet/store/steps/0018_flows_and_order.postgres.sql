@@ -1,0 +1,17 @@
+-- Durable flows.
+
+
+
+-- Order by key.
+
+
+
+-- Encryption at rest.
+
+
+
+-- Workers over HTTP.
+
+
+
+-- Failover.
