@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import random
-import threading
 import time
 from base64 import urlsafe_b64encode
 from pathlib import Path
 from typing import Protocol
+
+from relet.forksafe import ProcessLock
 
 MS = 1_000
 SECOND = 1_000_000
@@ -103,14 +104,12 @@ class Ids:
     def __init__(self, clock: Clock | None = None, rng: random.Random | None = None) -> None:
         self._clock = clock or SystemClock()
         self._bits = rng.getrandbits if rng else random.SystemRandom().getrandbits
-        self._locks: dict[int, threading.RLock] = {}
-        """By process: in a forked child, the parent's may stay locked for ever."""
+        self._lock = ProcessLock()
         self._last = 0
 
     def jobs(self, count: int) -> list[bytes]:
         """`count` new job ids of 16 bytes, rising."""
-        pid = os.getpid()
-        with self._locks.get(pid) or self._locks.setdefault(pid, threading.RLock()):
+        with self._lock.here():
             tick = max((self._clock.now() // 1000) << 12, self._last + 1)
             self._last = max(self._last, tick + count - 1)
         tail = (2 << 62) | self._bits(62)

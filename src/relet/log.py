@@ -18,6 +18,7 @@ from io import TextIOWrapper
 from typing import Any, Generic, Self, TextIO, TypeVar, cast
 
 from relet.clock import SECOND, Clock
+from relet.forksafe import ProcessLock
 
 Clean = Callable[[str], str]
 """Makes text safe for one line of a log: control characters escaped, secrets hidden."""
@@ -143,7 +144,7 @@ class LogEdge:
         self._logger = logger
         self._clock = clock
         self._second: dict[str, tuple[int, int]] = {}
-        self._lock = threading.Lock()
+        self._lock = ProcessLock()
 
     def __call__(self, event: str, /, **fields: Any) -> None:
         level, sentence = SENTENCES.get(event, (logging.DEBUG, event))
@@ -166,7 +167,7 @@ class LogEdge:
     def _admit(self, event: str, limit: int) -> int | None:
         """None: not now. Else how many of the last busy second were held back."""
         now = self._clock.steady() // SECOND
-        with self._lock:
+        with self._lock.here():
             second, seen = self._second.get(event, (now, 0))
             if second == now:
                 self._second[event] = now, seen + 1

@@ -5,6 +5,7 @@ import logging
 import multiprocessing
 import os
 import signal
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -167,6 +168,35 @@ def test_a_child_can_enqueue_that_was_forked_while_other_threads_did(shared_url:
     assert sum(job.args["what"] == "child" for job in app.jobs.walk()) == 10
     app.close()
     other.close()
+
+
+@pytest.mark.parametrize("function", ["clock", "ids", "jobs", "rehearse", "_enqueue"])
+def test_a_child_can_enqueue_wherever_the_first_call_of_another_thread_stood(shared_url: str, function: str) -> None:
+    app = App(shared_url)
+    stands, forked = threading.Event(), threading.Event()
+
+    def stand(frame, event, _):
+        if event == "call" and frame.f_back.f_code.co_name == function:
+            stands.set()
+            forked.wait()
+
+    def first_call() -> None:
+        sys.setprofile(stand)
+        app.enqueue_by_name("note", {"what": "parent"})
+
+    def child() -> None:
+        signal.alarm(30)
+        app.enqueue_by_name("note", {"what": "child"})
+
+    thread, process = threading.Thread(target=first_call), multiprocessing.get_context("fork").Process(target=child)
+    thread.start()
+    assert stands.wait(30)
+    process.start()
+    forked.set()
+    thread.join()
+    process.join()
+    with app:
+        assert notes(app) == ["child", "parent"]
 
 
 def test_a_child_that_was_forked_within_a_transaction_is_told_so_at_once(app: App, note: Task[[str], None]) -> None:

@@ -20,7 +20,7 @@ def add(a: int) -> int:
 """
 DEAR = {"asyncio", "email", "http", "importlib.resources", "multiprocessing", "ssl", "zoneinfo"}
 """Of Python's own, what takes longest and no plain call needs."""
-STORE = {"clock", "errors", "events", "job", "operations", "records", "settings", "store"}
+STORE = {"clock", "errors", "events", "forksafe", "job", "operations", "records", "settings", "store"}
 APP = {*STORE, "app", "context"}
 
 

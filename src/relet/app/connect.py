@@ -5,15 +5,16 @@ from __future__ import annotations
 import getpass
 import weakref
 from collections.abc import Callable
-from functools import cached_property
 from pathlib import Path
 from typing import Self, TypeVar
 
 from relet.app.aio import Threads
 from relet.app.rehearsal import said_by_a_test
 from relet.clock import Clock, Ids, SystemClock
+from relet.forksafe import cached_property
 from relet.settings import Settings
 from relet.store.connections.connectivity import Absence
+from relet.store.connections.open_transactions import open_transactions
 from relet.store.open import open_store, working_folder
 from relet.store.port.store import Store
 from relet.store.shared import SharedStore
@@ -25,6 +26,7 @@ class Connects:
     """Settings and store of an app. The store is opened at the first use, in each process anew."""
 
     def __init__(self, url: str | None, settings: Settings | None, clock: Clock | None, ids: Ids | None) -> None:
+        open_transactions()  # forks are heard of before any thread uses the app
         self._url = url
         self._is_of_test: bool = (url is not None or settings is not None) and said_by_a_test(url or settings)
         """Where its store is was said by a test."""
@@ -47,10 +49,11 @@ class Connects:
         """All settings, read at first use. Raises SettingsError."""
         found = self._settings
         if found is None:
-            found = self._settings = Settings.load(code={"url": self._url})
-            self._found_url = "" if self._is_of_test else found.url
-            self._folder = working_folder()
-            self._changed(found)
+            with open_transactions().opening():  # reading imports, and no fork may come in between
+                found = self._settings = Settings.load(code={"url": self._url})
+                self._found_url = "" if self._is_of_test else found.url
+                self._folder = working_folder()
+                self._changed(found)
         return found
 
     @settings.setter

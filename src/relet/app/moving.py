@@ -46,7 +46,7 @@ class Moves(Connects):
 
     def rehearse(self) -> None:
         """A test runs that has not said where jobs go: from now on they are in memory, and not where the program keeps them."""
-        with self._rehearsal.lock:
+        with self._rehearsal.lock.here():
             settings = self.settings
             if self._moved or self._is_of_test or not is_of_program(settings.url, settings.source("url")):
                 return
@@ -62,7 +62,7 @@ class Moves(Connects):
 
     def _perform(self) -> SharedStore:
         """The tests are over: jobs go where the program keeps them."""
-        with self._rehearsal.lock:
+        with self._rehearsal.lock.here():
             self._rehearsal.stack.close()
             return self.shared
 

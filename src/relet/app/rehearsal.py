@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from importlib import import_module
 from pathlib import Path
-from threading import RLock
 from types import FrameType
 from typing import Any, cast
 
+from relet.forksafe import ProcessLock
 from relet.job.state import State
 from relet.store.connections.room import Room
 from relet.store.port.rows import JobFilter
@@ -121,7 +121,7 @@ class Rehearsal:
     """Of one app: what keeps its jobs in memory for as long as there are tests."""
 
     def __init__(self) -> None:
-        self.lock = RLock()
+        self.lock = ProcessLock()
         self.stack = ExitStack()
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Callable, Container, Generator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import cached_property
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from relet.cli.exits import Problem
@@ -13,6 +12,7 @@ from relet.cli.output import Output
 from relet.cli.target import opened, resolved
 from relet.cli.who import operator
 from relet.clock import Clock, Ids, SystemClock
+from relet.forksafe import cached_property
 from relet.operations.operation import Call, Operation, Trace
 from relet.operations.pages import Page, walked
 from relet.operations.perform import perform, taken

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import cached_property
 from typing import Any
 
 from relet.clock import Clock
 from relet.errors import Refused, UsageError
+from relet.forksafe import cached_property
 from relet.job.job import NewBatch, NewJob
 from relet.store.engine.link import Row
 from relet.store.foreign.connection import AsyncForeign, Foreign

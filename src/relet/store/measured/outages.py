@@ -10,11 +10,11 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
-from functools import cached_property
 from itertools import takewhile
 from typing import NamedTuple
 
 from relet.clock import DAY, MINUTE, SECOND
+from relet.forksafe import cached_property
 from relet.job.health import STALE_TURNS, HealthPause
 from relet.job.serving import AS_TOLD, NOBODY, SOON_US, UNHEARD, UNSERVED, ServingWorker, change, trouble
 from relet.job.uptime import Outage

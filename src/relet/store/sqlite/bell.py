@@ -8,12 +8,9 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import suppress
+from _socket import AF_UNIX, SOCK_DGRAM, socket  # `socket` takes milliseconds to import, for nothing that is used here
+from contextlib import closing, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from socket import socket
 
 BELLS = 8
 """Processes of one host that can be woken for one file. What is more than that polls."""
@@ -71,7 +68,7 @@ def ring(name: str) -> None:
     """Ring for everybody who listens to a store. Never blocks, never fails: a bell that rings needs no second ring."""
     if not (_SUPPORTED and name):
         return
-    with _datagrams() as sender:
+    with closing(_datagrams()) as sender:
         for place in range(BELLS):
             with suppress(OSError):
                 sender.sendto(b"!", _address(name, place))
@@ -86,8 +83,6 @@ def _bound(bell: socket, name: str) -> bool:
 
 
 def _datagrams() -> socket:
-    from socket import AF_UNIX, SOCK_DGRAM, socket  # not before there is somebody to ring for
-
     made = socket(AF_UNIX, SOCK_DGRAM)
     made.setblocking(False)
     return made
