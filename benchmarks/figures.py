@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import random
 import signal
 import statistics
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -56,6 +58,8 @@ def enqueue_figures(ground: Ground, scale: int) -> Iterator[Figure]:
     with ground.opened(url) as store:
         raw_one = raw.enqueue(store, [raw.jobs(1) for _ in range(max(200, count // 2))])
     yield Figure(ground.engine, "enqueue, one by one", one, "jobs/s", one / raw_one, "the store's verb alone")
+    crowd = by_threads(64, 20 * scale)
+    yield Figure(ground.engine, "enqueue, 64 threads", crowd, "jobs/s", crowd / one, "one thread")
     total = 10_000 * scale
     with ground.opened(ground.fresh()) as store:
         engine = raw.bulk(store, raw.jobs(total))
@@ -72,6 +76,14 @@ def enqueue_figures(ground: Ground, scale: int) -> Iterator[Figure]:
     many = total / (time.perf_counter() - began)
     app.close()
     yield Figure(ground.engine, "enqueue_many, with encoding", many, "jobs/s", many / bulk, "rows made beforehand")
+
+
+def by_threads(threads: int, each: int) -> float:
+    """Jobs a second, where each thread enqueues one after the other."""
+    began = time.perf_counter()
+    with ThreadPoolExecutor(threads) as pool:
+        list(pool.map(lambda _: [noop.enqueue(number) for number in range(each)], range(threads)))
+    return threads * each / (time.perf_counter() - began)
 
 
 def drain_figures(ground: Ground, scale: int) -> Iterator[Figure]:
@@ -229,7 +241,7 @@ def behind(ground: Ground, total: int, foreign: Sequence[list[NewJob]]) -> float
 def recovery_figures(ground: Ground, scale: int) -> Iterator[Figure]:
     """From kill -9 of a worker to the start of its job on another one: seen dead on its own host, or by its lease alone, as
     a worker of another host is."""
-    same = [killed(ground, f"same{number}") for number in range(min(scale, 3))]
+    same = [killed(ground, f"same{number}") for number in range(scale)]
     name = "job of a killed process runs again, same host"
     yield Figure(ground.engine, name, max(same), "s", note=f"worst of {len(same)}")
     lease = 90 if ground.long else 6
@@ -247,7 +259,7 @@ def killed(ground: Ground, name: str, **of_victim: object) -> float:
     hold.enqueue(str(seen))
     wait_for(seen.exists, 30)
     other = ground.worker(url, **lease)
-    time.sleep(2)
+    time.sleep(1.5 + random.random())  # at any point between two of its looks at the neighbours
     began = time.monotonic()
     ground.end(victim, signal.SIGKILL)
     wait_for(lambda: len(seen.read_text().split()) > 1, 150)

@@ -30,7 +30,7 @@ HEADLINES = (
     Line("drain, one worker process", "jobs run by one worker process"),
     Line("enqueue_many, with encoding", "jobs enqueued by `enqueue_many`"),
     Line("start on an idle system, p50", "from `enqueue` to the task's first line, median"),
-    Line("job of a killed process runs again, same host", "from `kill -9` to the next run of its job, worst of 3"),
+    Line("job of a killed process runs again, same host", "from `kill -9` to the next run of its job, worst of 10"),
 )
 """What the README says."""
 
@@ -41,6 +41,7 @@ SHOWN = {
         Line("drain, 1 at a time", "by a worker with one slot"),
         *HEADLINES[1:2],
         Line("enqueue, one by one", "by `enqueue`, one call after the other"),
+        Line("enqueue, 64 threads", "the same in 64 threads"),
         *HEADLINES[2:3],
         Line("start on an idle system, p99", "the same, p99"),
         Line(

@@ -13,12 +13,13 @@ from concurrent.futures import Future
 from concurrent.futures import TimeoutError as FutureTimeout
 from contextlib import suppress
 from contextvars import ContextVar
-from threading import Condition, Lock, Thread
+from threading import Condition, Thread
 from typing import Any, Protocol
 
 from relet.app.base import Steered
 from relet.clock import MS, SECOND, Clock, jitter
 from relet.errors import StoreError
+from relet.forksafe import ProcessLock
 from relet.job.breaker import Breaker, BreakerFacts, BreakerState, hear, wait_us
 from relet.job.outcome import BreakerOpen, RetryLater
 from relet.job.raised import verdict_in
@@ -105,7 +106,7 @@ class Calls:
         self._app = app
         self._name = name
         self._beside = beside
-        self._lock = Lock()
+        self._lock = ProcessLock()
         self._row: BreakerRow | None = None
         self._status = BreakerFacts()
         self._shift: int | None = None
@@ -126,7 +127,7 @@ class Calls:
         """Let a call pass, or raise BreakerOpen. Returns its token, if it is a probe."""
         if not self._fresh():
             self.look()
-        with self._lock:
+        with self._lock.here():
             state = self._status.state(self._now())
         if state is BreakerState.CLOSED:
             return None
@@ -142,7 +143,7 @@ class Calls:
             if token is not None:
                 self._beside.do(lambda store: store.return_probe(self._name, token))
             return
-        with self._lock:
+        with self._lock.here():
             self._error = self._error if error is None else describe(error)
             if token is not None:
                 verdict = records.ProbeEnd(token, 0, passed)
@@ -179,7 +180,7 @@ class Calls:
             with self._app.shared.use() as store:
                 row, now = store.insights.breaker(self._name), store.now()
             self._learn(row, now)
-        with self._lock:
+        with self._lock.here():
             self._looked_at = self._app.clock.steady()
             if self._row is None or self._untold:
                 self._send_on()
@@ -219,19 +220,19 @@ class Calls:
             store.declare_breakers({self._name: self._rule.rule}, "code")
             rows, now = store.report_outcomes([report]), store.now()
         except StoreError:
-            with self._lock:
+            with self._lock.here():
                 self._telling.remove(report)
                 self._untold = [*report.outcomes, *self._untold]
             raise
-        with self._lock:
+        with self._lock.here():
             self._telling.remove(report)
         self._learn(rows[0] if rows else None, now)
-        with self._lock:
+        with self._lock.here():
             if any(count < 0 for count in self._untold):
                 self._send_on()
 
     def _learn(self, row: BreakerRow | None, now: int) -> None:
-        with self._lock:
+        with self._lock.here():
             self._shift = now - self._app.clock.steady()
             if row is None or (self._row is not None and self._row.revision > row.revision):
                 return

@@ -11,6 +11,7 @@ from uuid import UUID
 
 from relet.clock import MS, pause
 from relet.errors import Contended, OutcomeUnknown, StoreFull, StoreUnavailable, UsageError
+from relet.store.connections.followers import Followers
 from relet.store.connections.writing import Ticket, write
 from relet.store.engine.link import GaveWay
 from relet.store.port.records import Enqueued
@@ -47,6 +48,7 @@ class Room:
         self._open = open_store
         self._lock = RLock()
         self._busy = False
+        self._followers = Followers()
         self._asked = False
         """Somebody waits whose own transaction holds up what is being written."""
         self._owed: deque[Ticket] = deque()
@@ -89,25 +91,35 @@ class Room:
 
         Who has interrupted this very thread does not wait: his jobs are written when it goes on, and what becomes of them is
         logged."""
-        with self._turn(ticket):
-            if self._busy:
-                self._owed.append(ticket)
+        try:
+            self._followers.follow(ticket, SEARCH_S)
+            if not ticket.settled and not self._lead(ticket):
                 return [Enqueued(job.id, True) for job in ticket.jobs]
-            self._busy = True
-            try:
-                while not ticket.settled:
-                    self._write_line()
-            except BaseException:
-                self.withdraw(ticket)  # interrupted
-                raise
-            finally:
-                self._busy = False
-                if self._owed:
-                    self._pay()
+        except BaseException:
+            self.withdraw(ticket)  # interrupted
+            raise
+        finally:
+            self._followers.hand_over(ticket)
         answer = ticket.answer()
         if self.lasts:
             self.written.update([one.job_id for one in answer if one.created], [batch.id for batch in ticket.batches])
         return answer
+
+    def _lead(self, ticket: Ticket) -> bool:
+        """Write the line up to this ticket. False: this thread is at it already, further down its stack."""
+        with self._turn(ticket):
+            if self._busy:
+                self._owed.append(ticket)
+                return False
+            self._busy = True
+            try:
+                while not ticket.settled:
+                    self._write_line()
+            finally:
+                self._busy = False
+                if self._owed:
+                    self._pay()
+        return True
 
     def _turn(self, ticket: Ticket | None = None) -> AbstractContextManager[bool]:
         """The lock. Whoever has it may be waiting for a transaction of this very caller, who would wait for ever in turn."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from threading import Lock
 from uuid import UUID
 
 from relet.clock import pause
@@ -19,7 +21,7 @@ REPEATS_US = (20_000, 200_000, 1_000_000, 3_000_000)
 class Ticket:
     """The jobs of one caller, and in the end their answer."""
 
-    __slots__ = ("_answer", "batches", "error", "jobs", "settled")
+    __slots__ = ("_answer", "batches", "error", "jobs", "settled", "waiter")
 
     def __init__(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> None:
         self.jobs = jobs
@@ -27,14 +29,26 @@ class Ticket:
         self.settled = False
         self._answer: list[Enqueued] = []
         self.error: Exception | None = None
+        self.waiter: Lock | None = None
+        """Its caller sleeps until this is released."""
+
+    def wake(self) -> bool:
+        """Wake its caller. False: he does not sleep."""
+        waiter, self.waiter = self.waiter, None
+        if waiter is not None:
+            with suppress(RuntimeError):  # woken by two at once
+                waiter.release()
+        return waiter is not None
 
     def succeed(self, answer: list[Enqueued]) -> None:
         """The jobs are written."""
         self._answer, self.settled = answer, True
+        self.wake()
 
     def fail(self, error: Exception) -> None:
         """They are not, or nobody knows: the error says which."""
         self.error, self.settled = error, True
+        self.wake()
 
     def answer(self) -> list[Enqueued]:
         """What became of the jobs, in order, or the error."""

@@ -1,0 +1,36 @@
+"""Threads that enqueue at once share commits, and nobody is left asleep."""
+
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from relet import App
+from relet.errors import ReletError
+from relet.store.connections import room
+
+
+def test_each_caller_is_woken_with_its_own_answer(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(room, "SEARCH_S", 90)  # who is not woken does not help himself
+    app.queues["shut"].close()
+
+    @app.task(name="note")
+    def note(number: int) -> None: ...
+
+    def enqueue(number: int) -> object:
+        try:
+            return note.options(queue="default" if number % 7 else "shut").enqueue(number).id
+        except ReletError:
+            return None
+
+    usual = sys.getswitchinterval()
+    sys.setswitchinterval(1e-5)
+    try:
+        with ThreadPoolExecutor(16) as pool:
+            answers = list(pool.map(enqueue, range(200), timeout=80))
+    finally:
+        sys.setswitchinterval(usual)
+
+    written = {job.args["number"]: job.id for job in app.jobs.walk()}
+    assert answers == [written[number] if number % 7 else None for number in range(200)]
+    assert len(written) == 171
