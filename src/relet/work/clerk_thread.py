@@ -229,7 +229,8 @@ class ClerkThread:
         except Exception as error:  # noqa: BLE001  sorted: the turn is repeated, or its culprit found
             self._failed(turn, error)
             return
-        self._answered(turn, answer, self._clock.steady() - started, ends)
+        took_us = self._clock.steady() - started if answer.walk_us is None else answer.walk_us
+        self._answered(turn, answer, took_us, ends)
 
     def _answered(self, turn: Turn, answer: Turned, took_us: int, ends: Sequence[int] | None) -> None:
         now = self._clock.steady()

@@ -181,6 +181,8 @@ class Turned(msgspec.Struct, frozen=True):
     claims: tuple[Claim, ...] = ()
     limited: tuple[LimitedQueue, ...] = ()
     """The limited ones of the queues that were wanted."""
+    walk_us: int | None = None
+    """How long a server looked for the claims, without commit and network. None: it does not say."""
 
 
 class ProbeEnd(NamedTuple):

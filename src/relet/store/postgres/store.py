@@ -197,7 +197,8 @@ class PostgresStore(RelationalStore):
         with self._link.alone() as tx:
             done = fused(tx, self._schema, session_id, settles, want)
         if done.now is not None and not done.missing:
-            return Turned(done.live, done.now, (SettleAnswer.ACCEPTED,) * len(settles), done.claims, done.limited)
+            answers = (SettleAnswer.ACCEPTED,) * len(settles)
+            return Turned(done.live, done.now, answers, done.claims, done.limited, walk_us=done.walk_us)
         try:
             return self._rest(session_id, settles, done)
         except StoreError as error:
@@ -215,7 +216,7 @@ class PostgresStore(RelationalStore):
     @staticmethod
     def _turned(tx: Tx, done: Fused, answers: tuple[SettleAnswer, ...]) -> Turned:
         now = int(tx.all("session_now")[0][0]) if done.now is None else done.now
-        return Turned(done.live, now, answers, done.claims, done.limited)
+        return Turned(done.live, now, answers, done.claims, done.limited, walk_us=done.walk_us)
 
     def _claim(
         self,

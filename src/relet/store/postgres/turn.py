@@ -39,6 +39,7 @@ class Fused(msgspec.Struct, frozen=True):
     missing: list[int]
     """Places of the settles whose claims do not stand."""
     limited: tuple[LimitedQueue, ...] = ()
+    walk_us: int | None = None
 
 
 @cache
@@ -50,7 +51,7 @@ def _statement(schema: str, settles: bool, unique: bool, claims: bool, limited: 
     middle += [part["part_limited"], part["part_claim_limited" if limited else "part_claim"]] * claims
     head = part["part_answer_settled" if settles else "part_answer"]
     if claims:
-        head = head.replace("null::text, null::int8\n", f"{part['part_limits']}, null::int8\n")
+        head = head.replace("null::text, null::int8\n", f"{part['part_limits']}, {part['part_walk']}\n")
     answers = (
         [head] + [part["part_settled"]] * settles + [part["part_claimed"]] * claims + [part["part_left"]] * limited
     )
@@ -120,7 +121,7 @@ def _wanted(want: Want) -> dict[str, object]:
 
 
 def _read(rows: list[Row], settles: Sequence[Settle], want: Want | None) -> Fused:
-    _, accepted, _, _, _, now, live, *_, limits, _ = rows[0]
+    _, accepted, _, _, _, now, live, *_, limits, walk_us = rows[0]
     first, missing = 1, list[int]()
     if settles and accepted < len(settles):
         first = 1 + accepted
@@ -132,7 +133,8 @@ def _read(rows: list[Row], settles: Sequence[Settle], want: Want | None) -> Fuse
         while last > first and rows[last - 1][0] is None:
             last -= 1
         limited = _limited_queues(rows[last:], limits, want)
-    return Fused(now, bool(live), _claims(rows[first:last], now, want) if last > first else (), missing, limited)
+    claims = _claims(rows[first:last], now, want) if last > first else ()
+    return Fused(now, bool(live), claims, missing, limited, walk_us)
 
 
 def _limited_queues(rows: list[Row], limits: str, want: Want) -> tuple[LimitedQueue, ...]:

@@ -178,6 +178,10 @@ from (values (1)) one left join me on true
 -- In its last column but one, in the first row of a turn that claims: the limited queues, as JSON.
 (select to_json(queues)::text from limited)
 
+-- name: part_walk
+-- And in its last one: microseconds until the claims were found, which leaves out the commit and the network.
+(select (extract(epoch from clock_timestamp() - statement_timestamp()) * 1000000)::int8 + 0 * count(*) from taken)
+
 -- name: part_answer_settled
 -- And how many settles were accepted.
 select null::uuid, (select count(*) from gone)::int4, null::text, null::text, null::int4, me.now, me.live::int4,
