@@ -17,6 +17,7 @@
     │   ├── Unstorable                   it does not take what was to be written, for what it is; nothing was written
     │   └── SchemaMismatch               its schema is not one that this version may write to
     ├── LeaseLost                        this worker no longer holds the job; what it writes is refused
+    ├── ModuleFailed                     a WebAssembly module could not be loaded, or exited with an error
     ├── JobFailed                        the awaited job is dead
     ├── JobCancelled                     the awaited job was cancelled
     ├── ResultTimeout (TimeoutError)     the awaited job has not ended in time; it goes on
@@ -120,6 +121,10 @@ class SchemaMismatch(StoreError):
 
 class LeaseLost(ReletError):
     """This worker no longer holds the job: it was let to another one. Whatever this run writes is refused."""
+
+
+class ModuleFailed(ReletError):
+    """A WebAssembly module could not be loaded, or exited with an error. The attempt has failed."""
 
 
 class JobFailed(ReletError):

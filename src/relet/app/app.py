@@ -28,6 +28,7 @@ from relet.app.routines import Routines
 from relet.app.schedules import Schedules
 from relet.app.task import AnyTask, Call, Task
 from relet.app.uptime import QueueUptime
+from relet.app.wasm import DeclaresModules
 from relet.app.webhooks import Webhooks
 from relet.app.workers import Leases, RecoveredWorker, Workers
 from relet.clock import Clock, Ids
@@ -60,7 +61,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class App(Produces):
+class App(Produces, DeclaresModules):
     """Tasks, and the store where their jobs are kept.
 
         app = App("sqlite:///jobs.db")                 # or postgresql://…, sqlite+stdlib:///…

@@ -1,0 +1,102 @@
+"""Declaring a task whose body is a WebAssembly module: `@app.wasm`."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable, Iterator
+from importlib.util import find_spec
+from logging import getLogger
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Unpack
+
+from relet.app.awaited import is_async
+from relet.app.declare import Declares, TaskDecorator
+from relet.app.options import TaskOptions, check_names
+from relet.app.task import AnyTask
+from relet.errors import DefinitionError, ModuleFailed, UsageError
+from relet.forksafe import cached_property
+from relet.job.duration import to_bytes
+
+if TYPE_CHECKING:
+    from relet.wasm.command import Command
+
+DEFAULT_MEMORY = "256M"
+
+
+class DeclaresModules(Declares):
+    """The side of an app that declares WebAssembly tasks."""
+
+    def wasm(
+        self, path: str | Path, /, *, name: str | None = None, fuel: int | None = None, **given: Unpack[TaskOptions]
+    ) -> TaskDecorator:
+        """Make a task of a WASI module. The function gives its name and signature; its body is never run.
+
+            @app.wasm("words.wasm", memory="64M", fuel=10**10, timeout="10s")
+            def count(text: str, top: int = 3) -> Counts: ...
+
+        The module reads the arguments from stdin as one JSON object, and writes the result to stdout. `path` is relative to the
+        file of the function. `memory` limits the module's memory (256M by default), `fuel` its instructions (no limit by
+        default). Only workers need the module and the extra `relet[wasm]`. Raises DefinitionError.
+        """
+        check_names("app.wasm()", TaskOptions, given)
+        if callable(path):
+            raise DefinitionError('app.wasm needs the path of the module: @app.wasm("words.wasm").')
+        memory_bytes = _checked(given.pop("memory", DEFAULT_MEMORY), fuel)
+
+        def declare(stub: Callable[..., Any]) -> Any:
+            if is_async(stub):
+                raise DefinitionError(f"{stub.__name__} stands for a module: declare it with def, not async def.")
+
+            @functools.wraps(stub)
+            def run(*args: Any, **kwargs: Any) -> Any:
+                return body.run(args, kwargs)
+
+            task = self._declare(run, name, given)
+            body = _Body(task, Path(inspect.getfile(stub)).absolute().parent / path, memory_bytes, fuel)
+            self.around_worker(body.compile_ahead)
+            return task
+
+        return declare
+
+
+def _checked(memory: int | str, fuel: object) -> int:
+    if fuel is not None and (type(fuel) is not int or not 0 < fuel < 2**63):
+        raise DefinitionError(f"app.wasm(): fuel={fuel!r}; give a positive integer, such as 10**10.")
+    try:
+        return to_bytes(memory, name="memory")
+    except UsageError as error:
+        raise DefinitionError(f"app.wasm(): {error}") from None
+
+
+class _Body:
+    """Loads wasmtime and the module at the first use: a producer needs neither."""
+
+    def __init__(self, task: AnyTask, path: Path, memory_bytes: int, fuel: int | None) -> None:
+        self._task = task
+        self._path = path
+        self._limits = (memory_bytes, fuel)
+
+    @cached_property
+    def _command(self) -> Command:
+        if find_spec("wasmtime") is None:
+            raise ModuleFailed(f"Running {self._path.name} needs wasmtime. Next: pip install 'relet[wasm]'")
+        from relet.wasm.command import Command
+        from relet.wasm.sandbox import Limits
+
+        return Command(self._path, Limits(*self._limits), self._task.codec)
+
+    def compile_ahead(self) -> Iterator[None]:
+        """When a worker starts, so that compiling does not count against the first job's timeout."""
+        try:
+            self._command.compile()
+        except ModuleFailed as error:  # this worker may serve other queues only
+            getLogger("relet.wasm").warning("jobs of %s will fail on this worker. %s", self._task.name, error)
+        yield
+
+    def run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        task = self._task
+        ctx, *rest = args if task.takes_context else (task.app.context_of(task.name), *args)
+        bound = task.codec.signature.bind(*rest, **kwargs)
+        bound.apply_defaults()  # the module cannot know them
+        return self._command.run(ctx, task.codec.encode_args(bound.args, bound.kwargs))

@@ -1,0 +1,1 @@
+"""WebAssembly modules as the bodies of tasks. Needs the extra `relet[wasm]`."""

@@ -1,0 +1,97 @@
+"""The contract of a module, that of a command-line filter: JSON in, JSON out, logs on stderr, and an exit status."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any
+
+from relet.context import Context
+from relet.errors import ModuleFailed, PayloadError, UsageError
+from relet.job.codec import STAYS, Codec
+from relet.job.outcome import Reject, Snooze
+from relet.job.textsafe import clip
+from relet.wasm.compiled import Compiled, new_engine
+from relet.wasm.sandbox import Imports, Limits, Sandbox, Trapped
+from relet.wasm.wasi import Streams, Timers
+
+BAD_INPUT = 65
+LATER = 75
+"""EX_DATAERR and EX_TEMPFAIL of sysexits.h."""
+DEFAULT_DELAY = "1m"
+
+_PANIC = re.compile(r"panic: |fatal error: |thread .* panicked at |memory allocation of ")
+
+
+class _Log:
+    """Passes stderr on to the job's log, and keeps the line that best explains a failure."""
+
+    def __init__(self, ctx: Context) -> None:
+        self._ctx = ctx
+        self.reason = ""
+
+    def line(self, text: str) -> None:
+        self._ctx.log(text)
+        if not _PANIC.match(self.reason):  # what follows a panic is its stack
+            self.reason = clip(text, 500)
+        elif self.reason.endswith(":"):  # Rust gives the place first, then the message
+            self.reason = clip(f"{self.reason} {text}", 500)
+
+    def explain(self, what: str) -> str:
+        return f"{what}: {self.reason}" if self.reason else what
+
+
+class Command:
+    """A module as the body of a task. Safe to share between threads."""
+
+    def __init__(self, path: Path, limits: Limits, codec: Codec) -> None:
+        self._name = path.name
+        self._compiled = Compiled(path)
+        self._limits = limits
+        self._codec = codec
+
+    def compile(self) -> None:
+        """Compile it now, unless it is cached. Raises ModuleFailed."""
+        self._compiled.load(new_engine())
+
+    def run(self, ctx: Context, arguments: str) -> Any:
+        """Run it with this JSON, and return its decoded result. Raises ModuleFailed, Reject, Snooze and Cancel."""
+        log = _Log(ctx)
+        streams = Streams(f"{arguments}\n".encode(), self._codec.max_bytes, log.line)
+        try:
+            status = self._execute(ctx, streams)
+        except Trapped as trap:
+            raise Reject(log.explain(f"{self._name} trapped ({trap})")) from None
+        if status == 0:
+            return self._result(streams.stdout)
+        if status == BAD_INPUT:
+            raise Reject(log.explain(f"{self._name} rejected its input"))
+        if status == LATER:
+            raise self._snooze(streams.stdout, log)
+        raise ModuleFailed(log.explain(f"{self._name} exited with status {status}"))
+
+    def _execute(self, ctx: Context, streams: Streams) -> int:
+        sandbox = Sandbox(self._compiled, self._limits)
+        try:
+            return sandbox.run({**streams.imports(), **self._imports(ctx, sandbox)}, ctx.raise_if_cancelled)
+        finally:
+            streams.flush()
+
+    def _imports(self, _ctx: Any, sandbox: Sandbox, /) -> Imports:
+        return Timers(sandbox.aborted).imports()
+
+    def _result(self, stdout: bytearray) -> Any:
+        try:
+            return self._codec.decode_result(stdout.decode("utf-8-sig").strip() or "null")
+        except (PayloadError, UnicodeDecodeError) as error:
+            flaw = str(error).removesuffix(STAYS).rstrip(". ")
+            raise Reject(f"{self._name} must write one JSON value to stdout, and logs to stderr. {flaw}.") from None
+
+    def _snooze(self, stdout: bytearray, log: _Log) -> Exception:
+        delay = stdout.decode(errors="replace").strip().strip('"') or DEFAULT_DELAY
+        try:
+            return Snooze(delay, log.explain(f"{self._name} asked to run later"))
+        except UsageError:
+            return ModuleFailed(
+                f"{self._name} exited with status {LATER}; stdout must then be empty or a duration, as 30s."
+            )

@@ -1,0 +1,177 @@
+"""One run of a module, under limits.
+
+The module runs in a thread of its own. The caller's thread stays in Python: it notices a cancel, a timeout or Ctrl-C, and runs
+what the module asks of it.
+"""
+
+from __future__ import annotations
+
+import struct
+import threading
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import Any, NamedTuple
+
+import wasmtime
+
+from relet.errors import ModuleFailed
+from relet.wasm.compiled import TARGETS, Compiled, new_engine, one_line
+
+POLL_SECONDS = 0.02
+TABLES = 4
+TABLE_ELEMENTS = 500_000
+UNMETERED = 2**63 - 1
+
+
+class Limits(NamedTuple):
+    """What one run may use."""
+
+    memory_bytes: int
+    fuel: int | None
+
+
+class Trapped(Exception):
+    """The module broke a rule or a limit. The same input would end alike."""
+
+
+class Memory:
+    """The module's memory during one host call. Raises Trapped for what lies outside of it."""
+
+    def __init__(self, caller: wasmtime.Caller) -> None:
+        memory = caller.get("memory")
+        if not isinstance(memory, wasmtime.Memory):
+            raise Trapped("it does not export its memory")
+        self._bytes = memoryview(memory.get_buffer_ptr(caller)).cast("B")  # pyright: ignore[reportUnknownMemberType, reportUnknownArgumentType]  # the binding's array has no item type
+
+    def at(self, address: int, length: int) -> memoryview:
+        """These bytes, not copied."""
+        if address + length > len(self._bytes):
+            raise Trapped("it passed an address outside of its memory")
+        return self._bytes[address : address + length]
+
+    def put(self, address: int, layout: str, *values: int) -> None:
+        """Write values in a layout of `struct`."""
+        struct.pack_into(layout, self.at(address, struct.calcsize(layout)), 0, *values)
+
+
+class HostFunction(NamedTuple):
+    """What a module may import. It is called with the Memory and unsigned integers, and returns an i32."""
+
+    call: Callable[..., int]
+    parameters: str = "i32 i32 i32 i32"
+
+
+Imports = Mapping[tuple[str, str], HostFunction]
+
+
+class Sandbox:
+    """One run. The module has no files, no network and no environment."""
+
+    def __init__(self, compiled: Compiled, limits: Limits) -> None:
+        self.name = compiled.path.name
+        self.aborted = threading.Event()
+        """Host functions that block wait on this."""
+        self._limits = limits
+        self._engine = new_engine()
+        self._module = compiled.load(self._engine)
+        self._requests: SimpleQueue[Callable[[], bytes] | None] = SimpleQueue()
+        self._answers: SimpleQueue[bytes | None] = SimpleQueue()
+        self._status = 0
+        self._error: Exception | None = None
+
+    def run(self, imports: Imports, check: Callable[[], None]) -> int:
+        """Run the module and return its exit status. `check` is called every 20 ms; what it raises ends the run.
+
+        Raises Trapped and ModuleFailed. The module has stopped when this returns or raises.
+        """
+        with self._engine, self._module, self._store() as store, self._linker(imports) as linker:
+            thread = threading.Thread(target=self._execute, args=(store, linker), name="relet-wasm", daemon=True)
+            thread.start()
+            try:
+                while request := self._next_request(check):
+                    self._answers.put(request())
+            finally:
+                self.abort()
+                thread.join()
+        if self._error is not None:
+            raise self._error
+        return self._status
+
+    def in_caller(self, request: Callable[[], bytes]) -> bytes:
+        """For host functions: run this in the thread that called `run`. What it raises is raised there."""
+        self._requests.put(request)
+        answer = self._answers.get()
+        if answer is None:
+            raise Trapped("it was interrupted")
+        return answer
+
+    def abort(self, error: Exception | None = None) -> None:
+        """End the run at the module's next call or loop. The first error counts."""
+        self._error = self._error or error
+        self.aborted.set()
+        self._engine.increment_epoch()
+        self._answers.put(None)
+
+    def _next_request(self, check: Callable[[], None]) -> Callable[[], bytes] | None:
+        while True:
+            with suppress(Empty):
+                return self._requests.get(timeout=POLL_SECONDS)
+            check()
+
+    def _store(self) -> wasmtime.Store:
+        store = wasmtime.Store(self._engine)
+        store.set_limits(self._limits.memory_bytes, TABLE_ELEMENTS, instances=1, tables=TABLES, memories=1)
+        store.set_fuel(self._limits.fuel or UNMETERED)
+        store.set_epoch_deadline(1)
+        wasi = wasmtime.WasiConfig()
+        wasi.argv = [self.name]
+        store.set_wasi(wasi)
+        return store
+
+    def _linker(self, imports: Imports) -> wasmtime.Linker:
+        linker = wasmtime.Linker(self._engine)
+        linker.define_wasi()
+        linker.allow_shadowing = True
+        for (module, name), function in imports.items():
+            parameters = [getattr(wasmtime.ValType, each)() for each in function.parameters.split()]
+            kind = wasmtime.FuncType(parameters, [wasmtime.ValType.i32()])
+            linker.define_func(module, name, kind, partial(self._host_call, function), access_caller=True)
+        return linker
+
+    def _host_call(self, function: HostFunction, caller: wasmtime.Caller, *values: int) -> int:
+        try:
+            if not self.aborted.is_set():
+                return function.call(Memory(caller), *[value & 0xFFFF_FFFF for value in values])
+        except Exception as error:  # noqa: BLE001  the binding would hand it to another thread's run
+            self.abort(error)
+        return -1
+
+    def _execute(self, store: wasmtime.Store, linker: wasmtime.Linker) -> None:
+        try:
+            self._entry_point(store, linker)(store)
+        except wasmtime.ExitTrap as ended:
+            self._status = ended.code
+        except (wasmtime.Trap, wasmtime.WasmtimeError) as error:
+            self.abort(self._explained(error))
+        except Exception as error:  # noqa: BLE001  raised in the caller's thread
+            self.abort(error)
+        finally:
+            self._requests.put(None)
+
+    def _entry_point(self, store: wasmtime.Store, linker: wasmtime.Linker) -> Any:
+        try:
+            return linker.instantiate(store, self._module).exports(store)["_start"]
+        except wasmtime.WasmtimeError as error:
+            limit = f"It may have one memory of {self._limits.memory_bytes:,} bytes; see memory=."
+            advice = TARGETS if "import" in str(error) else limit
+            raise ModuleFailed(f"{self.name} cannot start: {one_line(error)}. {advice}") from None
+
+    def _explained(self, error: Exception) -> Exception:
+        cause = str(error).strip("\0 \n").splitlines()[-1].strip().removeprefix("wasm trap: ")
+        if not isinstance(error, wasmtime.Trap):  # such as exit(-1), which WASI cannot express
+            return ModuleFailed(f"{self.name} failed: {cause}")
+        if "fuel" in cause:
+            return Trapped(f"it used up its fuel of {self._limits.fuel:,}; raise fuel= if the input is right")
+        return Trapped(cause)

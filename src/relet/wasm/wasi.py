@@ -1,0 +1,126 @@
+"""The WASI calls that we implement ourselves: standard streams in memory, and a sleep that can be interrupted.
+
+Layouts and error numbers are those of `wasi_snapshot_preview1`. All other calls are wasmtime's.
+"""
+
+from __future__ import annotations
+
+import io
+import struct
+import threading
+from collections.abc import Callable
+from typing import NamedTuple
+
+from relet.clock import SystemClock
+from relet.wasm.sandbox import HostFunction, Imports, Memory, Trapped
+
+WASI = "wasi_snapshot_preview1"
+SUCCESS, BADF, INVAL = 0, 8, 28
+STDIN, STDOUT, STDERR = 0, 1, 2
+REALTIME = 0
+CLOCK_EVENT = 0
+ABSOLUTE = 1
+MOST_VECTORS = 1024
+LINE_BYTES = 16_384
+SUBSCRIPTION = struct.Struct("<QB7xI4xQ8xH6x")
+EVENT = struct.Struct("<Q2xB5xQ8x")
+
+
+class Streams:
+    """stdin, stdout and stderr of one run. They never touch the disk."""
+
+    def __init__(self, stdin: bytes, most_bytes: int, on_line: Callable[[str], None]) -> None:
+        self.stdout = bytearray()
+        self._stdin = io.BytesIO(stdin)
+        self._most_bytes = most_bytes
+        self._on_line = on_line
+        self._line = b""
+
+    def imports(self) -> Imports:
+        """Its host functions."""
+        return {(WASI, "fd_read"): HostFunction(self._read), (WASI, "fd_write"): HostFunction(self._write)}
+
+    def flush(self) -> None:
+        """Report a last line of stderr that has no line end."""
+        self._to_stderr(b"\n")
+
+    def _read(self, memory: Memory, fd: int, vectors: int, count: int, out: int) -> int:
+        if fd != STDIN:
+            return BADF
+        memory.put(out, "<I", sum(map(self._stdin.readinto, _buffers(memory, vectors, count))))
+        return SUCCESS
+
+    def _write(self, memory: Memory, fd: int, vectors: int, count: int, out: int) -> int:
+        if fd not in (STDOUT, STDERR):
+            return BADF
+        data = bytearray()
+        for buffer in _buffers(memory, vectors, count):  # a short write bounds the time and memory of one call
+            data += buffer[: self._most_bytes + 1 - len(data)]
+        (self._to_stdout if fd == STDOUT else self._to_stderr)(bytes(data))
+        memory.put(out, "<I", len(data))
+        return SUCCESS
+
+    def _to_stdout(self, data: bytes) -> None:
+        self.stdout += data
+        if len(self.stdout) > self._most_bytes:
+            raise Trapped(f"it wrote more than {self._most_bytes:,} bytes to stdout, the limit of a result")
+
+    def _to_stderr(self, data: bytes) -> None:
+        *lines, self._line = [line[:LINE_BYTES] for line in (self._line + data).split(b"\n")]
+        for line in filter(bytes.strip, lines):
+            self._on_line(line.decode(errors="replace").rstrip())
+
+
+def _buffers(memory: Memory, vectors: int, count: int) -> list[memoryview]:
+    return [memory.at(*each) for each in struct.iter_unpack("<II", memory.at(vectors, 8 * min(count, MOST_VECTORS)))]
+
+
+class _Subscription(NamedTuple):
+    userdata: int
+    kind: int
+    clock: int
+    timeout_ns: int
+    flags: int
+
+
+class Timers:
+    """The clocks of one run, and its sleeps."""
+
+    def __init__(self, aborted: threading.Event, now: Callable[[], int] | None = None) -> None:
+        """`now` replaces the wall clock, in microseconds."""
+        clock = SystemClock()
+        self._aborted = aborted
+        self._now = now or clock.now
+        self._steady = clock.steady
+
+    def imports(self) -> Imports:
+        """Its host functions."""
+        return {
+            (WASI, "clock_time_get"): HostFunction(self._time, "i32 i64 i32"),
+            (WASI, "poll_oneoff"): HostFunction(self._poll),
+        }
+
+    def _time(self, memory: Memory, clock: int, _precision: int, out: int) -> int:
+        memory.put(out, "<Q", self._ns(clock))
+        return SUCCESS
+
+    def _ns(self, clock: int) -> int:
+        return 1000 * (self._now() if clock == REALTIME else self._steady())
+
+    def _poll(self, memory: Memory, subscriptions: int, events: int, count: int, out: int) -> int:
+        if not 0 < count <= MOST_VECTORS:
+            return INVAL
+        raw = SUBSCRIPTION.iter_unpack(memory.at(subscriptions, count * SUBSCRIPTION.size))
+        waits = {each: self._wait_ns(each) for each in map(_Subscription._make, raw)}
+        shortest = min(waits.values())
+        self._aborted.wait(min(shortest / 1e9, threading.TIMEOUT_MAX / 2))
+        ready = [each for each, wait in waits.items() if wait == shortest]
+        for n, each in enumerate(ready):
+            memory.put(events + n * EVENT.size, EVENT.format, each.userdata, each.kind, 1)
+        memory.put(out, "<I", len(ready))
+        return SUCCESS
+
+    def _wait_ns(self, asked: _Subscription) -> int:
+        if asked.kind != CLOCK_EVENT:  # our streams are always ready
+            return 0
+        return max(0, asked.timeout_ns - (self._ns(asked.clock) if asked.flags & ABSOLUTE else 0))

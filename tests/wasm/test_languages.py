@@ -1,0 +1,64 @@
+"""The modules of examples/wasm, built by their own toolchains."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from relet import Reject
+
+pytestmark = pytest.mark.slow
+SOURCES = Path(__file__).parents[2] / "examples" / "wasm"
+DEBIAN = (
+    'build.rustc="/usr/bin/rustc"',
+    'source.crates-io.replace-with="debian"',
+    'source.debian.directory="/usr/share/cargo/registry"',
+)
+ENVIRONMENT = {**os.environ, "GOOS": "wasip1", "GOARCH": "wasm"}  # before the tests move the user's caches
+
+
+def tool(*command: str | Path, cwd: Path = SOURCES) -> str:
+    if not shutil.which(command[0]):
+        pytest.skip(f"{command[0]} is not installed")
+    return subprocess.check_output(command, cwd=cwd, env=ENVIRONMENT, text=True).strip()
+
+
+def go(folder: Path, source: str = "go") -> Path:
+    tool("go", "build", "-o", folder / "go.wasm", *(SOURCES / source).glob("*.go"))
+    return folder / "go.wasm"
+
+
+def rust(folder: Path) -> Path:
+    target, cargo = "wasm32-wasip1", ["cargo"]
+    if not Path(tool("rustc", "--print", "target-libdir", "--target", target)).exists():
+        target, cargo = "wasm32-wasi", ["/usr/bin/cargo", *[f"--config={each}" for each in DEBIAN]]  # its former name
+        if not Path("/usr/lib/rustlib", target).exists():
+            pytest.skip("no Rust target: rustup target add wasm32-wasip1")
+    tool(*cargo, "build", "-q", "--target", target, cwd=shutil.copytree(SOURCES / "rust", folder / "rust"))
+    return folder / f"rust/target/{target}/debug/words.wasm"
+
+
+@pytest.mark.parametrize("build", [go, rust])
+def test_words_are_counted(app, tmp_path, build):
+    @app.wasm(build(tmp_path), memory="64M", fuel=10**10)
+    def count(text: str) -> dict[str, int]: ...
+
+    trial = count.run_now("größer als\nzwei " * 10_000)
+    assert (trial.result, [line.message for line in trial.logs]) == ({"words": 30_000}, ["counting"])
+    with pytest.raises(Reject, match="the text is empty"):
+        count("")
+
+
+def test_primes_are_counted_in_c_within_the_memory_limit(app, tmp_path):
+    if not Path(tool("clang", "--target=wasm32-wasi", "-print-libgcc-file-name")).exists():
+        pytest.skip("clang has no runtime library for wasm32-wasi")
+    tool("clang", "--target=wasm32-wasi", "-O2", "-o", tmp_path / "primes.wasm", "c/primes.c")
+
+    @app.wasm(tmp_path / "primes.wasm", memory="8M")
+    def primes(below: int) -> int: ...
+
+    assert primes(1_000_000) == 78_498
+    with pytest.raises(Reject, match="out of memory"):
+        primes(100_000_000)

@@ -1,0 +1,189 @@
+"""A module is a task like any other, and its limits really end it."""
+
+import importlib
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+from relet import App, Reject, Snooze
+from relet.errors import DefinitionError, JobCancelled, JobFailed, ModuleFailed
+from tests.support.waiting import until
+from tests.wasm.wat import ECHO, SLEEP, SPIN, err, module, out, status
+
+
+@dataclass
+class Size:
+    path: str
+    width: int
+
+
+def resize(path: str, width: int = 800) -> Size: ...
+def anything() -> Any: ...
+
+
+@pytest.fixture
+def task(app, tmp_path):
+    return lambda body, more="", **options: app.wasm(module(tmp_path, body, more), **options)(anything)
+
+
+def test_arguments_arrive_by_name_with_defaults_and_the_result_is_typed(shared_url, tmp_path):
+    with App(shared_url) as app:
+        echo = app.wasm(module(tmp_path, err("one\r\ntw") + err("ö") + ECHO))(resize)
+        with app.worker():
+            job = echo.enqueue("größe.png")
+            assert job.result("60s") == Size("größe.png", 800)
+        assert [line.message for line in job.logs] == ["one", "twö"]
+
+
+def test_a_path_is_relative_to_the_declaring_file_also_in_a_child_process(tmp_path, monkeypatch):
+    module(tmp_path, ECHO)
+    (tmp_path / "wasm_in_child.py").write_text(
+        f"from relet import App\napp = App('sqlite:///{tmp_path}/jobs.db')\n"
+        "@app.wasm('m.wat', executor='process', memory='1M')\ndef echo(n: int) -> dict[str, int]: ..."
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    tasks = importlib.import_module("wasm_in_child")
+    with tasks.app, tasks.app.worker():
+        assert tasks.echo.enqueue(3).result("60s") == {"n": 3}
+
+
+@pytest.mark.parametrize(
+    ("body", "runs", "error"),
+    [
+        (err("no such size") + status(65), 1, "rejected its input: no such size"),
+        (err("panic: oops\ngoroutine 1\n") + status(2), 3, "status 2: panic: oops"),
+        (status(-1), 3, "exit status"),
+        (out("soon") + status(75), 3, "a duration"),
+        (err("thread 'main' panicked at a.rs:\noops\nnote") + "unreachable", 1, "unreachable.*a.rs: oops"),
+        ("(call $start)", 1, "call stack exhausted"),
+        (SPIN, 1, "fuel of 10,000,000"),
+        (out("hello"), 1, "one JSON value"),
+        ("(loop $l (call $write (i32.const 1) (i32.const 0) (i32.const 65536)) (br $l))", 1, "limit of a result"),
+        ("(call $write (i32.const 1) (i32.const -5) (i32.const 4))", 1, "outside of its memory"),
+    ],
+    ids=range(10),
+)
+def test_only_failures_that_may_pass_are_retried(task, t, body, runs, error):
+    job = task(body, fuel=10**7).enqueue()
+    assert t.run_until_idle(skip_ahead=True) == runs
+    with pytest.raises(JobFailed, match=error):
+        job.result(0)
+
+
+@pytest.mark.parametrize(("stdout", "seconds"), [("", 60), ("5s\n", 5), ('"2m"', 120)])
+def test_status_75_snoozes(task, stdout, seconds):
+    with pytest.raises(Snooze) as raised:
+        task(out(stdout) + status(75))()
+    assert raised.value.delay_us == seconds * 1_000_000
+
+
+def test_a_result_of_another_type_is_rejected(app, tmp_path):
+    with pytest.raises(Reject, match="width"):
+        app.wasm(module(tmp_path, out('{"path":"a","width":"x"}')))(resize)("a")
+
+
+@pytest.mark.parametrize("body", [SPIN, SLEEP], ids=["spin", "sleep"])
+def test_timeout_and_cancel_stop_the_module(app, task, body):
+    endless = task(err("started\n") + body, retry=1)
+    with app.worker():
+        with pytest.raises(JobFailed, match="time"):
+            endless.options(timeout="50ms").enqueue().result("60s")
+        job = endless.enqueue()
+        until(lambda: job.logs)
+        job.cancel()
+        with pytest.raises(JobCancelled):
+            job.result("60s")
+        until(lambda: "relet-wasm" not in [thread.name for thread in threading.enumerate()])
+
+
+def test_memory_and_tables_cannot_grow_beyond_their_limits(task):
+    grow = "(loop $l (br_if $l (i32.ne (memory.grow (i32.const 1)) (i32.const -1))))"
+    with pytest.raises(ModuleFailed, match=r"status 16$"):
+        task(grow + status("(memory.size)"), memory=16 * 65536)()
+    with pytest.raises(ModuleFailed, match="one memory"):
+        task("", "(memory 1)")()
+    with pytest.raises(ModuleFailed, match="cannot start"):
+        task("", "(table 20000000 funcref)")()
+
+
+def test_a_module_has_no_directory_and_no_environment(task):
+    wasi = '(import "wasi_snapshot_preview1" "{}" (func $f (param i32 i32) (result i32)))'
+    with pytest.raises(ModuleFailed, match=r"status 8$"):  # EBADF
+        task(status("(call $f (i32.const 3) (i32.const 0))"), wasi.format("fd_prestat_get"))()
+    count = "(drop (call $f (i32.const 0) (i32.const 4)))" + status("(i32.load (i32.const 0))")
+    assert task(count, wasi.format("environ_sizes_get"))() is None
+
+
+def test_an_aborted_run_leaves_its_neighbours_alone(app, tmp_path):
+    echo = app.wasm(module(tmp_path, ECHO))(resize)
+    bad = app.wasm(module(tmp_path, "(call $write (i32.const 1) (i32.const -5) (i32.const 4))", name="b.wat"))(anything)
+    with ThreadPoolExecutor(8) as pool:
+        pairs = [(pool.submit(echo, "a", n), pool.submit(bad)) for n in range(40)]
+    assert [(good.result().width, type(other.exception())) for good, other in pairs] == [(n, Reject) for n in range(40)]
+
+
+def test_a_module_is_compiled_once_and_again_when_it_or_its_cache_changes(task, tmp_path, cache):
+    assert task(out("1"))() == 1
+    (entry,) = cache.iterdir()
+    written = entry.stat().st_mtime_ns
+    again = task(out("1"))
+    assert (again(), entry.stat().st_mtime_ns, cache.stat().st_mode & 0o777) == (1, written, 0o700)
+    entry.write_bytes(b"damaged")
+    assert again() == 1
+    module(tmp_path, out("22"))
+    assert again() == 22
+
+
+def test_a_cache_that_others_can_write_to_is_not_used(task, cache):
+    cache.mkdir(parents=True)
+    cache.chmod(0o777)
+    assert task(out("1"))() == 1
+    assert list(cache.iterdir()) == []
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_the_text_format_is_read_as_editors_save_it(app, tmp_path, encoding):
+    path = module(tmp_path, out("1"))
+    path.write_text(path.read_text(), encoding=encoding, newline="\r\n")
+    assert app.wasm(path)(anything)() == 1
+
+
+@pytest.mark.parametrize(
+    ("content", "error"),
+    [
+        (b"", "not a WebAssembly module"),
+        (b"\x7fELF", "GOOS=wasip1"),
+        (b"\0asm\x0d\0\1\0", "component"),
+        (b"\0asm\1\0\0\0\1", "does not compile"),
+        (b"\0asm\1\0\0\0", "no _start"),
+    ],
+)
+def test_a_wrong_file_is_explained(app, tmp_path, content, error):
+    (tmp_path / "m.wasm").write_bytes(content)
+    with pytest.raises(ModuleFailed, match=error):
+        app.wasm(tmp_path / "m.wasm")(anything)()
+
+
+def test_a_worker_warns_of_a_missing_module_when_it_starts(app, caplog):
+    app.wasm("missing.wasm")(anything)
+    with app.worker():
+        assert "missing.wasm" in caplog.text
+
+
+def test_a_producer_needs_neither_the_module_nor_wasmtime(app, t, monkeypatch):
+    monkeypatch.setitem(sys.modules, "wasmtime", None)
+    missing = app.wasm("missing.wasm")(anything)
+    missing.enqueue()
+    t.assert_enqueued(missing)
+    with pytest.raises(ModuleFailed, match=r"relet\[wasm\]"):
+        missing()
+
+
+@pytest.mark.parametrize("options", [{"fuel": 0}, {"fuel": 1e10}, {"memory": "much"}, {"memory": -1}])
+def test_wrong_limits_are_refused_at_the_declaration(app, options):
+    with pytest.raises(DefinitionError, match=next(iter(options))):
+        app.wasm("m.wasm", **options)
