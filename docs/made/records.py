@@ -79,6 +79,7 @@ PRINTED = (
     ("relet budgets ls", '{"budgets": [Budget]}'),
     ("relet budgets show, set, lift", '{"budget": Budget, "keys": [Budget]}'),
     ("relet health", "Health"),
+    ("relet cluster health", "ClusterHealth"),
     ("relet uptime", "Uptime"),
     ("relet scale-hint", "Scale"),
     ("relet up logs", '{"lines": [Line]}'),

@@ -33,7 +33,7 @@ def compose(name: str) -> dict[str, Any]:
 
 def services() -> Iterator[tuple[str, dict[str, Any]]]:
     """Those that run our image."""
-    for file in ("compose.yaml", "compose.postgresql.yaml"):
+    for file in sorted(path.name for path in (DEPLOY / "docker").glob("compose*.yaml")):
         for name, service in compose(file)["services"].items():
             if service["image"] == "relet":
                 yield f"{file} {name}", service
@@ -151,7 +151,7 @@ def test_the_database_is_asked_where_workers_ask_it() -> None:
 
 def test_a_proxy_can_be_named_wherever_the_dashboard_is_served() -> None:
     served = [service for place, service in services() if place.endswith(("relet", "web"))]
-    assert len(served) == 2
+    assert len(served) == 3
     assert all("FORWARDED_ALLOW_IPS" in service["environment"] for service in served)
     web = pods()["relet-web"]["containers"][0]
     assert "FORWARDED_ALLOW_IPS" in {one["name"] for one in web["env"]}
@@ -196,3 +196,8 @@ def test_a_chart_takes_a_registry_variables_and_annotations(tmp_path: Path) -> N
             assert values["env"][0] in container["env"]
             assert {"name": "FORWARDED_ALLOW_IPS", "value": "10.0.0.0/8"} in container["env"]
             assert container["envFrom"] == values["envFrom"]
+
+
+def test_the_manual_shows_the_configuration_of_patroni_that_is_tested() -> None:
+    page = DEPLOY.parent / "docs" / "how-to" / "high-availability.md"
+    assert (DEPLOY / "patroni" / "patroni.yml").read_text("utf-8") in page.read_text("utf-8")

@@ -46,6 +46,7 @@ COMMANDS = {
     "relet recover": "recover",
     "relet doctor": "doctor",
     "relet health": "health",
+    "relet cluster health": "cluster health",
     "relet uptime": "uptime",
     "relet scale-hint": "scale-hint",
     "relet webhooks ls, enable, disable, rm": "webhooks ls",

@@ -6,7 +6,7 @@ import getpass
 import weakref
 from collections.abc import Callable
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import TYPE_CHECKING, Self, TypeVar
 
 from relet.app.aio import Threads
 from relet.app.rehearsal import said_by_a_test
@@ -18,6 +18,9 @@ from relet.store.connections.open_transactions import open_transactions
 from relet.store.open import open_store, working_folder
 from relet.store.port.store import Store
 from relet.store.shared import SharedStore
+
+if TYPE_CHECKING:
+    from relet.records.cluster import ClusterHealth
 
 T = TypeVar("T")
 
@@ -82,6 +85,12 @@ class Connects:
         settings = self.settings
         self._folder = self._folder or working_folder()
         return open_store(settings.url, self.clock, self._absence, self._folder)
+
+    def cluster_health(self) -> ClusterHealth:
+        """Which nodes of the store answer now, which one leads, and how many may still fail. It answers also when none does."""
+        from relet.operations.cluster import health_at
+
+        return health_at(self.settings.url)
 
     def open(self) -> Self:
         """Open the store now and not at the first use. A SQLite file is made, PostgreSQL is checked. Raises StoreError."""

@@ -45,6 +45,7 @@ COMMANDS: tuple[Command, ...] = (
     Command("recover", "recover", "give back the jobs of workers whose lease has lapsed"),
     Command("tokens", "tokens", "list, make and revoke tokens of the HTTP API"),
     Command("audit", "audit", "what people did, who and why"),
+    Command("cluster", "cluster", "keep the store on three machines, and see how they are"),
     Command("migrate", "migrate", "bring the store's schema to this version"),
     Command("backup", "backup", "copy the store into a folder, beside running workers"),
     Command("doctor", "doctor", "check the store, the host and the jobs, and say what to do"),
@@ -59,7 +60,7 @@ GROUPS: tuple[tuple[str, tuple[str, ...]], ...] = (
     ("jobs", ("jobs", "dead", "batches", "leases", "recover")),
     ("by time, and how much at once", ("routines", "schedules", "queues", "workers", "limits", "breakers")),
     ("money, and others", ("costs", "budgets", "webhooks", "tokens", "audit")),
-    ("store and program", ("migrate", "backup", "completion", "version")),
+    ("store and program", ("migrate", "backup", "cluster", "completion", "version")),
 )
 """How `relet --help` lists them: each in one group."""
 

@@ -11,6 +11,7 @@ from relet.operations import (
     breakers,
     budgets,
     causes,
+    cluster,
     costs,
     dead,
     health,
@@ -36,6 +37,7 @@ def _of(subject: ModuleType) -> list[AnyOperation]:
 SUBJECTS = (
     status,
     health,
+    cluster,
     jobs,
     again,
     reorder,

@@ -48,11 +48,12 @@ def _dump(url: str, target: Path) -> None:
     from psycopg.conninfo import make_conninfo
 
     from relet.store.postgres.address import Address
+    from relet.store.postgres.hosts import primary_of
 
     program = which("pg_dump")
     if program is None:
         raise UsageError("PostgreSQL is copied by its own pg_dump, which is not installed here. Nothing was written.")
-    address = Address.parse(url)
+    address = primary_of(Address.parse(url))
     where, secrets = address.apart()
     env = {**os.environ, "PGPASSWORD": secrets.pop("password")} if "password" in secrets else {**os.environ}
     with NamedTemporaryFile("w", prefix="relet-", encoding="utf-8") as service:

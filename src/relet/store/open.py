@@ -77,9 +77,14 @@ def _shown(url: str) -> str:
     return Address.parse(url).shown
 
 
-def _open_postgres(url: str, absence: Absence | None) -> Store:
+def need_psycopg() -> None:
+    """Raise SettingsError if PostgreSQL's driver is not installed."""
     if find_spec("psycopg") is None:
         raise SettingsError("PostgreSQL needs the driver psycopg 3. Install it with: pip install 'relet[postgres]'")
+
+
+def _open_postgres(url: str, absence: Absence | None) -> Store:
+    need_psycopg()
     from relet.store.postgres.open import open_postgres
 
     return open_postgres(url, absence)

@@ -60,6 +60,18 @@ class Desk:
             return asked.result()
         return await _answer(asked, asyncio.shield(asyncio.wrap_future(asked)), PATIENCE_US, StoreUnavailable)
 
+    async def without_store(self, key: Hashable, work: Callable[[], T]) -> T:
+        """As `shared`, for what needs no store. It has a thread of its own: the others may all be waiting for the store."""
+
+        def begin() -> Future[T]:
+            thread = ThreadPoolExecutor(1, "relet-web")
+            try:
+                return thread.submit(work)
+            finally:
+                thread.shutdown(wait=False)
+
+        return await asyncio.shield(asyncio.wrap_future(self.recent.get(key, begin)))
+
     def close(self) -> None:
         """Let go of the connections, once what is being done has ended. The next request opens others. A desk that nobody closes,
         as in an application that is mounted in another one, lets go of them when it is forgotten."""

@@ -24,7 +24,7 @@ from relet.events import Emitter, silent
 from relet.job.textsafe import describe as described_error
 from relet.job.textsafe import stack_of
 from relet.operations.every import OPERATIONS
-from relet.web import classic, inbound, metrics, signing
+from relet.web import classic, cluster, inbound, metrics, signing
 from relet.web.api import problem_response, routes
 from relet.web.auth import Auth, Identify
 from relet.web.desk import Desk
@@ -86,6 +86,7 @@ def _routes(desk: Desk, auth: Auth, probes: Probes) -> list[BaseRoute]:
         *probes.routes(),
         Route("/api/v1/openapi.json", described, name="openapi"),
         *routes(desk, auth, OPERATIONS),
+        *cluster.routes(desk, auth),
         *classic.routes(desk, auth),
         *inbound.routes(desk),
         *metrics.routes(desk, auth),

@@ -29,7 +29,7 @@ def test_a_host_that_refuses_is_passed_by(url: str):
         store.close()
 
 
-def test_a_host_that_does_not_answer_costs_its_own_limit_and_is_passed_by(url: str):
+def test_a_host_that_does_not_answer_is_passed_by(url: str):
     with PostgresProxy(url) as dead:
         dead.blackhole()
         begun = time.monotonic()

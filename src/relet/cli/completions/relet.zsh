@@ -8,6 +8,7 @@ _shtab_relet_commands() {
     batches:'List batches, and show how far one is.'
     breakers:'List circuit breakers, and open, close and reset them.'
     budgets:'List, set, lift and forget what may be spent in a day.'
+    cluster:'Keep the store on three machines, and see how they are.'
     completion:'Print the completion script of a shell.'
     costs:'What jobs have consumed, by task, model, tenant and day.'
     dead:'List, show, retry, resolve and remove dead letters.'
@@ -69,6 +70,13 @@ _shtab_relet_budgets_commands() {
     show:'One budget, with its tenants.'
   )
   _describe 'relet budgets commands' _commands
+}
+
+_shtab_relet_cluster_commands() {
+  local _commands=(
+    health:'Which nodes answer and which leads; exit status 1 if none can write.'
+  )
+  _describe 'relet cluster commands' _commands
 }
 
 _shtab_relet_dead_commands() {
@@ -474,6 +482,26 @@ _shtab_relet_budgets_show_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_budgets_show_defaults_added=0
+
+_shtab_relet_cluster_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_cluster_defaults_added=0
+
+_shtab_relet_cluster_health_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_cluster_health_defaults_added=0
 
 _shtab_relet_completion_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -2353,6 +2381,7 @@ _shtab_relet() {
         batches) _shtab_relet_batches ;;
         breakers) _shtab_relet_breakers ;;
         budgets) _shtab_relet_budgets ;;
+        cluster) _shtab_relet_cluster ;;
         completion) _arguments -C -s $_shtab_relet_completion_options ;;
         costs) _arguments -C -s $_shtab_relet_costs_options ;;
         dead) _shtab_relet_dead ;;
@@ -2460,6 +2489,29 @@ _shtab_relet_budgets() {
         ls) _arguments -C -s $_shtab_relet_budgets_ls_options ;;
         set) _arguments -C -s $_shtab_relet_budgets_set_options ;;
         show) _arguments -C -s $_shtab_relet_budgets_show_options ;;
+      esac
+  esac
+}
+
+_shtab_relet_cluster() {
+  local context state line curcontext="$curcontext" one_or_more='(*)' remainder='(-)*:' default='*::: :->cluster'
+
+  # Add default positional/remainder specs only if none exist, and only once per session
+  if (( ! _shtab_relet_cluster_defaults_added )); then
+    if (( ${_shtab_relet_cluster_options[(I)${(q)one_or_more}*]} +          ${_shtab_relet_cluster_options[(I)${(q)remainder}*]} +          ${_shtab_relet_cluster_options[(I)${(q)default}]} == 0 )); then
+      _shtab_relet_cluster_options+=(': :_shtab_relet_cluster_commands' '*::: :->cluster')
+    fi
+    _shtab_relet_cluster_defaults_added=1
+  fi
+  _arguments -C -s $_shtab_relet_cluster_options
+
+  case $state in
+    cluster)
+      words=($line[1] "${words[@]}")
+      (( CURRENT += 1 ))
+      curcontext="${curcontext%:*:*}:_shtab_relet_cluster-$line[1]:"
+      case $line[1] in
+        health) _arguments -C -s $_shtab_relet_cluster_health_options ;;
       esac
   esac
 }

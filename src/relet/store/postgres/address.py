@@ -16,6 +16,7 @@ from psycopg import ProgrammingError
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.pq import Conninfo
 
+from relet.clock import jitter
 from relet.errors import SettingsError
 
 _SCHEMA = re.compile(r"[a-z_][a-z0-9_]{0,50}")
@@ -51,6 +52,24 @@ class Address(msgspec.Struct, frozen=True):
         given = {key: str(value) for key, value in conninfo_to_dict(self.conninfo).items()}
         secrets = {key: given.pop(key) for key in _SECRET if key in given}
         return given, secrets
+
+    @property
+    def host(self) -> str:
+        """Host and port, for people."""
+        given = conninfo_to_dict(self.conninfo)
+        host, port = str(given.get("host") or given.get("hostaddr") or "default host"), given.get("port")
+        return host if not port else f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+    def servers(self, *, balanced: bool = False) -> tuple[Address, ...]:
+        """An address for each of its hosts. `balanced`: shuffled, if the URL says `load_balance_hosts=random`."""
+        given = conninfo_to_dict(self.conninfo)
+        lists = {key: str(given[key]).split(",") for key in ("host", "hostaddr", "port") if "," in str(given.get(key))}
+        if len({len(values) for values in lists.values()}) != 1 or set(lists) == {"port"}:
+            return (self,)  # one host, or lists that do not match, which libpq explains
+        each = [dict(zip(lists, values, strict=True)) for values in zip(*lists.values(), strict=True)]
+        if balanced and given.get("load_balance_hosts") == "random":
+            each.sort(key=lambda _: jitter().uniform(0, 1))
+        return tuple(msgspec.structs.replace(self, conninfo=make_conninfo(self.conninfo, **one)) for one in each)
 
     @classmethod
     def parse(cls, url: str) -> Address:

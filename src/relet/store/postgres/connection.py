@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 import psycopg
 from psycopg import Notify
@@ -23,6 +23,7 @@ DEADLINE_US = 15 * SECOND
 STATEMENT_MS = 14_000
 """The server's own limit comes first, so that it is the one to end a slow statement, and says so."""
 LOCK_MS = 5_000
+PROBE_US = 4 * SECOND
 
 OLDEST = 14
 """The first PostgreSQL that knows all that is used here."""
@@ -127,6 +128,15 @@ def connect(address: Address, heard: Callable[[Notify], None], warned: Callable[
     return Opened(
         connection, pooled=pooled, isolated=pooled and isolation != ISOLATION["default_transaction_isolation"]
     )
+
+
+def probe(address: Address, wanted: Literal["any", "read-write"]) -> DeadlineConnection:
+    """A bare connection, to ask a server about itself. Raises psycopg.Error, also if it is not of the wanted kind."""
+    connection = DeadlineConnection.connect(
+        address.conninfo, autocommit=True, prepare_threshold=None, target_session_attrs=wanted
+    )
+    connection.deadline_us = PROBE_US
+    return connection
 
 
 def settle_in(connection: DeadlineConnection) -> None:

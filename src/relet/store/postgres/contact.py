@@ -1,4 +1,4 @@
-"""The connection behind a link: made when it is needed, replaced when it has died or when its server only reads."""
+"""The connection behind a link: made when it is needed, replaced when it has died or its server is no longer the primary."""
 
 from __future__ import annotations
 
@@ -11,15 +11,20 @@ from psycopg.errors import Diagnostic
 from relet.clock import MS, SECOND, SystemClock, jitter, pause
 from relet.store.connections.connectivity import Absence
 from relet.store.postgres.address import Address
-from relet.store.postgres.connection import connect, settle_in
+from relet.store.postgres.connection import Opened, connect, settle_in
 from relet.store.postgres.failures import translate
+from relet.store.postgres.hosts import Hosts, hosts_of
 from relet.store.postgres.pooler import stays
+from relet.store.postgres.timeline import UNKNOWN, restart_leases, timeline_of
 from relet.store.postgres.wire import Wire
 
 LOOK_US = 2 * SECOND
 """So often another server is looked for while one is read from that does not write."""
 PAUSE_US = (50 * MS, 150 * MS)
 """Between two attempts to reach a server that was there a moment ago."""
+POOLED_US = SECOND
+"""So often the timeline is read behind a pooler, whose connections outlast a failover."""
+
 
 _CLOCK = SystemClock()
 
@@ -44,7 +49,10 @@ class Contact:
         self._listening = self._dying = False
         self._wire: Wire | None = None
         self._pid = 0
-        self._look_at = 0
+        self._look_at = self._timeline_at = 0
+        self._hosts: Hosts | None = None
+        self._server = address
+        self._timeline = UNKNOWN
 
     @property
     def wire(self) -> Wire:
@@ -62,7 +70,7 @@ class Contact:
 
         What the kernel knows of it is looked at, which costs a microsecond: one that has died meanwhile is replaced."""
         wire = self.connected
-        if wire is None or not self._stands(wire):
+        if wire is None or not self._stands(wire) or self._failed_over(wire):
             return self._connect()
         return self.writable(wire, writes=writes) if wire.only_reads else wire
 
@@ -72,6 +80,23 @@ class Contact:
         except psycopg.Error:
             return False
         return not self._dying
+
+    def _failed_over(self, wire: Wire) -> bool:
+        """Whether another server has become the primary since this connection was made."""
+        if self.pooled and self._timeline != UNKNOWN and _CLOCK.steady() - self._timeline_at > POOLED_US:
+            asked_at = _CLOCK.steady()
+            try:
+                if timeline_of(wire.connection) not in (self._timeline, UNKNOWN):
+                    return True
+            except psycopg.Error:
+                return True
+            self._timeline_at = asked_at
+        return self._hosts is not None and self._hosts.has_passed(self._timeline)
+
+    def doubt(self) -> None:
+        """Its server may be the primary no longer: all connections of this process look before their next transaction."""
+        if self._hosts is not None:
+            self._hosts.doubt()
 
     def writable(self, wire: Wire, *, writes: bool) -> Wire:
         """Instead of one whose server only reads, as after a switchover. While there is none, it is read where it was."""
@@ -87,9 +112,11 @@ class Contact:
 
     def _connect(self, *, patient: bool = True) -> Wire:
         """A new connection in the place of the present one, which stays when there is none. Raises StoreError."""
+        self.doubt()  # before the first connection there is nothing to doubt
+        self._hosts = hosts_of(self.address)
         while True:
             try:
-                opened = connect(self.address, self._heard, self._warned)
+                opened = self._open()
                 break
             except psycopg.Error as error:
                 if not patient or self._absence.left_us() <= 0:
@@ -103,6 +130,28 @@ class Contact:
             self._listen(self._wire)
         return self._wire
 
+    def _open(self) -> Opened:
+        """A connection to the primary. Raises psycopg.Error."""
+        if self._hosts is None:
+            return self._open_at(self.address)
+        remembered = self._hosts.primary()
+        try:
+            return self._open_at(remembered)
+        except psycopg.Error:
+            self._hosts.doubt()
+            return self._open_at(self._hosts.primary())
+
+    def _open_at(self, server: Address) -> Opened:
+        opened = connect(server, self._heard, self._warned)
+        try:
+            timeline = timeline_of(opened.connection)
+            restart_leases(opened.connection, server.schema, timeline)
+        except BaseException:
+            opened.connection.close()
+            raise
+        self._server, self._timeline, self._timeline_at = server, timeline, _CLOCK.steady()
+        return opened
+
     def listen(self) -> bool:
         """Be notified on this connection and its successors. False behind a pooler that gives each transaction another one."""
         self._listening = self._listen(self.wire)
@@ -111,7 +160,7 @@ class Contact:
     def _listen(self, wire: Wire) -> bool:
         try:
             if self.pooled:
-                if self.address.pooler or not stays(self.address, wire.connection):
+                if self.address.pooler or not stays(self._server, wire.connection):
                     return False
                 settle_in(wire.connection)
                 self._wire, self.pooled = Wire(wire.connection, keep=True), False

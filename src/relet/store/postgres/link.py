@@ -270,6 +270,7 @@ class PostgresLink(Contact):
         finally:
             self.committing = False
         if self.unreplicated:
+            self.doubt()
             raise Unconfirmed(
                 f"PostgreSQL store {self.url}: committed on this server, but not confirmed by its standby "
                 f"({self.unreplicated}). A failover may undo it. Repeating the same call changes nothing, and confirms nothing."
@@ -278,6 +279,7 @@ class PostgresLink(Contact):
     def _learn(self, error: psycopg.Error) -> None:
         """What an error says of the connection."""
         if lost(error):
+            self.doubt()
             self.close()
         elif error.sqlstate == READ_ONLY and self.connected is not None:
             self.connected.refused = True

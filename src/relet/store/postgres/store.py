@@ -99,6 +99,12 @@ class PostgresStore(RelationalStore):
 
     def listen(self, session_id: bytes, known: Known = None) -> Renewed:
         with self._link.read() as tx:
+            found = look(tx, session_id, known)
+        if found.live or not self._link.pooled:
+            return found
+        with (
+            self._link.read() as tx
+        ):  # a pooler may have held the question over a failover, before leases were restarted
             return look(tx, session_id, known)
 
     def _may_be_lost(self, tx: Tx) -> None:

@@ -1,0 +1,11 @@
+"""`relet cluster`: a store on several machines. Each verb has a module of its own."""
+
+from __future__ import annotations
+
+from relet.cli import cluster_health
+from relet.cli.parser import Parser, Verbs
+
+
+def configure(parser: Parser) -> None:
+    verbs = Verbs(parser)
+    cluster_health.configure(verbs.add("health", "which nodes answer and which leads; exit status 1 if none can write"))

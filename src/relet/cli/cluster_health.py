@@ -1,0 +1,55 @@
+"""`relet cluster health`: which nodes answer, which one leads, and what may still fail."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections.abc import Iterator
+
+from relet.cli.exits import Exit
+from relet.cli.output import Output
+from relet.cli.parser import Parser, add_output_flags, add_store_flags
+from relet.cli.safe import safe
+from relet.cli.table import Column, laid_out
+from relet.cli.target import opened, resolved
+from relet.operations.cluster import health_at
+from relet.records.cluster import ClusterHealth, figures_text, role_text
+from relet.store.survey import has_nodes
+
+CANNOT_WRITE = 1
+"""The exit status that health checks of containers take for unhealthy."""
+
+
+def configure(parser: Parser) -> None:
+    parser.runs(run)
+    add_store_flags(parser)
+    add_output_flags(parser)
+
+
+def run(args: Namespace, out: Output) -> int:
+    settings = resolved(args, out)
+    if not has_nodes(settings.url):
+        with opened(args, out, settings=settings) as store:  # a mistyped URL must not look healthy
+            store.now()
+    found = health_at(settings.url)
+    out.record(found, lambda: lines(found, out))
+    return Exit.OK if found.is_healthy else CANNOT_WRITE
+
+
+def lines(found: ClusterHealth, out: Output) -> Iterator[str]:
+    """The summary, a row for each node, and what needs a person."""
+    yield safe(found.summary) if found.is_healthy else out.style.paint(safe(found.summary), "31")
+    yield from laid_out(found.nodes, _columns(found), out.style, out.width)
+    yield from (safe(f"node {node.number}: {node.problem}") for node in found.nodes if node.problem)
+    yield from map(safe, found.advice)
+
+
+def _columns(found: ClusterHealth) -> list[Column]:
+    def figure(heading: str) -> Column:
+        return Column(heading, lambda node: figures_text(found.kind, node)[heading], right=True)
+
+    return [
+        Column("node", lambda node: node.number),
+        Column("address", lambda node: node.address, flexible=True),
+        Column("role", lambda node: role_text(found.kind, node)),
+        *map(figure, figures_text(found.kind, found.nodes[0])),
+    ]

@@ -1,0 +1,18 @@
+"""The nodes that keep the store."""
+
+from __future__ import annotations
+
+from relet.operations.operation import Call, Input, query
+from relet.records.cluster import ClusterHealth
+from relet.store.survey import survey
+
+
+@query("cluster.health", "/cluster/health", shared=True)
+def health(call: Call, _given: Input) -> ClusterHealth:
+    """Say which nodes answer now, which one leads, how far each copy is, and how many may still fail."""
+    return health_at(call.app.settings.url)
+
+
+def health_at(url: str) -> ClusterHealth:
+    """The same without an open store, for the doors that have to answer when none can be opened. Raises SettingsError."""
+    return ClusterHealth.of(survey(url))

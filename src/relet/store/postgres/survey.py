@@ -1,0 +1,133 @@
+"""The hosts of a PostgreSQL URL as nodes: who is the primary, who follows it, and whether a commit would be confirmed."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from dataclasses import dataclass
+from typing import Any
+
+import psycopg
+
+from relet.clock import SystemClock
+from relet.store.port.nodes import NodeRole, NodeRow, Survey
+from relet.store.postgres.address import Address
+from relet.store.postgres.connection import DeadlineConnection, probe
+from relet.store.postgres.failures import lost
+from relet.store.postgres.hosts import reason_of
+from relet.store.postgres.timeline import statement, timeline_of
+
+_CLOCK = SystemClock()
+_COUNTED = re.compile(r"\s*(?:first|any)?\s*(\d+)\s*\((.*)\)\s*")
+_NAME = re.compile(r'"((?:[^"]|"")*)"|([^\s,]+)')
+
+
+@dataclass(slots=True)
+class _Server:
+    """What one host said."""
+
+    host: str
+    error: str = ""
+    clock_offset_us: int | None = None
+    version: str = ""
+    standby: bool = False
+    read_only: bool = False
+    position: int | None = None
+    timeline: int | None = None
+    streaming: bool = False
+    slot: str | None = None
+    wanted: str = ""
+    """Its `synchronous_standby_names`, if commits wait for them."""
+    connected: Sequence[str] = ()
+    synchronous_slots: Sequence[str] = ()
+
+
+def survey(url: str) -> Survey:
+    """Ask all hosts at once. Raises SettingsError for a URL that cannot be meant."""
+    addresses = Address.parse(url).servers()
+    with ThreadPoolExecutor(len(addresses), "relet-survey") as threads:
+        servers = list(threads.map(_ask, addresses))
+    primaries = [one for one in servers if not one.error and not one.standby]
+    primary = max(primaries, key=lambda one: one.timeline or 0, default=None)
+    nodes = tuple(_node(number, one, primary) for number, one in enumerate(servers, 1))
+    if primary is None:
+        advice = "If no failover is under way, look at the servers and at what manages them: patronictl list."
+        return Survey("postgresql", nodes, "no host is a primary", advice=(advice,))
+    needed, confirming = confirmations(primary.wanted, primary.connected)
+    obstacle = "the primary is read-only" if primary.read_only else ""
+    if confirming < needed:
+        obstacle = "commits wait for a synchronous standby that is not connected"
+    standbys = min(len(primary.connected), sum(one.streaming for one in servers))
+    # With fewer standbys left commits would wait; with less than a majority nobody would be elected.
+    may_fail = max(0, standbys - max(needed, len(servers) // 2)) if needed and not obstacle else 0
+    return Survey("postgresql", nodes, obstacle, may_fail, primary.position, tuple(_advice(nodes, needed)))
+
+
+def confirmations(wanted: str, connected: Sequence[str]) -> tuple[int, int]:
+    """How many standbys a commit waits for under this `synchronous_standby_names`, and how many of them are connected."""
+    counted = _COUNTED.fullmatch(wanted.lower())
+    names = {
+        quoted.replace('""', '"') or bare for quoted, bare in _NAME.findall(counted[2] if counted else wanted.lower())
+    }
+    needed = int(counted[1]) if counted else min(1, len(names))
+    return needed, sum("*" in names or name.lower() in names for name in connected)
+
+
+def _ask(address: Address) -> _Server:
+    server = _Server(address.host)
+    try:
+        with closing(probe(address, "any")) as connection:
+            _read(connection, server)
+    except psycopg.Error as error:
+        if lost(error) or not server.version:  # else it answers, but keeps its replication to itself
+            return _Server(address.host, reason_of(error))
+    return server
+
+
+def _read(connection: DeadlineConnection, server: _Server) -> None:
+    def row(name: str) -> tuple[Any, ...]:
+        return connection.execute(statement(name)).fetchall()[0]
+
+    sent = _CLOCK.now()
+    now, server.standby, server.read_only, server.version = row("server_facts")
+    server.clock_offset_us = now - min(max(now, sent), _CLOCK.now())  # what the round trip cannot explain
+    if server.standby:
+        server.position, server.streaming, server.timeline, server.slot = row("standby_facts")
+    else:
+        server.timeline = timeline_of(connection) or None
+        server.position, server.wanted, server.connected, server.synchronous_slots = row("primary_facts")
+
+
+def _node(number: int, server: _Server, primary: _Server | None) -> NodeRow:
+    role, problem = _standing(server, primary)
+    return NodeRow(
+        number,
+        server.host,
+        role,
+        position=server.position,
+        timeline=server.timeline,
+        synchronous=server.slot in primary.synchronous_slots if primary and server.slot else None,
+        clock_offset_us=server.clock_offset_us,
+        version=server.version,
+        problem=problem,
+    )
+
+
+def _standing(server: _Server, primary: _Server | None) -> tuple[NodeRole, str]:
+    if server.error:
+        return "down", server.error
+    if server.standby or primary is None:
+        return "follower", "" if server.streaming else "it does not stream from a primary"
+    if server.timeline == primary.timeline:  # also a second way to the same server, such as another pooler
+        return "leader", ""
+    return "stale", "a deposed primary that still runs"
+
+
+def _advice(nodes: Sequence[NodeRow], needed: int) -> Iterator[str]:
+    for node in nodes:
+        if node.role == "stale":
+            yield f"Stop PostgreSQL on {node.address}, or start its Patroni again: other programs may still write to it."
+    if len(nodes) > 1 and not needed:
+        yield "Replication is asynchronous: a failover can lose acknowledged jobs. Turn synchronous mode on."

@@ -1,0 +1,38 @@
+"""`GET /cluster/health`, for monitors and load balancers: it answers also while the store does not."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
+
+from relet.errors import StoreError
+from relet.operations.cluster import health, health_at
+from relet.records.shown import shown
+from relet.web.auth import Auth
+from relet.web.desk import Desk
+
+PUBLIC = ("is_healthy", "node_count", "has_leader")
+"""What anybody may know. Addresses and versions are for those who may use the operation."""
+
+
+def routes(desk: Desk, auth: Auth) -> list[Route]:
+    """The one route: 200 while a write can be acknowledged, else 503."""
+
+    async def may_see_nodes(request: Request) -> bool:
+        if auth.open_to_all:
+            return True
+        with suppress(StoreError):  # tokens are in the store
+            visitor = await auth.visitor(request)
+            return visitor is not None and visitor.may(health.name, health.role)
+        return False
+
+    async def answer(request: Request) -> Response:
+        found = await desk.without_store(health_at, lambda: health_at(desk.app.settings.url))
+        whole = shown(found)
+        said = whole if await may_see_nodes(request) else {name: whole[name] for name in PUBLIC}
+        return JSONResponse(said, 200 if found.is_healthy else 503)
+
+    return [Route(health.path, answer)]

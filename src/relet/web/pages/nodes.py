@@ -1,0 +1,24 @@
+"""The machines that keep the store: who leads, how far each copy is, and what may still fail."""
+
+from __future__ import annotations
+
+from relet.records.cluster import ClusterHealth, figures_text, role_text
+from relet.web.pages.page import Facts, Look, Page
+
+TONES = {"leader": "running", "follower": "succeeded", "stale": "lost", "down": "dead"}
+"""Each role looks like the jobs in this state."""
+
+
+def _nodes(look: Look) -> Facts:
+    found: ClusterHealth = look.read("cluster.health")
+    return {
+        "cluster": found,
+        "roles": [(TONES[node.role], role_text(found.kind, node)) for node in found.nodes],
+        "figures": [
+            [(heading[0].upper() + heading[1:], text) for heading, text in figures_text(found.kind, node).items()]
+            for node in found.nodes
+        ],
+    }
+
+
+PAGES = (Page("nodes", "/nodes", "Nodes", "cluster.health", panels={"nodes": _nodes}, key="n"),)

@@ -1,0 +1,158 @@
+"""Timelines: which host is chosen, and what a promotion does to leases.
+
+One server plays all parts, with timelines and clocks that the tests set. Real promotions are in tests/failover.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from urllib.parse import urlsplit
+
+import psycopg
+import pytest
+from msgspec.structs import replace
+from psycopg.conninfo import make_conninfo
+
+from relet.clock import SECOND, ManualClock
+from relet.store.postgres import contact
+from relet.store.postgres.address import Address
+from relet.store.postgres.hosts import MEMORY_US, REFRESH_US, Hosts
+from relet.store.postgres.store import PostgresStore
+from relet.store.postgres.survey import confirmations
+from tests.store.hands import Worker, put_new
+from tests.store.postgres.conftest import Raw
+from tests.store.postgres.test_hosts import both
+from tests.support.proxy import PostgresProxy
+from tests.support.waiting import until
+
+Open = Callable[..., PostgresStore]
+
+
+class Stage:
+    """A "server" is the application name of a connection."""
+
+    def __init__(self, raw: Raw, url: str) -> None:
+        self._raw = raw
+        raw.execute(f"""
+            create table public.timelines as select unnest(array['relet', 'one', 'two']) as server, 1 as timeline;
+            create function public.pg_walfile_name(pg_lsn) returns text language sql as $$
+                select lpad(to_hex(timeline), 8, '0') from public.timelines where server = current_setting('application_name') $$;
+            alter database "{urlsplit(url).path[1:]}" set search_path = public, pg_catalog""")
+
+    def promote(self, timeline: int, server: str = "relet") -> None:
+        self._raw.execute("update public.timelines set timeline = %s where server = %s", (timeline, server))
+
+    def set_clock(self, seconds: int) -> None:
+        self._raw.execute(
+            f"create or replace function relet.lease_clock() returns bigint language sql as 'select {seconds * SECOND}'"
+        )
+
+
+@pytest.fixture
+def stage(raw: Raw, url: str) -> Stage:
+    return Stage(raw, url)
+
+
+@pytest.fixture
+def proxy(url: str) -> Iterator[PostgresProxy]:
+    with PostgresProxy(url) as proxy:
+        yield proxy
+
+
+def server(url: str, name: str) -> Address:
+    address = Address.parse(url)
+    return replace(address, conninfo=make_conninfo(address.conninfo, application_name=name))
+
+
+def test_a_promotion_is_noticed_within_a_minute_though_nothing_fails(stage: Stage, url: str):
+    clock, one, two = ManualClock(), server(url, "one"), server(url, "two")
+    stage.promote(9, "one")
+    hosts = Hosts((one, two), clock)
+    until(lambda: hosts.primary() == one)
+
+    stage.promote(10, "two")
+    until(lambda: clock.advance(REFRESH_US) or hosts.has_passed(9))
+
+    assert hosts.primary() == two
+
+
+def test_a_deposed_primary_is_refused_while_its_successor_is_away_but_not_for_ever(
+    stage: Stage, url: str, proxy: PostgresProxy
+):
+    clock, one, two = ManualClock(), server(url, "one"), server(proxy.url, "two")
+    stage.promote(2, "two")
+    hosts = Hosts((one, two), clock)
+    until(lambda: hosts.primary() == two)
+    proxy.refuse()
+    hosts.doubt()
+
+    with pytest.raises(psycopg.OperationalError, match="deposed, on timeline 1 after 2"):
+        hosts.primary()
+    clock.advance(MEMORY_US + 1)
+    assert hosts.primary() == one
+
+
+def test_a_silent_host_is_not_waited_for(url: str, proxy: PostgresProxy, open_store: Open):
+    proxy.blackhole()
+
+    assert open_store(both(proxy.url, url, "?connect_timeout=3600")).now() > 0
+
+
+@pytest.mark.parametrize("skew", [600, -600])
+@pytest.mark.parametrize("pooled", [False, True])
+def test_a_lease_lapses_one_lease_after_a_promotion_whatever_the_new_clock_says(
+    stage: Stage, url: str, open_store: Open, monkeypatch: pytest.MonkeyPatch, skew: int, pooled: bool
+):
+    monkeypatch.setattr(contact, "POOLED_US", -1)
+    stage.set_clock(1000)
+    store = open_store(f"{url}?pooler={int(pooled)}")
+    put_new(store)
+    worker = Worker(store, lease_us=90 * SECOND)
+    worker.take()
+
+    stage.promote(2)
+    stage.set_clock(1000 + skew)
+    if not pooled:  # a connection to a pooler outlasts the server behind it
+        store.link.close()
+
+    assert store.listen(worker.id).live
+    stage.set_clock(1089 + skew)
+    assert open_store().reclaim_expired() == []
+    stage.set_clock(1090 + skew)
+    assert [one.returned for one in open_store().reclaim_expired()] == [1]
+
+
+def test_a_server_that_does_not_tell_its_timeline_is_used(
+    stage: Stage, raw: Raw, url: str, proxy: PostgresProxy, open_store: Open
+):
+    raw.execute("drop table public.timelines")
+
+    with closing(open_store(both(proxy.url, url))) as store:
+        assert put_new(store) == Worker(store).take().job_id
+
+
+@pytest.mark.parametrize(
+    ("place", "hosts"),
+    [
+        ("a/db", ["a"]),
+        ("a,b:6432/db", ["a", "b:6432"]),
+        ("a,b/db?port=7", ["a:7", "b:7"]),
+        ("/db?host=/run/a,::1&port=1,2", ["/run/a:1", "[::1]:2"]),
+    ],
+)
+def test_a_url_is_split_into_its_hosts(place: str, hosts: list[str]):
+    assert [one.host for one in Address.parse(f"postgresql://{place}").servers()] == hosts
+
+
+@pytest.mark.parametrize(
+    ("wanted", "expected"),
+    [
+        ("", (0, 0)),
+        ("PG1", (1, 1)),
+        ("gone", (1, 0)),
+        ("*", (1, 2)),
+        ('ANY 2 (pg1, "pg-2")', (2, 2)),
+        ("2 (pg1,x)", (2, 1)),
+    ],
+)
+def test_synchronous_standbys_are_counted_as_the_server_does(wanted: str, expected: tuple[int, int]):
+    assert confirmations(wanted, ["pg1", "pg-2"]) == expected

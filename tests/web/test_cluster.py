@@ -1,0 +1,28 @@
+"""The health of nodes over HTTP."""
+
+from collections.abc import Callable
+from contextlib import closing
+
+from starlette.testclient import TestClient
+
+from relet import App
+from relet.web.site import make_site
+from tests.support.proxy import PostgresProxy
+
+
+def test_strangers_learn_no_addresses(app: App, closed_site: TestClient, bearer: Callable[..., dict[str, str]]):
+    viewer, expected = bearer(), app.cluster_health()
+
+    assert closed_site.get("/cluster/health").json() == {"is_healthy": True, "node_count": 1, "has_leader": True}
+    assert closed_site.get("/api/v1/cluster/health").status_code == 401
+    for path in ("/cluster/health", "/api/v1/cluster/health"):
+        assert closed_site.get(path, headers=viewer).json()["leader"] == expected.leader
+    assert expected.summary in closed_site.get("/admin/workers/nodes", headers=viewer).text
+
+
+def test_it_answers_while_the_store_does_not(pg_url: str):
+    with PostgresProxy(pg_url) as proxy, closing(App(proxy.url)) as app, TestClient(make_site(app).asgi) as site:
+        proxy.refuse()
+        answer = site.get("/cluster/health", headers={"authorization": "Bearer unknown"})
+
+    assert (answer.status_code, answer.json()) == (503, {"is_healthy": False, "node_count": 0, "has_leader": False})
