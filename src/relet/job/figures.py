@@ -74,7 +74,7 @@ _TO = {
 
 def came_to(ended: Ended, to: State) -> Came:
     """What a run that ended so, and whose job is in this state now, came to."""
-    return _TO.get(to) or (Came.SNOOZED if ended is Ended.SNOOZE else Came.FAILED)
+    return _TO.get(to) or (Came.SNOOZED if ended in (Ended.SNOOZE, Ended.WAIT) else Came.FAILED)
 
 
 def place_of(came: Came) -> int:

@@ -38,6 +38,10 @@ class Flag(IntFlag):
     """It names an address that is told of its end."""
     MERGED = 256
     """Several calls stand behind it, each with its own parents: it is skipped only when a parent of each has failed."""
+    FLOW = 512
+    """It has records of steps: no other call takes its place, and when it is due it returns to the head of its lane."""
+    UNDO = 1024
+    """It undoes a flow: purges spare it, and it is erased when it is not needed."""
 
 
 class ParentEnd(StrEnum):
@@ -108,6 +112,8 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     lifted_us: int | None = None
     """Bounds that are no longer than this hold no more, be they its own or those of its task: a person has put it off, or
     retried it, so that it runs."""
+    flow: str | None = None
+    """The flow that waits for it: its id in hexadecimal."""
 
     def bound(self, own_us: int | None, of_task_us: int | None) -> int | None:
         """So long after its enqueue, if that is bounded still."""

@@ -67,6 +67,8 @@ class Ended(StrEnum):
     TIMEOUT = "timeout"
     RETRY_LATER = "retry_later"
     SNOOZE = "snooze"
+    WAIT = "wait"
+    """A flow has left its worker until a time, an event or the end of its jobs."""
     REJECT = "reject"
     CANCEL = "cancel"
     EXPIRE = "expire"

@@ -175,7 +175,7 @@ def _destination(counters: Counters, outcome: Outcome, policy: Policy) -> tuple[
             return State.CANCELLED, None
         case Ended.RELEASE:
             return State.READY, None
-        case Ended.SNOOZE:
+        case Ended.SNOOZE | Ended.WAIT:
             return State.SCHEDULED, None
         case Ended.REJECT:
             return State.DEAD, DeadReason.REJECTED

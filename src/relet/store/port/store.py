@@ -17,6 +17,7 @@ from relet.job.job import Claim, ClaimKey, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.store.port.access import AccessPort
+from relet.store.port.flows import FlowPort
 from relet.store.port.insights import Insights
 from relet.store.port.leadership import LeadershipPort
 from relet.store.port.limits import LimitPort
@@ -116,7 +117,7 @@ Known = Sequence[ClaimKey] | None
 """Claims, as (job, epoch), that a caller asks about; None: about all that stand."""
 
 
-class Store(LimitPort, SchedulePort, LeadershipPort, WebhookPort, AccessPort, MetricsPort, Protocol):
+class Store(FlowPort, LimitPort, SchedulePort, LeadershipPort, WebhookPort, AccessPort, MetricsPort, Protocol):
     """One connection to the place where jobs are kept."""
 
     url: str

@@ -40,6 +40,7 @@ _TYPES = {
     **dict.fromkeys(("failures", "proved", "trips", "status"), "int8"),
     **dict.fromkeys(("ready", "running", "scheduled", "waiting", "healthy", "failing"), "int8"),
     **dict.fromkeys(("by_at", "by_queue", "by_task", "by_model", "by_tenant", "by_kind"), "int8"),
+    **dict.fromkeys(("round", "tries", "doubt", "pending"), "int8"),
     **dict.fromkeys(COLUMNS, "int8"),
     "percent": "float8",
 }

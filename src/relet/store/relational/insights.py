@@ -9,6 +9,7 @@ from relet.job.why.jobs import JobSituation
 from relet.job.why.schedule import ScheduleSituation
 from relet.store.dependencies.reading import DependencyReading
 from relet.store.engine.link import Link, Tx
+from relet.store.flows.reading import FlowReading
 from relet.store.jobs.dead import DeadReading
 from relet.store.jobs.listing import JobReading
 from relet.store.jobs.muting import MutedReading
@@ -31,6 +32,7 @@ from relet.store.schedules.why_facts import schedule_situation_of
 class RelationalInsights(
     JobReading,
     DeadReading,
+    FlowReading,
     MutedReading,
     QueueReading,
     DependencyReading,

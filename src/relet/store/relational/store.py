@@ -36,6 +36,7 @@ from relet.store.port.insights import Insights
 from relet.store.port.records import Enqueued, Lane, LimitedQueue, Notes, Turned, Want
 from relet.store.port.store import Bell, Effects, Transaction
 from relet.store.relational.access import AccessVerbs
+from relet.store.relational.flows import FlowVerbs
 from relet.store.relational.insights import RelationalInsights
 from relet.store.relational.leadership import LeadershipVerbs
 from relet.store.relational.webhooks import WebhookVerbs
@@ -63,6 +64,7 @@ class RelationalStore(
     Outages,
     AccessVerbs,
     AwaitedVerbs,
+    FlowVerbs,
     ABC,
 ):
     """See `relet.store.port.store.Store` for what each verb promises."""

@@ -1,5 +1,107 @@
 -- Durable flows.
 
+-- A job that has records. Events count for it from `since_at` on. `released`: it is dead, and its undo job was let go.
+-- An undo job has a row too, which names the flow that it `undoes`.
+create table relet.flow (
+    job_id uuid not null primary key,
+    round integer not null, since_at bigint not null,
+    undo_id uuid, released integer not null, undoes uuid
+);
+
+-- What a flow has asked for. `pending`: 1, its answer is to be looked for; 2, its flow is to be woken.
+-- `fatal`: the flow died of it.
+create table relet.step (
+    job_id uuid not null, round integer not null, name text collate "C" not null, key text collate "C" not null,
+    seq integer not null, kind text not null, state text not null,
+    started_at bigint not null, ended_at bigint, due_at bigint,
+    tries integer not null, doubt integer not null, pending integer not null, fatal integer not null default 0,
+    task text, undo text, child_id uuid, batch_id uuid,
+    event_id uuid, said_at bigint, said_by text not null default '',
+    error_kind text not null, error text not null, stack text not null, args text, value text,
+    primary key (job_id, round, name, key)
+);
+create index step_waits on relet.step (name) where kind = 'wait' and state = 'open';
+create index step_children on relet.step (child_id) where state = 'open' and child_id is not null;
+create index step_batches on relet.step (batch_id) where state = 'open' and batch_id is not null;
+create index step_pending on relet.step (pending) where pending > 0;
+
+-- What `app.emit` has said. `told`: the waits that there were at its commit have been answered.
+create table relet.event (
+    id uuid not null primary key,
+    name text collate "C" not null, said_at bigint not null, said_by text not null, told integer not null, value text not null
+);
+create index event_named on relet.event (name, said_at, id);
+create index event_untold on relet.event (id) where told = 0;
+
+-- As before, but a day of which too many jobs must stay (flows that sleep) does not hold up the days after it.
+create or replace function relet.retire(older_us bigint, most integer) returns bigint language plpgsql
+    security definer set search_path = pg_catalog, pg_temp
+    set enable_seqscan = on set enable_sort = on set enable_hashjoin = on set plan_cache_mode = auto as $$
+declare
+    since bigint := relet.now_us() - older_us;
+    day text;
+    low uuid;
+    high uuid;
+    total bigint;
+    kept uuid[];
+    fits boolean := false;
+begin
+    for day in select right(c.relname, 8) from pg_inherits i join pg_class c on c.oid = i.inhrelid
+               where i.inhparent = 'relet.job'::regclass and c.relname ~ '^job_[0-9]{8}$' order by 1 loop
+        low := relet.day_id(extract(epoch from to_date(day, 'YYYYMMDD'))::bigint * 1000000);
+        high := relet.day_id((extract(epoch from to_date(day, 'YYYYMMDD'))::bigint + 86400) * 1000000);
+        if high > relet.day_id(since) or not pg_try_advisory_xact_lock(hashtext('relet retire'), 'relet.job'::regclass::integer) then
+            return null;
+        end if;
+        fits := (select count(*) from (select relet.staying(low, high, since) limit most + 1) s) <= most;
+        exit when fits;
+    end loop;
+    if not fits then
+        return null;
+    end if;
+    execute format('select count(*) from relet.%I', 'job_' || day) into total;
+    perform set_config('lock_timeout', '1000', true);
+    lock table relet.job, relet.finished in access exclusive mode;
+    kept := array(select relet.staying(low, high, since));
+    execute format('alter table relet.job detach partition relet.%I', 'job_' || day);
+    execute format('alter table relet.finished detach partition relet.%I', 'finished_' || day);
+    execute format('insert into relet.job select * from relet.%I where id = any($1)', 'job_' || day) using kept;
+    execute format('insert into relet.finished_other select * from relet.%I where job_id = any($1)', 'finished_' || day) using kept;
+    execute format('drop table relet.%I, relet.%I', 'job_' || day, 'finished_' || day);
+    insert into relet.retired values (low, high) on conflict do nothing;
+    return total - cardinality(kept);
+end $$;
+
+-- As before, and the records of flows.
+create or replace function relet.sweep_retired(most integer) returns bigint language plpgsql
+    security definer set search_path = pg_catalog, pg_temp as $$
+declare
+    gone relet.retired;
+    kind text;
+    owner text;
+    part bigint;
+    total bigint := 0;
+    more boolean := false;
+begin
+    select * into gone from relet.retired order by low limit 1 for update skip locked;
+    if not found then
+        return 0;
+    end if;
+    foreach kind in array array['attempt', 'log_line', 'usage', 'control', 'edge', 'step', 'flow'] loop
+        owner := case kind when 'edge' then 'child_id' else 'job_id' end;
+        execute format('delete from relet.%I where ctid = any(array(select h.ctid from relet.%I h where h.%I >= $1 and h.%I < $2
+                        and not exists (select 1 from relet.job j where j.id = h.%I) limit $3))', kind, kind, owner, owner, owner)
+        using gone.low, gone.high, most;
+        get diagnostics part = row_count;
+        total := total + part;
+        more := more or part = most;
+    end loop;
+    if not more then
+        delete from relet.retired where low = gone.low;
+    end if;
+    return total;
+end $$;
+
 
 
 -- Order by key.

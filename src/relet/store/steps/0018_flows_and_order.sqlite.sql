@@ -1,5 +1,38 @@
 -- Durable flows.
 
+-- A job that has records. Events count for it from `since_at` on. `released`: it is dead, and its undo job was let go.
+-- An undo job has a row too, which names the flow that it `undoes`.
+create table relet.flow (
+    job_id blob not null primary key,
+    round integer not null, since_at integer not null,
+    undo_id blob, released integer not null, undoes blob
+) without rowid, strict;
+
+-- What a flow has asked for. `pending`: 1, its answer is to be looked for; 2, its flow is to be woken.
+-- `fatal`: the flow died of it.
+create table relet.step (
+    job_id blob not null, round integer not null, name text not null, key text not null,
+    seq integer not null, kind text not null, state text not null,
+    started_at integer not null, ended_at integer, due_at integer,
+    tries integer not null, doubt integer not null, pending integer not null, fatal integer not null default 0,
+    task text, undo text, child_id blob, batch_id blob,
+    event_id blob, said_at integer, said_by text not null default '',
+    error_kind text not null, error text not null, stack text not null, args text, value text,
+    primary key (job_id, round, name, key)
+) without rowid, strict;
+create index relet.step_waits on relet.step (name) where kind = 'wait' and state = 'open';
+create index relet.step_children on relet.step (child_id) where state = 'open' and child_id is not null;
+create index relet.step_batches on relet.step (batch_id) where state = 'open' and batch_id is not null;
+create index relet.step_pending on relet.step (pending) where pending > 0;
+
+-- What `app.emit` has said. `told`: the waits that there were at its commit have been answered.
+create table relet.event (
+    id blob not null primary key,
+    name text not null, said_at integer not null, said_by text not null, told integer not null, value text not null
+) without rowid, strict;
+create index relet.event_named on relet.event (name, said_at, id);
+create index relet.event_untold on relet.event (id) where told = 0;
+
 
 
 -- Order by key.

@@ -1,0 +1,1 @@
+"""Flows: their records, what wakes them, and their undo jobs."""

@@ -1,0 +1,76 @@
+"""How an event, or the end of a child job, reaches the flow that waits for it.
+
+Each side leaves a mark in the transaction in which it writes, and a mark is seen to in a later one. So of two that write at the
+same time, the one who commits last finds the other; nobody waits for an open transaction; and a crash loses nothing.
+
+    event.told = 0       a new event                             `tell`: answer the waits for it
+    step.pending = 1     a new wait, or a child that has ended   `check`: look for its answer
+    step.pending = 2     an answer                               `wake`: make its flow due, once that does not run
+"""
+
+from __future__ import annotations
+
+from relet.job.steps import StepKind
+from relet.store.engine.link import Tx
+from relet.store.engine.script import Step, Steps
+from relet.store.flows.reading import address
+from relet.store.port.flows import NewEvent
+
+_ANSWERED = {"pending": 2}
+
+
+def keep_event(event: NewEvent) -> Steps[int]:
+    """Write it and lock nothing, for a transaction that may stay open. Returns how many waits there are for it now."""
+    yield Step("event_new", [event._asdict()])
+    return len((yield Step("event_waits", [{"id": event.id, "limit": 2**31}], fetch=True)))
+
+
+def tell(tx: Tx, event_id: bytes, limit: int, *, committed: bool = True) -> tuple[int, int]:
+    """Answer waits for an event. Returns how many were found, and for how many of them it was the first answer."""
+    waits = sorted(tx.all("event_waits", id=event_id, limit=limit))
+    answers = tx.each("step_answer_event", [address(row) | _ANSWERED for row in waits]) if waits else []
+    if committed and len(waits) < limit:
+        tx.run("event_told", id=event_id)
+    return len(waits), sum(by == event_id for (by,) in answers)
+
+
+def tell_untold(tx: Tx, limit: int) -> int:
+    """The same for events whose emitter could not. Returns how much there was to do."""
+    done = 0
+    for (event_id,) in tx.all("event_untold", limit=limit):
+        done += max(1, tell(tx, event_id, limit)[0])
+        if done >= limit:
+            break
+    return done
+
+
+def check(tx: Tx, limit: int) -> int:
+    """Look for the answers of marked rows. Returns how many there were."""
+    found = tx.all("step_unchecked", limit=limit)
+    if found:
+        tx.many("step_unmark", [address(row) for row in found])
+    if waits := [address(row) | _ANSWERED for row in found if row[4] == StepKind.WAIT]:
+        tx.each("step_answer_event", waits)
+    if children := [address(row) | {"child_id": row[5]} for row in found if row[5] is not None]:
+        tx.many("step_answer_child", children)
+    return len(found)
+
+
+def wake(tx: Tx, limit: int) -> int:
+    """Make flows due that have answers. Returns how many answers there were."""
+    found = tx.all("step_answered", limit=limit)
+    if found:
+        tx.many("step_unmark", [address(row) for row in found])
+    if flows := sorted({job_id for job_id, *_, others_open in found if not others_open}):
+        tx.many("flow_wake", [{"job_id": job_id} for job_id in flows])
+    return len(found)
+
+
+def forget_events(tx: Tx, older_us: int, limit: int) -> int:
+    """Remove events that were said so long ago, and before every job that may still ask for one. Returns how many."""
+    old = tx.all("event_oldest", older_us=older_us, limit=limit)
+    horizon = tx.all("event_horizon")[0][0] if old else None
+    rows = [{"id": event_id} for event_id, said_at in old if horizon is None or said_at < horizon]
+    if rows:
+        tx.many("erase_event", rows)
+    return len(rows)

@@ -1,0 +1,80 @@
+"""Flows and their records, as they are read."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from relet.job.state import State
+from relet.job.steps import StepKey, StepKind, StepRow, StepState
+from relet.store.engine.link import Link, Row, Tx
+from relet.store.port.flows import FlowFilter, FlowRow
+from relet.store.port.page import ANY_TEXT, LAST_ID, page_size
+
+
+class FlowReading:
+    """See `relet.store.port.flows.FlowInsights`."""
+
+    _link: Link
+
+    def flow(self, job_id: bytes) -> FlowRow | None:
+        with self._link.read() as tx:
+            return next(iter(flows_among(tx, [job_id])), None)
+
+    def flows(self, wanted: FlowFilter) -> list[FlowRow]:
+        with self._link.read() as tx:
+            page = tx.all(
+                "flow_page",
+                before=wanted.before or LAST_ID,
+                task=wanted.task,
+                done=int(wanted.finished),
+                name_like=re.sub("[!%_]", r"!\g<0>", wanted.waiting_for).replace("*", "%"),
+                limit=page_size(wanted.limit),
+            )
+            return flows_among(tx, [job_id for (job_id,) in page])
+
+    def steps(self, job_id: bytes, *, only_open: bool = False) -> list[StepRow]:
+        with self._link.read() as tx:
+            rows = tx.all("step_all", job_id=job_id, state=StepState.OPEN.value if only_open else ANY_TEXT)
+        return sorted(map(step_of, rows), key=lambda row: (row.round, row.seq))
+
+    def steps_named(self, job_id: bytes, round_: int, keys: Sequence[StepKey]) -> list[StepRow]:
+        with self._link.read() as tx:
+            return [step_of(row) for row in tx.each("step_one", [address((job_id, round_, *key)) for key in keys])]
+
+
+def flows_among(tx: Tx, job_ids: Iterable[bytes]) -> list[FlowRow]:
+    """Those of these jobs that have records."""
+    rows = tx.each("flow_one", [{"job_id": job_id} for job_id in job_ids])
+    if not rows:
+        return []
+    asked = [{"job_id": job_id} for row in rows for job_id in (row[0], row[5]) if job_id is not None]
+    states = {job_id: State(state) for state, job_id in tx.each("job_stands", asked)}
+    return [
+        FlowRow(
+            job_id,
+            task,
+            queue,
+            states[job_id],
+            created_at,
+            round_,
+            undo_id if undo_id in states else None,
+            states.get(undo_id),
+            undoes,
+            bool(released),
+        )
+        for job_id, task, queue, created_at, round_, undo_id, undoes, released in rows
+        if job_id in states
+    ]
+
+
+def step_of(row: Row) -> StepRow:
+    """A row of `step_all` or `step_one`."""
+    job_id, round_, name, key, seq, kind, state, *rest = row
+    return StepRow(job_id, round_, name, key, seq, StepKind(kind), StepState(state), *rest)
+
+
+def address(row: Row) -> dict[str, Any]:
+    """The primary key of a record, with which this row begins, as parameters."""
+    return {"job_id": row[0], "round": row[1], "name": row[2], "key": row[3]}

@@ -1,0 +1,78 @@
+"""The undo job of a flow, and what it means for those who retry or delete the flow."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from relet.errors import Refused
+from relet.job.ids import id_text
+from relet.job.job import Flag
+from relet.job.state import State
+from relet.store.engine.link import Tx
+from relet.store.flows.reading import flows_among
+from relet.store.port.flows import FlowRow
+
+
+def enqueue_undo(tx: Tx, undo_ids: Mapping[bytes, bytes]) -> None:
+    """Give these flows, whose claims are held, their undo jobs, unless they have them."""
+    named = tx.each("undo_name", [{"job_id": flow, "id": undo} for flow, undo in sorted(undo_ids.items())])
+    rows = [{"job_id": flow, "id": undo, "flags": int(Flag.PARENT)} for flow, undo in named]
+    if rows:
+        for name in ("undo_job", "undo_flow", "undo_waiting", "undo_edge", "flow_flag"):
+            tx.many(name, rows)
+
+
+def give_up(tx: Tx, job_ids: Iterable[bytes]) -> None:
+    """These flows die of their own will: those that have something to undo do not hold their undo jobs."""
+    for (job_id,) in tx.each("undo_needed", [{"job_id": job_id} for job_id in sorted(job_ids)]):
+        unhold(tx, job_id)
+
+
+def unhold(tx: Tx, job_id: bytes) -> bool:
+    """Let the undo job of this flow hear that it is dead. False: it has none that is held."""
+    return bool(tx.all("undo_unhold", job_id=job_id)) and tx.run("undo_released", job_id=job_id) > 0
+
+
+def refuse_retry(flow: FlowRow, *, other_arguments: bool = False) -> None:
+    """Raise Refused if this dead flow cannot be retried now."""
+    name = f"Flow {id_text(flow.job_id)}"
+    if other_arguments:
+        raise Refused(
+            f"{name} cannot be retried with other arguments: its recorded steps belong to the old ones. Nothing was "
+            "changed. Retry it as it is, or enqueue a new one."
+        )
+    if flow.released and flow.undo_id is not None and flow.undo_state is not State.SUCCEEDED:
+        raise Refused(
+            f"{name} is being undone: its undo job {id_text(flow.undo_id)} is {flow.undo_state}. Nothing was changed. "
+            "Retry the flow when that job has succeeded, or enqueue a new one."
+        )
+
+
+def reopen(tx: Tx, flow: FlowRow) -> list[bytes]:
+    """A dead flow is retried: from the start if it was undone, else at what it died of. Returns the child jobs among that."""
+    if flow.released:
+        tx.run("flow_next_round", job_id=flow.job_id)
+        return []
+    if flow.undo_state is not State.WAITING:  # somebody has cancelled it: the next record brings a new one
+        tx.run("flow_without_undo", job_id=flow.job_id)
+    children = [child for (child,) in tx.all("step_reopen", job_id=flow.job_id, round=flow.round) if child is not None]
+    tx.run("step_undue", job_id=flow.job_id)
+    return children
+
+
+def refuse_delete(tx: Tx, job_id: bytes) -> None:
+    """Raise Refused if this is a flow whose records its undo job still needs."""
+    for flow in flows_among(tx, [job_id]):
+        if flow.undo_id is None or flow.undo_state in (State.SUCCEEDED, State.CANCELLED):
+            continue
+        undo = id_text(flow.undo_id)
+        if flow.undo_state is not State.WAITING:
+            raise Refused(
+                f"Flow {id_text(job_id)} is being undone: its undo job {undo} is {flow.undo_state}. It was not deleted. "
+                "Delete it when that job has succeeded."
+            )
+        if tx.all("undo_needed", job_id=job_id):
+            raise Refused(
+                f"Flow {id_text(job_id)} has steps that were not undone. It was not deleted. Undo them first (relet dead "
+                f"undo {id_text(job_id)}), or let them stand (relet jobs cancel {undo})."
+            )

@@ -1,0 +1,108 @@
+"""The verbs of flows, over any link."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from contextlib import suppress
+
+from relet.clock import Clock
+from relet.errors import Refused, StoreError
+from relet.job.ids import id_text
+from relet.job.job import NewBatch, NewJob
+from relet.job.state import State
+from relet.job.textsafe import storable
+from relet.store.dependencies.consequences import consequences, tell_children
+from relet.store.engine.contention import repeated
+from relet.store.engine.drive import drive
+from relet.store.engine.link import Link
+from relet.store.flows.delivery import check, keep_event, tell, tell_untold, wake
+from relet.store.flows.reading import flows_among
+from relet.store.flows.recording import write_records
+from relet.store.flows.undo import unhold
+from relet.store.jobs.enqueue import script
+from relet.store.port.flows import NewEvent
+from relet.store.port.records import Enqueued
+from relet.store.port.step_records import Recorded, StepRecord
+
+TOLD = 500
+"""Waits that are answered in one transaction."""
+
+
+class FlowVerbs(ABC):
+    """See `relet.store.port.flows.FlowPort`."""
+
+    _link: Link
+    real: Clock
+
+    @abstractmethod
+    def _tie_new(self, jobs: Sequence[NewJob], answers: Sequence[Enqueued] = ()) -> None:
+        """What an enqueue does after its commit."""
+
+    @repeated
+    def record_steps(
+        self,
+        session_id: bytes,
+        records: Sequence[StepRecord],
+        jobs: Sequence[NewJob] = (),
+        batches: Sequence[NewBatch] = (),
+    ) -> list[Recorded]:
+        with self._link.write() as tx:
+            tx.all("session_hold", session_id=session_id)
+            recorded = write_records(tx, session_id, records)
+            if not jobs or recorded[0].row is None:
+                return recorded
+            answers = drive(tx, script(jobs, batches))
+        self._tie_new(jobs, answers)
+        return recorded
+
+    @repeated
+    def emit(self, event: NewEvent) -> int:
+        with self._link.write() as tx:
+            if self._link.lasts:
+                return drive(tx, keep_event(event))
+            tx.run("event_new", **event._asdict())
+            _, answered = tell(tx, event.id, TOLD, committed=False)
+        with suppress(StoreError):  # what this cannot do now, the chore will
+            found = TOLD
+            while found == TOLD:
+                with self._link.write() as tx:
+                    wake(tx, TOLD)  # first: it must see only answers that are committed
+                    found, first = tell(tx, event.id, TOLD)
+                answered += first
+        return answered
+
+    def deliver(self, limit: int) -> int:
+        with self._link.read() as tx:
+            events, marks = tx.all("delivery_due")[0]
+        most = 0
+        for stage, due in ((tell_untold, events), (check, marks), (wake, events or marks)):
+            if due:
+                with self._link.write() as tx:
+                    most = max(most, stage(tx, limit))
+        return most
+
+    @repeated
+    def undo_dead(self, job_id: bytes, by: str) -> bytes | None:
+        with self._link.write() as tx:
+            if not tx.each("dead_hold", [{"job_id": job_id}]):
+                return None
+            flow = next(iter(flows_among(tx, [job_id])), None)
+            if flow is None or not unhold(tx, job_id):
+                why = "is undone already, or is being undone" if flow and flow.released else "has nothing to undo"
+                raise Refused(f"Job {id_text(job_id)} {why}. Nothing was changed.")
+            tx.many("retry_noted", [{"job_id": job_id, "message": storable(f"undone by {by}")}])
+            drive(tx, consequences(drive(tx, tell_children({job_id: State.DEAD.value}))))
+            return flow.undo_id
+
+    def sweep_flows(self, after: bytes, limit: int) -> bytes | None:
+        with self._link.read() as tx:
+            page = tx.all("flow_sweep", past=after, limit=limit)
+            ended = tx.all("step_overlooked", past=after, least=page[-1][0]) if page else []
+        gone = [{"job_id": job_id} for job_id, there in page if not there]
+        children = [{"child_id": child} for (child,) in sorted(ended)]
+        for name, rows in (("erase_steps", gone), ("erase_flow", gone), ("step_child_ended", children)):
+            if rows:
+                with self._link.write() as tx:
+                    tx.many(name, rows)
+        return page[-1][0] if len(page) == limit else None
