@@ -51,6 +51,8 @@ THINGS = (
     Thing("routine", type(_APP.routines["a"]), ""),
     Thing("app.schedules", type(_APP.schedules), ""),
     Thing("schedule", type(_APP.schedules["a"]), ""),
+    Thing("app.lines", type(_APP.lines), "Lines of order keys", "order"),
+    Thing("line", type(_APP.lines["a"]), ""),
     Thing("app.limits", type(_APP.limits), "Limits", "queues"),
     Thing("limit", type(_APP.limits["a"]), ""),
     Thing("app.breakers", type(_APP.breakers), "Circuit breakers", "circuit-breakers"),

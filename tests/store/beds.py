@@ -29,6 +29,7 @@ class Bed(ABC):
         *("waiting", "edge", "batch", "member"),
         *("schedule", "firing", "share", "weight"),
         *("gate", "slot"),
+        *("order_line", "order_arrival"),
         *("breaker", "probe"),
         *("token", "visit", "audit", "once"),
         *("spend", "budget", "budget_use"),

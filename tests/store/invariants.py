@@ -17,6 +17,7 @@ from tests.store.beds import Bed
 LIVE = ("waiting", "scheduled", "ready", "running")
 GOING_ON = ("waiting", "ready", "running")
 PLACES = (*LIVE, "dead", "finished")
+BEHIND_HEAD = 2
 _COMMON = "job_id, epoch"
 _JOB = "id, task, queue, priority, options, needs"
 
@@ -160,7 +161,7 @@ def _check_edges(found: _Found) -> None:
         if outcome is None:
             open_edges[child] += 1
             assert child in waiting, f"{name} is open, and its child does not wait (I10)"
-            if waiting[child][1]:
+            if waiting[child][1] == 1:
                 where = [place for place in PLACES if parent in found.places[place]]
                 lives = parent in open_batches or where[:1] in ([p] for p in LIVE) or (hold and where == ["dead"])
                 assert lives, f"{name} waits for what has ended (I10)"
@@ -171,7 +172,7 @@ def _check_edges(found: _Found) -> None:
             fits = several or satisfied(need, outcome)
             assert fits, f"{name} was not as it needs ({outcome}), and it was not skipped (I10)"
     for child, (count, told) in waiting.items():
-        assert count == open_edges[child], (
+        assert count == open_edges[child] + (told == BEHIND_HEAD), (
             f"waiting job {child.hex()} counts {count} of {open_edges[child]} edges (I10)"
         )
         assert count > 0 or not told or child in found.lined, f"job {child.hex()} waits for nothing (I10)"

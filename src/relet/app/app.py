@@ -18,6 +18,7 @@ from relet.app.handles import Job
 from relet.app.inbound import Hook, Received, hook_of, sender_of
 from relet.app.jobs import Jobs
 from relet.app.limits import SharedLimits
+from relet.app.lines import OrderLines
 from relet.app.mocks import answered_by
 from relet.app.on_dead import DeadHooks, H
 from relet.app.options import TaskOptions, check_names
@@ -92,6 +93,7 @@ class App(Produces, DeclaresModules):
         self.leases = Leases(self)
         self.routines = Routines(self)
         self.limits = SharedLimits(self)
+        self.lines = OrderLines(self)
         self.schedules = Schedules(self)
         self.breakers = Breakers(self)
         self.webhooks = Webhooks(self)

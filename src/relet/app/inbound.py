@@ -32,6 +32,11 @@ class Received(msgspec.Struct, frozen=True):
     headers: dict[str, str]
     """Headers by names in lower case, without those that carry credentials."""
 
+    @property
+    def data(self) -> Any:
+        """`json()`, for key templates: `order="account:{event.data.account}"`."""
+        return self.json()
+
     def json(self) -> Any:
         """The body, decoded: JSON, also as the field `payload` of a form, which is how GitHub sends it unless told otherwise; of
         another form its fields. Raises ValueError."""

@@ -11,6 +11,7 @@ from uuid import UUID
 import msgspec
 
 from relet.app.limit import AskedLimit, Limit, asked
+from relet.app.order_options import OrderOnDead, check_order, with_order
 from relet.errors import DefinitionError, UsageError
 from relet.job.breaker import Breaker
 from relet.job.duration import Duration, to_bytes, to_us
@@ -74,6 +75,8 @@ class TaskSpec(msgspec.Struct, frozen=True):
     breaker: Breaker | None = None
     idle_us: int | None = None
     """Of a continuous routine: a run calls the function again and again, with such a pause between."""
+    order: KeyTemplate | None = None
+    order_on_dead: OrderOnDead = "hold"
 
 
 class TaskOptions(TypedDict, total=False):
@@ -102,6 +105,10 @@ class TaskOptions(TypedDict, total=False):
     rerun: bool
     """The last call with this key counts: a job that waits takes its arguments, and behind one that runs there is one more run.
     So it is with `debounce`, unless you say False."""
+    order: str
+    """A key template, such as "account:{account_id}": jobs with one key run one at a time, in the order of their commits."""
+    order_on_dead: OrderOnDead
+    """When such a job dies, those behind it wait for somebody's decision (hold, the default), or go on (continue)."""
     limits: Sequence[Limit]
     """Limits that its jobs share with others, by name and key."""
     fair_by: str
@@ -151,6 +158,9 @@ class CallOptions(TypedDict, total=False):
     requires: Mapping[str, Scalar] | None
     fair_by: str | Literal[False] | None
     """A template of the tenant; False: of none, whatever the task says."""
+    order: str | Literal[False] | None
+    """A template of the order key; False: in no order, whatever the task says."""
+    order_on_dead: OrderOnDead | None
     notify: str | None
     """An address that is told of the job's end: https://…"""
     after: Parent | Iterable[Parent] | None
@@ -180,6 +190,8 @@ class CallSpec(msgspec.Struct, frozen=True):
     after: tuple[bytes, ...] = ()
     """The ids of those that it comes after."""
     on_dep_failure: OnDepFailure = "skip"
+    order: KeyTemplate | Literal[False] | None = None
+    order_on_dead: OrderOnDead | None = None
 
 
 def check_names(verb: str, known: type[Any], given: Mapping[str, object]) -> None:
@@ -193,7 +205,8 @@ def check_names(verb: str, known: type[Any], given: Mapping[str, object]) -> Non
 def spec_of(task: str, signature: inspect.Signature, given: TaskOptions) -> TaskSpec:
     """The policy that these options declare. Raises `DefinitionError`, which names the task."""
     try:
-        spec = _spec(task, signature, given)
+        spec = with_order(_spec(task, signature, given), task, signature, given)
+        check_order(spec.order, spec.on_conflict, spec.rerun)
     except DefinitionError:
         raise
     except UsageError as flaw:
@@ -256,7 +269,7 @@ def call_spec(before: CallSpec, task: str, signature: inspect.Signature, given: 
     template = KeyTemplate.parse(unique, signature, task) if isinstance(unique, str) else unique
     fair_by = given.get("fair_by")
     tenant = KeyTemplate.parse(fair_by, signature, task) if isinstance(fair_by, str) else fair_by
-    return CallSpec(
+    said = CallSpec(
         queue=before.queue if queue is None else queue_name(queue),
         priority=before.priority if priority is None else to_priority(priority),
         needs=before.needs if needs is None else tokens(needs),
@@ -272,7 +285,10 @@ def call_spec(before: CallSpec, task: str, signature: inspect.Signature, given: 
         tx=before.tx if tx is None else tx,
         after=before.after if given.get("after") is None else _parents(given.get("after")),
         on_dep_failure=_on_dep_failure(given.get("on_dep_failure")) or before.on_dep_failure,
+        order=before.order,
+        order_on_dead=before.order_on_dead,
     )
+    return with_order(said, task, signature, given)
 
 
 def _parents(given: object) -> tuple[bytes, ...]:

@@ -22,12 +22,14 @@ from relet.app.handles import Job
 from relet.app.hooks import Around
 from relet.app.limit import AskedLimit
 from relet.app.options import CallOptions, CallSpec, Parent, TaskSpec, call_spec, check_names, parent_id
+from relet.app.order_options import check_order
 from relet.app.run_now import Trial
 from relet.context import Context
 from relet.context.prices import Prices
 from relet.context.run_info import ParentResult
 from relet.context.tracing import Tracing
 from relet.errors import UsageError
+from relet.forksafe import cached_property
 from relet.job.breaker import Breaker, queue_breaker, task_breaker
 from relet.job.codec import Codec
 from relet.job.job import After, NewJob, OnConflict, Options, ParentEnd
@@ -239,7 +241,16 @@ class Task(Generic[P, R]):
         return (self.app.context_of(self.name), *args)
 
     def _arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
-        return self.codec.signature.bind(*args, **kwargs).arguments
+        """By name. They fit the signature, for they have been encoded."""
+        if self._names is None:
+            return self.codec.signature.bind(*args, **kwargs).arguments
+        return dict(zip(self._names, args, strict=False), **kwargs)
+
+    @cached_property
+    def _names(self) -> tuple[str, ...] | None:
+        """Of the parameters; None: there are *args or **kwargs among them."""
+        known = self.codec.signature.parameters
+        return None if any(p.kind in (p.VAR_POSITIONAL, p.VAR_KEYWORD) for p in known.values()) else tuple(known)
 
     def __repr__(self) -> str:
         return f"<Task {self.name}>"
@@ -321,7 +332,14 @@ def job_of(
         None,
         bonds(said.after, said) if said.after else (),
     )
-    return job if key is None else _with_wishes(job, spec, said)
+    if key is not None:
+        job = _with_wishes(job, spec, said)
+    order = spec.order if said.order is None else said.order
+    if not order:
+        return job
+    check_order(order, job.on_conflict, job.rerun)
+    continues = (said.order_on_dead or spec.order_on_dead) == "continue"
+    return replace(job, options=replace(job.options, order=order.render(arguments()), order_continues=continues))
 
 
 def _with_wishes(job: NewJob, spec: TaskSpec, said: CallSpec) -> NewJob:

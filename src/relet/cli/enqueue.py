@@ -34,6 +34,7 @@ OPTIONS = (
     "priority",
     "queue",
     "unique",
+    "order",
     "on_conflict",
     "debounce",
     "max_wait",
@@ -62,6 +63,7 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--priority", help="low, normal, high, critical or a number; higher goes first")
     parser.add_argument("--queue", help="instead of the task's own queue")
     _configure_unique(parser)
+    parser.add_argument("--order", metavar="KEY", help="run after earlier jobs with this key; {name} is an argument")
     parser.add_argument("--tag", metavar="NAME=VALUE", action="append", default=[], help="kept with the job")
     parser.add_argument("--notify", metavar="URL", help="an address that is told of its end")
     parser.add_argument(

@@ -147,6 +147,7 @@ def _facts(job: JobInfo, now: int) -> list[tuple[str, object]]:
         ("queue", f"{job.queue}, priority {job.priority}"),
         ("args", compact(data["args"])),
         ("tags", ", ".join(f"{name}={value}" for name, value in data["tags"].items())),
+        ("line", job.order or ""),
         ("needs", ", ".join(job.needs)),
         ("enqueued", f"{clock(job.created_at)} ({ago(job.created_at, now)} ago)"),
         ("due", job.run_at and f"{clock(job.run_at)} ({ago(job.run_at, now)})"),

@@ -11,6 +11,7 @@ from relet.doctor.findings import Findings, Patient, ok
 from relet.doctor.host import check_disk, check_python, check_sqlite_library
 from relet.doctor.jobs import check_breakers, check_dead, check_queues, check_stuck, check_workers
 from relet.doctor.limits import check_limits
+from relet.doctor.lines import check_lines
 from relet.doctor.nodes import check_nodes
 from relet.doctor.schedules import check_schedules
 from relet.doctor.webhooks import check_webhooks
@@ -35,6 +36,7 @@ CHECKS: tuple[Callable[[Patient], Findings], ...] = (
     check_dead,
     check_schedules,
     check_limits,
+    check_lines,
     check_webhooks,
 )
 

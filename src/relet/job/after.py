@@ -8,7 +8,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.errors import UsageError
-from relet.job.job import NewJob, ParentEnd
+from relet.job.job import After, NewJob, ParentEnd
 from relet.job.state import State
 
 
@@ -28,9 +28,20 @@ def marked(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
     """The jobs, with those marked that others of them wait for. Raises UsageError for a circle."""
     if not any(job.after for job in jobs):
         return jobs
-    in_order(jobs)
+    in_order(_with_lines(jobs))
     parents = parents_of(jobs)
     return [_marked(job, is_parent=job.id in parents) for job in jobs]
+
+
+def _with_lines(jobs: Sequence[NewJob]) -> list[NewJob]:
+    """The jobs, each also after the one before it with its order key."""
+    last: dict[str | None, bytes] = {}
+    found: list[NewJob] = []
+    for job in jobs:
+        before = last.get(job.options.order) if job.options.order else None
+        found.append(job if before is None else replace(job, after=(*job.after, After(before))))
+        last[job.options.order] = job.id
+    return found
 
 
 def _marked(job: NewJob, *, is_parent: bool) -> NewJob:

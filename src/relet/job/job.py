@@ -42,6 +42,8 @@ class Flag(IntFlag):
     """It has records of steps: no other call takes its place, and when it is due it returns to the head of its lane."""
     UNDO = 1024
     """It undoes a flow: purges spare it, and it is erased when it is not needed."""
+    ORDERED = 4096
+    """It has an order key: its end lets the next job of its line go."""
 
 
 class ParentEnd(StrEnum):
@@ -114,6 +116,10 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     retried it, so that it runs."""
     flow: str | None = None
     """The flow that waits for it: its id in hexadecimal."""
+    order: str | None = None
+    """Its order key: jobs with the same one run one at a time, in the order of their commits."""
+    order_continues: bool = False
+    """If it dies, its line goes on without it."""
 
     def bound(self, own_us: int | None, of_task_us: int | None) -> int | None:
         """So long after its enqueue, if that is bounded still."""
@@ -165,14 +171,16 @@ class NewJob(msgspec.Struct, frozen=True):
             flags |= Flag.BATCH
         if self.is_shared or options.fair is not None:
             flags |= Flag.FAIR
+        if options.order is not None:
+            flags |= Flag.ORDERED
         if options.notify is not None:
             flags |= Flag.NOTIFY
         return flags if options.fire is None else flags | Flag.FIRED
 
     @property
     def waits(self) -> bool:
-        """Whether it is enqueued as waiting: for others, or for its limits."""
-        return bool(self.after or self.options.gates)
+        """Whether it is enqueued as waiting: for others, for its limits, or for its turn in a line."""
+        return bool(self.after or self.options.gates or self.options.order)
 
 
 class Counters(NamedTuple):

@@ -106,6 +106,7 @@ def merged(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
     if not takes_arguments(job):
         return holder.args, _with(his, job, bounds)
     latest = replace(mine, batch=his.batch, fire=his.fire, trace=his.trace, lifted_us=his.lifted_us)
+    latest = replace(latest, order=his.order, order_continues=his.order_continues)
     return job.args, _with(latest, job, bounds)
 
 

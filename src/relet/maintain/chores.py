@@ -231,6 +231,20 @@ class Mend:
 _FIRST = bytes(16)
 
 
+class SweepLines:
+    """Advance lines of order keys whose head was ended by somebody who could not: an older version, a caller's transaction."""
+
+    name = "sweep lines"
+    every_us = 5 * SECOND
+
+    def __init__(self) -> None:
+        self._after = ""
+
+    def run(self, store: Store) -> int | None:
+        self._after = store.sweep_lines(self._after, BATCH) or ""
+        return SECOND if self._after else None
+
+
 class Hush:
     """Resolve dead letters whose cause is muted. The first look is at all, later ones at what has failed since."""
 

@@ -159,6 +159,9 @@ class EnqueueJob(Input):
     requires: dict[str, str | int | float | bool] | None = None
     """What a worker must offer."""
     fair_by: str | None = None
+    order: str | None = None
+    """A template of the order key."""
+    order_on_dead: str | None = None
     notify: str | None = None
     """An address that is told of its end."""
     after: Ids | None = None

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
         WhyJob,
     )
     from relet.records.limits import KeyInfo, LimitInfo
+    from relet.records.lines import LineInfo
     from relet.records.queues import QueueInfo, ShareInfo
     from relet.records.schedules import Backfill, FiringInfo, RoutineStatus, ScheduleStatus
     from relet.records.webhooks import Delivery, DeliveryTry, WebhookInfo
@@ -32,6 +33,7 @@ _HOMES = {
     "breakers": ("BreakerStatus",),
     "costs": ("BudgetInfo", "BudgetUse", "Cost"),
     "limits": ("KeyInfo", "LimitInfo"),
+    "lines": ("LineInfo",),
     "webhooks": ("Delivery", "DeliveryTry", "WebhookInfo"),
     "dead": ("CauseInfo", "DeadJob", "DeadStats", "MutedCause"),
     "jobs": (
@@ -70,6 +72,7 @@ __all__ = [
     "JobInfo",
     "KeyInfo",
     "LimitInfo",
+    "LineInfo",
     "LogEntry",
     "MutedCause",
     "QueueInfo",

@@ -58,10 +58,13 @@ class JobInfo(Record, frozen=True):
     """How often it was running when its worker was killed or lost."""
     result: Value = None
     """What it returned, in JSON's own types. `Job.result()` has it in those of the task."""
+    order: str | None = None
+    """Its order key."""
 
     @classmethod
     def of(cls, row: JobRow) -> JobInfo:
         """The record of a row."""
+        options = data_of(row.options)
         return cls(
             id=UUID(bytes=row.id),
             task=row.task,
@@ -69,7 +72,7 @@ class JobInfo(Record, frozen=True):
             priority=row.priority,
             state=row.state,
             args=data_of(row.args),
-            tags=data_of(row.options).get("tags", {}),
+            tags=options.get("tags", {}),
             created_at=from_at(row.created_at),
             run_at=from_at_or_none(row.run_at),
             started_at=from_at_or_none(row.started_at),
@@ -86,6 +89,7 @@ class JobInfo(Record, frozen=True):
             needs=words_of(row.needs),
             suspicions=row.suspicions,
             result=value_of(row.result),
+            order=options.get("order"),
         )
 
 

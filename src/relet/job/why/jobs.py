@@ -24,6 +24,7 @@ from relet.job.waits import Dependency, waits_for
 from relet.job.why.fired import made_by
 from relet.job.why.held import Tripped, held_by, let_go_by
 from relet.job.why.limited import LimitLine, held_back, stands_before
+from relet.job.why.ordered import OrderPlace, behind_head, holds_up
 from relet.job.why.shared import Share, among_tenants
 from relet.job.why.words import because, listed, wall
 
@@ -83,6 +84,7 @@ class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
     bonds_total: int = 0
     line: LimitLine | None = None
     """Where it stands in line before a limit by name and key."""
+    order: OrderPlace | None = None
     fire: Fired | None = None
     """What made it, if a schedule did."""
 
@@ -94,7 +96,7 @@ class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
 
 def explain(job: JobSituation) -> list[str]:
     """Why the job does not run, or that it does, or how it ended; and what made it, if a schedule did. Never empty."""
-    return [*_explained(job), *made_by(job.fire)]
+    return [*_explained(job), *holds_up(job.order), *made_by(job.fire)]
 
 
 def _explained(job: JobSituation) -> list[str]:
@@ -102,6 +104,8 @@ def _explained(job: JobSituation) -> list[str]:
         return [_ended(job)]
     if job.state is State.RUNNING:
         return [*_running(job)]
+    if job.order is not None and not job.order.is_head:
+        return [*_given_up(job), behind_head(job.order)]
     if job.state is State.WAITING:
         held = [] if job.line is None else [stands_before(job.line, job.now)]
         return [*_given_up(job), *(held or waits_for(job.bonds, job.bonds_left, job.bonds_total, job.id))]

@@ -3,7 +3,7 @@ made them, the addresses that they name, and who stands in line for the limits t
 
 A script without I/O, in the transaction of whatever moved the pointer, so that it holds for a caller's own connection too.
 Work is done only for pointers with a flag. Locks are taken in one order: the pointers that moved, batches, children,
-edges, schedules, rules of limits, gates, shares; each in the order of their ids or names.
+edges, schedules, lines of order keys, rules of limits, gates, shares; each in the order of their ids or names.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from relet.job.figures import Came
 from relet.job.firing import AGAIN_US
 from relet.job.job import Flag
 from relet.job.state import State
+from relet.store.dependencies import lines
 from relet.store.dependencies.crowds import Crowds
 from relet.store.engine.link import Row
 from relet.store.engine.options import options_of
@@ -39,10 +40,11 @@ _SAID = {
     State.CANCELLED: "schedule_cancelled",
 }
 
-OF_NOTE = int(Flag.PARENT | Flag.BATCH | Flag.FIRED | Flag.GATED | Flag.NOTIFY)
+OF_NOTE = int(Flag.PARENT | Flag.BATCH | Flag.FIRED | Flag.GATED | Flag.NOTIFY | Flag.ORDERED)
 """A pointer without one of these flags leaves nothing behind."""
 
-_FAIR, _GATED = int(Flag.FAIR), int(Flag.GATED)
+_FAIR, _GATED, _ORDERED = int(Flag.FAIR), int(Flag.GATED), int(Flag.ORDERED)
+_OTHERS = OF_NOTE & ~_ORDERED
 _IN = (State.READY, State.RUNNING, State.WAITING)
 """Where a job has the slots of its limits, or has not got them yet."""
 
@@ -66,12 +68,14 @@ def consequences(
     fired: list[Moved] = []
     notable: list[Moved] = []
     came: list[Moved] = []
+    ordered: list[Moved] = []
     left: list[bytes] = []
     crowds = Crowds()
     while found:
         came += [moved for moved in found if moved.to is State.WAITING]
         left += [moved.job_id for moved in found if moved.flags & _GATED and moved.to not in _IN]
-        ended = [moved for moved in found if moved.flags & OF_NOTE and moved.to.ended]
+        ordered += [moved for moved in found if moved.flags & _ORDERED and moved.to.ended]
+        ended = [moved for moved in found if moved.flags & _OTHERS and moved.to.ended]
         fired += [moved for moved in ended if moved.flags & Flag.FIRED]
         notable += [moved for moved in ended if moved.flags & Flag.NOTIFY]
         closed, failing = yield from _count([moved for moved in ended if moved.flags & Flag.BATCH])
@@ -80,11 +84,21 @@ def consequences(
     yield from _tell_schedules(fired)
     if notable:
         yield Step("outbox_notify", [{"job_id": job_id, "event": f"job.{to}"} for job_id, _, to in sorted(notable)])
+    if ordered and not later:  # else the sweep of lines finds them
+        came += yield from _next_in_line(ordered)
     newcomers = [moved.job_id for moved in came if moved.flags & _GATED]
     pass_now = leave_for_later(newcomers, left) if later else pass_gates(newcomers, left, due, pauses)
     passed = yield from pass_now
     yield from free_shared([*(moved.job_id for moved in came if not moved.flags & _GATED), *passed.fair])
     return passed.queues
+
+
+def _next_in_line(ended: Sequence[Moved]) -> Steps[list[Moved]]:
+    """Advance the lines of these jobs; returns the new heads that have yet to pass their limits, or to get a place."""
+    done = [moved.job_id for moved in ended if moved.to is not State.DEAD]
+    done += yield from lines.continuing([moved.job_id for moved in ended if moved.to is State.DEAD])
+    heads = yield from lines.leave(done)
+    return (yield from let_go(heads)) if heads else []
 
 
 def tell_children(

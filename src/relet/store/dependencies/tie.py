@@ -21,6 +21,7 @@ from relet.store.dependencies.consequences import (
     tell_these,
 )
 from relet.store.dependencies.crowds import AT_ONCE
+from relet.store.dependencies.line_verbs import start_arrivals
 from relet.store.dependencies.next_runs import run_alone
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Row, Tx
@@ -59,10 +60,14 @@ class DependencyVerbs:
             untold = [job_id for job_id, _ in found if job_id not in late]
             busy = bool(untold) and _tie(tx, untold)
             marked = tx.all("slots_marked", limit=limit)
+            arrived = len(tx.all("order_arrivals", limit=1))
         if marked:  # of its own: no pointer is held
             with self._link.write() as tx:
                 drive(tx, free_marked(marked))
-        return len(found), busy or bool(late)
+        if arrived:  # likewise
+            with self._link.write() as tx:
+                arrived = start_arrivals(tx, limit)
+        return min(limit, max(len(found), arrived)), busy or bool(late)
 
     def tell_crowd(self) -> bool:
         with self._link.write() as tx:

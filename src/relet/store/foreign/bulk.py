@@ -9,6 +9,7 @@ import msgspec
 
 from relet.job.after import marked
 from relet.job.job import NewBatch, NewJob, encode_options
+from relet.store.dependencies import lines
 from relet.store.engine.script import Step, Steps
 from relet.store.jobs.enqueue import Script, refusal, refuse_closed, script, write_batches
 from relet.store.limits.shares import has_share, shared
@@ -39,6 +40,7 @@ def bulk_script(jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> Scr
             yield from _write(group[start : start + CHUNK])
     answers = {job.id: Enqueued(job.id, True) for job in jobs}
     yield from write_batches(jobs, batches, answers)
+    yield from lines.join(lines.keys_of(jobs))
     return list(answers.values())
 
 
@@ -51,7 +53,7 @@ def _groups(jobs: Sequence[NewJob]) -> Iterable[list[NewJob]]:
 
 def _write(jobs: Sequence[NewJob]) -> Steps[None]:
     later = any(job.delay_us > 0 or job.run_at is not None for job in jobs)
-    if has_share(jobs[0]) or jobs[0].options.gates:
+    if has_share(jobs[0]) or jobs[0].waits:
         closed = yield Step("bulk_waiting", [_columns(jobs) | _due(jobs) | _free(jobs)], fetch=True)
     else:
         params = _columns(jobs) | _due(jobs) if later else _columns(jobs)

@@ -18,6 +18,7 @@ from relet.job.job import Flag
 from relet.job.redact import Redactor
 from relet.job.state import State
 from relet.job.textsafe import storable
+from relet.store.dependencies import lines
 from relet.store.dependencies.consequences import DELETED, Moved, consequences, tell_children
 from relet.store.dependencies.tie import tell_whole_crowds
 from relet.store.engine.contention import repeated
@@ -97,8 +98,9 @@ def _held(tx: Tx, job_ids: Iterable[bytes]) -> list[_Held]:
 
 
 def _deleted(job_id: bytes) -> Steps[None]:
-    """Those that held for it are skipped: nobody can retry it."""
-    yield from consequences((yield from tell_children({job_id: DELETED})))
+    """Those that held for it are skipped, and a line that it blocked goes on: nobody can retry it."""
+    skipped = yield from tell_children({job_id: DELETED})
+    yield from consequences([*skipped, Moved(job_id, Flag.ORDERED, State.CANCELLED)])
 
 
 def _revive(tx: Tx, held: Sequence[_Held], keyed: Mapping[bytes, int], by: str) -> None:
@@ -111,6 +113,7 @@ def _revive(tx: Tx, held: Sequence[_Held], keyed: Mapping[bytes, int], by: str) 
     tx.many("retry_noted", [{**row, "message": message} for row in rows])
     flags = _come_back(tx, held)
     moves = [Moved(one.job_id, flags[one.job_id] | keyed[one.job_id], State.WAITING) for one in held]
+    moves = _into_lines(tx, held, moves)
     waiting = [moved for moved in moves if moved.flags & _ASKS]
     for name, some in (
         ("retry_ready", [moved for moved in moves if not moved.flags & _ASKS]),
@@ -122,6 +125,18 @@ def _revive(tx: Tx, held: Sequence[_Held], keyed: Mapping[bytes, int], by: str) 
     tx.many("erase_dead", rows)
     if waiting:
         drive(tx, consequences(waiting))
+
+
+def _into_lines(tx: Tx, held: Sequence[_Held], moves: Sequence[Moved]) -> list[Moved]:
+    """Those whose line has gone on without them join it again, at its end; returns the others."""
+    keys = {one.job_id: key for one in held if (key := options_of(one.options).order) is not None}
+    heads = drive(tx, lines.lock(list(keys)))
+    late = {job_id: key for job_id, key in keys.items() if job_id not in heads}
+    if rows := [{"job_id": moved.job_id, "flags": moved.flags} for moved in moves if moved.job_id in late]:
+        tx.many("retry_waiting", rows)
+        tx.many("order_requeue", rows)
+        drive(tx, lines.join(list(late.items())))
+    return [moved for moved in moves if moved.job_id not in late]
 
 
 def _come_back(tx: Tx, held: Sequence[_Held]) -> dict[bytes, int]:
@@ -139,6 +154,7 @@ def _come_back(tx: Tx, held: Sequence[_Held]) -> dict[bytes, int]:
             Flag.PARENT: one.job_id in awaited,
             Flag.FAIR: one.job_id in shared or known.fair is not None,
             Flag.GATED: bool(known.gates),
+            Flag.ORDERED: known.order is not None,
             Flag.NOTIFY: known.notify is not None,
             Flag.FIRED: known.fire is not None,
             Flag.BATCH: known.batch is not None,

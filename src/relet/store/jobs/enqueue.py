@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from relet.errors import NotFound, Refused
 from relet.job.after import in_order, marked, parents_of
 from relet.job.job import After, NewBatch, NewJob, ParentEnd
+from relet.store.dependencies import lines
 from relet.store.engine.script import Step, Steps
 from relet.store.jobs.fresh import batch_row, edge_rows, row, waiting_row
 from relet.store.jobs.unique import is_untied, keyed
@@ -67,7 +68,7 @@ def later(
 ) -> Steps[None]:
     """Those that wait, for others or for their limits, when the others are written; the batches; and last those with shares,
     unless the transaction is `lent`: they are let go when it is committed."""
-    gated = [job for job in jobs if job.options.gates and not job.after and job.options.unique is None]
+    gated = [job for job in jobs if job.waits and not job.after and job.options.unique is None]
     if gated:
         rows = [waiting_row(job) for job in gated]
         yield Step("enqueue_job", rows)
@@ -78,6 +79,7 @@ def later(
         if aside(job) and job.id not in answers:
             answers[job.id] = yield from _waiting(stand.placed(job))
     yield from write_batches(jobs, batches, answers)
+    yield from lines.join(lines.keys_of(jobs))
     if not lent:
         mine = [job for job in jobs if has_share(job) and not job.waits]
         yield from free_shared(job.id for job in mine if answers[job.id].created and not is_untied(answers[job.id]))

@@ -18,6 +18,7 @@ from relet.job.why.shared import Share
 from relet.store.dependencies.reading import edges_of, parents_of
 from relet.store.engine.link import Tx
 from relet.store.engine.options import options_of
+from relet.store.jobs.line_reading import place_in_line
 from relet.store.jobs.listing import find
 from relet.store.limits.breakers import one
 from relet.store.limits.budgets import used_up
@@ -43,6 +44,7 @@ def situation_of(tx: Tx, job_id: bytes) -> JobSituation | None:
         paused=pause_of(queue),
         closed=closing_of(queue),
         limit=queue.limit,
+        order=place_in_line(tx, job_id),
         breakers=tuple(tripped(tx, task_breaker(job.task), queue_breaker(job.queue), *put_off_by)),
         put_off_by="".join(put_off_by),
         workers=live_workers(tx, queue),

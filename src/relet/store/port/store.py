@@ -22,6 +22,7 @@ from relet.store.port.insights import Insights
 from relet.store.port.leadership import LeadershipPort
 from relet.store.port.limits import LimitPort
 from relet.store.port.metrics import MetricsPort
+from relet.store.port.order import OrderPort
 from relet.store.port.records import (
     Beat,
     Enqueued,
@@ -117,7 +118,9 @@ Known = Sequence[ClaimKey] | None
 """Claims, as (job, epoch), that a caller asks about; None: about all that stand."""
 
 
-class Store(FlowPort, LimitPort, SchedulePort, LeadershipPort, WebhookPort, AccessPort, MetricsPort, Protocol):
+class Store(
+    FlowPort, OrderPort, LimitPort, SchedulePort, LeadershipPort, WebhookPort, AccessPort, MetricsPort, Protocol
+):
     """One connection to the place where jobs are kept."""
 
     url: str

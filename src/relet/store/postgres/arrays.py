@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Sequence
 from functools import cache
+from operator import itemgetter
 from typing import Any
 
 from relet.store.engine.link import Params
@@ -48,7 +49,7 @@ def is_packed(names: tuple[str, ...]) -> bool:
 
 def columns(names: Sequence[str], rows: Sequence[Params]) -> dict[str, list[Any]]:
     """Many rows of parameters as one, of lists: `job_ids` are the rows' `job_id`, `done_integers` their `done`."""
-    return {name: [row[column_of(name)] for row in rows] for name in names}
+    return {name: list(map(itemgetter(column_of(name)), rows)) for name in names}
 
 
 def packed(names: Sequence[str], rows: Sequence[Params]) -> dict[str, bytes]:

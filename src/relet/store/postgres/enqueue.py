@@ -10,6 +10,7 @@ import msgspec
 from relet.job.after import in_order, inside
 from relet.job.job import Flag, NewBatch, NewJob, encode_options
 from relet.job.taken import Way, way_of
+from relet.store.dependencies import lines
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Row
 from relet.store.engine.statements import load
@@ -109,6 +110,7 @@ def flagged(
         unique = [job for job in in_order(jobs) if job.options.unique is not None]
     answers, before = keyed(tx, schema, unique) if unique else ({}, set[bytes]())
     _write_children(tx, schema, jobs, before, batches, answers, repeatable=repeatable)
+    drive(tx, lines.join(lines.keys_of(jobs)))
     totals = members(jobs, batches, answers)
     rows = [{"batch_id": batch, "job_id": job_id} for batch, job_ids in totals.items() for job_id in job_ids]
     for start in range(0, len(rows), CHUNK):

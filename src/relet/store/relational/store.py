@@ -12,6 +12,7 @@ from relet.job.after import marked
 from relet.job.job import Claim, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.store.dependencies.consequences import consequences
+from relet.store.dependencies.line_verbs import OrderVerbs
 from relet.store.dependencies.tie import DependencyVerbs
 from relet.store.engine.contention import repeated
 from relet.store.engine.drive import drive
@@ -54,6 +55,7 @@ class RelationalStore(
     DependencyVerbs,
     ContinuousVerbs,
     KeyedLimitVerbs,
+    OrderVerbs,
     ScheduleVerbs,
     ShareVerbs,
     BreakerVerbs,

@@ -5,7 +5,9 @@
 insert into relet.waiting (job_id, run_at, queue, rank, task, needs, flags, epoch, attempt, crashes, suspicions, releases,
                            edges, told, since)
 select j.id, coalesce(:run_at, case when :delay_us > 0 then relet.now_us() + :delay_us end), j.queue, -j.priority, j.task,
-       j.needs, :flags, 0, 0, 0, 0, 0, :edges, 0, relet.now_us()
+       j.needs, :flags, 0, 0, 0, 0, 0,
+       -- With an order key, its line counts as one more edge, and it is not tied before it is the head.
+       :edges + (:flags & 4096) / 4096, case when :flags & 4096 = 0 then 0 else 2 end, relet.now_us()
 from relet.job j
 where j.id = :id
   and not exists (select 1 from relet.waiting w where w.job_id = j.id)

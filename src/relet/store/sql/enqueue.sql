@@ -103,7 +103,7 @@ where k.scope = :task and k.key >= :key and k.key < :key_end and k.job_id <> :jo
 -- name: merge_waiting
 -- It is tied anew, with what a call says of it, and behind so many jobs more.
 update relet.waiting
-set run_at = :run_at, flags = :flags, attempt = :attempt, edges = edges + :edges, told = 0,
+set run_at = :run_at, flags = :flags, attempt = :attempt, edges = edges + :edges, told = case told when 2 then 2 else 0 end,
     limit_name = null, limit_key = null, line_place = null
 where job_id = :job_id;
 

@@ -55,6 +55,7 @@ order by f.job_id limit :limit;
 -- Only resolved dead letters grow old. Held until they are erased: one that is being retried is passed.
 select d.job_id from relet.dead d
 where d.resolved = 1 and d.resolved_at < relet.now_us() - :older_us
+  and not exists (select 1 from relet.order_line l where l.job_id = d.job_id)
   and not exists (select 1 from relet.edge e where e.parent_id = d.job_id
                   and not exists (select 1 from relet.finished c where c.job_id = e.child_id))
 order by d.job_id limit :limit

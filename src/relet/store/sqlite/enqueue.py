@@ -14,6 +14,8 @@ import msgspec
 
 from relet.job.job import Flag, NewJob, encode_options
 from relet.job.taken import Way, way_of
+from relet.store.dependencies import lines
+from relet.store.dependencies.line_verbs import advance
 from relet.store.engine.drive import drive
 from relet.store.jobs.unique import conflict, holder_of, wanted
 from relet.store.limits.shares import has_share, pointer_of, take_places
@@ -21,14 +23,14 @@ from relet.store.port.records import Enqueued
 from relet.store.sqlite.tx import ConstraintViolated, SqliteTx
 
 _UNIQUE, _PARENT, _BATCH, _FAIR = int(Flag.UNIQUE), int(Flag.PARENT), int(Flag.BATCH), int(Flag.FAIR)
-_NOTIFY = int(Flag.NOTIFY)
+_NOTIFY, _ORDERED = int(Flag.NOTIFY), int(Flag.ORDERED)
 
 _PLACED = ("queue", "rank", "seq", "job_id", "task", "needs", "ready_at", "flags", "tenant")
 
 
 def at_once(job: NewJob) -> bool:
-    """Whether it is due at once, waits for nothing, and gives way to whoever holds its key, if it has one."""
-    if job.delay_us > 0 or job.run_at is not None or job.waits:
+    """Whether it is due at once, waits for nothing but its line, and gives way to whoever holds its key, if it has one."""
+    if job.delay_us > 0 or job.run_at is not None or job.after or job.options.gates:
         return False
     return job.options.unique is None or (job.on_conflict in ("existing", "raise") and not job.rerun)
 
@@ -47,11 +49,22 @@ def write_fresh(tx: SqliteTx, jobs: Sequence[NewJob]) -> list[Enqueued]:
 
 def _write(tx: SqliteTx, jobs: Sequence[NewJob]) -> None:
     now = tx.clocks["now_us"]
+    if ordered := [job for job in jobs if job.options.order is not None]:
+        _write_ordered(tx, ordered, now)
+        jobs = [job for job in jobs if job.options.order is None]
     plain = [job for job in jobs if not has_share(job)]
     if plain:
         write_rows(tx, *rows_of(plain, reserve(tx, len(plain)), now))
     if len(plain) < len(jobs):
         _write_shared(tx, [job for job in jobs if has_share(job)], now)
+
+
+def _write_ordered(tx: SqliteTx, jobs: Sequence[NewJob], now: int) -> None:
+    rows, pointers = rows_of(jobs, 1, now)
+    keys = [key for _, key in lines.keys_of(jobs)]
+    tx.each_row("fresh_job", rows)
+    tx.each_row("fresh_ordered", [(*pointer, key) for pointer, key in zip(pointers, keys, strict=True)])
+    advance(tx, lines.start(keys))
 
 
 def _write_shared(tx: SqliteTx, jobs: Sequence[NewJob], now: int) -> None:
@@ -85,6 +98,7 @@ def rows_of(jobs: Sequence[NewJob], first: int, now: int) -> tuple[Rows, Rows]:
             same, options = job.options, encode_options(job.options)
             flags = (0 if same.unique is None else _UNIQUE) | (0 if same.batch is None else _BATCH)
             flags |= 0 if same.fair is None else _FAIR
+            flags |= 0 if same.order is None else _ORDERED
             flags |= 0 if same.notify is None else _NOTIFY
         needs = msgspec.json.encode(job.needs).decode() if job.needs else None
         rows.append((job.id, job.task, job.queue, job.priority, job.args, options, needs, now, job.trace))

@@ -9,6 +9,8 @@ from relet.errors import StoreUnavailable
 from relet.job.job import Claim, Flag, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
+from relet.store.dependencies import lines
+from relet.store.dependencies.line_verbs import advance
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Tx
 from relet.store.jobs.enqueue import refuse_closed, write_batches
@@ -23,11 +25,12 @@ from relet.store.sqlite.enqueue import at_once, write_fresh
 from relet.store.sqlite.insights import SqliteInsights
 from relet.store.sqlite.limits import WantedLimits, note_freed
 from relet.store.sqlite.link import SqliteLink
-from relet.store.sqlite.turn import claims_of, finish, take, takeable
+from relet.store.sqlite.turn import USUAL, claims_of, finish, take, takeable
 from relet.store.sqlite.tx import ConstraintViolated, SqliteTx
 
 _UNIQUE, _COUNTED = int(Flag.UNIQUE), int(Flag.COUNTED)
-_SPECIAL = ~(_UNIQUE | _COUNTED | int(Flag.FAIR))
+_ORDERED = int(Flag.ORDERED)
+_SPECIAL = ~(USUAL | _COUNTED | _ORDERED)
 """As numbers: an operation on flags makes a member of the enum."""
 
 _TELLING = ("finished", "dead", "attempt", "pause", "queue", "schedule", "breaker", "health")
@@ -151,6 +154,16 @@ class SqliteStore(RelationalStore):
 
 
 def _succeed(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle]) -> list[SettleAnswer]:
+    """Finish claims, and advance the lines of those with an order key."""
+    if not any(settle.flags & _ORDERED for settle in settles):
+        return _finish(tx, session_id, settles, USUAL)
+    answers = _finish(tx, session_id, settles, USUAL | _ORDERED)
+    accepted = SettleAnswer.ACCEPTED
+    advance(tx, lines.leave([one.job_id for one, answer in zip(settles, answers, strict=True) if answer is accepted]))
+    return answers
+
+
+def _finish(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle], usual: int) -> list[SettleAnswer]:
     """Finish the claims that stand; the others are judged. Those that have got flags since they were made need more."""
     endings = [(settle.job_id, settle.epoch, settle.result) for settle in settles]
     keyed = [settle for settle in settles if settle.flags & _UNIQUE]
@@ -158,10 +171,10 @@ def _succeed(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle]) -> list
         note_freed(tx, session_id, [settle.job_id for settle in settles if settle.flags & _COUNTED])
     if keyed:
         tx.many("settle_unique", [fence_of(session_id, settle) for settle in keyed])
-    if finish(tx, session_id, endings):
+    if finish(tx, session_id, endings, usual):
         return [SettleAnswer.ACCEPTED] * len(settles)
     stood = tx.each("settle_lock", [fence_of(session_id, settle) for settle in settles])
-    grown = {job_id for job_id, flags in stood if flags & _SPECIAL}
+    grown = {job_id for job_id, flags in stood if flags & ~usual}
     answers = iter(end_each(tx, session_id, [settle for settle in settles if settle.job_id not in grown]))
     others = iter(write_settles(tx, session_id, [settle for settle in settles if settle.job_id in grown]))
     return [next(others if settle.job_id in grown else answers) for settle in settles]

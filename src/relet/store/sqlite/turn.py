@@ -9,21 +9,23 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
-from relet.job.job import Claim, Counters
+from relet.job.job import Claim, Counters, Flag
 from relet.store.engine.link import Row
 from relet.store.port.records import Lane, Want
 from relet.store.sqlite.tx import SqliteTx
 
 _FRESH = Counters()
+USUAL = int(Flag.UNIQUE | Flag.FAIR)
+"""Flags for which nothing follows from a success, once the unique key is given back."""
 
 Ending = tuple[bytes, int, str | None]
 """Job, epoch, result of a claim that has succeeded."""
 
 
-def finish(tx: SqliteTx, session_id: bytes, endings: Sequence[Ending]) -> bool:
+def finish(tx: SqliteTx, session_id: bytes, endings: Sequence[Ending], flags: int = USUAL) -> bool:
     """running -> succeeded. No job may be there twice. False: not all of these claims stand; those that do have their row in
     `finished` now, and are still to be deleted from `running`."""
-    stood = tx.each_row("succeed_finished", endings, tx.clocks["now_us"], session_id)
+    stood = tx.each_row("succeed_finished", endings, tx.clocks["now_us"], session_id, flags)
     if stood < len(endings):
         return False
     tx.each_row("succeed_running", [ending[:1] for ending in endings])

@@ -106,6 +106,36 @@ end $$;
 
 -- Order by key.
 
+-- A line exists while it has a head: the one job of its key that may run. (`job_id` is null only inside a transaction.)
+create table relet.order_line (key text collate "C" not null primary key, job_id uuid)
+    with (autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 5000, autovacuum_vacuum_cost_delay = 0);
+create index order_line_head on relet.order_line (job_id) where job_id is not null;
+
+-- The jobs behind the head stand in `waiting` with `told` = 2, which no tie and no repair touches, and count the line as one edge.
+alter table relet.waiting add column order_key text collate "C", add column order_place bigint;
+create index waiting_order on relet.waiting (order_key, order_place) where order_key is not null;
+
+-- Keys (a JSON array of `size` texts) that have new jobs and may have no head yet; `job_ids` are these jobs, one for each text.
+create table relet.order_arrival (
+    id uuid not null primary key default gen_random_uuid(), size integer not null, keys text not null, job_ids uuid[]
+) with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000);
+
+-- Jobs get their places while their transaction commits. It touches only its own rows, so it waits for nobody at any isolation level.
+create sequence relet.order_seq as bigint increment 1000;
+create function relet.order_places() returns trigger language plpgsql
+    set enable_seqscan = off set enable_hashjoin = off set enable_mergejoin = off set enable_material = off set jit = off as $$
+declare
+    first bigint := nextval('relet.order_seq');
+begin
+    update relet.waiting w set order_key = e.key, order_place = first + e.n
+    from rows from (unnest(new.job_ids), json_array_elements_text(new.keys::json)) with ordinality as e(job_id, key, n)
+    cross join lateral (select h.ctid from relet.waiting h where h.job_id = e.job_id limit 1) h
+    where w.ctid = h.ctid and w.told = 2 and w.order_key is null;
+    return null;
+end $$;
+create constraint trigger order_arrived after insert on relet.order_arrival deferrable initially deferred
+    for each row when (new.job_ids is not null) execute function relet.order_places();
+
 
 
 -- Encryption at rest.

@@ -37,6 +37,23 @@ create index relet.event_untold on relet.event (id) where told = 0;
 
 -- Order by key.
 
+-- A line exists while it has a head: the one job of its key that may run. (`job_id` is null only inside a transaction.)
+create table relet.order_line (key text not null primary key, job_id blob) without rowid;
+create index relet.order_line_head on relet.order_line (job_id);
+
+-- The jobs behind the head stand in `waiting` with `told` = 2, which no tie and no repair touches, and count the line as one edge.
+alter table relet.waiting add column order_key text;
+alter table relet.waiting add column order_place integer;
+create index relet.waiting_order on relet.waiting (order_key, order_place) where order_key is not null;
+
+-- Keys (a JSON array of `size` texts) that have new jobs and may have no head yet.
+create table relet.order_arrival (id blob not null primary key, size integer not null, keys text not null) without rowid;
+create trigger relet.order_arrived after update of order_key on relet.waiting
+when new.order_key is not null and not exists (select 1 from relet.order_line where key = new.order_key)
+begin
+    insert or ignore into relet.order_arrival values (new.job_id, 1, json_array(new.order_key));
+end;
+
 
 
 -- Encryption at rest.

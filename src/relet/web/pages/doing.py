@@ -41,6 +41,8 @@ ASKED_BACK = frozenset(
         "webhooks.delete",
         "webhooks.rotate",
         "limits.forget",
+        "lines.skip",
+        "lines.release",
         "budgets.forget",
         "tokens.revoke",
         "breakers.open",

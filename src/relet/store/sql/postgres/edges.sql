@@ -137,5 +137,7 @@ update relet.waiting w set told = 1 from unnest(:job_ids) as c(id) where w.job_i
 now as (
     insert into relet.waiting (job_id, run_at, queue, rank, task, needs, flags, epoch, attempt, crashes, suspicions, releases,
                                edges, told, since)
-    select d.id, d.run_at, d.queue, d.rank, d.task, d.needs, :flags, 0, 0, 0, 0, 0, d.edges, d.told, d.created_at
+    select d.id, d.run_at, d.queue, d.rank, d.task, d.needs, :flags, 0, 0, 0, 0, 0,
+           -- With an order key, as in `enqueue_waiting`.
+           d.edges + (:flags & 4096) / 4096, case when :flags & 4096 = 0 then d.told else 2 end, d.created_at
     from due d)

@@ -85,13 +85,13 @@ where not exists (
 on conflict (scope, key) do nothing;
 
 -- name: succeed_finished
--- By place: rows of job_id, epoch, result; then finished_at, session_id. Only of claims that stand, and have no other flags
--- than those of a unique key and of a share, for more than this has to be written for those: how many rows are written says how many did.
+-- By place: rows of job_id, epoch, result; then finished_at, session_id, flags. Only of claims that stand, and have no other flags
+-- than these, for more than this has to be written for those: how many rows are written says how many did.
 with e(job_id, epoch, result) as (values (?, ?, ?))
 insert into relet.finished (job_id, outcome, session_id, epoch, attempt, started_at, finished_at, result)
 select r.job_id, 'succeeded', r.session_id, r.epoch, r.attempt, r.claimed_at, ?, e.result
 from e cross join relet.running r
-where r.job_id = e.job_id and r.epoch = e.epoch and r.session_id = ? and r.flags & ~65 = 0;
+where r.job_id = e.job_id and r.epoch = e.epoch and r.session_id = ? and r.flags & ~? = 0;
 
 -- name: succeed_running
 -- By place: rows of job_id. Those that all have just been finished.

@@ -1,0 +1,59 @@
+"""`app.lines`: Python's door to `relet.operations.lines`."""
+
+from __future__ import annotations
+
+from uuid import UUID
+
+from relet.operations import lines
+from relet.operations.python import Steered, do
+from relet.records.jobs import Change, JobInfo
+from relet.records.lines import LineInfo
+from relet.store.port.page import page_size
+
+
+class OrderLine:
+    """The jobs of one order key: `app.lines["account:7"]`. Each method raises NotFound when all of them have finished.
+
+    With `head`, an act raises Refused unless that job is still the head."""
+
+    def __init__(self, app: Steered, key: str) -> None:
+        self._app = app
+        self.key = key
+
+    def status(self) -> LineInfo:
+        """Its head, and how many wait behind it."""
+        return do(self._app, lines.show, key=self.key, limit=1).line
+
+    def waiting(self, *, limit: int = 50) -> list[JobInfo]:
+        """The first jobs behind the head, in the order in which they will run."""
+        return do(self._app, lines.show, key=self.key, limit=page_size(limit)).jobs
+
+    def retry(self, *, head: UUID | str | None = None, by: str = "") -> Change:
+        """Run the head again now, in its place. Raises Refused unless it is dead or scheduled."""
+        return do(self._app, lines.retry, by, key=self.key, head=head)
+
+    def skip(self, reason: str = "", *, head: UUID | str | None = None, by: str = "") -> Change:
+        """Give up the head: a dead one is resolved, any other is cancelled. The next job runs when it has ended."""
+        return do(self._app, lines.skip, by, key=self.key, head=head, reason=reason)
+
+    def release(self, *, head: UUID | str | None = None, by: str = "") -> Change:
+        """Go on without the head, which stays as it is: it may run beside the next jobs, or after them."""
+        return do(self._app, lines.release, by, key=self.key, head=head)
+
+    def __repr__(self) -> str:
+        return f"<Line {self.key}>"
+
+
+class OrderLines:
+    """`app.lines`: the lines of jobs with an order key, by key."""
+
+    def __init__(self, app: Steered) -> None:
+        self._app = app
+
+    def __getitem__(self, key: str) -> OrderLine:
+        """The handle of a line. Reads nothing yet."""
+        return OrderLine(self._app, key)
+
+    def list(self, *, blocked: bool = False, after: str = "", limit: int = 50) -> list[LineInfo]:
+        """A page of lines behind the key `after`; `blocked`: only those whose head is dead."""
+        return do(self._app, lines.ls, blocked=blocked, after=after, limit=page_size(limit)).lines

@@ -1,0 +1,130 @@
+"""Lines of jobs with one order key: listed, shown, and their head retried, skipped or released."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from relet.errors import NotFound, Refused
+from relet.job.ids import id_text
+from relet.job.state import State
+from relet.operations import bulk
+from relet.operations.choice import job_of
+from relet.operations.operation import Call, Id, Input, Note, PageSize, act, query
+from relet.records.jobs import Change, JobInfo
+from relet.records.lines import LineInfo
+from relet.records.record import Record
+from relet.store.port.order import LineRow
+from relet.store.port.rows import JobRow
+
+OrderKey = Annotated[str, msgspec.Meta(min_length=1, max_length=512)]
+
+
+class ListLines(Input):
+    """A page of lines."""
+
+    blocked: bool = False
+    """Only those whose head is dead."""
+    after: str = ""
+    limit: PageSize = 50
+
+
+class LinePage(Record, frozen=True):
+    """Lines, by key. `next`: what to give as `after` for the next page."""
+
+    lines: list[LineInfo]
+    next: str | None
+
+
+@query("lines.list", "/lines")
+def ls(call: Call, given: ListLines) -> LinePage:
+    """List the lines of jobs with an order key."""
+    found = call.store.insights.lines(given.after, given.limit, blocked=given.blocked)
+    return LinePage([LineInfo.of(row) for row in found], found[-1].key if len(found) == given.limit else None)
+
+
+class ShowLine(Input):
+    """A line by its key."""
+
+    key: OrderKey
+    limit: PageSize = 50
+
+
+class ShownLine(Record, frozen=True):
+    """A line with the first jobs behind its head, in the order in which they will run."""
+
+    line: LineInfo
+    jobs: list[JobInfo]
+
+
+@query("lines.show", "/lines/{key}")
+def show(call: Call, given: ShowLine) -> ShownLine:
+    """Show one line with its jobs."""
+    line, jobs = _found(call, given.key, given.limit)
+    return ShownLine(LineInfo.of(line), [JobInfo.of(job) for job in jobs])
+
+
+class Head(Input):
+    """The head of a line."""
+
+    key: OrderKey
+    head: Id | None = None
+    """The job that is meant. If another one is the head by now, nothing is done."""
+
+
+@act("lines.retry", "/lines/{key}/retry")
+def retry(call: Call, given: Head) -> Change:
+    """Run the head of a line again now, in its place: one that is dead, or waits for its next attempt."""
+    head = _head(call, given)
+    if head.state is State.DEAD:
+        return _did(call, head, "retried", done=call.store.retry_dead(head.id, None, call.by))
+    if head.state is State.SCHEDULED:
+        return _did(call, head, "retried", done=call.store.snooze(head.id, None) is State.SCHEDULED)
+    raise Refused(f"The head of line {given.key!r} is {head.state}: there is nothing to retry. Nothing was done.")
+
+
+class SkipHead(Head):
+    """The head of a line, to be given up."""
+
+    reason: Note = ""
+
+
+@act("lines.skip", "/lines/{key}/skip")
+def skip(call: Call, given: SkipHead) -> Change:
+    """Give up the head of a line, so that the next job runs: a dead one is resolved, any other is cancelled."""
+    head, reason = _head(call, given), given.reason or "skipped in its line"
+    if head.state is State.DEAD:
+        return _did(call, head, "skipped", done=call.store.skip_dead(head.id, call.by, reason))
+    found = call.store.cancel(head.id, reason, call.by, call.app.settings.cancel_grace_us)
+    did = "asked to cancel" if found is State.RUNNING else "skipped"
+    return _did(call, head, did, done=found is not None and not found.ended)
+
+
+@act("lines.release", "/lines/{key}/release")
+def release(call: Call, given: Head) -> Change:
+    """Let a line go on without its head, which stays as it is: it may run beside the next jobs, or after them."""
+    head = _head(call, given)
+    return _did(call, head, "released", done=call.store.release_line(head.id))
+
+
+def _did(call: Call, head: JobRow, did: str, *, done: bool) -> Change:
+    if not done:
+        raise Refused(f"Job {id_text(head.id)} moved on just now. Nothing was done. Look at its line again.")
+    change = bulk.done(id_text(head.id), did, head.state)
+    call.trace.done, call.trace.became = 1, change
+    return change
+
+
+def _head(call: Call, given: Head) -> JobRow:
+    head = _found(call, given.key, 1)[0].head
+    if given.head is not None and job_of(call.store, given.head).id != head.id:
+        raise Refused(f"The head of line {given.key!r} is job {id_text(head.id)}, not {given.head}. Nothing was done.")
+    return head
+
+
+def _found(call: Call, key: str, limit: int) -> tuple[LineRow, list[JobRow]]:
+    found = call.store.insights.line(key, limit)
+    if found is None:
+        raise NotFound(f"There is no line {key!r}. A line exists only while a job with its key has yet to finish.")
+    return found

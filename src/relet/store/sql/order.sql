@@ -1,0 +1,53 @@
+-- Order by key. The statements that advance many lines at once are each engine's own.
+
+-- name: order_arrivals
+select a.id, a.size from relet.order_arrival a limit :limit
+for update skip locked;
+
+-- name: order_arrival_take
+delete from relet.order_arrival where id = :id returning keys;
+
+-- name: order_front
+-- A new head that something else may still hold back. One that comes after other jobs is tied to them next.
+update relet.waiting
+set edges = edges - 1, told = case when edges > 1 then 0 else 1 end, order_key = null, order_place = null
+where job_id = :job_id
+returning job_id, flags, edges;
+
+-- name: order_requeue
+-- A dead job that is retried after its line has gone on: it is about to join it again.
+update relet.waiting set edges = 1, told = 2 where job_id = :job_id;
+
+-- name: order_heads
+-- A page of lines: whether the head is dead, and whether it has finished or is gone.
+select l.key, l.job_id,
+       (select count(*) from relet.dead d where d.job_id = l.job_id),
+       (select count(*) from relet.finished f where f.job_id = l.job_id)
+           + 1 - (select count(*) from relet.job j where j.id = l.job_id)
+from relet.order_line l where l.key > :after order by l.key limit :limit;
+
+-- For people.
+
+-- name: insight_lines
+select l.key from relet.order_line l where l.key > :after order by l.key limit :limit;
+
+-- name: insight_lines_blocked
+select l.key from relet.order_line l
+where l.key > :after and exists (select 1 from relet.dead d where d.job_id = l.job_id) order by l.key limit :limit;
+
+-- name: insight_line
+select l.job_id, (select count(*) from (select 1 from relet.waiting w where w.order_key = :key limit :cap) b)
+from relet.order_line l where l.key = :key;
+
+-- name: insight_line_jobs
+select w.job_id from relet.waiting w where w.order_key = :key order by w.order_place limit :limit;
+
+-- name: insight_line_of
+select l.key from relet.order_line l where l.job_id = :job_id;
+
+-- name: why_order
+-- The line in which a job waits, and how many wait before it there.
+select w.order_key, (
+    select count(*) from (
+        select 1 from relet.waiting o where o.order_key = w.order_key and o.order_place < w.order_place limit :cap) a)
+from relet.waiting w where w.job_id = :job_id and w.order_key is not null;

@@ -1,0 +1,51 @@
+-- Order by key under row locks: see `sqlite/order.sql` for what each statement does. `keys` is a JSON array, and lines are locked in
+-- the order of their keys.
+
+-- name: order_join
+-- The trigger of this table gives the places, at the commit.
+insert into relet.order_arrival (size, keys, job_ids) values (cardinality(:job_ids), to_json(:key_texts)::text, :job_ids);
+
+-- name: order_open
+-- A line that exists is locked and not returned: whoever ends its head does so after us, and sees the new jobs.
+insert into relet.order_line (key) select k.key from json_array_elements_text(:keys::json) k(key)
+on conflict (key) do update set job_id = null where false
+returning key;
+
+-- name: order_lock
+select l.key, l.job_id from relet.order_line l where l.job_id = any(:job_ids)
+-- Sorted after the lookup: by the primary key, all lines would be read.
+order by l.key || ''
+for update;
+
+-- name: order_advance
+-- A first one that somebody else holds is neither waited for, since they may want a line, nor overtaken: see `order_close`.
+-- It does the work of `order_ready` and `order_readied` as well, and says of each head whether it is ready.
+with head as materialized (
+    select k.key, w.job_id, w.edges = 1 and w.run_at is null and w.flags & 68 = 0
+           and w.queue <> all(array(select q.name from relet.queue q where q.fair = 1)) as plain
+    from json_array_elements_text(:keys::json) k(key)
+    left join lateral (
+        select w.* from relet.waiting w
+        where w.ctid = (select f.ctid from relet.waiting f where f.order_key = k.key order by f.order_place limit 1)
+        for update skip locked) w on true),
+gone as (
+    delete from relet.waiting w where w.job_id = any(array(select h.job_id from head h where h.plain)) returning w.*),
+readied as (
+    insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
+    select g.queue, g.rank, relet.next_seq(), g.job_id, g.task, g.needs, g.flags, g.epoch,
+           g.attempt, g.crashes, g.suspicions, g.releases, (select relet.now_us())
+    from gone g),
+moved as (
+    update relet.order_line l set job_id = h.job_id
+    from head h cross join lateral (select o.ctid from relet.order_line o where o.key = h.key limit 1) o
+    where l.ctid = o.ctid and h.job_id is not null)
+select h.key, h.job_id, h.plain from head h;
+
+-- name: order_close
+-- Lines in which jobs wait all the same are left to the next tie.
+with gone as (
+    delete from relet.order_line l where l.key = any(array(select json_array_elements_text(:keys::json))) returning l.key)
+insert into relet.order_arrival (size, keys)
+select count(*), json_agg(g.key)::text
+from gone g cross join lateral (select 1 from relet.waiting w where w.order_key = g.key limit 1) w
+having count(*) > 0;

@@ -1,0 +1,30 @@
+"""Lines of jobs with one order key; and the jobs of one line."""
+
+from __future__ import annotations
+
+from relet.errors import NotFound
+from relet.records.shown import shown
+from relet.web.pages.page import Facts, Look, Page
+
+
+def _blocked(look: Look) -> Facts:
+    return {"blocked": shown(look.read("lines.list", blocked=True))}
+
+
+def _every(look: Look) -> Facts:
+    return {"every": shown(look.read("lines.list", after=look.asked("after") or ""))}
+
+
+def _one(look: Look) -> Facts:
+    """A line that runs empty while somebody looks at it is no error."""
+    key = look.places["key"]
+    try:
+        return {"key": key, **shown(look.read("lines.show", key=key))}
+    except NotFound:
+        return {"key": key, "line": None, "jobs": []}
+
+
+PAGES = (
+    Page("lines", "/lines", "Lines", "lines.list", panels={"stuck": _blocked, "list": _every}, key="k"),
+    Page("line", "/lines/{key}", "Line", "lines.show", _one, under="lines", live=("rows",)),
+)

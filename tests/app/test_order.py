@@ -1,0 +1,101 @@
+"""Order by key as users and operators meet it."""
+
+import json
+from urllib.parse import quote
+
+import pytest
+from starlette.testclient import TestClient
+
+from relet import App
+from relet.cli import main
+from relet.errors import DefinitionError, NotFound, Refused, UsageError
+from relet.web.site import make_site
+from tests.support.waiting import until
+
+KEY = "doc:a/<b>"
+
+pytestmark = pytest.mark.parametrize("url", ["file"], indirect=True)
+
+
+@pytest.fixture
+def ran(app: App) -> list[int]:
+    """What has run of three changes of one document, the first of which has died."""
+    seen: list[int] = []
+
+    @app.task(name="change", order="doc:{doc}", retry=1)
+    def change(doc: str, n: int) -> None:
+        seen.append(n)
+        if seen == [0]:
+            raise ValueError("broken")
+
+    with app.transaction():
+        change.enqueue("a/<b>", 0)
+    app.enqueue_many([change.call("a/<b>", 1), change.call(n=2, doc="a/<b>")])
+    drain(app)
+    return seen
+
+
+def drain(app: App) -> None:
+    with app.worker(poll="50ms"):
+        until(lambda: not _runnable(app))
+
+
+def _runnable(app: App) -> bool:
+    return any(job.state in ("ready", "running") for job in app.jobs.list())
+
+
+def test_why_names_the_job_in_front(app: App, ran: list[int]):
+    (line,) = app.lines.list(blocked=True)
+    assert (ran, line.key, line.waiting, line.head.order) == ([0], KEY, 2, KEY)
+    last = app.lines[KEY].waiting()[1]
+    assert f"behind job {line.head.id} (change), which is dead, and 1 more" in app.why(last.id)[0]
+    assert "with 2 waiting behind it" in app.why(line.head.id)[1]
+    with pytest.raises(Refused, match="Nothing was done"):
+        app.lines[KEY].skip(head=last.id)
+
+
+@pytest.mark.parametrize(("door", "act"), [("python", "retry"), ("command", "skip"), ("request", "release")])
+def test_a_blocked_line_goes_on_after_a_decision(app: App, ran: list[int], door: str, act: str):
+    if door == "python":
+        app.lines[KEY].retry()
+    elif door == "command":
+        assert main(["lines", act, KEY, "--url", app.url]) == 0
+    else:
+        with TestClient(make_site(app, open_to_all=True).asgi, base_url="http://localhost") as client:
+            for page in ("lines", f"lines/{quote(KEY, safe='')}"):
+                text = client.get(f"/admin/workers/{page}").text
+                assert "doc:a/&lt;b&gt;" in text
+                assert "do/lines.retry" in text
+            assert client.post(f"/api/v1/lines/{quote(KEY, safe='')}/{act}", json={}).status_code == 200
+    drain(app)
+    assert ran == ([0, 0, 1, 2] if act == "retry" else [0, 1, 2])
+    assert [entry.act for entry in app.audit(subject=KEY)] == [f"lines.{act}"]
+    assert len(app.dead.list(resolved=False)) == (act == "release")
+    with pytest.raises(NotFound):
+        app.lines[KEY].status()
+
+
+def test_commands_show_the_line(app: App, ran: list[int], capsys: pytest.CaptureFixture[str]):
+    for words in (["lines", "ls", "--blocked"], ["lines", "show", KEY], ["doctor"]):
+        main([*words, "--url", app.url])
+        assert KEY in capsys.readouterr().out
+    main(["lines", "show", KEY, "--json", "--url", app.url])
+    assert [job["args"]["n"] for job in json.loads(capsys.readouterr().out)["jobs"]] == [1, 2]
+
+
+def test_a_call_may_name_another_line_or_none(app: App, ran: list[int]):
+    app.tasks["change"].options(order=False).enqueue("a/<b>", 7)
+    app.enqueue_by_name("change", {"doc": "a/<b>", "n": 8}, order="other")
+    drain(app)
+    assert sorted(ran) == [0, 7, 8]
+
+
+def test_what_cannot_be_ordered_is_refused(app: App):
+    def change(doc: str | None) -> None: ...
+
+    with pytest.raises(DefinitionError, match="no parameter"):
+        app.task(order="{dok}")(change)
+    with pytest.raises(DefinitionError, match="cannot be combined"):
+        app.task(order="{doc}", unique="{doc}", debounce="1s")(change)
+    with pytest.raises(UsageError, match="would share one key"):
+        app.task(order="{doc}")(change).enqueue(None)

@@ -1,0 +1,30 @@
+"""Order by key while worker processes are killed."""
+
+import pytest
+
+from relet.job.state import State
+from tests.crash import tasks
+from tests.crash.scene import Scene
+from tests.support.waiting import until
+
+LINES, EACH = 4, 30
+
+
+@pytest.mark.slow
+def test_no_job_overtakes_another_while_workers_are_killed(scene: Scene) -> None:
+    calls = [tasks.work.options(order=f"k{n % LINES}").call(scene.marks_path, 0.05) for n in range(LINES * EACH)]
+    jobs = tasks.app.enqueue_many(calls)
+    workers = {one.pid: one for one in (scene.process(slots="3"), scene.process(slots="3"))}
+    for begun in (10, 40, 70):
+        until(lambda at=begun: len(marks := scene.marks("began")) >= at and marks[-1].pid in workers, 120)
+        workers.pop(scene.marks("began")[-1].pid).kill()
+        fresh = scene.process(slots="3")
+        workers[fresh.pid] = fresh
+        if len(scene.marks("began")) >= 100:  # a loaded machine has let the work run ahead of us
+            break
+    assert {scene.ended(job, 120).state for job in jobs} == {State.SUCCEEDED}
+    for line in range(LINES):
+        places = {str(job.id): place for place, job in enumerate(jobs[line::LINES])}
+        seen = [places[mark.job] for mark in scene.marks() if mark.job in places]
+        assert seen == sorted(seen)
+        assert len(set(seen)) == EACH

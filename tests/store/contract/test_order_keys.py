@@ -1,0 +1,122 @@
+"""Jobs with one order key run one at a time, in the order of their commits."""
+
+from typing import Any
+
+import pytest
+
+from relet.clock import SECOND
+from relet.errors import UsageError
+from relet.job.job import After, NewBatch, NewJob, Options
+from relet.job.limits import QueueRule
+from relet.store.port.store import Store
+from tests.store.beds import Bed
+from tests.store.hands import IDS, Worker, ids, new, put
+
+
+def ordered(key: str = "k", *, continues: bool = False, **fields: Any) -> NewJob:
+    return new(options=Options(order=key, order_continues=continues), **fields)
+
+
+def drained(worker: Worker) -> list[bytes]:
+    """Runs all that can run, and proves that there is never more than one job to be had."""
+    ran: list[bytes] = []
+    while True:
+        worker.store.tie(100)
+        claims = worker.claim()
+        if not claims:
+            return ran
+        (claim,) = claims
+        worker.end(claim)
+        ran.append(claim.job_id)
+
+
+def test_order_is_that_of_the_call_whatever_ids_queues_tasks_and_priorities_say(store: Store, bed: Bed):
+    jobs = [ordered(queue="b", priority=3), ordered(task="u"), new(options=Options(order="k", fair="x")), ordered()]
+    line = put(store, *reversed(jobs)) + put(store, ordered(priority=3))
+    assert drained(Worker(store, tasks=("t", "u"), queues=("default", "b"))) == line
+    assert bed.rows("select key from relet.order_line") == bed.rows("select id from relet.order_arrival") == []
+
+
+def test_a_delayed_job_holds_up_those_behind_it(store: Store, bed: Bed):
+    line, worker = put(store, ordered(), ordered(delay_us=5 * SECOND), ordered()), Worker(store)
+    assert drained(worker) == line[:1]
+    bed.advance(5 * SECOND)
+    store.promote(10)
+    assert drained(worker) == line[1:]
+
+
+def test_a_repeated_enqueue_changes_no_place(store: Store):
+    jobs, worker = [ordered() for _ in range(4)], Worker(store)
+    line = put(store, *jobs)
+    worker.end(worker.take())
+    put(store, *reversed(jobs))
+    assert drained(worker) == line[1:]
+
+
+def test_a_call_for_which_another_job_stands_takes_no_place(store: Store):
+    def keyed() -> NewJob:
+        return new(options=Options(order="k", unique="u"))
+
+    line = put(store, ordered(), keyed(), ordered())
+    assert put(store, keyed()) == [line[1]]
+    assert drained(Worker(store)) == line
+
+
+def test_only_the_head_takes_a_slot_of_a_limit(store: Store, bed: Bed):
+    store.set_limit("a", QueueRule(5), "ann")
+    line = put(store, *[new(options=Options(order="k", gates=(("a", "", 1),))) for _ in range(3)])
+    assert bed.rows("select job_id from relet.slot") == [(line[0],)]
+    assert drained(Worker(store)) == line
+
+
+@pytest.mark.parametrize("parent_first", [True, False])
+def test_a_job_waits_for_both_its_parent_and_its_turn(store: Store, parent_first: bool):
+    parent = new("p")
+    _, *line = put(store, parent, ordered(), ordered(after=(After(parent.id),)), ordered())
+    worker, other = Worker(store), Worker(store, tasks=("p",))
+    ran = [] if parent_first else drained(worker)
+    assert len(ran) <= 1
+    other.end(other.take())
+    assert ran + drained(worker) == line
+
+
+def test_a_head_that_is_skipped_for_its_parent_lets_the_line_go_on(store: Store):
+    (parent,) = put(store, new("p"))
+    line = put(store, ordered(after=(After(parent),)), ordered())
+    store.cancel(parent, "", "ann", 0)
+    assert drained(Worker(store)) == line[1:]
+
+
+def test_a_job_cannot_come_after_one_that_is_behind_it_in_line(store: Store):
+    later = ordered()
+    with pytest.raises(UsageError, match="wait for each other"):
+        put(store, ordered(after=(After(later.id),)), later)
+
+
+def test_a_batch_counts_jobs_in_line(store: Store):
+    batch = NewBatch(IDS.job())
+    jobs = [*(new(options=Options(order="k", batch=batch.id.hex())) for _ in range(2)), new(after=(After(batch.id),))]
+    store.enqueue(jobs, [batch])
+    assert drained(Worker(store)) == [job.id for job in jobs]
+
+
+def test_a_resolved_dead_head_is_not_forgotten_while_it_blocks(store: Store, bed: Bed):
+    line, worker = put(store, ordered(), ordered()), Worker(store)
+    worker.bury(worker.take())
+    store.resolve_dead(line[0], True, "ann", "")
+    bed.advance(10 * SECOND)
+    store.prune(SECOND, SECOND, 100)
+    store.sweep_lines("", 10)
+    assert worker.claim() == ()
+    assert [row.head.id for row in store.insights.lines(blocked=True)] == line[:1]
+
+
+@pytest.mark.parametrize("dies", [False, True])
+def test_the_sweep_advances_a_line_whose_head_an_older_version_has_ended(store: Store, bed: Bed, dies: bool):
+    line, worker = put(store, ordered(continues=True), ordered()), Worker(store)
+    bed.rows("update relet.ready set flags = 0")
+    (worker.bury if dies else worker.end)(worker.take())
+    assert store.verify_waiting(bytes(16), 10).repaired == ()
+    assert worker.claim() == ()
+    assert store.sweep_lines("", 10) is None
+    assert ids(worker.claim()) == line[1:]

@@ -1,0 +1,73 @@
+"""Order by key on PostgreSQL: callers' open transactions, and verbs between each other's statements."""
+
+from itertools import count, permutations
+
+import psycopg
+import pytest
+
+from relet.clock import SystemClock
+from relet.job.outcome import Ended
+from relet.store.foreign.enlist import Transactions
+from relet.store.port.records import Notes
+from tests.store.beds import Bed
+from tests.store.contract.test_order_keys import drained, ordered
+from tests.store.hands import Worker, decide, put
+from tests.store.interleavings.stepping import Act, Happening, Stepper, interleave
+
+
+@pytest.fixture
+def engine() -> str:
+    return "postgres"
+
+
+@pytest.mark.parametrize("level", [psycopg.IsolationLevel.READ_COMMITTED, psycopg.IsolationLevel.SERIALIZABLE])
+def test_who_commits_first_is_first_and_an_open_transaction_holds_up_nobody(bed: Bed, level: psycopg.IsolationLevel):
+    store, callers = bed.open(), Transactions(bed.url, SystemClock(), bed.open)
+    early, second, late, undone = (ordered() for _ in range(4))
+    with psycopg.connect(bed.url) as slow, psycopg.connect(bed.url) as quick:
+        slow.isolation_level = level
+        callers.enqueue(slow, [early])
+        callers.enqueue(quick, [undone])
+        assert put(store, ordered()) == drained(Worker(store))
+        quick.rollback()
+        callers.enqueue(slow, [second])
+        callers.enqueue(quick, [late])
+        quick.commit()
+        slow.commit()
+    assert drained(Worker(store)) == [late.id, early.id, second.id]
+
+
+def test_a_job_that_somebody_holds_is_neither_waited_for_nor_overtaken(bed: Bed):
+    store = bed.open()
+    line, worker = put(store, ordered(), ordered(), ordered()), Worker(store)
+    with psycopg.connect(bed.url) as caller:
+        caller.execute("select 1 from relet.waiting where job_id = %s for update", (line[1].hex(),))
+        assert drained(worker) == line[:1]
+    assert drained(worker) == line[1:]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("behind", [0, 1])
+@pytest.mark.parametrize("pair", list(permutations(("settle", "enqueue", "cancel", "release"), 2)), ids="-".join)
+def test_between_any_two_statements_no_job_is_left_behind_or_overtaken(bed: Bed, pair: tuple[str, str], behind: int):
+    store, mine, theirs = bed.open(), bed.open(), bed.open()
+    stepper, worker = Stepper(mine), Worker(store)
+
+    def played(place: int) -> bool:
+        head, *rest = put(store, *[ordered() for _ in range(1 + behind)])
+        settles, late = [decide(worker.take(), Ended.SUCCESS)], ordered()
+        acts: dict[str, Act] = {
+            "settle": lambda on: on.turn(worker.id, settles, Notes(), None),
+            "enqueue": lambda on: on.enqueue([late]),
+            "cancel": lambda on: on.cancel_many(rest, "", "ann", 0),
+            "release": lambda on: on.release_line(head),
+        }
+        answers = interleave(bed, stepper, mine, acts[pair[0]], [Happening(place, theirs, acts[pair[1]])])
+        if answers is None:
+            return False
+        assert not [answer for answer in answers if isinstance(answer, Exception)]
+        worker.settle(*settles)
+        assert drained(worker) == rest * ("cancel" not in pair) + [late.id] * ("enqueue" in pair)
+        return True
+
+    assert next(place for place in count() if not played(place)) > 2

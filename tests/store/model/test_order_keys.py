@@ -1,0 +1,98 @@
+"""Lines against their model, a list for each key, under everything that can happen to a job."""
+
+import random
+
+import pytest
+
+from relet.clock import SECOND
+from relet.job.job import Claim
+from relet.job.state import State
+from tests.store.beds import Bed
+from tests.store.contract.test_order_keys import ordered
+from tests.store.hands import Worker, put
+
+_DAY_US = 86_400 * SECOND
+
+
+class Play:
+    def __init__(self, bed: Bed, seed: int) -> None:
+        self.bed, self.store, self.rng = bed, bed.open(), random.Random(seed)
+        self.worker = Worker(self.store, lease_us=_DAY_US)
+        self.lines: dict[str, list[bytes]] = {key: [] for key in ("a", 'é"\\', "c")}
+        self.known: dict[bytes, tuple[str, bool]] = {}
+        self.claims: list[Claim] = []
+        self.dead: list[bytes] = []
+        self.ran = 0
+
+    def enqueue(self) -> None:
+        wanted = [(self.rng.choice(list(self.lines)), self.rng.random() < 0.5) for _ in range(self.rng.randint(1, 3))]
+        jobs = [ordered(key, continues=goes_on, delay_us=self.rng.choice((0, 0, 0, 1))) for key, goes_on in wanted]
+        for job_id, said in zip(put(self.store, *jobs), wanted, strict=True):
+            self.known[job_id] = said
+            self.lines[said[0]].append(job_id)
+
+    def claim(self) -> None:
+        """Exactly the heads that are not dead run: no other job, and none is left behind."""
+        self.bed.advance(300 * SECOND)
+        self.store.tie(100)
+        self.store.promote(100)
+        self.claims += self.worker.claim()
+        heads = {line[0] for line in self.lines.values() if line}
+        assert {claim.job_id for claim in self.claims} == heads - set(self.dead)
+
+    def settle(self) -> None:
+        if self.claims:
+            claim = self.claims.pop(self.rng.randrange(len(self.claims)))
+            self.rng.choice((self.worker.end, self.worker.end, self.worker.fail, self.worker.bury))(claim)
+            self._moved(claim.job_id)
+            self.ran += 1
+
+    def kill(self) -> None:
+        self.store.reclaim(self.worker.id, "killed")
+        self.worker = Worker(self.store, lease_us=_DAY_US)
+        while self.claims:
+            self._moved(self.claims.pop().job_id)
+
+    def cancel(self) -> None:
+        busy = {*self.dead, *(claim.job_id for claim in self.claims)}
+        idle = [job_id for line in self.lines.values() for job_id in line if job_id not in busy]
+        for job_id in self.store.cancel_many(self.rng.sample(idle, min(2, len(idle))), "", "ann", 0):
+            self._leave(job_id)
+
+    def decide(self) -> None:
+        if not self.dead:
+            return
+        job_id, how = self.rng.choice(self.dead), self.rng.choice(("retry", "delete", "skip", "release"))
+        line = self.lines[self.known[job_id][0]]
+        if how == "retry":
+            assert self.store.retry_dead(job_id, None, "ann")
+            line += [] if job_id in line else [job_id]
+        else:
+            if how == "release":
+                assert self.store.release_line(job_id) is (job_id in line)
+            else:
+                assert self.store.delete_dead(job_id) if how == "delete" else self.store.skip_dead(job_id, "ann", "")
+            self._leave(job_id)
+        if how in ("retry", "delete"):
+            self.dead.remove(job_id)
+
+    def _moved(self, job_id: bytes) -> None:
+        row = self.store.insights.job(job_id)
+        assert row is not None
+        if row.state is State.DEAD:
+            self.dead.append(job_id)
+        if row.state is State.SUCCEEDED or (row.state is State.DEAD and self.known[job_id][1]):
+            self._leave(job_id)
+
+    def _leave(self, job_id: bytes) -> None:
+        if job_id in (line := self.lines[self.known[job_id][0]]):
+            line.remove(job_id)
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, 4))])
+def test_exactly_the_heads_of_the_model_run(bed: Bed, seed: int):
+    play = Play(bed, seed)
+    moves = (play.enqueue, play.claim, play.settle, play.kill, play.cancel, play.decide)
+    for move in play.rng.choices(moves, (3, 6, 8, 1, 1, 3), k=300):
+        move()
+    assert play.ran > 20
