@@ -20,6 +20,7 @@ _shtab_relet_commands() {
     jobs:'List, show, explain, cancel, retry and remove jobs.'
     leases:'List the jobs that are held now, with their leases.'
     limits:'List, set, pause and resume limits that jobs share by name and key.'
+    lines:'List lines of jobs with one order key; retry, skip or release their head.'
     migrate:'Bring the store'"'"'s schema to this version.'
     queues:'List, pause, resume, drain and purge queues.'
     recover:'Give back the jobs of workers whose lease has lapsed.'
@@ -121,6 +122,17 @@ _shtab_relet_limits_commands() {
     show:'One limit, with its keys.'
   )
   _describe 'relet limits commands' _commands
+}
+
+_shtab_relet_lines_commands() {
+  local _commands=(
+    ls:'List lines, each with its head.'
+    release:'Go on without the head, which stays as it is.'
+    retry:'Run the head again now, in its place.'
+    show:'One line, with its jobs in order.'
+    skip:'Give up the head: resolve or cancel it.'
+  )
+  _describe 'relet lines commands' _commands
 }
 
 _shtab_relet_migrate_commands() {
@@ -773,6 +785,7 @@ _shtab_relet_enqueue_options=(
   "--debounce[run it so long after the last call with this key, with its arguments]:DURATION:"
   "--max-wait[with --debounce\: so long after the first at the latest]:DURATION:"
   "--rerun[when the job with this key runs already, run once more]"
+  "--order[run after earlier jobs with this key\; \{name\} is an argument]:KEY:"
   "*--tag[kept with the job]:NAME=VALUE:"
   "--notify[an address that is told of its end]:URL:"
   "--by-name[the task\'s code is elsewhere\: check only that its name is whole]"
@@ -1165,6 +1178,90 @@ _shtab_relet_limits_show_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_limits_show_defaults_added=0
+
+_shtab_relet_lines_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_lines_defaults_added=0
+
+_shtab_relet_lines_ls_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--blocked[only those whose head is dead]"
+  "--after[the page behind this key]:KEY:"
+  "--limit[at most N (50)]:N:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_lines_ls_defaults_added=0
+
+_shtab_relet_lines_release_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--head[do nothing unless this job is still the head]:ID:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":an order key:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_lines_release_defaults_added=0
+
+_shtab_relet_lines_retry_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--head[do nothing unless this job is still the head]:ID:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":an order key:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_lines_retry_defaults_added=0
+
+_shtab_relet_lines_show_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--limit[at most N (50)]:N:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":an order key:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_lines_show_defaults_added=0
+
+_shtab_relet_lines_skip_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--reason[kept with the job]:reason:"
+  "--head[do nothing unless this job is still the head]:ID:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":an order key:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_lines_skip_defaults_added=0
 
 _shtab_relet_migrate_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -2393,6 +2490,7 @@ _shtab_relet() {
         jobs) _shtab_relet_jobs ;;
         leases) _arguments -C -s $_shtab_relet_leases_options ;;
         limits) _shtab_relet_limits ;;
+        lines) _shtab_relet_lines ;;
         migrate) _shtab_relet_migrate ;;
         queues) _shtab_relet_queues ;;
         recover) _arguments -C -s $_shtab_relet_recover_options ;;
@@ -2604,6 +2702,33 @@ _shtab_relet_limits() {
         resume) _arguments -C -s $_shtab_relet_limits_resume_options ;;
         set) _arguments -C -s $_shtab_relet_limits_set_options ;;
         show) _arguments -C -s $_shtab_relet_limits_show_options ;;
+      esac
+  esac
+}
+
+_shtab_relet_lines() {
+  local context state line curcontext="$curcontext" one_or_more='(*)' remainder='(-)*:' default='*::: :->lines'
+
+  # Add default positional/remainder specs only if none exist, and only once per session
+  if (( ! _shtab_relet_lines_defaults_added )); then
+    if (( ${_shtab_relet_lines_options[(I)${(q)one_or_more}*]} +          ${_shtab_relet_lines_options[(I)${(q)remainder}*]} +          ${_shtab_relet_lines_options[(I)${(q)default}]} == 0 )); then
+      _shtab_relet_lines_options+=(': :_shtab_relet_lines_commands' '*::: :->lines')
+    fi
+    _shtab_relet_lines_defaults_added=1
+  fi
+  _arguments -C -s $_shtab_relet_lines_options
+
+  case $state in
+    lines)
+      words=($line[1] "${words[@]}")
+      (( CURRENT += 1 ))
+      curcontext="${curcontext%:*:*}:_shtab_relet_lines-$line[1]:"
+      case $line[1] in
+        ls) _arguments -C -s $_shtab_relet_lines_ls_options ;;
+        release) _arguments -C -s $_shtab_relet_lines_release_options ;;
+        retry) _arguments -C -s $_shtab_relet_lines_retry_options ;;
+        show) _arguments -C -s $_shtab_relet_lines_show_options ;;
+        skip) _arguments -C -s $_shtab_relet_lines_skip_options ;;
       esac
   esac
 }
