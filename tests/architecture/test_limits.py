@@ -46,7 +46,9 @@ def _place(path: Path, line: int | None = None) -> str:
 
 def _functions() -> Iterator[tuple[Path, Function]]:
     for path in _sources(".py"):
-        for node in ast.walk(ast.parse(path.read_text())):
+        blocks: list[ast.AST] = [ast.parse(path.read_text())]
+        for node in blocks:
+            blocks += [child for child in ast.iter_child_nodes(node) if not isinstance(child, ast.expr)]
             if isinstance(node, Function):
                 yield path, node
 

@@ -18,6 +18,7 @@ from tests.support.postgres import START_SECONDS, UNSYNCED, Databases, PostgresS
 
 OUTSIDE_URL = "RELET_TEST_POSTGRES_URL"
 PLACE = "RELET_TEST_SESSION"
+MEMORY, ROOM = "/dev/shm", 6 * 2**30
 
 # Whatever becomes of the server's keeper, the shell reads to the end of the session and then tidies up.
 _KEEPER = """
@@ -31,7 +32,7 @@ class Session:
     """The test session of this process and its children; a child process finds it through the environment."""
 
     def __init__(self) -> None:
-        self._place = Path(tempfile.mkdtemp(prefix="relet-tests-"))
+        self._place = Path(tempfile.mkdtemp(prefix="relet-tests-", dir=_in_memory()))
         self._place.chmod(0o711)  # a server that runs as nobody must get through
         (self._place / "prefix").write_text(f"relet_test_{uuid4().hex[:8]}")
         os.environ[PLACE] = str(self._place)
@@ -60,6 +61,15 @@ class Session:
             start_new_session=True,
         )
         os.close(reading)
+
+
+def _in_memory() -> str | None:
+    """A file system in memory with room for the server: there a database is made and dropped in half the processor time."""
+    try:
+        found = os.statvfs(MEMORY)
+    except OSError:
+        return None
+    return MEMORY if found.f_bavail * found.f_frsize >= ROOM and not found.f_flag & os.ST_NOEXEC else None
 
 
 def session_databases() -> Databases:
