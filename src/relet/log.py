@@ -111,6 +111,11 @@ SENTENCES: dict[str, tuple[int, str]] = {
     "webhook.disabled": (logging.ERROR, "webhook {webhook} is disabled: {reason}"),
     "health.lost": (logging.WARNING, "{who}: not healthy: {because}"),
     "health.back": (logging.INFO, "{who}: healthy again"),
+    "node.started": (logging.INFO, "node {node} of 3 starts at {address}, with its data in {folder}"),
+    "node.ready": (logging.INFO, "node {node} takes writes: it is {role}, at entry {entry}"),
+    "node.obstructed": (logging.WARNING, "node {node} {obstacle}"),
+    "node.copied": (logging.INFO, "node {node} has taken the copy of node {source}"),
+    "node.etcd_ended": (logging.WARNING, "the etcd of node {node} has ended, and is restarted: {cause}"),
     "slot.started": (logging.INFO, "{slot}: process {pid} started"),
     "slot.ready": (logging.INFO, "{slot}: ready after {took}"),
     "slot.ended": (logging.INFO, "{slot}: ended: {cause}"),
@@ -150,7 +155,7 @@ class LogEdge:
         level, sentence = SENTENCES.get(event, (logging.DEBUG, event))
         if not self._logger.isEnabledFor(level):
             return
-        unsaid = self._admit(event, BURST if "job" in fields or "slot" in fields else 1)
+        unsaid = self._admit(event, BURST if fields.keys() & {"job", "slot", "node"} else 1)
         if unsaid is None:
             return
         said = _Facts(fields)

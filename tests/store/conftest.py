@@ -8,12 +8,14 @@ import pytest
 from relet.store.port.store import Store
 from tests.store.beds import SQLITE, Bed, PostgresBed
 from tests.store.invariants import check_invariants
+from tests.store.twin import ClusterBed
 from tests.support.postgres import Databases
 
 ENGINES = (*SQLITE, "postgres")
+BY_TURNS = (*(pytest.param(name, marks=pytest.mark.by_turns(len(SQLITE))) for name in SQLITE), "postgres")
 
 
-@pytest.fixture(params=[*(pytest.param(name, marks=pytest.mark.by_turns(len(SQLITE))) for name in SQLITE), "postgres"])
+@pytest.fixture(params=BY_TURNS)
 def engine(request: pytest.FixtureRequest) -> str:
     """Each engine in turn; in a quick run one kind of SQLite."""
     name: str = request.param
@@ -35,6 +37,8 @@ def bed(engine: str, request: pytest.FixtureRequest, tmp_path: Path) -> Iterator
     if engine == "postgres":
         made = shared = request.getfixturevalue("postgres_bed")
         shared.empty()
+    elif engine == "cluster":
+        made = ClusterBed(seed=request.node.name)
     else:
         made = SQLITE[engine](tmp_path)
     try:

@@ -2,13 +2,14 @@
 of them, as CI does.
 
 A test with the mark `by_turns(n)` runs one in n of its variants (engines, seeds, gaps). One with the mark `slow`, which needs
-many processes or other people's programs, runs only among all.
+many processes or other people's programs, runs only among all; with `slow(sample=n)`, also on one day in n.
 """
 
 import os
 import time
 from collections import defaultdict
 from collections.abc import Sequence
+from zlib import crc32
 
 import pytest
 
@@ -23,12 +24,19 @@ def resting(items: Sequence[pytest.Item], day: int = DAY) -> list[pytest.Item]:
     for item in items:
         if item.get_closest_marker("by_turns") is not None:
             variants[item.nodeid.partition("[")[0]].append(item)
-    return [item for item in items if item.get_closest_marker("slow")] + [
+    return [item for item in items if _is_left_out(item, day)] + [
         item
         for alike in variants.values()
         for place, item in enumerate(alike)
         if len(alike) > 1 and (place - day) % _turns(item) != 0
     ]
+
+
+def _is_left_out(item: pytest.Item, day: int) -> bool:
+    mark = item.get_closest_marker("slow")
+    if mark is None:
+        return False
+    return "sample" not in mark.kwargs or (crc32(item.nodeid.encode()) - day) % mark.kwargs["sample"] != 0
 
 
 def _turns(item: pytest.Item) -> int:

@@ -113,7 +113,7 @@ def is_of_program(url: str, source: str) -> bool:
     plugin = sys.modules.get(_PLUGIN)
     if plugin is None or plugin.surroundings() == plugin.AT_START:
         return True
-    is_relative = scheme.startswith("sqlite") and not Path(path).is_absolute()
+    is_relative = scheme.startswith(("sqlite", "cluster")) and not Path(path).is_absolute()
     return source.startswith("argument") and not is_relative
 
 

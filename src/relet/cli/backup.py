@@ -19,6 +19,9 @@ from relet.records.words import size
 from relet.settings import Settings
 from relet.store.backup import ACT, backup, suffix
 
+OUT_OF_DATE = 1
+"""The exit status when a node without a majority has written what it has."""
+
 _NAME = re.compile(r"relet-\d{8}T\d{6}Z\.(db|dump)")
 
 
@@ -41,7 +44,7 @@ def run(args: Namespace, out: Output) -> int:
             copies := _copies(folder)
         ):  # one that is started again and again must not push out the old ones
             pause(max(0, int(copies[-1].stat().st_mtime * SECOND) + every_us - clock.now()))
-        written = _write(settings, folder, args, out)
+        written, is_current = _write(settings, folder, args, out)
         removed = _prune(folder, args.keep) if args.keep else []
         out.record(
             {"file": str(written), "bytes": written.stat().st_size, "removed": [str(file) for file in removed]},
@@ -49,11 +52,11 @@ def run(args: Namespace, out: Output) -> int:
         )
         out.flush()
         if not every_us:
-            return Exit.OK
+            return Exit.OK if is_current else OUT_OF_DATE
 
 
-def _write(settings: Settings, folder: Path, args: Namespace, out: Output) -> Path:
-    """It has its name when it is complete, and the store knows that there is one."""
+def _write(settings: Settings, folder: Path, args: Namespace, out: Output) -> tuple[Path, bool]:
+    """It has its name when it is complete. True: it is up to date, and the store knows that there is one."""
     clock = SystemClock()
     name = f"relet-{datetime.fromtimestamp(clock.now() // SECOND, UTC):%Y%m%dT%H%M%SZ}{suffix(settings.url)}"
     file, part = folder / name, folder / f"{name}.part"
@@ -61,7 +64,7 @@ def _write(settings: Settings, folder: Path, args: Namespace, out: Output) -> Pa
         try:
             folder.mkdir(parents=True, exist_ok=True)
             part.unlink(missing_ok=True)
-            backup(settings.url, part)
+            doubt = backup(settings.url, part)
             part.chmod(0o600)  # it holds arguments and results of all jobs
             part.rename(file)
         except OSError as error:
@@ -69,10 +72,13 @@ def _write(settings: Settings, folder: Path, args: Namespace, out: Output) -> Pa
         finally:
             with suppress(OSError):
                 part.unlink(missing_ok=True)
+        if doubt:
+            out.problem(f"{file} may lack the latest writes", doubt)
+            return file, False
         note = Ids(clock).job()
         store.begin_audit(note, operator(), "", "cli", ACT, str(file), "", "")
         store.end_audit(note, "done", None, None, None)
-    return file
+    return file, True
 
 
 def _copies(folder: Path) -> list[Path]:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from relet.cli import cluster_health
+from relet.cli import cluster_health, cluster_nodes
 from relet.cli.parser import Parser, Verbs
 
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
+    cluster_nodes.add_verbs(verbs)
     cluster_health.configure(verbs.add("health", "which nodes answer and which leads; exit status 1 if none can write"))

@@ -17,7 +17,7 @@ from relet.cli.exits import Exit, Problem
 from relet.cli.parser import near
 from relet.job.textsafe import describe, one_line
 from relet.settings import Settings
-from relet.store.open import sqlite_file
+from relet.store.open import is_cluster, place_of, sqlite_file
 from relet.work.project import load
 
 if TYPE_CHECKING:
@@ -73,6 +73,8 @@ def _of_one_store(found: Found, settings: Settings) -> Found:
 
 
 def _place_of(url: str) -> str | Path:
+    if is_cluster(url):
+        return place_of(url)
     file = sqlite_file(url)
     return url if file is None else file.absolute()
 

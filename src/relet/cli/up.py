@@ -25,6 +25,7 @@ from relet.clock import MS, SECOND, SystemClock, pause
 from relet.errors import SettingsError, UsageError
 from relet.settings import Settings
 from relet.settings.sources import home, other_table
+from relet.store.open import is_cluster
 from relet.supervise import requests
 from relet.supervise.control import ask
 from relet.supervise.place import FOLDER
@@ -46,6 +47,7 @@ _VERBS: tuple[tuple[str, str, Callable[[tuple[str, ...]], Request]], ...] = (
 def configure(parser: Parser) -> None:
     parser.runs(run)
     parser.add_argument("--only", action="append", metavar="PROGRAM", help="this program alone; may be repeated")
+    parser.add_argument("--no-node", action="store_true", help="in a cluster: the node is a service of its own")
     how = parser.add_mutually_exclusive_group()
     how.add_argument(
         "--dev", action="store_true", help="for development: new processes when code changes, .env.local, mocks"
@@ -54,7 +56,10 @@ def configure(parser: Parser) -> None:
     _add_folder(parser)
     add_store_flags(parser)
     add_talk_flags(parser.add_argument_group("output"))
+    _add_verbs(parser)
 
+
+def _add_verbs(parser: Parser) -> None:
     def add_shared(verb: Parser) -> None:
         _add_folder(verb)
         add_output_flags(verb)
@@ -161,6 +166,10 @@ def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Set
     with ExitStack() as stack:
         printer = stack.enter_context(closing(Printer(console, logs)))
         edge = stack.enter_context(logging_to(settings, replace(out, stderr=printer.own)))
+        if is_cluster(settings.url) and not args.no_node:
+            from relet.cli.up_node import keeping_node
+
+            stack.enter_context(keeping_node(settings.url, printer))
         supervisor = Supervisor(read, place, printer, edge, patient=args.dev)
         if args.dev:
             stack.enter_context(closing(Reloading(home(Path.cwd()), supervisor.post, edge, supervisor.clock)))
@@ -175,6 +184,7 @@ def _start_daemon(args: Namespace, out: Output) -> int:
         raise Problem(Exit.REFUSED, f"a supervisor runs in {place.folder} already", "See: relet up status")
     only = [word for name in args.only or () for word in ("--only", name)]
     command = [sys.executable, "-m", "relet", "up", "--quiet", "--folder", str(place.folder), *only]
+    command += ["--no-node"] if args.no_node else []
     with place.output.open("wb") as output:
         daemon = subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True

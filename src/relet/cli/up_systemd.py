@@ -6,12 +6,13 @@ import sys
 from argparse import Namespace
 from pathlib import Path
 
-from relet.cli.exits import Exit
+from relet.cli.exits import Exit, Problem
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.slots import place_of
 from relet.settings import Settings
 from relet.settings.sources import home
+from relet.store.open import is_cluster, sqlite_file
 
 
 def configure(parser: Parser) -> None:
@@ -22,23 +23,40 @@ def configure(parser: Parser) -> None:
         default="",
         help="for the system, to run as this user; without it: a service of your own",
     )
+    parser.add_argument("--node", action="store_true", help="in a cluster: the second unit, which runs the node")
 
 
 def run(args: Namespace, out: Output) -> int:
-    from relet.store.open import sqlite_file
     from relet.supervise.sections import programs
-    from relet.supervise.unit import Service, unit
+    from relet.supervise.unit import Service, node_unit, unit
 
-    folder = home(Path.cwd()).resolve()
-    stop_us = max((program.kill_timeout_us for program in programs(folder)), default=0)
-    file, place = sqlite_file(Settings.load().url), place_of(args).folder
-    written = [path.resolve() for path in ((folder / file).parent if file else folder, place)]
-    command = [sys.executable, "-m", "relet", "up", *(["--folder", str(place.resolve())] if args.folder else [])]
+    folder, url, place = home(Path.cwd()).resolve(), Settings.load().url, place_of(args).folder
+    written = [path.resolve() for path in (_data_folder(url, folder), place)]
     others = list(dict.fromkeys(path for path in written if not path.is_relative_to(folder)))
-    for line in unit(Service(command, folder, others, stop_us, args.user)):
+    relet, node = [sys.executable, "-m", "relet"], f"{folder.name}-node" if is_cluster(url) else ""
+    if args.node and not node:
+        raise Problem(Exit.USAGE, "this project has no cluster.toml", "Next: relet cluster init, or leave out --node")
+    if args.node:
+        lines = node_unit(Service([*relet, "cluster", "node"], folder, others, 0, args.user))
+    else:
+        stop_us = max((program.kill_timeout_us for program in programs(folder)), default=0)
+        flags = [*(["--folder", str(place.resolve())] if args.folder else []), *(["--no-node"] if node else [])]
+        lines = unit(Service([*relet, "up", *flags], folder, others, stop_us, args.user, node and f"{node}.service"))
+    for line in lines:
         out.line(line)
-    _say_next(args.user, folder.name, out)
+    _say_next(args.user, node if args.node else folder.name, out)
+    if node and not args.node:
+        out.say(f"It needs {node}.service, which the same command prints with --node")
     return Exit.OK
+
+
+def _data_folder(url: str, project: Path) -> Path:
+    if is_cluster(url):
+        from relet.store.cluster.config import locate
+
+        return locate(url).folder(1).path.parent
+    file = sqlite_file(url)
+    return (project / file).parent if file else project
 
 
 def _say_next(user: str, name: str, out: Output) -> None:

@@ -46,6 +46,8 @@ def check_engine(patient: Patient) -> Findings:
         yield ok("engine", f"{health['engine']} {health.get('version', '')}".strip())
     if health.get("read_only"):
         yield bad("engine", "it is read-only, or a standby", "connect to the primary, or wait for the failover to end")
+    if health.get("obstacle"):
+        yield bad("node", f"node {health['node']} {health['obstacle']}", "relet cluster health")
     yield from _check_durability(patient)
 
 

@@ -11,10 +11,11 @@ from pathlib import Path
 
 from relet.clock import Clock
 from relet.doctor.findings import Findings, bad, note, ok, warning
+from relet.errors import SettingsError
 from relet.job.duration import format_us
 from relet.records.words import size
 from relet.settings import Settings
-from relet.store.open import sqlite_file
+from relet.store.open import is_cluster, sqlite_file
 from relet.store.sqlite.driver import can_corrupt
 from relet.store.sqlite.open import NETWORK, file_system
 
@@ -92,7 +93,7 @@ def _apsw_version() -> str:
 
 def check_disk(settings: Settings, clock: Clock) -> Findings:
     """Room, kind and honesty of the disk that holds a SQLite file."""
-    file = sqlite_file(settings.url)
+    file = _copy_of(settings.url) if is_cluster(settings.url) else sqlite_file(settings.url)
     if file is None:
         return
     folder = file.absolute().parent
@@ -104,6 +105,17 @@ def check_disk(settings: Settings, clock: Clock) -> Findings:
     yield warning("disk", found, "make room: a full disk refuses new jobs") if free < LEAST_FREE else ok("disk", found)
     yield from _check_file_system(folder)
     yield from _check_sync(folder, clock)
+
+
+def _copy_of(url: str) -> Path | None:
+    """That there is none is a finding about the store."""
+    from relet.store.cluster.config import locate
+
+    try:
+        file = locate(url).here().copy
+    except SettingsError:
+        return None
+    return file if os.access(file, os.F_OK) else None
 
 
 def _check_file_system(folder: Path) -> Findings:

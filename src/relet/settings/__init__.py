@@ -143,7 +143,7 @@ class Settings(msgspec.Struct, frozen=True):
     def whole_url(self) -> str:
         """The same with the whole path of a file: two folders have two files."""
         scheme, slashes, path = self.url.partition(":///")
-        if scheme.startswith("sqlite") and path and not path.startswith(":memory:"):
+        if scheme.startswith(("sqlite", "cluster")) and path and not path.startswith(":memory:"):
             with suppress(OSError):  # the working directory was removed
                 return redact_url(f"{scheme}{slashes}{Path(path).absolute()}")
         return self.shown_url

@@ -114,9 +114,9 @@ def between(least: int, most: int, why: str) -> Callable[[int], str | None]:
 def engine_known(url: str) -> str | None:
     """Of an engine that there is."""
     scheme, found, _ = url.partition("://")
-    if found and scheme in ("sqlite", "sqlite+stdlib", "postgresql", "postgres", "rqlite"):
+    if found and scheme in ("sqlite", "sqlite+stdlib", "postgresql", "postgres", "cluster", "rqlite"):
         return None
-    return "is not the URL of a store that Relet knows (sqlite, sqlite+stdlib or postgresql)"
+    return "is not the URL of a store that Relet knows (sqlite, sqlite+stdlib, postgresql or cluster)"
 
 
 def engine_meant(url: str) -> str | None:
@@ -128,6 +128,8 @@ def engine_meant(url: str) -> str | None:
 
 def is_local(url: str) -> bool:
     """Whether a store is on this host, and so nobody's else by mistake."""
+    if url.startswith("cluster:"):
+        return False
     authority, _, rest = url.partition("://")[2].partition("/")
     named = parse_qs(rest.partition("?")[2]).get("host", [])
     hosts = [host.strip("[]") for host in _HOST.findall(authority.rpartition("@")[2])]

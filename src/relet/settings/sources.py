@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from relet.errors import SettingsError, UsageError
+from relet.settings import cluster_file
 from relet.settings.setting import Given, Setting
 from relet.settings.table import BY_NAME, TABLE
 from relet.settings.textfile import decoded
@@ -55,11 +56,24 @@ def from_environment(env: Mapping[str, str]) -> Found:
 
 
 def from_files(cwd: Path) -> Found:
-    """relet.toml, and over it [tool.relet] of pyproject.toml: each the nearest one in `cwd` or above it."""
+    """relet.toml, and over it [tool.relet] of pyproject.toml: each the nearest one in `cwd` or above it.
+
+    A cluster.toml of the same project sets the URL over both."""
     found: Found = {}
+    project: Path | None = None
     for section, file in _sections(cwd):
         found |= _from_section(section, file, cwd)
-    return found
+        project = file.parent
+    return found | _from_cluster_file(cwd, project)
+
+
+def _from_cluster_file(cwd: Path, project: Path | None) -> Found:
+    for folder in (cwd, *cwd.parents):
+        if cluster_file.is_ours(file := folder / cluster_file.FILE):
+            return {"url": Given(f"cluster:///{file}", str(file))}
+        if folder == project:
+            break
+    return {}
 
 
 def other_table(name: str, cwd: Path) -> tuple[Mapping[str, object], Path] | None:
@@ -131,7 +145,7 @@ def _anchored(setting: Setting, value: object, path: Path, cwd: Path) -> object:
     if setting.name != "url" or not isinstance(value, str) or path.parent == cwd:
         return value
     scheme, slashes, file = value.partition(":///")
-    relative = scheme.startswith("sqlite") and slashes and file and file[0] not in "/:"
+    relative = scheme.startswith(("sqlite", "cluster")) and slashes and file and file[0] not in "/:"
     return f"{scheme}:///{path.parent / file}" if relative else value
 
 

@@ -32,7 +32,8 @@ TABLE: tuple[Setting, ...] = (
         "url",
         kinds.URL,
         "sqlite:///relet.db",
-        "Where jobs are kept: `sqlite:///file.db`, `sqlite+stdlib:///file.db` or `postgresql://host,host/database`.",
+        "Where jobs are kept: `sqlite:///file.db`, `sqlite+stdlib:///file.db`, `postgresql://host,host/database` or "
+        "`cluster:///cluster.toml`. A `cluster.toml` in the project sets it, over the other files.",
         "sqlite:///relet.db",
         engine_known,
         engine_meant,

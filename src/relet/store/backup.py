@@ -9,7 +9,7 @@ from shutil import which
 from tempfile import NamedTemporaryFile
 
 from relet.errors import StoreUnavailable, UsageError
-from relet.store.open import sqlite_file
+from relet.store.open import is_cluster, sqlite_file
 
 ACT = "store.backup"
 """By this the audit log knows that there is a copy."""
@@ -17,23 +17,29 @@ ACT = "store.backup"
 
 def suffix(url: str) -> str:
     """Of the files that `backup` writes: a SQLite database, or what pg_restore reads."""
-    return ".db" if url.startswith("sqlite") else ".dump"
+    return ".db" if url.startswith("sqlite") or is_cluster(url) else ".dump"
 
 
-def backup(url: str, target: Path) -> None:
+def backup(url: str, target: Path) -> str:
     """Write the store as it is at one moment into a new file, which is on the disk when this returns.
 
+    Returns why it may be out of date, which only that of a cluster can be; else "".
     Raises StoreUnavailable if it could not be copied, UsageError if it cannot be.
     """
-    file = sqlite_file(url)
+    file, doubt = sqlite_file(url), ""
     if url.startswith("sqlite") and file is None:
         raise UsageError("A store in memory cannot be copied: it ends with its process.")
     if file is not None:
         _copy(url, file, target)
+    elif is_cluster(url):
+        from relet.store.cluster import config, upkeep
+
+        doubt = upkeep.backup(config.locate(url), target)
     else:
         _dump(url, target)
     with target.open("rb") as written:
         os.fsync(written.fileno())
+    return doubt
 
 
 def _copy(url: str, file: Path, target: Path) -> None:

@@ -38,6 +38,10 @@ def _open(url: str, clock: Clock | None, absence: Absence | None, folder: Path |
         return open_sqlite(url, clock or SystemClock(), folder)
     if scheme in ("postgresql", "postgres"):
         return _open_postgres(url, absence)
+    if is_cluster(url):
+        from relet.store.cluster.open import open_cluster
+
+        return open_cluster(url, clock or SystemClock(), folder)
     if scheme in _LATER:
         raise SettingsError(
             f"Store URLs of kind {scheme}:// are not supported by this version. Use sqlite:/// or postgresql://."
@@ -54,6 +58,11 @@ def working_folder() -> Path | None:
     return None
 
 
+def is_cluster(url: str) -> bool:
+    """Whether the store is SQLite replicated on three nodes."""
+    return url.startswith("cluster:")
+
+
 def sqlite_file(url: str) -> Path | None:
     """The file of a SQLite URL; None for other engines and for databases in memory."""
     scheme, _, rest = url.partition(":///")
@@ -63,11 +72,11 @@ def sqlite_file(url: str) -> Path | None:
 
 def place_of(url: str) -> str:
     """Where a store is, however that is spelt: the same for URLs that lead to the same file."""
-    file = sqlite_file(url)
+    file = Path(url.partition(":///")[2]) if is_cluster(url) else sqlite_file(url)
     if file is not None:
         with suppress(OSError):  # the working directory was removed
             return str(file.resolve())
-    return url if url.startswith("sqlite") else _shown(url)
+    return url if url.startswith(("sqlite", "cluster")) else _shown(url)
 
 
 @lru_cache(64)

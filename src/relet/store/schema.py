@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from relet.store.engine.migrate import Report, SchemaStep, newest, pending
-from relet.store.open import open_store
+from relet.store.open import is_cluster, open_store
 
 
 class SchemaState(msgspec.Struct, frozen=True):
@@ -37,6 +37,10 @@ class SchemaState(msgspec.Struct, frozen=True):
 
 def look(url: str) -> SchemaState:
     """How the schema at `url` stands, without changing anything. Raises SettingsError or StoreUnavailable."""
+    if is_cluster(url):
+        from relet.store.cluster import config, upkeep
+
+        return SchemaState.of(url, *upkeep.schema_version(config.locate(url)))
     return SchemaState.of(url, *(_postgres_version(url) if _is_postgres(url) else _sqlite_version(url)))
 
 
@@ -46,6 +50,10 @@ def bring_up_to_date(url: str, report: Report | None = None) -> int:
         from relet.store.postgres.open import migrate_postgres
 
         return migrate_postgres(url, report)
+    if is_cluster(url):
+        from relet.store.cluster import config, upkeep
+
+        return upkeep.migrate(config.locate(url), report)
     missing = look(url).pending
     open_store(url).close()  # an embedded file migrates itself
     for step in missing:

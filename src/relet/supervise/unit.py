@@ -26,6 +26,8 @@ class Service(msgspec.Struct, frozen=True):
     """How long its processes may take to end."""
     user: str = ""
     """Empty: a service of the user who asks, and not of the system."""
+    node_unit: str = ""
+    """In a cluster, the unit of the node: it starts before this one, and stops after it."""
 
 
 def unit(service: Service) -> Iterator[str]:
@@ -36,6 +38,7 @@ def unit(service: Service) -> Iterator[str]:
         f"Description=Background jobs of {_plain(service.folder.name)}",
         "Wants=network-online.target",
         "After=network-online.target postgresql.service",
+        *(f"{key}={service.node_unit}" for key in ("Wants", "After") if service.node_unit),
         "# It is started again for as long as it takes.",
         "StartLimitIntervalSec=0",
         "",
@@ -61,6 +64,34 @@ def unit(service: Service) -> Iterator[str]:
         "LimitNOFILE=65536",
         "",
     )
+    yield from _ending(service)
+
+
+def node_unit(service: Service) -> Iterator[str]:
+    """Lines of the unit of a cluster's node. It runs none of the project's code, so a deploy does not restart it."""
+    folder = _plain(str(service.folder))
+    yield from (
+        "[Unit]",
+        f"Description=Cluster node of {_plain(service.folder.name)}",
+        "Wants=network-online.target",
+        "After=network-online.target",
+        "StartLimitIntervalSec=0",
+        "",
+        "[Service]",
+        f"ExecStart={' '.join(_word(word, '$') for word in service.command)}",
+        f"WorkingDirectory={folder}",
+        f"EnvironmentFile=-{folder}/relet.env",
+        "Restart=always",
+        "RestartSec=1",
+        "KillMode=mixed",
+        "OOMPolicy=continue",
+        "LimitNOFILE=65536",
+        "",
+    )
+    yield from _ending(service)
+
+
+def _ending(service: Service) -> Iterator[str]:
     yield from _hardening(service) if service.user else ()
     yield from ("[Install]", f"WantedBy={'multi-user' if service.user else 'default'}.target")
 

@@ -186,6 +186,8 @@ def store_name(url: str) -> str:
     """Which store it is, and no more of its address: "PostgreSQL · shop"."""
     engine, _, place = url.partition("://")
     name = urlsplit(f"//{place}").path.rpartition("/")[2]
+    if engine == "cluster":
+        return "Cluster"
     return " · ".join(filter(None, ("SQLite" if engine.startswith("sqlite") else "PostgreSQL", name)))
 
 

@@ -17,7 +17,7 @@ from tests.store.hands import Worker, decide, put_new
 @pytest.fixture
 def ledger(bed: Bed):
     """A table of the application."""
-    bed.rows("create table ledger (entry text not null)")
+    bed.rows("create table ledger (entry text not null primary key)")
     yield lambda: [entry for (entry,) in bed.rows("select entry from ledger")]
     bed.rows("drop table ledger")
 

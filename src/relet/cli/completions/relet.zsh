@@ -75,7 +75,11 @@ _shtab_relet_budgets_commands() {
 
 _shtab_relet_cluster_commands() {
   local _commands=(
+    compare:'Check that all three copies are equal; exit status 6 if not.'
     health:'Which nodes answer and which leads; exit status 1 if none can write.'
+    init:'Begin a cluster of three machines, on one of them; or restore one.'
+    node:'Run this machine'"'"'s node: etcd, and its copy of the store.'
+    replace:'Let a node join anew that has lost its disk, or moves.'
   )
   _describe 'relet cluster commands' _commands
 }
@@ -502,6 +506,18 @@ _shtab_relet_cluster_options=(
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_cluster_defaults_added=0
 
+_shtab_relet_cluster_compare_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[cluster\:\/\/\/PATH, if cluster.toml is not in this project]:URL:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_cluster_compare_defaults_added=0
+
 _shtab_relet_cluster_health_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
@@ -514,6 +530,48 @@ _shtab_relet_cluster_health_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_cluster_health_defaults_added=0
+
+_shtab_relet_cluster_init_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--from[begin with a backup, a SQLite store or a node\'s copy]:FILE:"
+  "--file[what to write (cluster.toml beside the settings)]:PATH:"
+  "--folder[where nodes keep their data (relet-cluster beside that file)]:PATH:"
+  "--yes[even though this replaces a cluster]"
+  "--node[which one this is, if addresses do not tell (RELET_NODE)]:node:(1 2 3)"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "(*):three times HOST or HOST\:PORT (8710, and the next two):"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_cluster_init_defaults_added=0
+
+_shtab_relet_cluster_node_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--node[which one this is, if addresses do not tell (RELET_NODE)]:node:(1 2 3)"
+  "--url[cluster\:\/\/\/PATH, if cluster.toml is not in this project]:URL:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_cluster_node_defaults_added=0
+
+_shtab_relet_cluster_replace_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[cluster\:\/\/\/PATH, if cluster.toml is not in this project]:URL:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":1, 2 or 3:(1 2 3)"
+  ":its new address, if that changes:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_cluster_replace_defaults_added=0
 
 _shtab_relet_completion_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -1954,6 +2012,7 @@ _shtab_relet_top_defaults_added=0
 _shtab_relet_up_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "*--only[this program alone\; may be repeated]:PROGRAM:"
+  "--no-node[in a cluster\: the node is a service of its own]"
   "--dev[for development\: new processes when code changes, .env.local, mocks]"
   "--daemon[in the background\; see relet up logs]"
   "--folder[for lock, control socket and logs (.relet beside the settings)]:PATH:"
@@ -2116,6 +2175,7 @@ _shtab_relet_up_stop_defaults_added=0
 _shtab_relet_up_systemd_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--user[for the system, to run as this user\; without it\: a service of your own]:NAME:"
+  "--node[in a cluster\: the second unit, which runs the node]"
   "--folder[for lock, control socket and logs (.relet beside the settings)]:PATH:"
   "--json[one JSON object]"
   "--jsonl[one JSON object a line]"
@@ -2339,7 +2399,7 @@ _shtab_relet_why_defaults_added=0
 _shtab_relet_worker_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   {-A,--app}"[Where the App is\: module\:attribute, or module when it holds one App. (the only App in app.py, tasks.py, main.py or \<package\>\/tasks.py)]:TEXT:"
-  "--url[Where jobs are kept\: sqlite\:\/\/\/file.db, sqlite\+stdlib\:\/\/\/file.db or postgresql\:\/\/host,host\/database. (sqlite\:\/\/\/relet.db)]:URL:"
+  "--url[Where jobs are kept\: sqlite\:\/\/\/file.db, sqlite\+stdlib\:\/\/\/file.db, postgresql\:\/\/host,host\/database or cluster\:\/\/\/cluster.toml. A cluster.toml in the project sets it, over the other files. (sqlite\:\/\/\/relet.db)]:URL:"
   "*"{-q,--queues}"[Queues to work on with their shares, such as email\=5,default\=1\; \* stands for all others. (all queues, evenly)]:QUEUE=SHARE:"
   "--slots[Jobs that run at once in one worker process. A worker of async def tasks alone may have 1000 and more. (10)]:NUMBER:"
   "--worker[Name of this worker in the registry and in log lines. Only a label\: each process start has an identity of its own. (host name and process id)]:NAME:"
@@ -2609,7 +2669,11 @@ _shtab_relet_cluster() {
       (( CURRENT += 1 ))
       curcontext="${curcontext%:*:*}:_shtab_relet_cluster-$line[1]:"
       case $line[1] in
+        compare) _arguments -C -s $_shtab_relet_cluster_compare_options ;;
         health) _arguments -C -s $_shtab_relet_cluster_health_options ;;
+        init) _arguments -C -s $_shtab_relet_cluster_init_options ;;
+        node) _arguments -C -s $_shtab_relet_cluster_node_options ;;
+        replace) _arguments -C -s $_shtab_relet_cluster_replace_options ;;
       esac
   esac
 }

@@ -62,12 +62,18 @@ class DependencyVerbs:
             marked = tx.all("slots_marked", limit=limit)
             arrived = len(tx.all("order_arrivals", limit=1))
         if marked:  # of its own: no pointer is held
-            with self._link.write() as tx:
-                drive(tx, free_marked(marked))
+            self._free_marked(marked)
         if arrived:  # likewise
-            with self._link.write() as tx:
-                arrived = start_arrivals(tx, limit)
+            arrived = self._start_arrivals(limit)
         return min(limit, max(len(found), arrived)), busy or bool(late)
+
+    def _free_marked(self, marked: Sequence[Row]) -> None:
+        with self._link.write() as tx:
+            drive(tx, free_marked(marked))
+
+    def _start_arrivals(self, limit: int) -> int:
+        with self._link.write() as tx:
+            return start_arrivals(tx, limit)
 
     def tell_crowd(self) -> bool:
         with self._link.write() as tx:

@@ -8,6 +8,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from relet.clock import SECOND, Clock, jitter, pause
 from relet.errors import Contended, StoreUnavailable
+from relet.store.engine.link import Overtaken
 
 
 class PatientStore(Protocol):
@@ -40,6 +41,8 @@ def repeated(verb: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P]
             began = store.real.steady()
             try:
                 return verb(store, *args, **kwargs)
+            except Overtaken:
+                raise
             except (Contended, StoreUnavailable) as error:
                 gone = isinstance(error, StoreUnavailable)
                 if store.real.steady() - began > LONG_US or (lost and gone):

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
-from relet.errors import UsageError
+from relet.errors import Contended, UsageError
 
 Row = tuple[Any, ...]
 Params = Mapping[str, Any]
@@ -83,6 +83,11 @@ class Link(Protocol):
     def close(self) -> None:
         """Release the connection."""
         ...
+
+
+class Overtaken(Contended):
+    """Another node of a cluster wrote first. The store runs the method around the write block again, at once: so a method has
+    at most one such block, and does nothing before it that cannot be repeated."""
 
 
 class VainWait(UsageError):

@@ -14,6 +14,7 @@ from relet.store.foreign.connection import AsyncForeign, Foreign
 from relet.store.foreign.dialect import Dialect, plain, postgres_dialect, sqlite_dialect
 from relet.store.foreign.place import StorePlace
 from relet.store.foreign.script import Wanted, adrive, drive, enqueueing
+from relet.store.open import is_cluster
 from relet.store.port.records import Enqueued
 
 KNOWN = (
@@ -110,6 +111,11 @@ class Transactions:
         return postgres_dialect(Address.parse(self.place.url).schema)
 
     def _check_engine(self, foreign: Foreign | AsyncForeign) -> None:
+        if is_cluster(self.place.url):
+            raise UsageError(
+                "The jobs are kept in a cluster, which cannot replicate the transaction of another connection. Nothing was "
+                "written. Use app.transaction(), or enqueue after your commit."
+            )
         if foreign.engine != self.place.engine:
             names = {"sqlite": "SQLite", "postgres": "PostgreSQL"}
             raise UsageError(

@@ -17,7 +17,7 @@ class StorePlace:
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
-        self.engine: Engine = "sqlite" if parts.scheme.startswith("sqlite") else "postgres"
+        self.engine: Engine = "sqlite" if parts.scheme.startswith(("sqlite", "cluster")) else "postgres"
         self.asks_for_stdlib = parts.scheme == "sqlite+stdlib"
         """Whether it is to be opened by Python's own sqlite3, also if nobody else here opens it."""
         self.url = url

@@ -27,10 +27,19 @@ class SessionVerbs:
 
     def open_session(self, info: SessionInfo, lease_us: int) -> int:
         if info.former:
-            with self._link.write() as tx:
-                _lives(tx, info.former)
+            self._note_alive(info.former)
+        self._note_arrival()
+        return self._add_session(info, lease_us)
+
+    def _note_alive(self, former: bytes) -> None:
+        with self._link.write() as tx:
+            _lives(tx, former)
+
+    def _note_arrival(self) -> None:
         with self._link.write() as tx:  # whoever comes looks first: he is about to claim what has waited
             watch_queues(tx, glance(tx, hold=True), coming=True)
+
+    def _add_session(self, info: SessionInfo, lease_us: int) -> int:
         with self._link.write() as tx:
             tx.run(
                 "session_open",
@@ -103,13 +112,11 @@ class SessionVerbs:
     def reclaim_expired(self, cause: str = "lease expired") -> list[Reclaimed]:
         with self._link.read() as tx:
             candidates: list[bytes] = [row[0] for row in tx.all("reclaim_candidates")]
-        ended: list[Reclaimed] = []
-        for session_id in candidates:
-            with self._link.write() as tx:
-                gone = _end(tx, session_id, cause, Ended.LOST, only_lapsed=True)
-            if gone is not None:
-                ended.append(gone)
-        return ended
+        return [gone for session_id in candidates if (gone := self._reclaim_lapsed(session_id, cause)) is not None]
+
+    def _reclaim_lapsed(self, session_id: bytes, cause: str) -> Reclaimed | None:
+        with self._link.write() as tx:
+            return _end(tx, session_id, cause, Ended.LOST, only_lapsed=True)
 
 
 def _claim(row: Row) -> Claim:

@@ -13,6 +13,7 @@ from relet.job.figures import COLUMNS, EXCUSES, MINUTE, Came, Figure, place_of
 from relet.store.engine.link import Link, Tx
 from relet.store.limits.queues import all_queues
 from relet.store.port.metrics import DepthRow, FigureNews, FigurePoint, FigureSum
+from relet.store.port.rows import QueueRow
 
 KEEP_US = {MINUTE: 6 * HOUR, HOUR: 35 * DAY}
 """How long steps are kept, by their length."""
@@ -58,6 +59,10 @@ class FigureVerbs:
                 return False
         with self._link.read() as tx:  # apart, for counting may take long, and a writer would keep others waiting
             now, queues = int(tx.all("session_now")[0][0]), all_queues(tx, cap)
+        self._put_depth(queues, now)
+        return True
+
+    def _put_depth(self, queues: Sequence[QueueRow], now: int) -> None:
         with self._link.write() as tx:
             self._may_be_lost(tx)
             tx.many(
@@ -75,7 +80,6 @@ class FigureVerbs:
                     for row in queues
                 ],
             )
-        return True
 
     def _may_be_lost(self, tx: Tx) -> None:
         """What this transaction writes need not survive a crash. Engines may know how to save time by that."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from relet.clock import Clock
@@ -15,7 +15,7 @@ from relet.job.textsafe import storable
 from relet.store.dependencies.consequences import consequences, tell_children
 from relet.store.engine.contention import repeated
 from relet.store.engine.drive import drive
-from relet.store.engine.link import Link
+from relet.store.engine.link import Link, Tx
 from relet.store.flows.delivery import check, keep_event, tell, tell_untold, wake
 from relet.store.flows.reading import flows_among
 from relet.store.flows.recording import write_records
@@ -66,11 +66,14 @@ class FlowVerbs(ABC):
         with suppress(StoreError):  # what this cannot do now, the chore will
             found = TOLD
             while found == TOLD:
-                with self._link.write() as tx:
-                    wake(tx, TOLD)  # first: it must see only answers that are committed
-                    found, first = tell(tx, event.id, TOLD)
+                found, first = self._tell_more(event.id)
                 answered += first
         return answered
+
+    def _tell_more(self, event_id: bytes) -> tuple[int, int]:
+        with self._link.write() as tx:
+            wake(tx, TOLD)  # first: it must see only answers that are committed
+            return tell(tx, event_id, TOLD)
 
     def deliver(self, limit: int) -> int:
         with self._link.read() as tx:
@@ -78,9 +81,12 @@ class FlowVerbs(ABC):
         most = 0
         for stage, due in ((tell_untold, events), (check, marks), (wake, events or marks)):
             if due:
-                with self._link.write() as tx:
-                    most = max(most, stage(tx, limit))
+                most = max(most, self._run_stage(stage, limit))
         return most
+
+    def _run_stage(self, stage: Callable[[Tx, int], int], limit: int) -> int:
+        with self._link.write() as tx:
+            return stage(tx, limit)
 
     @repeated
     def undo_dead(self, job_id: bytes, by: str) -> bytes | None:

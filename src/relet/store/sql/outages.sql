@@ -7,7 +7,7 @@ select d.at from relet.done_last d where d.what = 'health' for update;
 -- name: look_steady
 -- How long ago that was by the clock of leases, which nobody sets. It was marked by this boot, with the very same look.
 select relet.lease_clock() - s.at from relet.done_last s
-where s.what = 'steady ' || relet.boot()
+where s.what = 'steady ' || relet.boot() and relet.lease_clock() <> -1 -- a cluster has no such clock
   and exists (select 1 from relet.done_last w join relet.done_last h on h.at = w.at where w.what = 'steady' and h.what = 'health');
 
 -- name: look_marks
@@ -60,7 +60,7 @@ group by d.queue;
 select s.worker, s.queues, s.tasks, s.started_at, s.renewed_at, case when s.turned_at = 0 then s.renewed_at else s.turned_at end,
        s.lease_us, s.verb, s.ended_at, s.end_cause,
        case when s.boot = relet.boot() and s.lease_until > relet.lease_clock() then 1 else 0 end,
-       case when s.boot = relet.boot()
+       case when s.boot = relet.boot() and relet.lease_clock() <> -1
             then relet.now_us() - s.renewed_at - (relet.lease_clock() - s.lease_until + s.lease_us) else 0 end
 from relet.session s where s.standby = 0 and s.ended_at is null;
 
@@ -68,7 +68,7 @@ from relet.session s where s.standby = 0 and s.ended_at is null;
 -- The last ones that have ended.
 select s.worker, s.queues, s.tasks, s.started_at, s.renewed_at, case when s.turned_at = 0 then s.renewed_at else s.turned_at end,
        s.lease_us, s.verb, s.ended_at, s.end_cause, 0,
-       case when s.boot = relet.boot()
+       case when s.boot = relet.boot() and relet.lease_clock() <> -1
             then relet.now_us() - s.renewed_at - (relet.lease_clock() - s.lease_until + s.lease_us) else 0 end
 from relet.session s where s.standby = 0 and s.ended_at is not null
 order by s.ended_at desc limit 1000;

@@ -49,6 +49,9 @@ _ESCAPED = re.compile(r"\\([0-7]{3})")
 """How /proc/mounts writes a space in the name of a place (man 5 fstab)."""
 _PARAMETERS = frozenset({"name", "synchronous"})
 
+COPY_ID = 0x524C4354
+"""The `application_id` of a file that is a node's copy in a cluster."""
+
 OPEN_US, PAUSE_US = 10 * SECOND, 5 * MS
 """So long it is tried to open a file that others are making just now, and so often."""
 
@@ -143,13 +146,23 @@ def _file(path: str, options: dict[str, str], url: str) -> Callable[[Holder], Dr
             raise StoreUnavailable(
                 f"SQLite store {url}: directory {file.parent} does not exist. Make it, or correct the URL."
             )
-        _refuse_network(file, url)
+        refuse_network(file, url)
         with made_alone(file):
             opened = opened_for(holder, file, url)
             _tune(opened, synchronous, url, file)
+        _refuse_copy(opened, url)
         return opened
 
     return connect
+
+
+def _refuse_copy(opened: Driver, url: str) -> None:
+    if _patiently(opened, "pragma application_id", lambda: None) == str(COPY_ID):
+        opened.close()
+        raise SettingsError(
+            f"Store URL {url} names the copy of a cluster's node, and the other nodes would not see what is written there. "
+            "Nothing was written. Use cluster:///cluster.toml; `relet backup` makes a plain SQLite store of it."
+        )
 
 
 def opened_for(holder: Holder, file: Path, url: str) -> Driver:
@@ -208,7 +221,8 @@ def _patiently(driver: Driver, sql: str, refuse: Callable[[], None]) -> str:
         pause(PAUSE_US)
 
 
-def _refuse_network(file: Path, url: str) -> None:
+def refuse_network(file: Path, url: str) -> None:
+    """Raise StoreUnavailable if the file is on a network file system."""
     kind = file_system(file.parent)
     if kind in NETWORK:
         raise StoreUnavailable(

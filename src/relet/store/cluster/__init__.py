@@ -1,0 +1,1 @@
+"""A SQLite database replicated on three nodes through a log in etcd."""

@@ -1,0 +1,82 @@
+"""The cluster's certificate authority. Every port of a node requires a certificate signed by it, on loopback too."""
+
+from __future__ import annotations
+
+from datetime import UTC, date, datetime, time
+from ipaddress import ip_address
+from pathlib import Path
+from ssl import SSLContext
+from tempfile import TemporaryDirectory
+
+from relet.errors import SettingsError
+from relet.store.cluster.channel import tls
+from relet.store.cluster.config import Cluster
+from relet.store.cluster.folder import NodeFolder, write_private
+
+try:
+    from cryptography import x509
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.hazmat.primitives.hashes import SHA256
+    from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
+except ImportError:
+    raise SettingsError(
+        "A cluster needs the package cryptography. Install it with: pip install 'relet[cluster]'"
+    ) from None
+
+_VALID_FROM = datetime(1970, 1, 1, tzinfo=UTC)
+"""So that a machine whose clock is behind can still connect, and be told."""
+
+
+def new_authority(log_id: str, expires: date) -> str:
+    """A private key and its self-signed certificate, as PEM."""
+    key, name = ec.generate_private_key(ec.SECP256R1()), _name(f"relet {log_id}")
+    draft = _draft(name, name, key, expires).add_extension(x509.BasicConstraints(True, 0), critical=True)
+    return _pem(key, draft.sign(key, SHA256()))
+
+
+def issue(cluster: Cluster, folder: NodeFolder) -> None:
+    """Write a new certificate for a node into its folder, and the authority's beside it. Raises SettingsError."""
+    signer, authority = _authority(cluster)
+    key, address = ec.generate_private_key(ec.SECP256R1()), cluster.addresses[folder.number]
+    host = x509.DNSName(address.host) if address.is_name else x509.IPAddress(ip_address(address.host))
+    draft = _draft(_name(f"node{folder.number}"), authority.subject, key, cluster.config.expires)
+    draft = draft.add_extension(x509.SubjectAlternativeName([host]), critical=False)
+    write_private(folder.authority, authority.public_bytes(Encoding.PEM).decode())
+    write_private(folder.certificate, _pem(key, draft.sign(signer, SHA256())))
+
+
+def visitor(cluster: Cluster) -> SSLContext:
+    """For calling the nodes from any machine that has `cluster.toml`."""
+    with TemporaryDirectory(prefix="relet-") as path:  # the module ssl reads keys from files only
+        folder = NodeFolder(Path(path), 1)
+        issue(cluster, folder)
+        return tls(folder)
+
+
+def _authority(cluster: Cluster) -> tuple[ec.EllipticCurvePrivateKey, x509.Certificate]:
+    pem = cluster.config.key.encode()
+    damaged = SettingsError(f"The key in {cluster.file} is damaged. Copy the file from another node.")
+    try:
+        key, certificate = load_pem_private_key(pem, None), x509.load_pem_x509_certificate(pem)
+    except ValueError:
+        raise damaged from None
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise damaged
+    return key, certificate
+
+
+def _name(text: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text)])
+
+
+def _draft(
+    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, expires: date
+) -> x509.CertificateBuilder:
+    named = x509.CertificateBuilder().subject_name(subject).issuer_name(issuer).public_key(key.public_key())
+    dated = named.not_valid_before(_VALID_FROM).not_valid_after(datetime.combine(expires, time(), UTC))
+    return dated.serial_number(x509.random_serial_number())
+
+
+def _pem(key: ec.EllipticCurvePrivateKey, certificate: x509.Certificate) -> str:
+    private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    return (private + certificate.public_bytes(Encoding.PEM)).decode()

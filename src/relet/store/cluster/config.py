@@ -1,0 +1,201 @@
+"""`cluster.toml`: the addresses of the three nodes, the id of their log, and the key that they share."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import socket
+import tomllib
+from datetime import date
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Annotated, NamedTuple
+
+import msgspec
+
+from relet.errors import SettingsError, UsageError
+from relet.settings.cluster_file import TABLE
+from relet.settings.textfile import decoded
+from relet.store.cluster.folder import NodeFolder, write_private
+
+NODES: tuple[int, ...] = (1, 2, 3)
+PORT = 8710
+NODE_VARIABLE = "RELET_NODE"
+
+_ADDRESS = re.compile(r"(?:\[([0-9a-f:.]+)\]|((?:[\w-]{1,63}\.)*[\w-]{1,63}))(?::(\d{1,5}))?", re.ASCII)
+
+
+class Address(NamedTuple):
+    """A node uses three ports: its own, and the next two for etcd's clients and peers."""
+
+    host: str
+    port: int = PORT
+
+    @staticmethod
+    def parse(text: str) -> Address:
+        """HOST or HOST:PORT, an IPv6 address in brackets. Raises SettingsError."""
+        found = _ADDRESS.fullmatch(text.strip().lower())
+        address = Address(found[1] or found[2], int(found[3] or PORT)) if found else None
+        if address is None or not 0 < address.port < 65_534 or address.host in ("0.0.0.0", "::"):
+            raise SettingsError(
+                f"{text!r} is not the address of a node. Write HOST or HOST:PORT as the other nodes reach it, "
+                "an IPv6 address in brackets."
+            )
+        return address
+
+    def __str__(self) -> str:
+        return self.url.removeprefix("https://").removesuffix(f":{PORT}")
+
+    @property
+    def url(self) -> str:
+        return f"https://[{self.host}]:{self.port}" if ":" in self.host else f"https://{self.host}:{self.port}"
+
+    @property
+    def client(self) -> Address:
+        return Address(self.host, self.port + 1)
+
+    @property
+    def peer(self) -> Address:
+        return Address(self.host, self.port + 2)
+
+    @property
+    def is_name(self) -> bool:
+        try:
+            ip_address(self.host)
+        except ValueError:
+            return True
+        return False
+
+    @property
+    def bound(self) -> Address:
+        """Where to listen. For a name on all interfaces: many machines resolve their own name to a loopback address."""
+        if not self.is_name:
+            return self
+        return Address("127.0.0.1" if self.host == "localhost" else "0.0.0.0", self.port)
+
+    @property
+    def family(self) -> socket.AddressFamily:
+        return socket.AF_INET6 if ":" in self.host else socket.AF_INET
+
+    def is_local(self) -> bool:
+        """Whether it is an address of this machine. Nobody is contacted."""
+        try:
+            with socket.socket(self.family) as probe:
+                probe.bind((self.host, 0))
+        except OSError:
+            return False
+        return True
+
+
+class Config(msgspec.Struct, frozen=True):
+    """The table in the file."""
+
+    id: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]+$")]
+    nodes: tuple[str, str, str]
+    folder: str
+    expires: date
+    key: str
+    """The private key and the certificate of the cluster's authority, as PEM."""
+
+    def __repr__(self) -> str:
+        return f"<Config {self.id}>"
+
+
+class Cluster:
+    """A cluster as its file describes it, seen from one machine."""
+
+    def __init__(self, file: Path, config: Config, node: int | None = None) -> None:
+        """`node`: which one this machine is, if somebody has said so. Raises SettingsError."""
+        self.file = file
+        self.config = config
+        self.addresses = dict(zip(NODES, map(Address.parse, config.nodes), strict=True))
+        self._node = node
+        ports = {port for address in self.addresses.values() for port in (address, address.client, address.peer)}
+        if len(ports) < 3 * len(NODES):
+            raise SettingsError(
+                f"The addresses {', '.join(config.nodes)} overlap: a node uses its port and the next two. "
+                "Name three machines, or ports that are at least 3 apart."
+            )
+
+    def url(self, node: int) -> str:
+        """The store URL of one node."""
+        return f"cluster:///{self.file}?node={node}"
+
+    def folder(self, node: int) -> NodeFolder:
+        """Named after log and node, so that the data of two clusters cannot be mixed."""
+        return NodeFolder(self.file.parent / Path(self.config.folder).expanduser() / f"{self.config.id}-{node}", node)
+
+    def here(self) -> NodeFolder:
+        """The folder of this machine's node. Raises SettingsError if it is not clear which one that is."""
+        found = [node for node in NODES if self.folder(node).path.is_dir()]
+        return self.folder(self._node or (found[0] if len(found) == 1 else self.local_node()))
+
+    def local_node(self) -> int:
+        """The node whose address this machine has. Raises SettingsError unless there is exactly one."""
+        asked = (self._node,) if self._node else NODES
+        found = [node for node in asked if self.addresses[node].is_local()]
+        if not found:
+            raise SettingsError(
+                f"This machine does not have the address {' or '.join(str(self.addresses[node]) for node in asked)}. "
+                "A cluster is used on its nodes; other machines reach it through the HTTP API."
+            )
+        if len(found) > 1:
+            raise SettingsError(
+                f"Several nodes of {self.file} are on this machine. Say which one is meant: {NODE_VARIABLE}={found[0]}"
+            )
+        return found[0]
+
+    def reread(self) -> Cluster:
+        """With the addresses that the file has now, if it still describes this cluster."""
+        try:
+            now = read(self.file, self._node)
+        except SettingsError:
+            return self
+        return now if now.config.id == self.config.id else self
+
+    def write(self) -> None:
+        """Replace the file. Only its owner can read it."""
+        config = self.config
+        lines = (
+            "# The same on all three nodes. Keep it private. Whoever has the key can read and change all jobs.",
+            f"[{TABLE}]",
+            f'id = "{config.id}"',
+            f"nodes = {json.dumps(config.nodes)}",
+            f"folder = {json.dumps(config.folder, ensure_ascii=False)}",
+            f"expires = {config.expires}",
+            f'key = """\n{config.key}"""\n',
+        )
+        write_private(self.file, "\n".join(lines))
+
+
+def locate(url: str, folder: Path | None = None) -> Cluster:
+    """The cluster of `cluster:///FILE` or `cluster:///FILE?node=2`. A relative file is in `folder`. Raises SettingsError."""
+    path, _, query = url.partition(":///")[2].partition("?")
+    if not path or not re.fullmatch("(node=[123])?", query):
+        raise SettingsError(f"Store URL {url}: write cluster:///cluster.toml, or cluster:///cluster.toml?node=2.")
+    return read(((folder or Path()) / path).absolute(), int(query[-1]) if query else named_node())
+
+
+def named_node() -> int | None:
+    """The node that the environment names. Raises SettingsError."""
+    named = os.environ.get(NODE_VARIABLE, "").strip()
+    if named and named not in map(str, NODES):
+        raise SettingsError(f"{NODE_VARIABLE}={named} is not the number of a node. Write 1, 2 or 3.")
+    return int(named) if named else None
+
+
+def read(file: Path, node: int | None = None) -> Cluster:
+    """Raises SettingsError, which never quotes the key."""
+    try:
+        config = msgspec.convert(tomllib.loads(decoded(file.read_bytes(), file)).get(TABLE, {}), Config)
+    except OSError as error:
+        raise SettingsError(
+            f"{file} cannot be read: {error.strerror}. Copy it from another node for the user that runs Relet, "
+            "or begin a cluster with: relet cluster init"
+        ) from None
+    except UsageError as error:
+        raise SettingsError(str(error)) from None
+    except (ValueError, msgspec.ValidationError) as error:
+        raise SettingsError(f"{file} does not describe a cluster: {error}. Copy it from another node.") from None
+    return Cluster(file, config, node)

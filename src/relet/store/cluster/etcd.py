@@ -1,0 +1,139 @@
+"""The part of etcd's API that a cluster uses, over its JSON gateway. Bytes travel as base64, integers as text."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from ssl import SSLContext
+
+import msgspec
+
+from relet.clock import SECOND
+from relet.store.cluster.channel import Channel
+from relet.store.cluster.config import Address
+from relet.store.cluster.log import NoAnswer, Trimmed
+
+TIMEOUTS_US = (SECOND, SECOND, SECOND, 3 * SECOND)
+"""By the number of calls in a row without an answer. Short at first: what was passed to a dead leader is never answered."""
+
+Request = dict[str, object]
+
+
+class Pair(msgspec.Struct, frozen=True):
+    """A key and its value. `version` counts how often it was put."""
+
+    key: bytes
+    value: bytes = b""
+    version: int = 0
+    create_revision: int = 0
+    mod_revision: int = 0
+
+
+class Event(msgspec.Struct, frozen=True):
+    """A key was put or deleted."""
+
+    kv: Pair
+    type: str = "PUT"
+
+
+class Member(msgspec.Struct, frozen=True, rename={"id": "ID", "urls": "peerURLs"}):
+    """A member of etcd. It has no name until it has started for the first time."""
+
+    id: str
+    name: str = ""
+    urls: tuple[str, ...] = ()
+
+
+class Header(msgspec.Struct, frozen=True):
+    """Who answers, and as of when."""
+
+    member_id: str = ""
+    revision: int = 0
+
+
+class Reply(msgspec.Struct, frozen=True, rename={"bytes_in_use": "dbSizeInUse"}):
+    """The fields of all replies that are read here. The gateway leaves out what is empty or zero."""
+
+    header: Header = Header()
+    kvs: tuple[Pair, ...] = ()
+    succeeded: bool = False
+    responses: tuple[dict[str, Reply], ...] = ()
+    members: tuple[Member, ...] = ()
+    leader: str = ""
+    bytes_in_use: int = 0
+    result: Reply | None = None
+    events: tuple[Event, ...] = ()
+    compact_revision: int = 0
+
+    def found(self) -> dict[bytes, Pair]:
+        """What the reads of a transaction have found."""
+        return {pair.key: pair for one in self.responses for reply in one.values() for pair in reply.kvs}
+
+
+_REPLIES = msgspec.json.Decoder(Reply, strict=False)
+
+
+def under(prefix: bytes) -> Request:
+    """The range of all keys with this prefix."""
+    return {"key": prefix, "range_end": prefix + b"\xff"}
+
+
+def has_version(key: bytes, version: int, end: bytes = b"") -> Request:
+    """A condition on a key, or on all keys from it up to `end`. Version 0: there is none."""
+    return {"key": key, "target": "VERSION", "version": version, **({"range_end": end} if end else {})}
+
+
+def put(key: bytes, value: bytes) -> Request:
+    return {"request_put": {"key": key, "value": value}}
+
+
+def delete(key: bytes) -> Request:
+    return {"request_delete_range": {"key": key}}
+
+
+def look(key: bytes) -> Request:
+    """Read a key without its value."""
+    return {"request_range": {"key": key, "keys_only": True}}
+
+
+class Etcd:
+    """A connection to the etcd of one node. Every call may raise NoAnswer."""
+
+    def __init__(self, node: Address, context: SSLContext) -> None:
+        self._channel = Channel(node.client, context)
+        self._failures = 0
+
+    def call(self, method: str, request: Request | None = None, timeout_us: int = 0) -> Reply:
+        """One request, such as `kv/range`. A large one gets a second more for each megabyte."""
+        body = msgspec.json.encode(request or {})
+        timeout_us = timeout_us or TIMEOUTS_US[min(self._failures, len(TIMEOUTS_US) - 1)] + len(body)
+        self._failures += 1
+        with self._channel.post(f"/v3/{method}", body, timeout_us) as response:
+            reply = _decoded(response.read())
+        self._failures = 0
+        return reply
+
+    def transact(self, *then: Request, when: Sequence[Request] = (), otherwise: Sequence[Request] = ()) -> Reply:
+        """Atomically: `then` if all conditions hold, else `otherwise`."""
+        return self.call("kv/txn", {"compare": when, "success": then, "failure": otherwise})
+
+    def watch(self, keys: Request, after: int, quiet_us: int) -> Generator[Sequence[Event]]:
+        """Changes after a revision, in order; those of one revision come together. Raises Trimmed, and NoAnswer when the
+        stream ends or nothing has come for `quiet_us`."""
+        body = msgspec.json.encode({"create_request": keys | {"start_revision": after + 1}})
+        with self._channel.post("/v3/watch", body, quiet_us) as response:
+            while (result := _decoded(response.readline()).result) is not None:
+                if result.compact_revision:
+                    raise Trimmed
+                if result.events:
+                    yield result.events
+            raise NoAnswer("etcd has ended the watch")
+
+    def close(self) -> None:
+        self._channel.close()
+
+
+def _decoded(text: bytes) -> Reply:
+    try:
+        return _REPLIES.decode(text)
+    except msgspec.DecodeError as error:
+        raise NoAnswer(f"etcd's reply is incomplete: {error}") from None

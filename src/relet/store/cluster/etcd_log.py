@@ -1,0 +1,71 @@
+"""The log in etcd: entries are the versions of one key, and the line is one key for each waiting writer."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+from relet.clock import SECOND
+from relet.store.cluster.etcd import Etcd, Pair, Reply, Request, delete, has_version, look, put
+from relet.store.cluster.log import Logged, Queued, Ticket
+
+LOG = b"log"
+LINE = b"line/"
+"""Tickets are `line/NODE/NAME`. They sort just before the log, so that one watch has both in their order."""
+
+
+def logged(pair: Pair) -> Logged:
+    """A version of the log's key."""
+    return Logged(pair.version, pair.mod_revision, pair.value)
+
+
+def node_of(key: bytes) -> int:
+    """Whose ticket or report a key is."""
+    return int(key.split(b"/")[1])
+
+
+def head_of(etcd: Etcd) -> int:
+    """The number of the last entry. Only a majority answers."""
+    found = etcd.call("kv/range", {"key": LOG, "keys_only": True}).kvs
+    return found[0].version if found else 0
+
+
+class EtcdLog:
+    """See `relet.store.cluster.log.Log`."""
+
+    def __init__(self, etcd: Etcd, node: int) -> None:
+        self._etcd = etcd
+        self._own = own = LINE + b"%d/" % node
+        self._nobody_waits = (has_version(LINE, 0, own), has_version(own + b"\xff", 0, LINE + b"\xff"))
+
+    def append(self, after: int, data: bytes, ticket: Ticket) -> Logged | Queued:
+        key = self._key(ticket)
+        still_in_line: Request = {"key": key, "target": "CREATE", "create_revision": ticket.place}
+        when = (has_version(LOG, after), *((still_in_line,) if ticket.place else self._nobody_waits))
+        reply = self._etcd.transact(put(LOG, data), delete(key), when=when, otherwise=self._joining(ticket))
+        return Logged(after + 1, reply.header.revision, data) if reply.succeeded else self._queued(reply, ticket)
+
+    def head(self) -> int:
+        return head_of(self._etcd)
+
+    def following(self, revision: int) -> Logged:
+        with closing(self._etcd.watch({"key": LOG}, revision, 3 * SECOND)) as changes:
+            return logged(next(changes)[0].kv)
+
+    def join(self, ticket: Ticket) -> Queued:
+        return self._queued(self._etcd.transact(*self._joining(ticket)), ticket)
+
+    def leave(self, ticket: Ticket) -> None:
+        self._etcd.transact(delete(self._key(ticket)))
+
+    def close(self) -> None:
+        self._etcd.close()
+
+    def _key(self, ticket: Ticket) -> bytes:
+        return self._own + ticket.name.encode()
+
+    def _joining(self, ticket: Ticket) -> tuple[Request, ...]:
+        return put(self._key(ticket), b"%d" % ticket.hold_us), look(self._key(ticket)), look(LOG)
+
+    def _queued(self, reply: Reply, ticket: Ticket) -> Queued:
+        found = reply.found()
+        return Queued(found[LOG].version if LOG in found else 0, found[self._key(ticket)].create_revision)

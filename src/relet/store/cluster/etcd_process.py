@@ -1,0 +1,153 @@
+"""The etcd of a node, as a child process that never outlives its parent."""
+
+from __future__ import annotations
+
+import os
+import platform
+import re
+import subprocess
+from collections import deque
+from collections.abc import Mapping
+from contextlib import suppress
+from shutil import which
+from threading import Thread
+from typing import NamedTuple
+
+from relet.errors import SettingsError
+from relet.store.cluster.config import Cluster
+from relet.store.cluster.folder import NodeFolder
+
+VARIABLE = "RELET_ETCD"
+
+_TETHER = 'exec 3<&0; (read _ <&3; kill -9 0) >/dev/null 2>&1 & exec "$@" 3<&- </dev/null'
+"""Becomes etcd, beside a shell that kills their process group when the parent's end of stdin closes."""
+_INSTALL = f"Install etcd (apt install etcd-server, brew install etcd), or name the program in {VARIABLE}."
+
+
+class EtcdProgram(NamedTuple):
+    """An etcd that is safe to use."""
+
+    path: str
+    version: tuple[int, ...]
+
+
+def find_etcd() -> EtcdProgram:
+    """Raises SettingsError if there is none, or one with a known defect that loses data."""
+    name = os.environ.get(VARIABLE) or "etcd"
+    if (path := which(name)) is None:
+        raise SettingsError(f"A cluster needs the program {name}, which was not found. {_INSTALL}")
+    said = ""
+    with suppress(OSError):
+        said = subprocess.run(
+            [path, "--version"], capture_output=True, text=True, env=_environment(), check=False
+        ).stdout
+    if (found := re.search(r"etcd Version: (\d+\.\d+\.\d+)", said)) is None:
+        raise SettingsError(f"{path} does not run here, or is not etcd. {_INSTALL}")
+    version = tuple(map(int, found[1].split(".")))
+    if version < (3, 4, 22) or (3, 5) <= version < (3, 5, 6):
+        raise SettingsError(
+            f"{path} is etcd {found[1]}, which can lose data. Install 3.4.22 or a later 3.4, or at least 3.5.6, "
+            f"and name it in {VARIABLE}."
+        )
+    return EtcdProgram(path, version)
+
+
+def member_name(node: int) -> str:
+    return f"node{node}"
+
+
+def has_data(folder: NodeFolder) -> bool:
+    """Whether etcd has been a member from this folder."""
+    return any((folder.etcd / "data/member/wal").glob("*.wal"))
+
+
+class EtcdProcess:
+    """One run of etcd."""
+
+    def __init__(
+        self,
+        program: EtcdProgram,
+        cluster: Cluster,
+        folder: NodeFolder,
+        members: Mapping[str, str],
+        *,
+        new: bool = False,
+    ) -> None:
+        """`members`: peer URLs by name, for a first start. `new` begins a log, and is said once in its life."""
+        members = members or {member_name(folder.number): cluster.addresses[folder.number].peer.url}
+        flags = _flags(program, cluster, folder) | {
+            "initial-cluster": ",".join(f"{name}={url}" for name, url in members.items()),
+            "initial-cluster-state": "new" if new else "existing",
+        }
+        self._process = subprocess.Popen(
+            ["/bin/sh", "-c", _TETHER, "etcd", program.path, *(f"--{name}={value}" for name, value in flags.items())],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            env=_environment(),
+            start_new_session=True,
+        )
+        with suppress(OSError):
+            folder.etcd_pid.write_text(f"{self._process.pid}\n")
+        self._folder = folder
+        self._lines = deque[bytes](maxlen=200)
+        self._reader = Thread(target=self._read, daemon=True)
+        self._reader.start()
+
+    def _read(self) -> None:
+        for line in self._process.stdout or ():
+            self._lines.append(line)
+
+    @property
+    def is_running(self) -> bool:
+        return self._process.poll() is None
+
+    def stop(self) -> str:
+        """End it, after a moment in which a leader hands over. Returns why it ended; its last lines go into a file."""
+        with self._process as process:
+            process.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(3)
+            process.kill()
+            self._reader.join()
+        said, file = b"".join(self._lines), self._folder.path / "etcd.log"
+        with suppress(OSError):
+            self._folder.etcd_pid.unlink(missing_ok=True)
+            file.write_bytes(said)
+        known = re.search(rb"listen tcp [^\"\n]*|no space left on device|permanently removed from the cluster", said)
+        return known[0].decode(errors="replace") if known else f"exit status {process.returncode}, see {file}"
+
+
+def _flags(program: EtcdProgram, cluster: Cluster, folder: NodeFolder) -> dict[str, object]:
+    address = cluster.addresses[folder.number]
+    tls = {
+        "cert-file": folder.certificate,
+        "key-file": folder.certificate,
+        "trusted-ca-file": folder.authority,
+        "client-cert-auth": "true",
+    }
+    return {
+        "name": member_name(folder.number),
+        "data-dir": folder.etcd / "data",
+        "initial-cluster-token": cluster.config.id,
+        "listen-client-urls": address.client.bound.url,
+        "advertise-client-urls": address.client.url,
+        "listen-peer-urls": address.peer.bound.url,
+        "initial-advertise-peer-urls": address.peer.url,
+        **tls,
+        **{f"peer-{name}": value for name, value in tls.items()},
+        # A peer is known by its certificate; it may call from another of its machine's addresses.
+        f"{'experimental-' if program.version < (3, 6) else ''}peer-skip-client-san-verification": "true",
+        "pre-vote": "true",  # a node that returns does not depose the leader
+        "snapshot-count": 5_000,  # etcd keeps so many entries in memory, and 5,000 more
+        "quota-backend-bytes": 4 * 2**30,
+        "max-request-bytes": 9_000_000,
+        "logger": "zap",
+        "log-level": "warn",
+    }
+
+
+def _environment() -> dict[str, str]:
+    """Without the settings of another etcd on this machine, and without proxies, through which etcd would call its peers."""
+    kept = {name: value for name, value in os.environ.items() if not re.fullmatch("ETCD_.*|.*_PROXY", name.upper())}
+    return kept | ({"ETCD_UNSUPPORTED_ARCH": "arm64"} if platform.machine() in ("aarch64", "arm64") else {})

@@ -1,0 +1,45 @@
+"""Leases without a shared clock: one lapses when a node has watched it go unrenewed for its whole length.
+
+Only time in which the log answered counts, so an outage of the cluster ends no lease. The renewal that a node sees was sent
+before it was seen, so the worker, which counts from sending, always gives up first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from relet.store.cluster.link import ClusterLink
+from relet.store.cluster.store import host_prefix
+
+Renewal = tuple[bytes, int]
+"""A session and its `renewed_at`, which is only ever compared for equality."""
+
+
+class LeaseWatch:
+    """What one node has seen since it started."""
+
+    def __init__(self, link: ClusterLink, boot: str) -> None:
+        """`boot`: of this machine. Its sessions of other boots lapse at once."""
+        self._link = link
+        self._boot = boot
+        self._host = host_prefix(link.writer.node.number)
+        self._silent_us: dict[Renewal, int] = {}
+
+    def look(self, passed_us: int) -> None:
+        """`passed_us`: at most the time since the last look ended. Raises StoreError."""
+        with self._link.read() as tx:
+            held = tx.all("leases_held")
+        before, self._silent_us = self._silent_us, {}
+        lapsed: list[Renewal] = []
+        for session_id, renewed_at, lease_us, host, boot in held:
+            renewal = session_id, renewed_at
+            self._silent_us[renewal] = before[renewal] + passed_us if renewal in before else 0
+            if self._silent_us[renewal] >= lease_us or (host.startswith(self._host) and boot not in ("", self._boot)):
+                lapsed.append(renewal)
+        if lapsed:
+            self._link.repeat(partial(self._lapse, lapsed))
+
+    def _lapse(self, renewals: Sequence[Renewal]) -> None:
+        with self._link.write() as tx:
+            tx.many("lease_lapse", [{"session_id": session_id, "renewed_at": at} for session_id, at in renewals])

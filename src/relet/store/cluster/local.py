@@ -1,0 +1,189 @@
+"""Nodes as child processes: one for `relet up`, or three on this machine for demonstrations and tests."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
+from threading import Thread
+from typing import Self, TypeVar
+
+from relet.clock import MS, SECOND, SystemClock, jitter, pause
+from relet.errors import StoreUnavailable
+from relet.settings.cluster_file import FILE, TABLE
+from relet.store.cluster import members, upkeep
+from relet.store.cluster.certificates import visitor
+from relet.store.cluster.config import NODES, locate
+from relet.store.cluster.peers import NodeStatus, statuses
+
+T = TypeVar("T")
+
+PATIENCE_US = 120 * SECOND
+
+
+class NodeProcess:
+    """`relet cluster node`. It does not get the terminal's signals, and ends when this process does."""
+
+    def __init__(self, url: str, on_line: Callable[[str], None], prefix: Sequence[str] = ()) -> None:
+        """`prefix`: a command that runs it, in a network namespace for example."""
+        self.process = subprocess.Popen(
+            [*prefix, sys.executable, "-m", "relet", "cluster", "node", "--url", url, "--until-eof"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+        )
+        self._reader = Thread(target=self._read, args=(on_line,), daemon=True)
+        self._reader.start()
+
+    def _read(self, on_line: Callable[[str], None]) -> None:
+        for line in self.process.stdout or ():
+            on_line(line.decode(errors="replace").rstrip())
+
+    @property
+    def is_running(self) -> bool:
+        return self._reader.is_alive()
+
+    def stop(self) -> None:
+        """End it in order, and by force after ten seconds."""
+        with self.process as process:
+            assert process.stdin is not None
+            process.stdin.close()
+            process.terminate()
+            self._reader.join(10)
+            process.kill()
+            self._reader.join()
+
+
+class LocalCluster:
+    """Three nodes on loopback.
+
+    with LocalCluster(folder) as nodes:      # formed, and all three take writes
+        app = App(nodes.url(2))
+        nodes.kill(nodes.leader())
+    """
+
+    def __init__(
+        self, folder: Path, on_line: Callable[[int, str], None] = lambda _node, _line: None, source: Path | None = None
+    ) -> None:
+        """Begins a new cluster in `folder`, upon the database `source` if one is given. No node runs yet."""
+        self.cluster = members.plan(folder / FILE, free_addresses(), TABLE)
+        members.begin(self.cluster, source)
+        self.cluster.write()
+        self.url = self.cluster.url
+        self.folder = self.cluster.folder
+        self.running: dict[int, NodeProcess] = {}
+        self._on_line = on_line
+        self._tls = visitor(self.cluster)
+
+    def __enter__(self) -> Self:
+        try:
+            for node in NODES:
+                self.start(node)
+            self.wait()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """End all nodes. Their folders stay."""
+        self.kill(*self.running)
+
+    def start(self, node: int, prefix: Sequence[str] = ()) -> None:
+        """Start a node unless it runs, without waiting for it."""
+        if node not in self.running:
+            self.running[node] = NodeProcess(self.url(node), partial(self._on_line, node), prefix)
+
+    def stop(self, node: int) -> None:
+        """End a node in order."""
+        self.running.pop(node).stop()
+
+    def kill(self, *nodes: int) -> None:
+        """SIGKILL for these nodes and their etcd, all at once."""
+        for node in nodes:
+            self._signal(node, signal.SIGKILL)
+        for node in nodes:
+            self.stop(node)
+            self.folder(node).etcd_pid.unlink(missing_ok=True)
+
+    def kill_etcd(self, node: int) -> None:
+        """SIGKILL for etcd alone. Its node restarts it."""
+        self._signal_etcd(node, signal.SIGKILL)
+
+    def freeze(self, node: int) -> None:
+        """SIGSTOP for a node and its etcd: to the others it is a machine that has gone silent."""
+        self._signal(node, signal.SIGSTOP)
+
+    def thaw(self, node: int) -> None:
+        self._signal(node, signal.SIGCONT)
+
+    def lose_disk(self, node: int) -> None:
+        """Kill a node, and delete its folder."""
+        self.kill(*self.running.keys() & {node})
+        shutil.rmtree(self.folder(node).path)
+
+    def replace(self, node: int) -> None:
+        """`relet cluster replace`, as soon as the other two are in order."""
+        self.wait(*(other for other in NODES if other != node))
+        members.make_room(self.cluster, node)
+
+    def statuses(self, *nodes: int) -> dict[int, NodeStatus]:
+        """Of those that answer, among these or all that were started."""
+        return statuses(self.cluster, self._tls, nodes or sorted(self.running))
+
+    def leader(self) -> int:
+        """Waits until there is one."""
+        return self._until(lambda: next((node for node, status in self.statuses().items() if status.is_leader), None))
+
+    def wait(self, *nodes: int) -> None:
+        """Until these, or all that were started, have caught up and take writes. Raises StoreUnavailable."""
+        self._until(lambda: sum(map(_is_ready, self.statuses(*nodes).values())) == len(nodes or self.running))
+
+    def compare(self) -> dict[int, str]:
+        """The hashes of the running nodes' copies at one entry of the log."""
+        return upkeep.compare(locate(self.url(self.leader())))[1]
+
+    def _until(self, look: Callable[[], T | None]) -> T:
+        clock = SystemClock()
+        deadline = clock.steady() + PATIENCE_US
+        while not (found := look()):
+            if clock.steady() > deadline or not all(one.is_running for one in tuple(self.running.values())):
+                said = "; ".join(f"node {node} {one.obstacle or 'runs'}" for node, one in self.statuses().items())
+                raise StoreUnavailable(f"The local cluster did not get ready: {said or 'no node answers'}.")
+            pause(200 * MS)
+        return found
+
+    def _signal(self, node: int, number: int) -> None:
+        if self.running[node].is_running:
+            self._signal_etcd(node, number)
+            self.running[node].process.send_signal(number)
+
+    def _signal_etcd(self, node: int, number: int) -> None:
+        with suppress(OSError, ValueError):
+            os.kill(int(self.folder(node).etcd_pid.read_text()), number)
+
+
+def _is_ready(status: NodeStatus) -> bool:
+    caught_up = status.synced is not None and (status.applied or 0) >= max(status.head, 1)
+    return caught_up and status.has_majority and not status.obstacle
+
+
+def free_addresses() -> list[str]:
+    """For three nodes on loopback. Below the ports that the kernel hands out, so that they stay free while a node is down."""
+    for first in jitter().sample(range(20_000, 32_000, 10), 100):
+        with suppress(OSError), ExitStack() as held:
+            for port in range(first, first + 9):
+                held.enter_context(socket.socket()).bind(("127.0.0.1", port))
+            return [f"127.0.0.1:{port}" for port in range(first, first + 9, 3)]
+    raise StoreUnavailable("No nine free ports were found on 127.0.0.1.")

@@ -1,0 +1,181 @@
+"""Who belongs to a cluster: beginning one, letting a node in, and making room for a replacement.
+
+A node without etcd's data is only ever let in as a new member. Under its old membership it could help to elect a leader that
+lacks acknowledged entries.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TypeVar
+
+import apsw
+from msgspec.structs import replace
+
+from relet.clock import DAY, MS, SECOND, Ids, SystemClock, pause, secret
+from relet.errors import Refused, SettingsError, StoreUnavailable, UsageError
+from relet.store.cluster.certificates import issue, new_authority, visitor
+from relet.store.cluster.channel import tls
+from relet.store.cluster.config import NODES, Address, Cluster, Config
+from relet.store.cluster.copy import Copy, connect
+from relet.store.cluster.etcd import Etcd, delete, has_version, put
+from relet.store.cluster.etcd_process import EtcdProcess, find_etcd, member_name
+from relet.store.cluster.folder import NodeFolder, move_durably, write_private
+from relet.store.cluster.log import NoAnswer
+from relet.store.cluster.peers import statuses
+from relet.store.cluster.reports import report_key
+from relet.store.sqlite.link import SqliteLink
+from relet.store.sqlite.migrate import migrate
+
+T = TypeVar("T")
+
+KEY_US = 20 * 365 * DAY
+PATIENCE_US = 60 * SECOND
+
+
+class NumberTaken(Exception):
+    """Another folder is, or was, this node."""
+
+
+def plan(file: Path, addresses: Sequence[str], folder: str, node: int | None = None) -> Cluster:
+    """A cluster with a new id and key; nothing is written yet. Raises SettingsError."""
+    if len(addresses) != len(NODES):
+        raise SettingsError(f"A cluster has three nodes, not {len(addresses)}. Name three addresses.")
+    one, two, three = parsed = [Address.parse(address) for address in addresses]
+    log_id = Ids().session().hex()[:12]
+    expires = datetime.fromtimestamp((SystemClock().now() + KEY_US) // SECOND, UTC).date()
+    config = Config(log_id, (str(one), str(two), str(three)), folder, expires, new_authority(log_id, expires))
+    first = node or next((number for number, address in enumerate(parsed, 1) if address.is_local()), None)
+    return Cluster(file.absolute(), config, first)
+
+
+def begin(cluster: Cluster, source: Path | None = None) -> NodeFolder:
+    """Make this machine the first node of a planned cluster, upon the database `source` or an empty one.
+
+    The caller writes `cluster.toml` afterwards. Raises UsageError or StoreError, and then leaves nothing behind.
+    """
+    program, folder = find_etcd(), cluster.folder(cluster.local_node())
+    try:
+        folder.make()
+        _first_copy(folder, cluster.config.id, source)
+        issue(cluster, folder)
+        _first_member(cluster, folder, EtcdProcess(program, cluster, folder, {}, new=True))
+    except BaseException:
+        shutil.rmtree(folder.path, ignore_errors=True)
+        raise
+    return folder
+
+
+def _first_copy(folder: NodeFolder, log_id: str, source: Path | None) -> None:
+    part = folder.path / "first.part"
+    part.touch()
+    if source is not None:
+        _read_source(source, part)
+    with closing(SqliteLink(str(source or part), lambda _: connect(part), SystemClock(), shared_memory=False)) as link:
+        migrate(link)
+        with link.alone() as driver:
+            copy = Copy(driver)
+            copy.unmark()
+            copy.mark(log_id)
+            driver.execute("pragma journal_mode = wal")
+    move_durably(part, folder.copy)
+
+
+def _read_source(source: Path, target: Path) -> None:
+    try:
+        with closing(connect(source.absolute())) as driver:
+            driver.execute("select count(*) from relet_schema_version")
+            driver.execute("vacuum into ?", (str(target),))
+    except apsw.Error as error:
+        raise UsageError(
+            f"{source} cannot be read as a store of Relet: {error}. Nothing was changed. "
+            "Name a file of `relet backup`, a SQLite store, or the copy.db of a node."
+        ) from None
+
+
+def _first_member(cluster: Cluster, folder: NodeFolder, process: EtcdProcess) -> None:
+    try:
+        with closing(Etcd(cluster.addresses[folder.number], tls(folder))) as etcd:
+            claim = put(_claim_key(folder.number), _token(folder))
+            started = _insist(lambda: process.is_running and etcd.transact(claim).succeeded)
+    finally:
+        cause = process.stop()
+    if not started:
+        raise StoreUnavailable(f"etcd did not start: {cause}. Nothing was changed. Other ports are named as HOST:PORT.")
+
+
+def join(cluster: Cluster, folder: NodeFolder, etcd: Etcd) -> dict[str, str]:
+    """Become a member through another node's etcd; returns all peer URLs by name. Raises NumberTaken or NoAnswer.
+
+    It can be repeated after a crash at any point, even when the cluster has no majority until this member starts.
+    """
+    key, token, url = _claim_key(folder.number), _token(folder), cluster.addresses[folder.number].peer.url
+    claimed = etcd.call("kv/range", {"key": key, "serializable": True}).kvs
+    if not (
+        claimed[0].value == token if claimed else etcd.transact(put(key, token), when=[has_version(key, 0)]).succeeded
+    ):
+        raise NumberTaken
+    members = etcd.call("cluster/member/list").members
+    if any(member.name == member_name(folder.number) for member in members):
+        raise NumberTaken
+    if not any(url in member.urls for member in members):
+        members = etcd.call("cluster/member/add", {"peerURLs": [url]}).members
+    return {member_name(folder.number) if url in one.urls else one.name or one.id: one.urls[0] for one in members}
+
+
+def make_room(cluster: Cluster, node: int, address: str | None = None) -> Cluster:
+    """Remove a node's membership, so that the next empty folder with its number is let in, at `address` if that is given.
+
+    Raises Refused unless the node is out and both others are in order.
+    """
+    nodes = tuple(str(Address.parse(address) if address and n == node else cluster.addresses[n]) for n in NODES)
+    changed, context = Cluster(cluster.file, replace(cluster.config, nodes=nodes)), visitor(cluster)
+    found, others = statuses(cluster, context), [other for other in NODES if other != node]
+    if node in found and found[node].has_majority:
+        raise Refused(f"Node {node} is running as a member. Nothing was changed. To move it, stop it first.")
+    if not all(other in found and found[other].has_majority for other in others):
+        raise Refused(
+            f"Node {node} can be replaced only while nodes {others[0]} and {others[1]} are running. Nothing was changed. "
+            "If two disks are lost, begin again from the copy that is left: relet cluster init --from FILE"
+        )
+    with closing(Etcd(cluster.addresses[others[0]], context)) as etcd:
+        members = _insist(lambda: etcd.call("cluster/member/list").members)
+        leaving = {member.id for member in members if member.name not in map(member_name, others)}
+        _insist(lambda: _remove(etcd, leaving))
+        _insist(lambda: etcd.transact(delete(_claim_key(node)), delete(report_key(node))))
+    if nodes != cluster.config.nodes:
+        changed.write()
+    return changed
+
+
+def _remove(etcd: Etcd, leaving: set[str]) -> None:
+    for member in etcd.call("cluster/member/list").members:
+        if member.id in leaving:
+            etcd.call("cluster/member/remove", {"ID": member.id})
+
+
+def _claim_key(node: int) -> bytes:
+    return b"member/%d" % node
+
+
+def _token(folder: NodeFolder) -> bytes:
+    """What tells this folder from every other one of the same number. It is lost together with etcd's data."""
+    file = folder.etcd / "token"
+    if not file.exists():
+        folder.make()
+        write_private(file, secret(16))
+    return file.read_bytes()
+
+
+def _insist(call: Callable[[], T]) -> T:
+    clock = SystemClock()
+    deadline = clock.steady() + PATIENCE_US
+    while clock.steady() < deadline:
+        with suppress(NoAnswer):
+            return call()
+        pause(100 * MS)
+    raise StoreUnavailable(f"etcd has not answered for {PATIENCE_US // SECOND} s. It is safe to repeat the command.")

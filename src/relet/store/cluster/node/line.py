@@ -1,0 +1,68 @@
+"""The line of writers, as one follower sees it. It gives nodes equal turns; correctness never depends on it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from threading import Lock
+from typing import NamedTuple
+
+from relet.clock import Clock
+from relet.store.cluster.etcd import Event, Pair
+from relet.store.cluster.etcd_log import node_of
+
+
+class Holder(NamedTuple):
+    """The node at the front of the line, while another one waits."""
+
+    node: int
+    held_us: int
+    allowed_us: int
+    tickets: list[Pair]
+
+
+class Line:
+    """Safe to use from any thread."""
+
+    def __init__(self, node: int, clock: Clock) -> None:
+        self._node = node
+        self._clock = clock
+        self._lock = Lock()
+        self._tickets: dict[bytes, Pair] = {}
+        self._revision = 0
+        self._front = (0, 0)
+        """The place of the first ticket, and since when it is first."""
+
+    def reset(self, tickets: Iterable[Pair], revision: int) -> None:
+        """The whole line as of a revision."""
+        with self._lock:
+            self._tickets, self._revision = {ticket.key: ticket for ticket in tickets}, revision
+
+    def note(self, event: Event) -> None:
+        """A writer has joined or left."""
+        with self._lock:
+            if event.kv.mod_revision <= self._revision:
+                return
+            if event.type == "DELETE":
+                self._tickets.pop(event.kv.key, None)
+            else:
+                self._tickets[event.kv.key] = event.kv
+
+    def barrier(self, seen: int) -> int:
+        """See `NodeState.barrier`. `seen`: the revision up to which all changes have been applied."""
+        with self._lock:
+            foreign = [ticket.create_revision for key, ticket in self._tickets.items() if node_of(key) != self._node]
+        return min([seen + 1, *foreign])
+
+    def holder(self) -> Holder | None:
+        """To be asked regularly: a turn is timed from the first call that sees it."""
+        with self._lock:
+            tickets = sorted(self._tickets.values(), key=lambda ticket: ticket.create_revision)
+        if not tickets:
+            return None
+        now, node = self._clock.steady(), node_of(tickets[0].key)
+        if self._front[0] != tickets[0].create_revision:
+            self._front = tickets[0].create_revision, now
+        own = [ticket for ticket in tickets if node_of(ticket.key) == node]
+        if len(own) == len(tickets):
+            return None
+        return Holder(node, now - self._front[1], max(int(ticket.value) for ticket in own), own)

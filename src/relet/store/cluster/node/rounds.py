@@ -1,0 +1,104 @@
+"""A node's round: report what is on its disk, open and trim the log, let leases lapse, and compare clocks and copies."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import closing
+
+import msgspec
+
+from relet.clock import HOUR, MINUTE, SECOND
+from relet.store.cluster.copy import Copy, connect
+from relet.store.cluster.etcd import has_version, put
+from relet.store.cluster.etcd_log import LOG
+from relet.store.cluster.leases import LeaseWatch
+from relet.store.cluster.log import Entry
+from relet.store.cluster.node.clocks import MOST_US, ClockWatch
+from relet.store.cluster.node.situation import Obstacle, Situation
+from relet.store.cluster.open import open_link
+from relet.store.cluster.reports import Report, is_outvoted, read_reports, report_key, trim_point
+from relet.store.engine.migrate import newest
+
+ROUND_US = SECOND
+REPORT_US = 5 * SECOND
+COMPARE_US = HOUR
+
+
+class Rounds:
+    """One round every `ROUND_US`. One that fails is not made up for."""
+
+    def __init__(self, node: Situation) -> None:
+        self._node = node
+        self._etcd = node.etcd()
+        self._link = open_link(node.cluster, node.folder, node.clock)
+        self._leases = LeaseWatch(self._link, node.clock.boot())
+        self._clocks = ClockWatch(node.clock)
+        self._looked_at: int | None = None
+        """When the last round had looked at the leases; None if it did not get so far."""
+        self._reported_at = 0
+        self._trimmed = 0
+        self._compared = (0, node.clock.steady())
+
+    def step(self) -> None:
+        node = self._node
+        looked_at, self._looked_at = self._looked_at, None
+        reports = read_reports(self._etcd)
+        self._check_clock(reports)
+        if node.status.applied is None:
+            return
+        if node.status.synced is None or node.clock.steady() - self._reported_at >= REPORT_US:
+            reports = self._report()
+        if node.status.applied == 0 and len(reports) >= 2:
+            self._open_log()
+        if not node.status.obstacle:
+            # A long round was an outage or a freeze, during which workers could not renew either.
+            self._leases.look(0 if looked_at is None else min(node.clock.steady() - looked_at, 2 * ROUND_US))
+            self._looked_at = node.clock.steady()
+            self._compare()
+        self._trim(reports)
+
+    def _report(self) -> dict[int, Report]:
+        """Sync first: the log is trimmed by what the reports say. Returns all of them."""
+        node = self._node
+        with node.reporting:
+            status = node.status
+            if status.applied is None:
+                return {}
+            with closing(Copy(connect(node.folder.copy))) as copy:
+                number, revision, *_ = copy.sync()
+            compared = status.compared if status.digest else 0
+            report = Report(number, revision, node.clock.now(), newest("sqlite"), compared, status.digest)
+            self._etcd.transact(put(report_key(node.number), msgspec.json.encode(report)))
+            node.note(synced=number)
+            self._reported_at, reports = node.clock.steady(), read_reports(self._etcd)
+            if is_outvoted(node.number, reports):
+                node.outvoted.set()
+            return reports
+
+    def _open_log(self) -> None:
+        """Nobody writes before entry 1. So two disks have the database that the log begins upon, and two members the log."""
+        entry = Entry(self._node.number, b"", self._link.position().layout)
+        self._etcd.transact(put(LOG, entry.encode()), when=[has_version(LOG, 0)])
+
+    def _trim(self, reports: Mapping[int, Report]) -> None:
+        """Any node may; it is enough that one does."""
+        status = self._node.status
+        revision = trim_point(reports, status.log_bytes)
+        if status.is_leader and revision > self._trimmed:
+            self._trimmed = revision
+            self._etcd.call("kv/compaction", {"revision": revision})
+
+    def _compare(self) -> None:
+        """Nodes are a minute apart, so that only one of them orders it."""
+        node, now = self._node, self._node.clock.steady()
+        if node.status.compared != self._compared[0]:
+            self._compared = node.status.compared, now
+        elif now - self._compared[1] > COMPARE_US + node.number * MINUTE:
+            self._link.order_comparison()
+
+    def _check_clock(self, reports: Mapping[int, Report]) -> None:
+        node = self._node
+        error_us = self._clocks.error_us({other: reports[other].now for other in node.others if other in reports})
+        side = "ahead of" if error_us > 0 else "behind"
+        text = f"has a clock that is more than {MOST_US // SECOND} s {side} the other two: set it"
+        node.obstruct(Obstacle.CLOCK, text if error_us else "")

@@ -1,0 +1,119 @@
+"""The life of the node process: it joins if need be, keeps etcd running, and has a thread for each duty."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing, suppress
+from threading import Event, Thread
+
+import apsw
+
+from relet.clock import MS, SECOND, SystemClock
+from relet.errors import StoreError
+from relet.events import Emitter
+from relet.store.cluster.certificates import issue
+from relet.store.cluster.config import Cluster
+from relet.store.cluster.copy import Damaged
+from relet.store.cluster.etcd import Etcd
+from relet.store.cluster.etcd_process import EtcdProcess, EtcdProgram, find_etcd, has_data
+from relet.store.cluster.log import NoAnswer, NotSent
+from relet.store.cluster.members import NumberTaken, join
+from relet.store.cluster.node.follower import Follower
+from relet.store.cluster.node.line import Line
+from relet.store.cluster.node.monitor import Monitor
+from relet.store.cluster.node.rounds import ROUND_US, Rounds
+from relet.store.cluster.node.server import NodeServer
+from relet.store.cluster.node.situation import Obstacle, Situation
+from relet.store.sqlite.open import refuse_network
+
+STABLE_US = 10 * SECOND
+"""An etcd that ends sooner, twice in a row, is reported as an obstacle and restarted more slowly."""
+
+
+def run_node(cluster: Cluster, version: str, emit: Emitter, stop: Event) -> None:
+    """Be this machine's node until `stop` is set; then the process has to end. Raises UsageError, Refused or StoreError."""
+    program, folder = find_etcd(), cluster.folder(cluster.local_node())
+    refuse_network(folder.copy, cluster.url(folder.number))
+    defects: list[Exception] = []
+    with folder.occupied() as state:
+        for leftover in folder.path.glob("*.part*"):
+            leftover.unlink()
+        issue(cluster, folder)
+        node = Situation(cluster, folder, state, SystemClock(), emit)
+        node.note(version=version)
+        line = Line(node.number, node.clock)
+        with NodeServer(node) as server:
+            node.emit("node.started", address=str(cluster.addresses[node.number]), folder=str(folder.path))
+            duties = (
+                (server.handle_request, 0),
+                (Follower(node, line).step, 50 * MS),
+                (Monitor(node, line).step, 500 * MS),
+                (Rounds(node).step, ROUND_US),
+            )
+            for step, pause_us in duties:
+                Thread(target=_repeat, args=(step, pause_us, stop, defects), daemon=True).start()
+            _keep_etcd(node, program, stop)
+    if defects:
+        raise defects[0]
+
+
+def _repeat(step: Callable[[], None], pause_us: int, stop: Event, defects: list[Exception]) -> None:
+    try:
+        while not stop.is_set():
+            with suppress(NoAnswer, StoreError, Damaged, apsw.Error):  # the monitor and the follower report these
+                step()
+            stop.wait(pause_us / SECOND)
+    except Exception as error:  # noqa: BLE001  a node that lacks a thread must end, and be restarted
+        if not stop.is_set():
+            defects.append(error)
+            stop.set()
+
+
+def _keep_etcd(node: Situation, program: EtcdProgram, stop: Event) -> None:
+    short_runs = 0
+    while not stop.is_set():
+        members = {} if has_data(node.folder) else _join(node)
+        if members is not None:
+            began_at, process = node.clock.steady(), EtcdProcess(program, node.cluster, node.folder, members)
+            while process.is_running and not stop.wait(0.1):
+                pass
+            cause = process.stop()
+            short_runs = short_runs + 1 if node.clock.steady() - began_at < STABLE_US else 0
+            if not stop.is_set():
+                _tell_of_end(node, cause, short_runs > 1)
+        stop.wait(min(0.25 * (1 + short_runs), 5))
+
+
+def _tell_of_end(node: Situation, cause: str, again: bool) -> None:
+    if "removed" in cause:
+        node.obstruct(Obstacle.MEMBERSHIP, f"was replaced: to join again, stop it and move {node.folder.path} away")
+    elif again:
+        node.obstruct(Obstacle.MEMBERSHIP, f"cannot keep its etcd running: {cause}")
+    else:
+        node.emit("node.etcd_ended", cause=cause)
+
+
+def _join(node: Situation) -> dict[str, str] | None:
+    """The members, this node among them. None: not yet."""
+    cluster = node.cluster.reread()
+    addresses = [cluster.addresses[other] for other in node.others]
+    obstacle = f"waits to join: it reaches neither {' nor '.join(address.client.url for address in addresses)}"
+    for address in addresses:
+        try:
+            with closing(Etcd(address, node.tls)) as etcd:
+                members = join(node.cluster, node.folder, etcd)
+        except NumberTaken:
+            obstacle = (
+                f"has lost its data, or runs elsewhere. To let it join as new, run: relet cluster replace {node.number}"
+            )
+            break
+        except NotSent as error:
+            if "CERTIFICATE" in str(error):
+                obstacle = f"waits to join: {address} has another {cluster.file.name}"
+        except NoAnswer:
+            obstacle = "is joining"
+        else:
+            node.obstruct(Obstacle.MEMBERSHIP, "is joining")
+            return members
+    node.obstruct(Obstacle.MEMBERSHIP, obstacle)
+    return None

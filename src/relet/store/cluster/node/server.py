@@ -1,0 +1,84 @@
+"""The node's own port, which `peers.py` calls."""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+from http.server import BaseHTTPRequestHandler
+from pathlib import Path
+from shutil import copyfileobj
+from socketserver import ThreadingTCPServer
+from tempfile import NamedTemporaryFile
+from typing import Any, cast
+
+import apsw
+import msgspec
+
+from relet.errors import StoreUnavailable
+from relet.store.cluster.channel import tls
+from relet.store.cluster.copy import connect
+from relet.store.cluster.node.situation import Situation
+
+TIMEOUT_S = 30
+
+
+class NodeServer(ThreadingTCPServer):
+    """Answers only callers with a certificate of the cluster."""
+
+    allow_reuse_address = True
+    daemon_threads = True
+    request_queue_size = 64
+
+    def __init__(self, node: Situation) -> None:
+        """Raises StoreUnavailable if the port is taken."""
+        address = node.cluster.addresses[node.number].bound
+        self.node = node
+        self.address_family = address.family
+        self._tls = tls(node.folder, server=True)
+        try:
+            super().__init__(address, _Handler)
+        except OSError as error:
+            raise StoreUnavailable(
+                f"Node {node.number} cannot listen on port {address.port} of {address.host}: {error.strerror}. "
+                "Stop the program that uses it, which may be the node of an earlier cluster."
+            ) from None
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        """The handshake is made in the request's thread, where a silent caller holds up nobody."""
+        request.settimeout(TIMEOUT_S)
+        with suppress(OSError), self._tls.wrap_socket(request, server_side=True) as secured:
+            super().finish_request(secured, client_address)
+
+
+class _Handler(BaseHTTPRequestHandler):
+    disable_nagle_algorithm = True
+    error_message_format = "%(explain)s"
+
+    def do_POST(self) -> None:
+        node = cast("NodeServer", self.server).node
+        if self.path == "/status":
+            body = msgspec.json.encode(msgspec.structs.replace(node.status, now=node.clock.now()))
+            self._begin(len(body))
+            self.wfile.write(body)
+        elif self.path == "/copy" and node.status.applied is not None:
+            self._send_copy(node.folder.copy)
+        else:
+            self.send_error(404)
+
+    def _send_copy(self, file: Path) -> None:
+        with NamedTemporaryFile(dir=file.parent, suffix=".part") as snapshot:
+            try:
+                with closing(connect(file)) as driver:
+                    driver.execute("vacuum into ?", (snapshot.name,))
+            except apsw.Error as error:
+                self.send_error(503, explain=str(error))
+                return
+            self._begin(Path(snapshot.name).stat().st_size)
+            copyfileobj(snapshot, self.wfile)
+
+    def _begin(self, length: int) -> None:
+        self.send_response_only(200)
+        self.send_header("Content-Length", str(length))
+        self.end_headers()
+
+    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002  the name in the base class
+        """The caller reports what went wrong."""

@@ -1,0 +1,77 @@
+"""Opens the copy of this machine's node. That neither creates nor migrates it."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+from relet.clock import Clock, SystemClock
+from relet.errors import StoreUnavailable
+from relet.store.cluster.channel import tls
+from relet.store.cluster.config import Cluster, locate
+from relet.store.cluster.copy import connect
+from relet.store.cluster.etcd import Etcd
+from relet.store.cluster.etcd_log import EtcdLog
+from relet.store.cluster.folder import NodeFolder
+from relet.store.cluster.link import ClusterLink
+from relet.store.cluster.store import ClusterStore
+from relet.store.cluster.writer import Writer
+from relet.store.engine.migrate import check
+from relet.store.sqlite.driver import Driver
+from relet.store.sqlite.migrate import version
+from relet.store.sqlite.place import FilePlace
+
+
+class _CopyPlace(FilePlace):
+    def clear(self, jobs: int) -> None:
+        """It is the node that replaces a lost copy, and nothing is lost with it."""
+
+
+def open_cluster(url: str, clock: Clock, folder: Path | None = None) -> ClusterStore:
+    """Raises SettingsError, StoreUnavailable or SchemaMismatch."""
+    cluster = locate(url, folder)
+    node = cluster.here()
+    link = open_link(cluster, node, clock, url)
+    try:
+        with link.read() as tx:
+            check("sqlite", *version(tx.driver), url)
+    except BaseException:
+        link.close()
+        raise
+    return ClusterStore(link, node.bells)
+
+
+def linked(cluster: Cluster) -> closing[ClusterLink]:
+    """A link for one block, whatever the version of the schema."""
+    return closing(open_link(cluster, cluster.here(), SystemClock()))
+
+
+def open_link(cluster: Cluster, node: NodeFolder, clock: Clock, url: str = "") -> ClusterLink:
+    """The copy itself is opened at first use. Raises StoreUnavailable if the node has never run."""
+
+    def open_copy() -> Driver:
+        if not node.copy.exists():
+            raise _no_copy(node)
+        driver = connect(node.copy)
+        driver.execute("pragma busy_timeout = 100")
+        return driver
+
+    try:
+        etcd = Etcd(cluster.addresses[node.number], tls(node))
+    except FileNotFoundError:
+        raise _no_copy(node) from None
+    except OSError as error:
+        raise StoreUnavailable(
+            f"{node.certificate} cannot be read: {error}. Run as the same user as the node."
+        ) from None
+    url = url or cluster.url(node.number)
+    writer = Writer(EtcdLog(etcd, node.number), node)
+    return ClusterLink(url, open_copy, clock, cluster.config.id, writer, _CopyPlace(node.copy, url))
+
+
+def _no_copy(node: NodeFolder) -> StoreUnavailable:
+    state = node.state()
+    if state is None:
+        return StoreUnavailable(f"Node {node.number} is not running here, and has no copy. Start it with: relet up")
+    obstacle = state.obstacle or "has no copy yet"
+    return StoreUnavailable(f"Node {node.number} {obstacle}. Nothing was written. See: relet cluster health")

@@ -1,0 +1,124 @@
+"""One writer's dealings with the log: appending, waiting for its turn, and finding out what became of a lost answer."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Protocol, TypeVar
+
+from relet.clock import MS, SECOND, SystemClock, pause, secret
+from relet.errors import OutcomeUnknown, StoreError, StoreFull, StoreUnavailable
+from relet.store.cluster.copy import Position
+from relet.store.cluster.folder import NodeState
+from relet.store.cluster.log import Log, Logged, NoAnswer, NotSent, Queued, Ticket, Trimmed
+from relet.store.connections.open_transactions import WAIT_US
+
+T = TypeVar("T")
+
+RESTART_US = 2 * SECOND
+"""How long a write waits for a node that is not running."""
+
+
+class LocalNode(Protocol):
+    """The node of this machine, as its writers see it."""
+
+    number: int
+
+    def state(self) -> NodeState | None:
+        """None: it is not running."""
+        ...
+
+
+class Writer:
+    """Waits for at most `WAIT_US` at a time, and only while the node reports no obstacle."""
+
+    def __init__(self, log: Log, node: LocalNode) -> None:
+        self.log = log
+        self.node = node
+        self._clock = SystemClock()
+        self._ticket = Ticket(secret(9), 0)
+
+    def state(self) -> NodeState:
+        """That of a node that takes writes. Raises StoreUnavailable or StoreFull."""
+        for _ in self._polls(RESTART_US):
+            if (state := self.node.state()) is None:
+                continue
+            if state.obstacle:
+                raise self.refusal(state.obstacle, StoreFull if state.is_full else StoreUnavailable)
+            return state
+        raise StoreUnavailable(
+            f"Node {self.node.number} is not running here. Nothing was written. Start it with: relet up"
+        )
+
+    def refusal(self, obstacle: str, kind: type[StoreError] = StoreUnavailable) -> StoreError:
+        return kind(f"Node {self.node.number} {obstacle}. Nothing was written. See: relet cluster health")
+
+    def head(self) -> int:
+        return self._insist(self.log.head)
+
+    def append(self, after: Position, data: bytes, hold_us: int) -> Logged | Queued:
+        """One try. Raises NoAnswer, after which `resolve` must be called."""
+        self._ticket = self._ticket._replace(hold_us=hold_us)
+        answer = self.log.append(after.number, data, self._ticket)
+        self._ticket = self._ticket._replace(place=answer.place if isinstance(answer, Queued) else 0)
+        return answer
+
+    def resolve(self, after: Position, data: bytes, failure: NoAnswer) -> Logged | Queued:
+        """The outcome of an append without an answer. Raises OutcomeUnknown, or StoreUnavailable if nothing was ever sent.
+
+        The entry is offered again until its place is taken, by it or by another. After that no delayed request can succeed.
+        """
+        failures = [failure]
+
+        def offer() -> Logged | Queued:
+            while isinstance(answer := self.append(after, data, self._ticket.hold_us), Queued):
+                if answer.head > after.number:
+                    there = self.log.following(after.revision)
+                    return there if there.data == data else answer
+                self.wait(lambda state: state.barrier > self._ticket.place)
+            return answer
+
+        try:
+            return self._insist(offer, failures.append)
+        except (StoreError, Trimmed) as error:
+            if all(isinstance(one, NotSent) for one in failures):
+                raise (error if isinstance(error, StoreError) else self.refusal("is behind the log")) from None
+            raise OutcomeUnknown(
+                f"Node {self.node.number} lost contact with the cluster during a write, which may or may not have "
+                "happened. See: relet cluster health"
+            ) from error
+
+    def join(self, hold_us: int) -> Queued:
+        """Take a place in the line."""
+        queued = self._insist(lambda: self.log.join(self._ticket._replace(hold_us=hold_us)))
+        self._ticket = self._ticket._replace(place=queued.place)
+        return queued
+
+    def leave(self) -> None:
+        """Give up the place in the line, if there is one. Followers remove a ticket that is left behind."""
+        if self._ticket.place:
+            left, self._ticket = self._ticket, Ticket(secret(9), 0)
+            with suppress(NoAnswer):
+                self.log.leave(left)
+
+    def wait(self, is_ready: Callable[[NodeState], bool], most_us: int = WAIT_US) -> None:
+        """Until the follower has made something true. Raises StoreUnavailable."""
+        if not any(is_ready(self.state()) for _ in self._polls(most_us)):
+            raise self.refusal(f"has waited {most_us // SECOND} s for its turn, or for its copy to catch up")
+
+    def _insist(self, call: Callable[[], T], failed: Callable[[NoAnswer], None] = lambda _: None) -> T:
+        for _ in self._polls(WAIT_US, 50 * MS):
+            self.state()
+            try:
+                return call()
+            except NoAnswer as failure:
+                failed(failure)
+        raise self.refusal("gets no answer from its etcd")
+
+    def _polls(self, most_us: int, longest_us: int = 10 * MS) -> Iterator[None]:
+        """At once, and then after pauses that grow with the time waited."""
+        began = self._clock.steady()
+        yield
+        while (waited_us := self._clock.steady() - began) < most_us:
+            pause(min(500 + waited_us / 16, longest_us))
+            yield

@@ -1,0 +1,20 @@
+"""The contract also holds for a cluster, with a copy for each connection."""
+
+import pytest
+
+from tests.store.conftest import BY_TURNS
+
+_BY_WALL_CLOCK = "a cluster has no steady clock, and measures outages by the wall clock"
+NOT_IN_A_CLUSTER = {
+    "test_a_clock_that_is_set_makes_no_outage": _BY_WALL_CLOCK,
+    "test_an_outage_is_as_long_as_it_was_however_the_clock_is_set": _BY_WALL_CLOCK,
+    "test_claims_never_look_at_breakers_and_a_renewal_only_when_one_is_not_closed": "a cluster repeats statements",
+}
+
+
+@pytest.fixture(params=[*BY_TURNS, pytest.param("cluster", marks=pytest.mark.slow(sample=10))])
+def engine(request: pytest.FixtureRequest) -> str:
+    name: str = request.param
+    if name == "cluster" and (reason := NOT_IN_A_CLUSTER.get(request.function.__name__)):
+        pytest.skip(reason)
+    return name

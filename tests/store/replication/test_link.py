@@ -1,0 +1,237 @@
+"""Writes on copies that share a log in memory. The bed checks after each test that all copies are equal."""
+
+import ast
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from pathlib import Path
+from random import Random
+
+import apsw
+import pytest
+
+import relet.store
+from relet.clock import HOUR, SECOND, ManualClock
+from relet.errors import Contended, OutcomeUnknown, Refused, StoreFull, StoreUnavailable, Unstorable, UsageError
+from relet.job.state import State
+from relet.store.cluster.folder import NodeState
+from relet.store.cluster.leases import LeaseWatch
+from relet.store.cluster.log import Entry, NoAnswer, NotSent
+from relet.store.cluster.store import ClusterStore
+from relet.store.cluster.upkeep import run_step
+from relet.store.engine.migrate import SchemaStep, newest
+from relet.store.port.records import SessionInfo
+from tests.store.hands import IDS, LEASE_US, Worker, put_new
+from tests.store.twin import ClusterBed, TwinLink
+
+
+@pytest.fixture
+def bed() -> Iterator[ClusterBed]:
+    with closing(ClusterBed()) as made:
+        made.rows("create table t (id integer primary key, n integer); insert into t values (1, 0)")
+        yield made
+
+
+def count_up(link: TwinLink) -> int:
+    def block() -> int:
+        with link.write() as tx:
+            return tx.driver.execute("update t set n = n + 1 returning n")[0][0]
+
+    return link.repeat(block)
+
+
+def run(link: TwinLink, sql: str) -> None:
+    with link.lasting() as tx:
+        tx.connection.execute(sql).fetchall()
+
+
+@pytest.mark.parametrize("first", ["overtaken", "request lost", "answer lost", "request late"])
+@pytest.mark.parametrize("second", ["", "overtaken", "answer lost", "request late"])
+def test_a_write_happens_once_whatever_becomes_of_its_appends(bed: ClusterBed, first: str, second: str):
+    one, other = bed.link(), bed.link()
+    bed.log.fates = [first, second]
+    assert [count_up(one), count_up(other), count_up(one)] == [1, 2, 3]
+
+
+@pytest.mark.parametrize(("failure", "told"), [(NoAnswer, OutcomeUnknown), (NotSent, StoreUnavailable)])
+def test_a_write_is_in_doubt_only_if_it_was_sent(bed: ClusterBed, failure: type[Exception], told: type[Exception]):
+    link = bed.link()
+
+    def cut_off(*_: object) -> None:
+        link.told = NodeState(obstacle="sees no majority")
+        raise failure
+
+    bed.log.append = cut_off
+    with pytest.raises(told):
+        count_up(link)
+    assert link.copy.raw.execute("select n from t").get == 0
+
+
+def test_a_write_that_is_in_the_log_is_acknowledged_though_the_local_commit_fails(bed: ClusterBed):
+    link = bed.link()
+    link.driver.raw.set_commit_hook(lambda: True, id="a full disk")
+    assert count_up(link) == 1
+    assert link.copy.raw.execute("select n from t").get == 1
+
+
+def test_an_obstacle_refuses_writes_and_not_reads(bed: ClusterBed):
+    store = ClusterStore(link := bed.link(), "")
+    job = put_new(store)
+    link.told = NodeState(obstacle="has a full log", is_full=True)
+    with pytest.raises(StoreFull, match="Node 1 has a full log"):
+        put_new(store)
+    assert store.insights.job(job) is not None
+    assert store.insights.job(IDS.job()) is None
+
+
+def test_a_copy_that_is_behind_does_not_say_no(bed: ClusterBed):
+    store, behind = bed.open(), ClusterStore(link := bed.link(), "")
+    link.reads_lag = True
+    assert behind.insights.job(put_new(store)) is not None
+    assert behind.cancel(put_new(store), "", "ann", 0) is State.READY
+    behind.close_queue("default", "ann", "")
+    with pytest.raises(Refused):
+        put_new(store)
+    behind.reopen_queue("default", "ann")
+    put_new(store)
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "create table u (k text not null primary key); insert into u values ('a'); create index i on u (k)",
+        "/* more */ ALTER table t add column m default 7; update t set m = 8",
+        "drop table t; create table t (id integer primary key, n integer)",
+        "alter table t rename to u; insert into u values (2, random())",
+        "savepoint s; drop table t; rollback to s; create table u (id integer primary key); update t set n = 4",
+        "create trigger g after insert on t begin update t set n = n + 1; end; insert into t values (2, 0)",
+        "create temp table scratch as select 5 as n; update t set n = (select n from scratch)",
+        "insert into t values (2, cast(x'ff00fe' as text))",
+        "create table u (id integer primary key autoincrement, n, twice as (2 * n)); insert into u (n) values (3)",
+        "delete from t",
+    ],
+)
+def test_own_tables_arrive_on_other_copies(bed: ClusterBed, sql: str):
+    one, other = bed.link(), bed.link()
+    before = other.copy.digest()
+    run(one, sql)
+    other.follow()
+    assert other.copy.checked_position() == one.copy.checked_position()
+    assert other.copy.digest() == one.copy.digest() != before
+
+
+def test_rows_may_swap_a_unique_value(bed: ClusterBed):
+    bed.rows("create unique index i on t (n); insert into t values (2, 1)")
+    run(bed.link(), "update t set n = 9 where id = 1; update t set n = 0 where id = 2; update t set n = 1 where id = 1")
+    assert bed.rows("select n from t order by id") == [(1,), (0,)]
+
+
+def test_a_schema_statement_that_failed_is_not_sent(bed: ClusterBed):
+    bed.rows("insert into t values (2, 0)")
+    with bed.link().lasting() as tx:
+        with suppress(apsw.ConstraintError):
+            tx.connection.execute("create unique index i on t (n)")
+        tx.connection.execute("update t set n = 5")
+    assert Entry.decode(bed.log.entries[-1].data).statements == ()
+
+
+@pytest.mark.parametrize(
+    ("sql", "said"),
+    [
+        ("create table u (n)", "table u"),
+        ("create table u (k text primary key)", "table u"),
+        ("create virtual table u using fts5(n)", "table u"),
+        ("update t set n = 1; create unique index i on t (n)", "before the first row"),
+        ("update t set n = 1; alter table t add column m", "before the first row"),
+        ("update t set n = 1; rollback", "has ended"),
+        ("update t set n = 1; commit", "has ended"),
+    ],
+)
+def test_what_cannot_be_replicated_is_refused(bed: ClusterBed, sql: str, said: str):
+    head = bed.log.head()
+    with pytest.raises(UsageError, match=said):
+        run(bed.link(), sql)
+    assert bed.log.head() == head
+
+
+def test_a_connection_that_is_kept_cannot_write_past_the_log(bed: ClusterBed):
+    with bed.link().lasting() as tx:
+        tx.connection.execute("update t set n = 1")
+    with pytest.raises(UsageError):
+        tx.connection.execute("update t set n = 2")
+
+
+def test_a_table_made_by_another_program_stops_writes_until_it_is_gone(bed: ClusterBed):
+    link = bed.link()
+    link.copy.driver.execute("create table stray (id integer primary key)")
+    with pytest.raises(StoreUnavailable, match="another program"):
+        count_up(link)
+    link.copy.driver.execute("drop table stray; analyze")
+    assert count_up(link) == 1
+
+
+def test_a_transaction_above_8_mb_is_refused(bed: ClusterBed):
+    with pytest.raises(Unstorable, match="in parts"), bed.link().lasting() as tx:
+        tx.connection.execute("update t set n = ?", (Random(1).randbytes(8_000_001),))
+
+
+@pytest.mark.parametrize(("took_us", "error"), [(SECOND, Contended), (11 * SECOND, Unstorable)])
+def test_code_that_is_overtaken_is_to_blame_only_if_it_took_too_long(
+    bed: ClusterBed, took_us: int, error: type[Exception]
+):
+    link = bed.link()
+    link._real = real = ManualClock()
+    bed.log.fates = ["overtaken"]
+    with pytest.raises(error), link.lasting() as tx:  # noqa: PT012  it is the end of the block that raises
+        tx.connection.execute("update t set n = 1")
+        real.advance(took_us)
+    assert bed.rows("select n from t") == [(0,)]
+
+
+def test_a_step_of_the_schema_travels_as_text_and_runs_once(bed: ClusterBed):
+    version = newest("sqlite")
+    bed.rows(f"delete from relet.schema_version where version = {version}")
+    bed.rows("create trigger g after update on t begin insert into t (id) values (2); end")
+    one, other = bed.link(), bed.link()
+    step = SchemaStep(version, "more", "update t set n = 3;\nalter table t add column m;\n")
+    assert (one.repeat(lambda: run_step(one, step)), other.repeat(lambda: run_step(other, step))) == (True, False)
+    assert Entry.decode(bed.log.entries[-1].data).patchset == b""
+    assert bed.rows("select * from t") == [(1, 3, None), (2, None, None)]
+
+
+def test_a_lease_lapses_only_by_time_that_one_node_has_watched(bed: ClusterBed):
+    worker, watch = Worker(store := bed.open()), LeaseWatch(bed.link(), "boot")
+    bed.clock.advance(HOUR)
+    watch.look(HOUR)
+    watch.look(LEASE_US - 1)
+    assert store.reclaim_expired() == []
+    watch.look(1)
+    assert [one.session_id for one in store.reclaim_expired()] == [worker.id]
+
+
+def test_a_renewal_that_the_watching_node_has_not_seen_yet_keeps_the_lease(bed: ClusterBed):
+    worker = Worker(store := bed.open())
+    watch = LeaseWatch(link := bed.link(), "boot")
+    watch.look(0)
+    link.reads_lag = True
+    bed.clock.jump(-HOUR)
+    worker.renew()
+    watch.look(LEASE_US)
+    assert store.reclaim_expired() == []
+
+
+def test_a_node_ends_the_leases_of_its_own_earlier_boots_at_once(bed: ClusterBed):
+    here, there = ClusterStore(link := bed.link(), ""), bed.open()
+    for store, name, boot in ((here, "old", "1"), (here, "new", "2"), (there, "elsewhere", "1")):
+        store.open_session(SessionInfo(IDS.session(), name, "host", 1, (), (), (), slots=1, host_boot=boot), LEASE_US)
+    LeaseWatch(link, "2").look(0)
+    assert [one.worker for one in there.reclaim_expired()] == ["old"]
+
+
+def test_no_method_of_the_store_has_two_write_blocks():
+    """The first would be repeated when the second is overtaken. Give each a method of its own."""
+    files = [file for file in Path(relet.store.__file__).parent.rglob("*.py") if file.parent.name != "postgres"]
+    texts = [text for file in files if "link.write()" in (text := file.read_text())]
+    functions = [node for text in texts for node in ast.walk(ast.parse(text)) if isinstance(node, ast.FunctionDef)]
+    blocks = {(one.name, ast.unparse(one).count("link.write()")) for one in functions}
+    assert ("turn", 1) in blocks
+    assert [name for name, count in blocks if count > 1] == []

@@ -1,0 +1,178 @@
+"""A cluster in one process: the log's twin in memory, and a copy for each connection.
+
+The twin is hostile. It lets another entry go first, loses requests and answers, and delivers lost requests late. A copy learns
+of other writers only when its link reads, so every write begins on a copy that is as far behind as it can be.
+"""
+
+from collections.abc import Generator
+from contextlib import contextmanager
+from functools import cache
+from random import Random
+from threading import RLock
+from uuid import uuid4
+
+from apsw import Connection
+
+from relet.clock import Clock, ManualClock
+from relet.store.cluster.copy import Copy
+from relet.store.cluster.folder import NodeState
+from relet.store.cluster.leases import LeaseWatch
+from relet.store.cluster.link import ClusterLink
+from relet.store.cluster.log import Entry, Logged, NoAnswer, Queued, Ticket
+from relet.store.cluster.store import ClusterStore
+from relet.store.cluster.writer import Writer
+from relet.store.sqlite.driver import ApswDriver
+from relet.store.sqlite.tx import SqliteTx
+from tests.store.beds import Bed, Row, SqliteBed
+from tests.support.sqlite import BEGINNING, made
+
+FATES = ("overtaken",) * 4 + ("request lost", "answer lost", "request late") + ("",) * 13
+
+
+class MemoryLog:
+    """See `relet.store.cluster.log.Log`. Revisions equal numbers, and a writer in the line is never overtaken by chance."""
+
+    def __init__(self, layout: int, seed: str | None) -> None:
+        self.entries = [Logged(1, 1, Entry(0, b"", layout).encode())]
+        self.fates: list[str] = []
+        """Of the next appends; after these chance decides, if there is a seed."""
+        self._rng = None if seed is None else Random(seed)
+        self._late: list[tuple[int, bytes]] = []
+        self._lock = RLock()
+
+    def append(self, after: int, data: bytes, ticket: Ticket) -> Logged | Queued:
+        with self._lock:
+            while self._late:
+                self._put(*self._late.pop())
+            by_chance = self._rng.choice(FATES) if self._rng and not ticket.place else ""
+            fate = self.fates.pop(0) if self.fates else by_chance
+            if fate == "overtaken":
+                self._put(after, Entry(0, b"", Entry.decode(self.entries[-1].data).layout).encode())
+            if fate == "request late":
+                self._late.append((after, data))
+            answer = None if fate.startswith("request") else self._put(after, data)
+            if answer is None or fate == "answer lost":
+                raise NoAnswer(fate)
+            return answer
+
+    def _put(self, after: int, data: bytes) -> Logged | Queued:
+        if after != self.head():
+            return Queued(self.head(), 1)
+        self.entries.append(Logged(after + 1, after + 1, data))
+        return self.entries[-1]
+
+    def head(self) -> int:
+        return len(self.entries)
+
+    def following(self, revision: int) -> Logged:
+        return self.entries[revision]
+
+    def join(self, ticket: Ticket) -> Queued:
+        return Queued(self.head(), 1)
+
+    def leave(self, ticket: Ticket) -> None:
+        pass
+
+    def close(self) -> None:
+        pass
+
+
+def _cloned(source: Connection, target: str) -> Copy:
+    copy = Copy(ApswDriver(target))
+    with copy.raw.backup("main", source, "main") as backup:
+        backup.step()
+    return copy
+
+
+@cache
+def _first_copy() -> Copy:
+    copy = _cloned(made(), ":memory:")
+    copy.mark("twin")
+    return copy
+
+
+class TwinLink(ClusterLink):
+    """A link that is its own node and follower."""
+
+    def __init__(self, log: MemoryLog, number: int, clock: Clock) -> None:
+        target = f"file:/twin-{uuid4().hex}?vfs=memdb"
+        self.number, self.log, self.copy = number, log, _cloned(_first_copy().raw, target)
+        self.told: NodeState | None = NodeState(barrier=2)
+        self.reads_lag = False
+        super().__init__("cluster:///twin", lambda: ApswDriver(target), clock, "twin", Writer(log, self))
+        self.follow()
+
+    def state(self) -> NodeState | None:
+        return self.told
+
+    def follow(self) -> None:
+        if not self.lasts:
+            for one in self.log.entries[self.copy.position().number :]:
+                self.copy.apply(one, Entry.decode(one.data))
+
+    def position(self):
+        self.follow()
+        return super().position()
+
+    @contextmanager
+    def read(self) -> Generator[SqliteTx]:
+        if not self.reads_lag:
+            self.follow()
+        with super().read() as tx:
+            yield tx
+
+
+class ClusterBed(Bed):
+    """When it is closed, all copies must be equal."""
+
+    tables = SqliteBed.tables
+
+    def __init__(self, seed: str | None = None) -> None:
+        super().__init__("cluster:///twin")
+        self.clock = ManualClock(BEGINNING)
+        self.log = MemoryLog(_first_copy().position().layout, seed)
+        self._links: list[TwinLink] = []
+        self._lock = RLock()
+        self._own = self.link()
+        self._leases = LeaseWatch(self._own, self.clock.boot())
+
+    def link(self) -> TwinLink:
+        """Another node."""
+        with self._lock:
+            self._links.append(TwinLink(self.log, len(self._links), self.clock))
+            return self._links[-1]
+
+    def _open(self) -> ClusterStore:
+        return ClusterStore(self.link(), "")
+
+    def close(self) -> None:
+        super().close()
+        digests = set()
+        for link in self._links:
+            link.close()
+            link.follow()
+            digests.add(link.copy.digest())
+            link.copy.close()
+        assert len(digests) == 1, "the copies differ"
+
+    def rows(self, sql: str) -> list[Row]:
+        def run() -> list[Row]:
+            with self._own.write() as tx:
+                return tx.driver.execute(sql.replace("relet.", "relet_"))
+
+        self._own.follow()
+        return self._own.repeat(run)
+
+    def literal(self, some_id: bytes) -> str:
+        return f"x'{some_id.hex()}'"
+
+    def _wall(self) -> int:
+        return self.clock.now()
+
+    def advance(self, us: int) -> None:
+        self._leases.look(0)
+        self.clock.advance(us)
+        self._leases.look(us)
+
+    def jump(self, us: int) -> None:
+        self.clock.jump(us)
