@@ -8,6 +8,7 @@ from docs.made.command_line import commands
 from docs.made.markdown import page
 from relet.operations.every import OPERATIONS
 from relet.operations.operation import AnyOperation
+from relet.remote.operations import TURNS
 from relet.web.api import KEY_HEADER, REASON_HEADER, ROOT
 
 WIDTH = 118
@@ -33,9 +34,10 @@ SAME = {
 def http() -> str:
     """The page."""
     known = set(commands())
-    nouns = dict.fromkeys(one.noun for one in OPERATIONS)
+    nouns = dict.fromkeys(one.noun for one in (*OPERATIONS, *TURNS))
     blocks = [
-        "\n".join(line for one in OPERATIONS if one.noun == noun for line in _lines(one, known)) for noun in nouns
+        "\n".join(line for one in (*OPERATIONS, *TURNS) if one.noun == noun for line in _lines(one, known))
+        for noun in nouns
     ]
     return page(
         "HTTP API",

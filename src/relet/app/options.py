@@ -26,7 +26,7 @@ from relet.job.requirements import Scalar, tokens
 from relet.job.retry import Retry
 from relet.job.webhook import checked_url
 
-Executor = Literal["auto", "thread", "process"]
+Executor = Literal["auto", "thread", "process", "remote"]
 OnDepFailure = Literal["skip", "run", "hold"]
 
 
@@ -39,7 +39,7 @@ class Named(Protocol):
 
 Parent = Named | UUID
 
-_EXECUTORS = ("auto", "thread", "process")
+_EXECUTORS = ("auto", "thread", "process", "remote")
 _ON_CONFLICT = ("existing", "raise", "replace", "debounce")
 
 
@@ -116,7 +116,7 @@ class TaskOptions(TypedDict, total=False):
     requires: Mapping[str, Scalar]
     """What a worker has to offer: {"gpu": "a100"}."""
     executor: Executor
-    """auto: coroutines on the event loop, functions in threads. process: a child process."""
+    """auto: coroutines on the event loop, functions in threads. process: a child process. remote: a worker over HTTP."""
     memory: int | str
     """Bound of such a process: "2G"."""
     cpu: Duration
@@ -248,7 +248,9 @@ def _spec(task: str, signature: inspect.Signature, given: TaskOptions) -> TaskSp
 
 def _check_bounds(task: str, spec: TaskSpec) -> None:
     if spec.executor not in _EXECUTORS:
-        raise DefinitionError(f"task {task!r}: executor={spec.executor!r}; use 'auto', 'thread' or 'process'.")
+        raise DefinitionError(
+            f"task {task!r}: executor={spec.executor!r}; use 'auto', 'thread', 'process' or 'remote'."
+        )
     bounded = spec.memory_bytes is not None or spec.cpu_us is not None
     if bounded and spec.executor != "process":
         raise DefinitionError(

@@ -72,6 +72,8 @@ def definition_of(task: Task[..., Any], name: str | None, given: RoutineOptions)
         )
     try:
         task.spec = replace(task.spec, idle_us=idle_us(given))
+        if task.spec.idle_us is not None and task.spec.executor == "remote":
+            raise UsageError("a remote worker cannot run a continuous routine; give it every= or cron=.")
         return _schedule(task, known, given)
     except DefinitionError:
         raise

@@ -53,6 +53,13 @@ def _run_now(args: Namespace, out: Output) -> int:
     found = find_app(Settings.load({"url": args.url, "app": args.app}))
     out.say(f"App {found.place} ({found.rule})")
     task = find_task(found.app.tasks, args.task)
+    if task.spec.executor == "remote":
+        raise Problem(
+            Exit.USAGE,
+            f"task {task.name} is run by remote workers",
+            "Nothing was run.",
+            f"Next: relet enqueue {task.name}",
+        )
     arguments = read_arguments(args.arguments, task.codec.signature, out.stdin)
     given, named = task.codec.decode_args(task.codec.encode_named(arguments))
     try:

@@ -117,7 +117,8 @@ def restarts(patient: Patient) -> Findings:
     else:
         one = live[0]
         said = "no worker died this week, so nothing shows that another one comes"
-        yield note("restarts", said, f"on {one.host}: kill -9 {one.pid}, then relet workers ls. No job is lost")
+        kill = f"on {one.host}: kill -9 {one.pid}" if one.pid else f"kill the remote worker {one.worker}"
+        yield note("restarts", said, f"{kill}, then relet workers ls. No job is lost")
 
 
 def shutdowns(patient: Patient) -> Findings:

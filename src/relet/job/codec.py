@@ -149,6 +149,15 @@ class Codec:
         """What the function returned, by the hint of its result. Raises `PayloadError`."""
         return self._decode(self._result_decoder, text, self._of_result, None, consequence=STAYS)
 
+    def check_result(self, text: str) -> None:
+        """Raise `PayloadError` unless this JSON fits the hint of the result."""
+        self._decode(self._result_decoder, text, self._of_result, None)
+
+    @property
+    def types(self) -> tuple[Any, Any]:
+        """Those of its arguments, as one struct, and of its result."""
+        return self._record, self._result_decoder.type
+
     def _written(self, sent: Struct, way: int = 0) -> str:
         scalars = self._scalars
         text = encode(sent, self._of_arguments, max_bytes=self.max_bytes, scalars=scalars, sets=self._sets, way=way)

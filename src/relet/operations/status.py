@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from relet.doctor.problems import open_breakers, problems, problems_of_breakers, problems_of_schedules
 from relet.job.moment import from_at
+from relet.job.schemas import schema_of
 from relet.job.state import State
 from relet.operations.operation import Call, Input, query
 from relet.records.queues import CAP, QueueInfo
@@ -60,4 +63,9 @@ class TaskList(Record, frozen=True):
 def tasks(call: Call, _given: Input) -> TaskList:
     """List the tasks that the app around this server declares; workers of other apps may know more."""
     found = sorted(call.app.tasks.values(), key=lambda task: task.name)
-    return TaskList([TaskInfo(task.name, task.spec.queue, str(task.codec.signature)) for task in found])
+    return TaskList([_described(task) for task in found])
+
+
+def _described(task: Any) -> TaskInfo:
+    args, result = map(schema_of, task.codec.types)
+    return TaskInfo(task.name, task.spec.queue, str(task.codec.signature), task.spec.executor == "remote", args, result)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from relet.records.breakers import BreakerStatus
 from relet.records.queues import QueueInfo
@@ -92,3 +92,8 @@ class TaskInfo(Record, frozen=True):
     name: str
     queue: str
     signature: str
+    remote: bool = False
+    """Whether workers run it over HTTP."""
+    args_schema: dict[str, Any] | None = None
+    """The JSON Schema of its arguments."""
+    result_schema: dict[str, Any] | None = None

@@ -28,6 +28,7 @@ class WorkerInfo(Record, frozen=True):
     name: str = field(name="worker")
     host: str
     pid: int
+    """0 for a remote worker, whose `host` is the server at which it registered."""
     queues: tuple[str, ...]
     """Those that it serves; none: all."""
     tasks: tuple[str, ...]

@@ -104,7 +104,7 @@ def _parameters(operation: AnyOperation, components: Mapping[str, Any]) -> Itera
 
 
 def _headers(operation: AnyOperation) -> Iterable[dict[str, Any]]:
-    if operation.changes:
+    if operation.changes and operation.noun != "turns":  # a turn needs no key, and is not audited
         yield _header(KEY_HEADER, "The same request with the same key is done once, and answered alike.", KEY_CHARS)
         yield _header(REASON_HEADER, "Why it is done, for the audit log.", REASON_CHARS)
 

@@ -30,6 +30,7 @@ _BY_KIND: tuple[tuple[type[BaseException], str, HTTPStatus], ...] = (
     (msgspec.ValidationError, "usage", HTTPStatus.BAD_REQUEST),
     (errors.NotFound, "not-found", HTTPStatus.NOT_FOUND),
     (errors.UniqueConflict, "unique-conflict", HTTPStatus.CONFLICT),
+    (errors.LeaseLost, "lease-lost", HTTPStatus.CONFLICT),
     (errors.Refused, "refused", HTTPStatus.CONFLICT),
     (errors.StoreFull, "store-full", HTTPStatus.INSUFFICIENT_STORAGE),
     (errors.OutcomeUnknown, "outcome-unknown", HTTPStatus.SERVICE_UNAVAILABLE),

@@ -24,6 +24,7 @@ from relet.events import Emitter, silent
 from relet.job.textsafe import describe as described_error
 from relet.job.textsafe import stack_of
 from relet.operations.every import OPERATIONS
+from relet.remote.operations import TURNS
 from relet.web import classic, cluster, inbound, metrics, signing
 from relet.web.api import problem_response, routes
 from relet.web.auth import Auth, Identify
@@ -34,6 +35,7 @@ from relet.web.pages import routes as pages
 from relet.web.pages.frame import is_page, told
 from relet.web.probes import Probes
 from relet.web.problem import Problem, problem_of
+from relet.web.turns import Turns
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,16 +60,19 @@ def make_site(
     desk = Desk(app)
     auth = Auth(desk, app.clock, open_to_all=open_to_all, identify=identify, emit=emit)
     probes = Probes(desk)
+    own = Desk(app)
+    turns = Turns(own, Auth(own, app.clock, open_to_all=open_to_all, identify=identify, emit=emit), probes, emit)
 
     @asynccontextmanager
     async def lifespan(_asgi: Starlette) -> AsyncGenerator[None]:
         probes.serve()
         yield
         probes.drain()
+        turns.close()
         desk.close()
 
     inner = Starlette(
-        routes=_routes(desk, auth, probes),
+        routes=[*turns.routes(), *_routes(desk, auth, probes)],
         lifespan=lifespan,
         exception_handlers=_failures(emit),
     )
@@ -80,7 +85,7 @@ def make_site(
 
 def _routes(desk: Desk, auth: Auth, probes: Probes) -> list[BaseRoute]:
     async def described(request: Request) -> Response:
-        return JSONResponse(describe(OPERATIONS, request.scope.get("root_path", "")))
+        return JSONResponse(describe((*OPERATIONS, *TURNS), request.scope.get("root_path", "")))
 
     return [
         *probes.routes(),

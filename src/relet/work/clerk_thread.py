@@ -335,16 +335,7 @@ class ClerkThread:
                 ended=settle.ended.value,
             )
         for settle in taken.others:
-            self._emit(
-                _EVENTS.get(settle.to, "job.snoozed" if settle.ended is Ended.SNOOZE else "job.failed"),
-                job=str(UUID(bytes=settle.job_id)),
-                task=settle.task,
-                attempt=settle.counters.attempt,
-                epoch=settle.epoch,
-                ended=settle.ended.value,
-                error=settle.error,
-                reason=settle.error if settle.to is State.CANCELLED else "",
-            )
+            tell_end(settle, self._emit)
 
     def _narrate(self, claims: Iterable[Claim], settles: Iterable[tuple[Settle, SettleAnswer]]) -> None:
         """What is usual, too, for whoever wants to see each job: taken, and done."""
@@ -368,6 +359,20 @@ _FIRED = int(Flag.FIRED)
 """As a number: an operation on flags makes a member of the enum."""
 _SESSION = itemgetter(0)
 _SETTLE = itemgetter(1)
+
+
+def tell_end(settle: Settle, emit: Emitter) -> None:
+    """Emit the event of an accepted settle that is no success."""
+    emit(
+        _EVENTS.get(settle.to, "job.snoozed" if settle.ended is Ended.SNOOZE else "job.failed"),
+        job=str(UUID(bytes=settle.job_id)),
+        task=settle.task,
+        attempt=settle.counters.attempt,
+        epoch=settle.epoch,
+        ended=settle.ended.value,
+        error=settle.error,
+        reason=settle.error if settle.to is State.CANCELLED else "",
+    )
 
 
 def _nothing() -> None:

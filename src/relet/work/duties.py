@@ -74,9 +74,21 @@ def duties(house: WorkerParts) -> list[Chore]:
     found: list[Chore] = [
         Neighbours(house.locks.free, house.locks.dead, house.locks.forget, house.causes, work, emit),
         _reclaim(house),
-        Promote(settings.poll_us, work),
-        FireSchedules(Ids(house.clock), work, emit),
+        *common_duties(settings, house.clock, work, house.send, emit),
         TellPasses(house.runner.untold, house.runner.told),
+        _measure(house, settings.health_rules),
+        Show(lambda: house.keeper.session_id, house.beat),
+    ]
+    if settings.seat:
+        found.append(_sit(house))
+    return found
+
+
+def common_duties(settings: Settings, clock: Clock, work: Work, send: Callable[[], None], emit: Emitter) -> list[Chore]:
+    """Those that need no session: a server does them, too, for its remote workers."""
+    found: list[Chore] = [
+        Promote(settings.poll_us, work),
+        FireSchedules(Ids(clock), work, emit),
         Trim(settings.cancel_grace_us, emit),
         HonourCancels(),
         Tie(),
@@ -86,14 +98,10 @@ def duties(house: WorkerParts) -> list[Chore]:
         Hush(),
         Prune(settings.keep_finished_us, settings.keep_dead_us),
         PruneDoors(settings.keep_audit_us, id_at),
-        _measure(house, settings.health_rules),
-        Show(lambda: house.keeper.session_id, house.beat),
         TellBudgets(emit),
-        TellWebhooks(Ids(house.clock), house.send),
+        TellWebhooks(Ids(clock), send),
         PruneDeliveries(settings.keep_finished_us),
     ]
-    if settings.seat:
-        found.append(_sit(house))
     if settings.max_backlog:
         found.append(Backlog(settings.max_backlog, emit))
     return found

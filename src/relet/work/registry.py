@@ -71,6 +71,11 @@ class Runnable(Protocol):
 Registry = Mapping[str, Runnable]
 
 
+def local(registry: Registry) -> dict[str, Runnable]:
+    """The tasks that a Python worker claims: of a remote one it has only the declaration."""
+    return {name: task for name, task in registry.items() if task.spec.executor != "remote"}
+
+
 class Known:
     """A task, and what does not change from run to run."""
 
@@ -113,6 +118,8 @@ class Known:
 
 
 def _surrounded(task: Runnable, libraries: RunLibraries, *, lent: bool) -> Callable[..., Any]:
+    if task.spec.executor == "remote":
+        return task.fn
     hooks = [*libraries.hooks(is_async=task.is_async, lent=lent), *task.around.of(task)]
     fn = wrapped(task.fn if task.is_async else whole(task.fn), hooks, is_async=task.is_async)
     return fn if task.tracing is None else task.tracing.around(fn, is_async=task.is_async)

@@ -48,7 +48,7 @@ from relet.work.keeper_thread import KeeperThread
 from relet.work.lifespans import Lifespans
 from relet.work.liveness import Locks
 from relet.work.loop import Loop
-from relet.work.registry import Registry
+from relet.work.registry import Registry, local
 from relet.work.run import RunStop
 from relet.work.runner import Executors, Runner
 from relet.work.scoped import Scoped
@@ -124,7 +124,7 @@ class Worker(Scoped):
             raise UsageError("This worker has been started before. Make a new one: app.worker()")
         check_tasks(self._app.tasks.values())
         check_together(self._app.schedules_of_code)
-        self._app.around.check(self._app.tasks.values())
+        self._app.around.check(local(self._app.tasks).values())
         self._check_store()
         self._build()
         try:
@@ -150,7 +150,7 @@ class Worker(Scoped):
 
     def _build(self) -> None:
         app, clock, emit, settings, rng = self._app, self._clock, self._emit, self.settings, jitter()
-        tasks = dict(app.tasks)
+        tasks = local(app.tasks)
         terms = terms_of(settings, tasks, app.breakers_of_code)
         self._locks = Locks(settings.lock_dir, clock.boot())
         self._runner = runner = Runner(

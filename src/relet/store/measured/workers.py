@@ -13,10 +13,17 @@ from relet.store.port.rows import QueueRow, SessionRow
 def session_rows(tx: Tx, ended_within_us: int) -> list[SessionRow]:
     """The registry, in an open transaction."""
     rows = tx.all("insight_sessions", ended_within_us=ended_within_us, limit=LONGEST_PAGE)
-    return [
-        row._replace(live=bool(row.live), held=int(row.held), standby=bool(row.standby), holder=row.holder or "")
-        for row in (SessionRow(*row) for row in rows)
-    ]
+    return [_session(SessionRow(*row)) for row in rows]
+
+
+def session_row(tx: Tx, session_id: bytes) -> SessionRow | None:
+    """One session."""
+    rows = tx.all("session_row", session_id=session_id)
+    return _session(SessionRow(*rows[0])) if rows else None
+
+
+def _session(row: SessionRow) -> SessionRow:
+    return row._replace(live=bool(row.live), held=int(row.held), standby=bool(row.standby), holder=row.holder or "")
 
 
 def live_workers(tx: Tx, queue: QueueRow) -> tuple[LiveWorker, ...]:

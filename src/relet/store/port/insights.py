@@ -198,6 +198,10 @@ class Insights(FlowInsights, OrderInsights, MetricsInsights, WebhookInsights, Pr
         """One of them."""
         ...
 
+    def session(self, session_id: bytes) -> SessionRow | None:
+        """One row of the registry, without `held` and its seat."""
+        ...
+
     def sessions(self, ended_within_us: int = 0) -> list[SessionRow]:
         """The registry: live and lapsed sessions, and those that ended lately."""
         ...

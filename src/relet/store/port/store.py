@@ -179,6 +179,10 @@ class Store(
         It belongs to this connection and is closed with it."""
         ...
 
+    def ring_for(self, session_id: bytes, waits: bool) -> None:
+        """Say whether a session waits for work at the bell of another connection than the one on which it claims."""
+        ...
+
     def begin_effects(self, session_id: bytes) -> Effects:
         """Open a transaction for a run's effects. Until it has ended, whatever this store is asked is a part of it."""
         ...

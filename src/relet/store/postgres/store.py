@@ -62,6 +62,9 @@ class PostgresStore(RelationalStore):
             self._bell = PostgresBell(self._link)
         return self._bell
 
+    def ring_for(self, session_id: bytes, waits: bool) -> None:
+        self._tell(session_id, waits)
+
     def now(self) -> int:
         with self._link.glance() as tx:
             return int(tx.all("session_now")[0][0])

@@ -23,7 +23,7 @@ from relet.store.measured.costs import CostReading
 from relet.store.measured.figures import FigureReading
 from relet.store.measured.health import HealthReading
 from relet.store.measured.outages import OutageReading
-from relet.store.measured.workers import session_rows
+from relet.store.measured.workers import session_row, session_rows
 from relet.store.port.rows import SessionRow
 from relet.store.relational.webhooks import WebhookReading
 from relet.store.schedules.reading import ScheduleReading
@@ -55,6 +55,10 @@ class RelationalInsights(
 
     def within(self, us: int) -> AbstractContextManager[None]:
         return self._link.within(us)
+
+    def session(self, session_id: bytes) -> SessionRow | None:
+        with self._link.read() as tx:
+            return session_row(tx, session_id)
 
     def sessions(self, ended_within_us: int = 0) -> list[SessionRow]:
         with self._link.read() as tx:

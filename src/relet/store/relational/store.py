@@ -144,6 +144,9 @@ class RelationalStore(
     def bell(self) -> Bell | None:
         return None
 
+    def ring_for(self, session_id: bytes, waits: bool) -> None:
+        """Bells ring for everybody."""
+
     def begin_effects(self, session_id: bytes) -> Effects:
         return RelationalEffects(self._link, session_id, self)
 

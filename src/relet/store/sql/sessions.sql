@@ -56,6 +56,14 @@ select s.verb, relet.now_us(), s.boot = relet.boot() and s.lease_until > relet.l
        exists (select 1 from relet.breaker b where b.opened_at is not null)
 from relet.session s where s.id = :session_id and s.ended_at is null;
 
+-- name: session_row
+-- For each request of a remote worker: as in `insight_sessions`, without what needs other tables.
+select s.id, s.worker, s.host, s.pid, s.host_boot, s.lock_place, s.queues, s.tasks, s.offers, s.slots, s.tier, s.version,
+       s.started_at, s.renewed_at, s.lease_us, s.ended_at, s.end_cause, s.busy, s.done, s.failed, s.rss_bytes,
+       s.turned_at, s.verb, s.ended_at is null and s.boot = relet.boot() and s.lease_until > relet.lease_clock(), 0,
+       s.seat, s.seat_rank, s.standby, '', s.cpu_us, coalesce(s.dead, s.failed)
+from relet.session s where s.id = :session_id;
+
 -- name: session_held
 select r.job_id, r.epoch from relet.running r where r.session_id = :session_id;
 

@@ -1,0 +1,1 @@
+"""Workers in Node and Go that run jobs over HTTP."""

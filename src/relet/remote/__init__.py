@@ -1,0 +1,1 @@
+"""Remote workers: programs in any language that claim and settle jobs over HTTP."""

@@ -1,0 +1,63 @@
+"""Circuit breakers in a remote turn. Nothing is remembered: the store says which are open, and knows which claims are probes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+
+from msgspec.structs import replace
+
+from relet.job.breaker import BreakerState, queue_breaker, task_breaker
+from relet.job.job import Claim
+from relet.job.outcome import Ended, Outcome
+from relet.store.port.records import BreakerReport, ProbeEnd, Want
+from relet.store.port.rows import BreakerRow
+from relet.store.port.store import Store
+from relet.work.breakers import FAILED
+
+
+class TurnBreakers:
+    """The breakers that are not closed, as one turn knows them."""
+
+    def __init__(self, declared: Collection[str], tripped: Iterable[BreakerRow]) -> None:
+        self._declared = declared
+        self._tripped = {row.name: row for row in tripped}
+
+    def report(self, store: Store, ends: Iterable[tuple[Claim, Outcome]]) -> None:
+        """Count these runs. Call it before they are settled: a probe is out only while its claim stands."""
+        if not (self._declared or self._tripped):
+            return
+        guarded: dict[str, list[tuple[Claim, Outcome]]] = {}
+        for claim, outcome in ends:
+            counts = outcome.ended is Ended.SUCCESS or outcome.ended in FAILED
+            for name in (task_breaker(claim.task), queue_breaker(claim.queue)):
+                if counts and name not in outcome.spares and (name in self._declared or name in self._tripped):
+                    guarded.setdefault(name, []).append((claim, outcome))
+        if guarded:
+            rows = store.report_outcomes([self._report(name, runs) for name, runs in guarded.items()])
+            known = self._tripped | {row.name: row for row in rows}
+            self._tripped = {name: row for name, row in known.items() if row.status.opened_at is not None}
+
+    def _report(self, name: str, runs: Sequence[tuple[Claim, Outcome]]) -> BreakerReport:
+        ends = [ProbeEnd(claim.job_id, claim.epoch, outcome.ended is Ended.SUCCESS) for claim, outcome in runs]
+        error = next((outcome.error for _, outcome in reversed(runs) if outcome.error), "")
+        outcomes = tuple(1 if end.passed else -1 for end in ends)
+        return BreakerReport(name, outcomes, tuple(ends) if name in self._tripped else (), error)
+
+    def allowed(self, want: Want) -> Want | None:
+        """Without the tasks and queues that a breaker holds. None: nothing is left."""
+        lanes = tuple(lane for lane in want.lanes if queue_breaker(lane.queue) not in self._tripped)
+        tasks = tuple(task for task in want.tasks if task_breaker(task) not in self._tripped)
+        return replace(want, lanes=lanes, tasks=tasks) if lanes and tasks and want.limit > 0 else None
+
+    def probes(self, want: Want, now: int) -> Iterable[Want]:
+        """For each half-open breaker, the part of `want` that it guards."""
+        for name, row in self._tripped.items():
+            lanes = tuple(lane for lane in want.lanes if queue_breaker(lane.queue) == name)
+            tasks = tuple(task for task in want.tasks if task_breaker(task) == name)
+            if (lanes or tasks) and want.lanes and row.status.state(now) is BreakerState.HALF_OPEN:
+                yield replace(want, limit=1, lanes=lanes or want.lanes, tasks=tasks or want.tasks)
+
+    @property
+    def names(self) -> Collection[str]:
+        """Of those that are not closed."""
+        return self._tripped.keys()

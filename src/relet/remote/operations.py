@@ -1,0 +1,35 @@
+"""The three requests of remote workers. They are no acts of people: HTTP alone offers them, and they are not audited."""
+
+from __future__ import annotations
+
+from relet.operations.operation import AnyOperation, Call, act
+from relet.remote.protocol import ClosedSession, NewSession, OfSession, OpenedSession, TurnAnswer, TurnRequest
+from relet.remote.server import RemoteCall
+from relet.remote.sessions import close_session, open_session
+from relet.remote.turn import RemoteTurn
+
+
+@act("turns.open", "/turns", status=201)
+def begin(call: Call, given: NewSession) -> OpenedSession:
+    """Open the session of a remote worker, for tasks with executor="remote"."""
+    return open_session(_remote(call), given)
+
+
+@act("turns.take", "/turns/{session}")
+def take(call: Call, given: TurnRequest) -> TurnAnswer:
+    """Report runs, renew the lease and claim jobs, in one request that may be repeated."""
+    return RemoteTurn(_remote(call), given).take()
+
+
+@act("turns.close", "/turns/{session}", method="DELETE")
+def end(call: Call, given: OfSession) -> ClosedSession:
+    """End the session of a remote worker, and give back the jobs that it holds."""
+    return close_session(_remote(call), given.session)
+
+
+def _remote(call: Call) -> RemoteCall:
+    assert isinstance(call, RemoteCall), "only web/turns.py calls these"
+    return call
+
+
+TURNS: tuple[AnyOperation, ...] = (begin, take, end)

@@ -1,0 +1,170 @@
+"""A run whose body is in a remote worker. Admission, time limits and retry policy are those of any run."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import count
+from typing import Any, cast
+from uuid import UUID
+
+import msgspec
+from msgspec import Raw
+from msgspec.structs import asdict, replace
+
+from relet.app.task import AnyTask
+from relet.clock import SECOND
+from relet.context import Context
+from relet.context.run_info import ParentResult
+from relet.errors import PayloadError, UsageError
+from relet.job.job import Claim
+from relet.job.outcome import Ended, Outcome, RetryLater, Snooze, success
+from relet.job.payload import encode
+from relet.job.settlement import Ran
+from relet.job.textsafe import STACK_CHARS, kept_text
+from relet.remote.protocol import MOST_AMOUNTS, RemoteJob, RemoteParent, RunNote, RunReport
+from relet.store.port.records import Note
+from relet.work.libraries import RunLibraries
+from relet.work.registry import Known
+from relet.work.run import Nowhere, Run
+from relet.work.run_host import RunHost
+from relet.work.verdicts import REASON_CHARS, unfit, verdict
+
+ENTRIES = 2 * MOST_AMOUNTS
+"""Numbers of usage rows reserved for one note: its amounts, a cost, and a model call."""
+
+_BY_NAME = msgspec.json.Decoder(dict[str, Raw])
+_NOWHERE = Nowhere()
+
+
+class RemoteTask:
+    """What does not change from run to run."""
+
+    def __init__(self, task: AnyTask) -> None:
+        self.known = Known(task, RunLibraries())
+        self.codec = task.codec
+        self._defaults: dict[str, Raw] = {}
+        for name, parameter in task.codec.signature.parameters.items():
+            if parameter.default is not parameter.empty and (default := _as_json(parameter.default)) is not None:
+                self._defaults[name] = default
+
+    def arguments(self, stored: str) -> Any:
+        """Stored arguments with the defaults, which a remote worker cannot know. Values stay as they were written."""
+        return self._defaults | _BY_NAME.decode(stored) if self._defaults else Raw(stored)
+
+
+class TurnHost:
+    """Collects the notes of one turn. The rest of a `RunHost` is for the body of a task, and none runs here."""
+
+    def __init__(self, worker: str, at: int) -> None:
+        self.worker = worker
+        self.at = at
+        """The store's time."""
+        self.notes: list[Note] = []
+
+    def now(self) -> int:
+        return self.at
+
+    def note(self, note: Note) -> None:
+        self.notes.append(note)
+
+
+class RemoteRun(Run):
+    """One claim, as one turn sees it."""
+
+    def __init__(self, claim: Claim, task: RemoteTask, session_id: bytes, host: TurnHost) -> None:
+        super().__init__(claim, task.known, session_id, cast("RunHost", host), _NOWHERE)
+        self._task = task
+        self.refusal = self.admit()
+        """Its outcome, if it must not start."""
+
+    @property
+    def age_us(self) -> int:
+        """Time since the claim."""
+        return max(0, self.host.now() - self.claim.claimed_at)
+
+    @property
+    def ran(self) -> Ran:
+        queue, task, waited, _ = super().ran
+        return queue, task, waited, self.age_us
+
+    def overdue(self, grace_us: int = 0) -> Outcome | None:
+        """Its outcome, if its timeout or deadline has passed by so much."""
+        left = self.time_left()
+        if left is None or self.age_us < left[0] + grace_us:
+            return None
+        return Outcome(left[1], error=f"ran into its {left[1]}")
+
+    def delivery(self) -> RemoteJob:
+        """What the worker is sent."""
+        claim, left = self.claim, self.time_left()
+        return RemoteJob(
+            UUID(bytes=claim.job_id),
+            claim.epoch,
+            claim.task,
+            claim.queue,
+            self._task.arguments(claim.args),
+            claim.counters.attempt + 1,
+            None if left is None else max(0, left[0] - self.age_us) / SECOND,
+            self.options.tags,
+            self.options.trace,
+            [_parent(one) for one in self.parents()] if self.known.takes_context else None,
+        )
+
+    def hear(self, note: RunNote) -> None:
+        """Pass a note through a `Context`, with its checks and bounds. Raises UsageError."""
+        n = note.n or 0
+        ctx = Context(replace(self._known_facts(), lines=count(n), entries=count(n * ENTRIES)), self)
+        if note.percent is not None:
+            ctx.progress(note.percent, note.message)
+        if note.log is not None:
+            ctx.log(note.log, level=note.level)
+        if note.usage is not None:
+            ctx.usage(**note.usage)
+        if note.cost is not None:
+            ctx.cost(note.cost, unit=note.unit)
+        if note.llm is not None:
+            ctx.llm(**asdict(note.llm))
+
+    def reported(self, report: RunReport) -> Outcome:
+        """The outcome that a report means. One that cannot be used fails its own job, not the turn."""
+        if report.succeeded:
+            return self._result(report.result)
+        if report.release:
+            return Outcome(Ended.RELEASE, error="given back by its worker")
+        try:
+            return _failure(report) if report.snooze is None else verdict(Snooze(report.snooze))
+        except UsageError as flaw:
+            return _failure(RunReport(report.job, report.claim, error=f"{report.error or 'snoozed'} ({flaw})"))
+
+    def _result(self, value: Any) -> Outcome:
+        codec, text = self._task.codec, None
+        try:
+            text = encode(value, f"the result of task {self.claim.task!r}", max_bytes=codec.max_bytes)
+            codec.check_result(text)
+        except PayloadError as error:
+            error.stored = text
+            return unfit(error)
+        except Exception as error:  # noqa: BLE001  decoding calls the user's own classes
+            return replace(self.raised(error), retryable=False)
+        return success(text)
+
+
+def _failure(report: RunReport) -> Outcome:
+    error, stack = kept_text(report.error or "failed", REASON_CHARS), kept_text(report.stack or "", STACK_CHARS)
+    if report.retry is None or isinstance(report.retry, bool):
+        return Outcome(Ended.FAILURE, error=error, stack=stack, retryable=report.retry is not False)
+    return replace(verdict(RetryLater(report.retry, error)), stack=stack)
+
+
+def _parent(parent: ParentResult) -> RemoteParent:
+    result = None
+    with suppress(PayloadError):  # it no longer fits the hint of its task
+        result = _as_json(parent.result) if parent.succeeded else None
+    return RemoteParent(parent.id, parent.task, parent.outcome, result)
+
+
+def _as_json(value: object) -> Raw | None:
+    try:
+        return Raw(encode(value, "a value", max_bytes=2**31, sets=True))
+    except PayloadError:
+        return None

@@ -1,0 +1,90 @@
+"""Sessions of remote workers: rows like those of any worker. Who may open one, and who may use it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from uuid import UUID
+
+from relet import __version__
+from relet.clock import SECOND
+from relet.errors import LeaseLost, UsageError
+from relet.job.names import queue_name, worker_name
+from relet.job.nearest import nearest
+from relet.job.requirements import offers
+from relet.maintain.declaring import declare
+from relet.maintain.fire import tell_declared
+from relet.operations.perform import Forbidden
+from relet.operations.visitor import Role, Visitor
+from relet.records.record import words_of
+from relet.remote.protocol import ClosedSession, NewSession, OpenedSession
+from relet.remote.server import RemoteCall, RemoteServer
+from relet.store.port.records import SessionInfo
+from relet.store.port.rows import SessionRow
+from relet.work.host import host_name
+
+NO_PID = 0
+"""Marks the session of a remote worker. Its host is that of the server at which it was opened."""
+
+
+def open_session(call: RemoteCall, given: NewSession) -> OpenedSession:
+    """Register a worker. Raises UsageError and Forbidden."""
+    server, app = call.server, call.server.app
+    tasks = tuple(sorted({_remote_task(server, name) for name in given.tasks}))
+    queues = tuple(sorted({*map(queue_name, given.queues)} or {app.tasks[name].spec.queue for name in tasks}))
+    _check_queues(call.visitor, queues)
+    name, offered = worker_name(given.worker), tuple(sorted(offers(given.offers)))
+    info = SessionInfo(
+        app.ids.session(), name, host_name(), NO_PID, queues, tasks, offered, given.slots, version=__version__
+    )
+    lease_us = app.settings.lease_us if given.lease is None else round(given.lease * SECOND)
+    tell_declared(declare(call.store, app, app.settings), server.emit)
+    call.store.open_session(info, lease_us)
+    server.emit("worker.started", worker=name)
+    return OpenedSession(UUID(bytes=info.id), lease_us / SECOND, lease_us // 3 / SECOND)
+
+
+def close_session(call: RemoteCall, session: UUID) -> ClosedSession:
+    """End a session, and give back what it holds. Harmless when repeated. Raises Forbidden."""
+    try:
+        row = session_of(call, session)
+    except LeaseLost:
+        return ClosedSession(0)
+    ended = call.store.end_session(row.id, "stopped" if row.busy else "drained")
+    call.server.emit("worker.stopped", worker=row.worker)
+    return ClosedSession(0 if ended is None else ended.returned)
+
+
+def session_of(call: RemoteCall, session: UUID) -> SessionRow:
+    """The open session that a request names. Raises LeaseLost and Forbidden."""
+    row = call.store.insights.session(session.bytes)
+    if row is None or row.pid != NO_PID:
+        raise lease_lost("no remote worker has it")
+    _check_queues(call.visitor, words_of(row.queues))
+    if row.ended_at is not None:
+        raise lease_lost(row.end_cause or "it has ended")
+    return row
+
+
+def lease_lost(cause: str = "lease expired") -> LeaseLost:
+    """The error for a session that is over."""
+    return LeaseLost(
+        f"This session is over ({cause}). Other workers may run the jobs that it held. Abort their runs, and open a new session."
+    )
+
+
+def _remote_task(server: RemoteServer, name: str) -> str:
+    if server.offers(name):
+        return name
+    if name in server.app.tasks:
+        raise UsageError(f"Task {name!r} is run by Python workers. To run it over HTTP, give it executor='remote'.")
+    close = nearest(name, [one for one in server.app.tasks if server.offers(one)])
+    declare_it = f"Declare it with @app.task(name={name!r}, executor='remote'), and start relet web with that app (-A)."
+    raise UsageError(
+        f"The app of this server has no task {name!r}. {f'Did you mean {close!r}?' if close else declare_it}"
+    )
+
+
+def _check_queues(visitor: Visitor, queues: Iterable[str]) -> None:
+    for queue in queues:
+        if not visitor.may(f"turns.queue.{queue}", Role.OPERATOR):
+            raise Forbidden(f"Working for queue {queue!r} needs the scope turns.queue.{queue}. Nothing was done.")

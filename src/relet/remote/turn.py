@@ -1,0 +1,247 @@
+"""One turn of a remote worker: write its notes, settle what has ended, claim what fits, renew its lease.
+
+Every step may be repeated, so a request whose answer was lost is simply sent again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from relet.clock import MS, SECOND
+from relet.job.job import Claim, ClaimKey
+from relet.job.outcome import Ended, Outcome
+from relet.job.settlement import Settle, SettleAnswer
+from relet.job.state import State
+from relet.records.record import words_of
+from relet.remote.breakers import TurnBreakers
+from relet.remote.protocol import RemoteJob, RunReport, StopRun, TurnAnswer, TurnRequest
+from relet.remote.run import RemoteRun, TurnHost
+from relet.remote.server import RemoteCall
+from relet.remote.sessions import lease_lost, session_of
+from relet.store.port.records import Beat, Lane, Renewed, Turned, Want
+from relet.work.breakers import FAILED
+from relet.work.clerk_thread import tell_end
+from relet.work.figures import CLAIMED
+from relet.work.lanes import LOWEST_FIRST_EVERY, MOST_LANES
+from relet.work.notebook import NOTHING, to_notes
+
+LOOK_US = SECOND
+"""How often a waiting request looks for what rings no bell: cancellations, timeouts, breakers."""
+
+CONTENDED_US = 50 * MS
+"""How soon to try again at a limited queue from which another worker was claiming."""
+
+_IMPOSED = (Ended.TIMEOUT, Ended.DEADLINE, Ended.CANCEL)
+
+
+class RemoteTurn:
+    """Made for one request, or for one more look of a request that waits. Raises LeaseLost, Forbidden and StoreError."""
+
+    def __init__(self, call: RemoteCall, given: TurnRequest) -> None:
+        self._store, self._server, self._given = call.store, call.server, given
+        self.session = session_of(call, given.session)
+        self.queues = words_of(self.session.queues)
+        self.again_us = LOOK_US
+        """How soon another look may find more, even if no bell rings."""
+        self._cache = call.server.cache_of(self.session.id)
+        self._accepted: list[Settle] = []
+        self._state = state = self._standing()
+        self._host = TurnHost(self.session.worker, state.now)
+        self._breakers = TurnBreakers(call.app.breakers_of_code, state.breakers)
+        self._cancels = {one.job_id: one for one in state.controls if one.verb == "cancel"}
+        self._cancelled_at = {job_id: self._cache.cancelled_at.get(job_id, state.now) for job_id in self._cancels}
+        self._runs = self._read_runs(state.held)
+        self._holding = {(job.bytes, claim) for job, claim in given.holding or ()} - {one.key for one in given.done}
+
+    def take(self, *, renew: bool = True) -> TurnAnswer:
+        """Do it."""
+        given = self._given
+        for note in given.say:
+            if note.key in self._runs:
+                self._runs[note.key].hear(note)
+        ends = self._ends()
+        lanes = {(self._runs[key].claim.queue, self._runs[key].claim.rank) for key in ends}
+        self._breakers.report(self._store, ((self._runs[key].claim, outcome) for key, outcome in ends.items()))
+        settles = {key: self._runs.pop(key).settle(outcome, self._server.rng) for key, outcome in ends.items()}
+        reports = [settles.pop(one.key, None) or _inquiry(one) for one in given.done]
+        lost = self._undelivered()
+        answers, claims = self._exchange([*reports, *settles.values()], self._want(len(lost), lanes))
+        jobs = self._deliver([*lost, *claims])
+        if renew or self._accepted:
+            self._renew(self._host.at, len(self._runs))
+        self._remember(found=bool(jobs), first=renew)
+        verb = self._state.verb
+        return TurnAnswer(
+            jobs,
+            [self._answer(one, answer) for one, answer in zip(given.done, answers, strict=False)],
+            list(self._stops()),
+            "stop" if verb == "stop" else "drain" if verb else None,
+        )
+
+    # ── the session ───────────────────────────────────────────────────────────────────────────────────────────────
+    def _standing(self) -> Renewed:
+        """A lease that has lapsed unnoticed goes on, as for any worker: nobody has taken its jobs."""
+        state = self._store.listen(self.session.id)
+        return state if state.live else self._renew(state.now, len(state.held))
+
+    def _renew(self, now: int, busy: int) -> Renewed:
+        row, ends = self.session, self._accepted
+        beat = Beat(
+            busy,
+            done=row.done + sum(one.to is State.SUCCEEDED for one in ends),
+            failed=row.failed + sum(one.ended in FAILED for one in ends),
+            dead=row.dead + sum(one.to is State.DEAD for one in ends),
+            turned_at=now,
+        )
+        state = self._store.renew(row.id, row.lease_us, beat)
+        if not state.live:
+            raise lease_lost()
+        return state
+
+    def _read_runs(self, held: Sequence[ClaimKey]) -> dict[ClaimKey, RemoteRun]:
+        cached = self._cache.claims
+        claims = [cached[key] for key in held if key in cached]
+        claims += [one._replace(cancel=None) for one in self._read([key for key in held if key not in cached])]
+        return {(claim.job_id, claim.epoch): self._run(claim) for claim in claims}
+
+    def _read(self, keys: Sequence[ClaimKey]) -> Sequence[Claim]:
+        return self._store.claims(self.session.id, [job_id for job_id, _ in keys]) if keys else ()
+
+    def _run(self, claim: Claim) -> RemoteRun:
+        return RemoteRun(claim, self._server.task(claim.task), self.session.id, self._host)
+
+    def _remember(self, *, found: bool, first: bool) -> None:
+        cache = self._cache
+        cache.claims = {key: run.claim._replace(args="") for key, run in self._runs.items()}
+        cache.cancelled_at = self._cancelled_at
+        asleep = bool(self._given.take and self._given.wait and not found)
+        if first and (asleep or (found and cache.asleep)):
+            self._store.ring_for(self.session.id, asleep)
+            cache.asleep, self.again_us = asleep, 0  # what came just before has rung for nobody
+
+    # ── what ends ─────────────────────────────────────────────────────────────────────────────────────────────────
+    def _ends(self) -> dict[ClaimKey, Outcome]:
+        """What the worker reports, and what it has not aborted within the grace. A result counts while its claim stands."""
+        ends: dict[ClaimKey, Outcome] = {}
+        for report in self._given.done:
+            if (run := self._runs.get(report.key)) is not None and run.key not in ends:
+                ends[run.key] = (None if report.succeeded else self._imposed(run)) or run.reported(report)
+        for key, run in self._runs.items():
+            if key not in ends and (outcome := self._imposed(run, after_grace=True)) is not None:
+                ends[key] = outcome
+        return ends
+
+    def _imposed(self, run: RemoteRun, *, after_grace: bool = False) -> Outcome | None:
+        """The outcome of a run that has to stop: it was cancelled, or its time is up."""
+        cancel = self._cancels.get(run.claim.job_id)
+        if cancel and (not after_grace or self._host.at >= self._cancelled_at[cancel.job_id] + cancel.grace_us):
+            return Outcome(Ended.CANCEL, error=cancel.reason)
+        return run.overdue(self._server.app.settings.cancel_grace_us if after_grace else 0)
+
+    def _stops(self) -> Iterable[StopRun]:
+        for (job_id, claim), run in self._runs.items():
+            if (outcome := self._imposed(run)) is not None:
+                yield StopRun(UUID(bytes=job_id), claim, outcome.error or "cancelled")
+        for job_id, claim in sorted(self._holding - self._runs.keys()):
+            yield StopRun(UUID(bytes=job_id), claim, "this claim has ended")
+
+    def _answer(self, report: RunReport, answer: SettleAnswer) -> SettleAnswer:
+        """To the store, a claim that the server has ended was settled by this session. But its result was never written."""
+        if answer is SettleAnswer.REPLAYED and report.succeeded:
+            attempts = self._store.insights.attempts(report.job.bytes)
+            if any(one.epoch == report.claim and one.outcome in _IMPOSED for one in attempts):
+                return SettleAnswer.FENCED
+        return answer
+
+    # ── what begins ───────────────────────────────────────────────────────────────────────────────────────────────
+    def _undelivered(self) -> Sequence[Claim]:
+        """Claims that stand, and that the worker does not know of."""
+        return self._read(sorted(self._runs.keys() - self._holding)[: self._given.take])
+
+    def _want(self, redelivered: int, freed: set[tuple[str, int]]) -> Want | None:
+        """`freed` are the lanes of jobs that end in this turn: those that waited behind them become ready there."""
+        row, server = self.session, self._server
+        limit = min(self._given.take - redelivered, row.slots - len(self._runs), server.app.settings.turn_size)
+        if limit <= 0 or self._state.verb:
+            return None
+        pairs = freed.union(self._store.ranks(self.queues))
+        places = {queue: server.rng.random() for queue, _ in pairs}
+        sign = 1 if server.rng.randrange(LOWEST_FIRST_EVERY) else -1
+        ordered = sorted(pairs, key=lambda pair: (places[pair[0]], sign * pair[1]))
+        lanes = tuple(Lane(*pair) for pair in ordered[:MOST_LANES])
+        tasks = tuple(filter(server.offers, words_of(row.tasks)))
+        return Want(limit, lanes, tasks, tuple(words_of(row.offers)))
+
+    def _exchange(self, settles: Sequence[Settle], want: Want | None) -> tuple[Sequence[SettleAnswer], list[Claim]]:
+        """Settle and claim."""
+        if want is None:
+            return self._write(settles, None).answers, []
+        claims = self._probe(want)
+        known = self._cache.limited
+        turned = self._write(settles, self._breakers.allowed(self._rest(want, claims)))
+        claims += turned.claims
+        if any(not one.held and one.queue not in known for one in turned.limited):  # it gives nothing until it is named
+            claims += self._write((), self._breakers.allowed(self._rest(want, claims))).claims
+        return turned.answers, claims
+
+    def _rest(self, want: Want, claims: Sequence[Claim]) -> Want:
+        limited = {lane.queue for lane in want.lanes}.intersection(self._cache.limited)
+        return replace(want, limit=want.limit - len(claims), limited=tuple(sorted(limited)))
+
+    def _probe(self, want: Want) -> list[Claim]:
+        for probe in self._breakers.probes(want, self._host.at):
+            turned = self._store.claim_probe(self.session.id, self._rest(probe, ()), self._breakers.names).turned
+            self._learn(probe, turned)
+            if turned.claims:
+                return list(turned.claims)
+        return []
+
+    def _deliver(self, claims: Sequence[Claim]) -> list[RemoteJob]:
+        """Jobs that have expired, were cancelled, or whose arguments do not fit end here."""
+        jobs: list[RemoteJob] = []
+        refused: list[Settle] = []
+        for run in map(self._run, claims):
+            if (outcome := run.refusal or run.decode()) is None:
+                self._runs[run.key] = run
+                jobs.append(run.delivery())
+            else:
+                self._runs.pop(run.key, None)
+                refused.append(run.settle(outcome, self._server.rng))
+                self.again_us = 0
+        self._write(refused, None)
+        return jobs
+
+    # ── the store's turn ──────────────────────────────────────────────────────────────────────────────────────────
+    def _write(self, settles: Sequence[Settle], want: Want | None) -> Turned:
+        said, self._host.notes = self._host.notes, []
+        if not (settles or said or want):
+            return Turned(True, self._host.at)
+        turned = self._store.turn(self.session.id, settles, to_notes(said) if said else NOTHING, want)
+        accepted = [one for one, answer in zip(settles, turned.answers, strict=True) if answer is SettleAnswer.ACCEPTED]
+        self._accepted += accepted
+        self._server.figures.settled(accepted, [SettleAnswer.ACCEPTED] * len(accepted), written=True)
+        for one in accepted:
+            if one.to is not State.SUCCEEDED:
+                tell_end(one, self._server.emit)
+        if want is not None:
+            self._learn(want, turned)
+        return turned
+
+    def _learn(self, want: Want, turned: Turned) -> None:
+        """Which queues are limited, and when they may give more."""
+        self._server.figures.count(CLAIMED, len(turned.claims))
+        others = set(self._cache.limited).difference(lane.queue for lane in want.lanes)
+        self._cache.limited = (*others, *(one.queue for one in turned.limited))
+        for one in turned.limited:
+            if not one.held:
+                self.again_us = min(self.again_us, CONTENDED_US)
+            elif one.next_at is not None:
+                self.again_us = min(self.again_us, max(MS, one.next_at - turned.now))
+
+
+def _inquiry(report: RunReport) -> Settle:
+    """A settle of a claim that no longer stands. It writes nothing; the store answers whether it is a repeat, or late."""
+    return Settle(*report.key, Ended.RELEASE if report.release else Ended.FAILURE, State.READY)

@@ -1,0 +1,73 @@
+"""Wakes requests that wait for jobs. One thread and one connection listen for all of them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Generator
+from contextlib import closing, contextmanager, suppress
+from threading import Event, Thread
+
+from relet.clock import MS, SECOND
+from relet.errors import StoreError
+from relet.store.port.store import Store
+from relet.work.wake import Wake
+
+POLL_US = 250 * MS
+"""Between two looks, where the store has no bell."""
+REST_S = 0.005
+"""After each look, so that a flood of jobs for others costs little."""
+
+
+class Waiters:
+    """A hint, like the bell itself: whoever waits also looks by itself now and then."""
+
+    def __init__(self, open_store: Callable[[], Store]) -> None:
+        self._open_store = open_store
+        self._waiting: dict[asyncio.Event, tuple[asyncio.AbstractEventLoop, frozenset[str]]] = {}
+        self._wake, self._closed = Wake(), Event()
+        self._thread = Thread(target=self._serve, name="relet-remote-bell", daemon=True)
+        self._thread.start()
+
+    @contextmanager
+    def watching(self, queues: Collection[str]) -> Generator[asyncio.Event]:
+        """An event that is set when one of these queues may have new jobs."""
+        event = asyncio.Event()
+        self._waiting[event] = asyncio.get_running_loop(), frozenset(queues)
+        try:
+            yield event
+        finally:
+            del self._waiting[event]
+
+    def ring(self, *, again: bool = False) -> None:  # noqa: ARG002  no place in a lane is remembered here
+        """This process has made work. From any thread."""
+        self._wake.set()
+
+    def close(self) -> None:
+        """End the thread."""
+        self._closed.set()
+        self._wake.set()
+        self._thread.join(5)
+
+    def _serve(self) -> None:
+        with closing(self._wake):
+            while not self._closed.is_set():
+                with suppress(StoreError), closing(self._open_store()) as store:
+                    self._listen(store)
+                self._closed.wait(1)
+
+    def _listen(self, store: Store) -> None:
+        bell = store.bell()
+        while not self._closed.wait(REST_S):
+            if bell is None:
+                self._wake.wait(POLL_US)
+            elif not bell.take():
+                self._wake.wait(5 * SECOND, (bell.fileno(),))
+                bell.take()
+            if self._waiting:
+                self._tell({queue for queue, _ in store.ranks(())})
+
+    def _tell(self, ready: set[str]) -> None:
+        for event, (loop, queues) in self._waiting.copy().items():
+            if not ready.isdisjoint(queues):
+                with suppress(RuntimeError):  # its loop has been closed
+                    loop.call_soon_threadsafe(event.set)

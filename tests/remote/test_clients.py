@@ -1,0 +1,162 @@
+"""The Node and Go workers of examples/remote against a real `relet web`, with no Python worker anywhere."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, suppress
+from hashlib import sha256
+from http.client import HTTPConnection, HTTPException
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
+
+import pytest
+
+from relet import App
+from relet.operations.tokens import make_token
+from relet.operations.visitor import Role
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+EXAMPLE = Path(__file__).parents[2] / "examples" / "remote"
+PATIENCE = 90
+
+
+@pytest.fixture(scope="module", params=["node", "go"])
+def client(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> list[str]:
+    program = shutil.which(request.param) or pytest.skip(f"{request.param} is not installed")
+    if request.param == "node":
+        return [program, str(EXAMPLE / "worker.mjs")]
+    if int(subprocess.check_output([program, "env", "GOVERSION"], text=True).split(".")[1][:2]) < 23:
+        pytest.skip("the example needs Go 1.23")
+    folder = tmp_path_factory.mktemp("go")
+    env = {"HOME": str(folder), **os.environ, "CGO_ENABLED": "0"}
+    subprocess.run(
+        [program, "build", "-o", folder / "worker", "relet.go", "worker.go"], cwd=EXAMPLE, env=env, check=True
+    )
+    return [str(folder / "worker")]
+
+
+class Network(ThreadingHTTPServer):
+    """Between workers and the server. It drops the answers that it is told to, after the server has done its part."""
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Forward)
+        self.target = 0
+        self.drop: Counter[str] = Counter()
+        self.answers: Counter[str] = Counter()
+
+
+class Forward(BaseHTTPRequestHandler):
+    server: Network
+
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        with suppress(OSError, HTTPException), closing(HTTPConnection("127.0.0.1", self.server.target)) as onward:
+            onward.request(self.command, self.path, body, dict(self.headers))
+            response = onward.getresponse()
+            answer = json.loads(text := response.read())
+            self.server.answers.update(answer.get("answers", ()))
+            if field := next((name for name in +self.server.drop if answer.get(name)), None):
+                self.server.drop[field] -= 1
+                return
+            self.send_response_only(response.status)
+            self.end_headers()
+            self.wfile.write(text)
+
+    def do_DELETE(self) -> None:
+        self.do_POST()
+
+
+class Scene:
+    def __init__(self, url: str, client: list[str], stack: ExitStack, log: Path) -> None:
+        self.app, self.network = stack.enter_context(App(url)), stack.enter_context(Network())
+        self._client, self._stack, self._log = client, stack, log
+        Thread(target=self.network.serve_forever).start()
+        stack.callback(self.network.shutdown)
+        with self.app.shared.use() as store:
+            self._token = make_token(store, "w", Role.OPERATOR, "ann", scopes=["turns.take", "turns.queue.text"]).text
+
+    def _start(self, command: list[str], env: dict[str, str], **more) -> subprocess.Popen[bytes]:
+        process = self._stack.enter_context(subprocess.Popen(command, cwd=EXAMPLE, env={**os.environ, **env}, **more))
+        self._stack.callback(process.kill)
+        return process
+
+    def server(self, lease: str) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-m", "relet", "web", "-A", "tasks", "--port", "0", "--auth", "on"]
+        with self._log.open("w") as log:
+            process = self._start(command, {"RELET_URL": self.app.url, "RELET_LEASE": lease}, stdout=log, stderr=log)
+        until(lambda: "sign in once" in self._log.read_text(), PATIENCE, 0.05)
+        self.network.target = int(self._log.read_text().split("serving http://127.0.0.1:")[1].split("/")[0])
+        return process
+
+    def worker(self) -> subprocess.Popen[bytes]:
+        api = f"http://127.0.0.1:{self.network.server_port}"
+        return self._start(self._client, {"RELET_SERVER": api, "RELET_TOKEN": self._token})
+
+    def enqueue(self, text: str, seconds: float = 0, **options):
+        return self.app.enqueue_by_name("text.digest", {"text": text, "seconds": seconds}, queue="text", **options)
+
+
+@pytest.fixture
+def scene(shared_url: str, client: list[str], tmp_path: Path) -> Iterator[Scene]:
+    with ExitStack() as stack:
+        yield Scene(shared_url, client, stack, tmp_path / "web.log")
+
+
+def reaches(job, state: str) -> None:
+    until(lambda: job.state == state, PATIENCE, 0.05)
+
+
+def digest(text: str) -> str:
+    return sha256(text.encode()).hexdigest()
+
+
+def test_lost_answers_and_a_killed_server_cost_no_job_a_second_claim(scene: Scene):
+    server = scene.server("5m")
+    scene.network.drop.update(jobs=2, answers=2)
+    jobs = [scene.enqueue(f"é{n}") for n in range(150)]
+    worker = scene.worker()
+    assert [job.result(PATIENCE) for job in jobs] == [digest(f"é{n}") for n in range(150)]
+    failing, endless = scene.enqueue("", max_attempts=2), scene.enqueue("a", 600, timeout=600)
+    reaches(failing, "dead")
+    assert "the text is empty" in failing.info().error
+    assert not +scene.network.drop
+    assert scene.network.answers["replayed"]
+    server.kill()
+    server = scene.server("5m")
+    endless.cancel(grace="5m")
+    reaches(endless, "cancelled")
+    last = scene.enqueue("last", 0.5)
+    until(lambda: last.info().claims, PATIENCE, 0.05)
+    scene.app.workers.drain(scene.app.workers.list()[0].session)
+    assert worker.wait(PATIENCE) == 0
+    assert last.state == "succeeded"
+    assert {job.info().claims for job in (*jobs, endless, last)} == {1}
+    server.terminate()
+    assert server.wait(PATIENCE) == 0
+
+
+def test_the_job_of_a_killed_or_frozen_worker_succeeds_once_elsewhere(scene: Scene):
+    scene.server("3s")
+    job, killed = scene.enqueue("a", 4), scene.worker()
+    reaches(job, "running")
+    killed.kill()
+    reaches(job, "ready")
+    frozen = scene.worker()
+    reaches(job, "running")
+    frozen.send_signal(signal.SIGSTOP)
+    reaches(job, "ready")
+    frozen.send_signal(signal.SIGCONT)  # too late for its claim: it has to open a new session
+    assert job.result(PATIENCE) == digest("a")
+    outcomes = [one.outcome for one in job.attempts]
+    assert len(outcomes) >= 3
+    assert set(outcomes[:-1]) <= {"lost", "release"}
+    frozen.terminate()
+    assert frozen.wait(PATIENCE) == 0

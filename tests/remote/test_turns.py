@@ -1,0 +1,322 @@
+"""The protocol of remote workers, on both stores under a manual clock. Requests alternate between two servers."""
+
+import json
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass
+from decimal import Decimal
+from itertools import cycle
+from typing import Any
+
+import jsonschema_rs
+import pydantic
+import pytest
+from starlette.testclient import TestClient
+
+from relet import App, Breaker, Context, Retry
+from relet.clock import SECOND, ManualClock
+from relet.errors import DefinitionError
+from relet.events import silent
+from relet.operations.tokens import make_token
+from relet.operations.visitor import Role
+from relet.remote.upkeep import ReclaimWhenReachable
+from relet.web.site import make_site
+from tests.store.beds import Bed
+from tests.store.conftest import *  # noqa: F403  the fixtures of beds
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.by_turns(2), pytest.mark.parametrize("engine", ["file", "postgres"])]
+
+API = "/api/v1"
+
+
+class Site:
+    """An app with a remote task, and two servers."""
+
+    def __init__(self, bed: Bed, stack: ExitStack) -> None:
+        self.bed, self.store = bed, bed.open()
+        self.app = app = stack.enter_context(App(bed.url, clock=getattr(bed, "clock", None)))
+        self.resize = self.task(name="resize", retry=Retry(2, "fixed", first="10s"))
+        self.servers = cycle([stack.enter_context(TestClient(make_site(app, open_to_all=True).asgi)) for _ in range(2)])
+        self.headers: dict[str, str] = {}
+
+    def task(self, **options: Any):
+        def resize(path: str, width: int = 800) -> str: ...
+
+        return self.app.task(executor="remote", queue="images", **options)(resize)
+
+    def post(self, path: str, status: int = 200, **body: Any) -> Any:
+        answer = next(self.servers).post(API + path, content=json.dumps(body), headers=self.headers)
+        assert answer.status_code == status, answer.text
+        return answer.json()
+
+    def open(self, task: str = "resize", **more: Any) -> str:
+        return "/turns/" + self.post("/turns", 201, worker="node", tasks=[task], **more)["session"]
+
+    def take(self, session: str, *held: Any, take: int = 10, **more: Any) -> list[Any]:
+        return self.post(session, holding=[[one["job"], one["claim"]] for one in held], take=take, **more)["jobs"]
+
+    def done(self, session: str, job: Any, **report: Any) -> str:
+        return self.post(session, done=[of(job, **report)])["answers"][0]
+
+    def advance(self, seconds: int) -> None:
+        self.bed.advance(seconds * SECOND)
+
+
+def of(job: Any, **more: Any) -> dict[str, Any]:
+    return {"job": job["job"], "claim": job["claim"], **more}
+
+
+@pytest.fixture
+def site(bed: Bed) -> Iterator[Site]:
+    with ExitStack() as stack:
+        yield Site(bed, stack)
+
+
+def test_a_job_arrives_whole_and_a_repeated_report_counts_once(site: Site):
+    path = "https://ann:hunter2@cdn/" + "ä" * 20_000
+    job, session = site.resize.options(tags={"a": "b"}, timeout=30).enqueue(path), site.open()
+    (got,) = site.take(session)
+    assert (got["args"], got["attempt"], got["timeout"], got["tags"]) == (
+        {"path": path, "width": 800},
+        1,
+        30,
+        {"a": "b"},
+    )
+    assert site.post(session, done=[of(got, result="one"), of(got, result="two")])["answers"] == [
+        "accepted",
+        "replayed",
+    ]
+    assert site.done(session, got, error="three") == "replayed"
+    assert job.result(1) == "one"
+    assert [(one.name, one.done, one.failed) for one in site.app.workers.list()] == [("node", 1, 0)]
+    assert site.bed.rows("select count(*) from relet.audit")[0][0] == 0
+
+
+def test_a_lost_answer_is_delivered_again_and_slots_are_kept(site: Site):
+    site.app.enqueue_many([site.resize.call(str(n)) for n in range(5)])
+    session = site.open(slots=3)
+    lost = site.take(session)
+    assert len(lost) == 3
+    assert site.take(session) == lost == site.take(session)
+    assert site.take(session, *lost[:2]) == lost[2:]
+    assert site.take(session, *lost) == []
+    assert [one["args"]["path"] for one in site.take(session, *lost, done=[of(lost[0], result="")])] == ["3"]
+
+
+def test_a_lapsed_lease_goes_on_until_it_is_reclaimed_and_then_nothing_is_written(site: Site):
+    job, first = site.resize.enqueue("a"), site.open(lease=10)
+    (old,) = site.take(first)
+    site.advance(11)
+    site.post(first)
+    assert site.store.reclaim_expired() == []
+    site.advance(11)
+    site.store.reclaim_expired()
+    second = site.open()
+    (new,) = site.take(second)
+    assert (new["claim"], new["attempt"]) == (2, 1)
+    assert site.post(first, 409, done=[of(old, result="late")])["type"].endswith(":lease-lost")
+    assert site.done(second, old, result="late") == site.done(site.open(), new, result="stranger") == "fenced"
+    assert site.done(second, new, result="new") == "accepted"
+    assert job.result(1) == "new"
+
+
+def test_a_server_that_was_away_lets_workers_renew_before_it_reclaims(site: Site):
+    job, clock = site.resize.enqueue("a"), ManualClock()
+    site.take(site.open(lease=10))
+    chore = ReclaimWhenReachable(3 * SECOND, clock, lambda again: None, silent)
+    site.advance(60)
+    for seconds, state in ((60, "running"), (2, "running"), (1, "ready")):
+        clock.advance(seconds * SECOND)
+        chore.run(site.store)
+        assert job.state == state
+
+
+def test_failures_follow_the_policy_without_any_python_worker(site: Site):
+    dead: list[Any] = []
+    site.app.hooks.add(None, dead.append)
+    job, session = site.resize.enqueue("a"), site.open()
+    site.done(session, site.take(session)[0], error="boom")
+    assert site.take(session) == []
+    site.advance(10)
+    (again,) = site.take(session, wait=20)
+    assert again["attempt"] == 2
+    site.done(session, again, error="boom", stack="at resize.js:1")
+    assert until(lambda: dead)[0].id == job.id
+    assert job.attempts[-1].stack == "at resize.js:1"
+
+
+def test_each_report_decides_its_own_job_however_odd_it_is(site: Site):
+    cases = [
+        ({"result": "fine"}, "succeeded", 0),
+        ({"error": "x", "retry": False}, "dead", 1),
+        ({"error": "x", "retry": "30s"}, "scheduled", 1),
+        ({"error": "x", "retry": "soon"}, "scheduled", 1),
+        ({"error": "x", "retry": 1e300}, "scheduled", 1),
+        ({"error": "\0\ud83d" * 9000, "stack": "\0"}, "scheduled", 1),
+        ({"snooze": 30}, "scheduled", 0),
+        ({"release": True}, "ready", 0),
+        *[({"result": odd}, "dead", 1) for odd in (7, None, "\ud83d", float("nan"), "x" * 300_000)],
+    ]
+    jobs, session = site.app.enqueue_many([site.resize.call("a") for _ in cases]), site.open(slots=20)
+    site.post(session, done=[of(got, **case[0]) for got, case in zip(site.take(session, take=20), cases, strict=True)])
+    assert [(job.state, job.info().attempts) for job in jobs] == [case[1:] for case in cases]
+
+
+def test_a_run_is_told_of_its_timeout_and_ended_after_the_grace(site: Site):
+    job, session = site.resize.options(timeout=5, max_attempts=1).enqueue("a"), site.open()
+    (got,) = site.take(session)
+    site.advance(5)
+    assert site.post(session)["cancel"] == [of(got, reason="ran into its timeout")]
+    assert job.state == "running"
+    site.advance(60)
+    assert site.post(session, holding=[[got["job"], 1]])["cancel"] == [of(got, reason="this claim has ended")]
+    assert site.done(session, got, result="late") == "fenced"
+    assert (job.state, job.attempts[0].outcome) == ("dead", "timeout")
+
+
+def test_a_cancelled_run_ends_when_it_is_reported_or_after_the_grace(site: Site):
+    jobs, session = [site.resize.enqueue(path) for path in "ab"], site.open()
+    obeys, _ = site.take(session)
+    for job in jobs:
+        job.cancel("not needed", grace=5)
+    assert [one["reason"] for one in site.post(session)["cancel"]] == ["not needed"] * 2
+    site.done(session, obeys, error="AbortError")
+    assert [job.state for job in jobs] == ["cancelled", "running"]
+    site.advance(5)
+    site.post(session)
+    assert jobs[1].state == "cancelled"
+
+
+def test_repeated_notes_are_written_once(site: Site):
+    job, session = site.resize.enqueue("a"), site.open()
+    (got,) = site.take(session)
+    say = [of(got, percent=40, message="half"), of(got, n=0, log="one", usage={"pages": 2}), of(got, n=1, cost="0.25")]
+    site.post(session, say=say)
+    assert job.progress == (40, "half")
+    site.post(
+        session, say=[*say, of(got, n=2, log="two", llm={"model": "own", "input_tokens": 9})], done=[of(got, result="")]
+    )
+    assert [line.message for line in job.logs] == ["one", "two"]
+    assert [one.kind for one in job.usage] == ["pages", "cost", "input_tokens", "unpriced"]
+    assert job.cost["USD"] == Decimal("0.25")
+
+
+def test_limits_requirements_and_expiry_hold(site: Site):
+    site.app.queue("images", concurrency=2)
+    expired = site.resize.options(expires=1).enqueue("old")
+    site.resize.options(requires={"gpu": "a100"}).enqueue("gpu")
+    site.advance(2)
+    assert site.take(site.open()) == []
+    assert expired.state == "cancelled"
+    site.app.enqueue_many([site.resize.call(path) for path in "abc"])
+    assert [one["args"]["path"] for one in site.take(site.open(offers={"gpu": "a100"}))] == ["gpu", "a"]
+    assert site.take(site.open()) == []
+
+
+def test_a_breaker_opens_lets_one_probe_pass_and_closes(site: Site):
+    task = site.task(name="guarded", retry=1, breaker=Breaker(failures=2, cool="30s"))
+    site.app.enqueue_many([task.call(path) for path in "abcde"])
+    session = site.open("guarded")
+    assert site.take(session, done=[of(one, error="down") for one in site.take(session, take=2)]) == []
+    site.advance(31)
+    (probe,) = site.take(session)
+    assert site.take(session, probe) == []
+    assert len(site.take(session, done=[of(probe, result="")])) == 2
+
+
+@dataclass
+class Size:
+    width: int
+
+
+def test_python_workers_and_remote_ones_keep_to_their_own_tasks_and_sessions(site: Site):
+    @site.app.task(name="measure", queue="images")
+    def measure() -> Size:
+        return Size(3)
+
+    @site.app.task(name="draw", executor="remote")
+    def draw(ctx: Context) -> Size: ...
+
+    left = site.resize.enqueue("a")
+    child = draw.options(after=(parent := measure.enqueue())).enqueue()
+    with site.app.worker():
+        parent.result(20)
+        site.post(f"/turns/{site.app.workers.list()[0].session}", 409)
+    assert left.info().claims == 0
+    assert "executor='remote'" in site.post("/turns", 400, worker="w", tasks=["measure"])["detail"]
+    (got,) = site.take(session := site.open("draw"))
+    site.done(session, got, result=got["parents"][0]["result"])
+    assert child.result(1) == Size(3)
+
+
+def test_a_drained_worker_gets_nothing_and_gives_back_what_it_holds(site: Site):
+    jobs, session = [site.resize.enqueue(path) for path in "ab"], site.open()
+    (got,) = site.take(session, take=1)
+    site.app.workers.drain("node")
+    assert site.take(session, got) == []
+    assert site.post(session)["go"] == "drain"
+    assert [next(site.servers).delete(API + session).json()["returned"] for _ in range(2)] == [1, 0]
+    assert [(job.state, job.info().attempts) for job in jobs] == [("ready", 0)] * 2
+
+
+def test_an_enqueue_wakes_a_waiting_request(site: Site, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr("relet.remote.turn.LOOK_US", 60 * SECOND)
+    first, session = site.resize.enqueue("a"), site.open()
+    (got,) = site.take(session)
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(site.post, session, done=[of(got, result="")], holding=None, take=1, wait=30)
+        first.result(20)
+        job = site.resize.enqueue("b")
+        answer = waiting.result(25)
+    assert (answer["answers"], answer["jobs"][0]["job"]) == (["accepted"], str(job.id))
+
+
+def test_a_token_works_for_its_own_queues_only(site: Site):
+    def use(role: Role, *scopes: str) -> None:
+        site.headers = {"authorization": f"Bearer {make_token(site.store, 'w', role, 'ann', scopes=scopes).text}"}
+
+    use(Role.OPERATOR, "turns.take", "turns.queue.images")
+    site.post(session := site.open())
+    for rights in ((Role.VIEWER, "*"), (Role.OPERATOR, "jobs.*"), (Role.OPERATOR, "turns.take", "turns.queue.mail")):
+        use(*rights)
+        site.post("/turns", 403, worker="w", tasks=["resize"])
+        site.post(session, 403)
+        assert next(site.servers).delete(API + session, headers=site.headers).status_code == 403
+    with TestClient(make_site(site.app).asgi) as closed:
+        assert closed.post(API + session).status_code == 401
+
+
+def test_mistakes_are_named(site: Site):
+    job, session = site.resize.enqueue("a"), site.open()
+    (got,) = site.take(session)
+    for path, body, said in (
+        ("/turns", {"worker": "w", "tasks": ["resiez"]}, "Did you mean 'resize'?"),
+        ("/turns", {"worker": "\ud83d", "tasks": ["resize"]}, ""),
+        ("/turns/undefined", {}, "session"),
+        (session, {"\ud83d": 1}, ""),
+        (session, {"take": 1}, "give holding"),
+        (session, {"done": [of(got, result="a", error="b")]}, "only one of"),
+        (session, {"say": [of(got, log="a")]}, "Number each note"),
+        (session, {"say": [of(got, n=0, usage={"pages": -1})], "done": [of(got, result="")]}, "pages"),
+    ):
+        assert said in site.post(path, 400, **body)["detail"]
+    assert job.state == "running"
+    with pytest.raises(DefinitionError, match="continuous"):
+        site.app.routine(continuous=True, executor="remote", name="loop")(lambda: None)
+
+
+class Order(pydantic.BaseModel):
+    size: Size
+
+
+def test_tasks_are_listed_with_json_schemas(site: Site):
+    @site.app.task(name="a", executor="remote")
+    def _(order: Order, note: str = "") -> Size: ...
+
+    task = next(site.servers).get(API + "/tasks").json()["tasks"][0]
+    assert task["remote"]
+    assert jsonschema_rs.is_valid(task["args_schema"], {"order": {"size": {"width": 1}}})
+    assert not jsonschema_rs.is_valid(task["args_schema"], {"order": {"size": {"width": "wide"}}})
+    assert not jsonschema_rs.is_valid(task["result_schema"], {})
