@@ -135,7 +135,7 @@ def test_lost_answers_and_a_killed_server_cost_no_job_a_second_claim(scene: Scen
     reaches(endless, "cancelled")
     last = scene.enqueue("last", 0.5)
     until(lambda: last.info().claims, PATIENCE, 0.05)
-    scene.app.workers.drain(scene.app.workers.list()[0].session)
+    scene.app.workers.drain(scene.app.workers.list()[0].id)
     assert worker.wait(PATIENCE) == 0
     assert last.state == "succeeded"
     assert {job.info().claims for job in (*jobs, endless, last)} == {1}

@@ -243,7 +243,7 @@ def test_python_workers_and_remote_ones_keep_to_their_own_tasks_and_sessions(sit
     child = draw.options(after=(parent := measure.enqueue())).enqueue()
     with site.app.worker():
         parent.result(20)
-        site.post(f"/turns/{site.app.workers.list()[0].session}", 409)
+        site.post(f"/turns/{site.app.workers.list()[0].id}", 409)
     assert left.info().claims == 0
     assert "executor='remote'" in site.post("/turns", 400, worker="w", tasks=["measure"])["detail"]
     (got,) = site.take(session := site.open("draw"))
@@ -320,3 +320,16 @@ def test_tasks_are_listed_with_json_schemas(site: Site):
     assert jsonschema_rs.is_valid(task["args_schema"], {"order": {"size": {"width": 1}}})
     assert not jsonschema_rs.is_valid(task["args_schema"], {"order": {"size": {"width": "wide"}}})
     assert not jsonschema_rs.is_valid(task["result_schema"], {})
+
+
+def test_jobs_of_one_order_key_come_one_at_a_time_also_after_a_lost_lease(site: Site):
+    task = site.task(name="ordered", order="{path}")
+    site.app.enqueue_many([task.call("a", width) for width in (1, 2, 3)])
+    assert len(site.take(site.open("ordered", lease=5))) == 1
+    assert site.take(session := site.open("ordered")) == []
+    site.advance(6)
+    site.store.reclaim_expired()
+    got = site.take(session)
+    for width in (1, 2, 3):
+        assert [one["args"]["width"] for one in got] == [width]
+        got = site.take(session, done=[of(got[0], result="")])

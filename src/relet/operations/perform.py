@@ -53,6 +53,8 @@ def taken(found: Mapping[str, Any], kind: type[Input]) -> Input:
         raise Unfit(f"{name} holds a NUL character. Nothing was done.", name, "a NUL character")
     try:
         return msgspec.convert(found, kind, strict=False)
+    except UnicodeError:
+        raise Unfit("A name holds half a surrogate pair. Nothing was done.", "", "not Unicode") from None
     except msgspec.ValidationError as error:
         said, _, place = str(error).partition(" - at `$")
         where = place.strip("`.") if place else ""

@@ -1,0 +1,54 @@
+"""A remote worker of examples/remote at one `relet web`: jobs a second, the server's processor time, and the wait of a single job.
+
+python -m benchmarks.remote ENGINE COMMAND…          python -m benchmarks.remote sqlite node examples/remote/worker.mjs
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+from statistics import median
+
+import psutil
+
+from benchmarks.ground import ground
+from examples.remote.tasks import app, digest
+
+JOBS, SINGLES = 20_000, 40
+SERVER = (sys.executable, "-m", "relet", "web", "-A", "examples.remote.tasks", "--port", "0")
+
+
+def measure(server: psutil.Process) -> str:
+    """The figures, while server and worker run."""
+    waits: list[float] = []
+    for _ in range(SINGLES):
+        (job := digest.enqueue("a")).result(60)
+        waits.append((job.attempts[0].started_at - job.info().created_at).total_seconds())
+        time.sleep(0.05)
+    before = sum(server.cpu_times()[:2])
+    first, *_, last = app.enqueue_many(digest.call("a") for _ in range(JOBS))
+    last.result(600)
+    cpu = sum(server.cpu_times()[:2]) - before
+    took = (last.attempts[0].ended_at - first.attempts[0].started_at).total_seconds()
+    return f"{JOBS / took:,.0f} jobs/s, {cpu / JOBS * 1e6:.0f} µs of the server a job, claimed after {median(waits) * 1e3:.1f} ms"
+
+
+def main(engine: str, *command: str) -> None:
+    """Measure, and print."""
+    with ground(engine) as place:
+        os.environ["RELET_URL"] = place.fresh()
+        with app, subprocess.Popen(SERVER, stderr=subprocess.PIPE, text=True) as server:
+            said = next(line for line in server.stderr or () if "serving" in line)
+            os.environ["RELET_SERVER"] = said.split()[-1].partition("/admin")[0]
+            with subprocess.Popen(command) as worker:
+                try:
+                    print(f"{measure(psutil.Process(server.pid))}; load average {os.getloadavg()[0]:.1f}")
+                finally:
+                    worker.kill()
+                    server.kill()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
