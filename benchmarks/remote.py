@@ -1,4 +1,4 @@
-"""A remote worker of examples/remote at one `relet web`: jobs a second, the server's processor time, and the wait of a single job.
+"""A remote worker at one `relet web`: jobs a second, the server's processor time, and the wait of a single job.
 
 python -m benchmarks.remote ENGINE COMMAND…          python -m benchmarks.remote sqlite node examples/remote/worker.mjs
 """

@@ -326,7 +326,8 @@ def test_jobs_of_one_order_key_come_one_at_a_time_also_after_a_lost_lease(site: 
     task = site.task(name="ordered", order="{path}")
     site.app.enqueue_many([task.call("a", width) for width in (1, 2, 3)])
     assert len(site.take(site.open("ordered", lease=5))) == 1
-    assert site.take(session := site.open("ordered")) == []
+    session = site.open("ordered")
+    assert site.take(session) == []
     site.advance(6)
     site.store.reclaim_expired()
     got = site.take(session)

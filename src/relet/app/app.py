@@ -22,6 +22,7 @@ from relet.app.lines import OrderLines
 from relet.app.mocks import answered_by
 from relet.app.on_dead import DeadHooks, H
 from relet.app.options import TaskOptions, check_names
+from relet.app.other_queues import AppAdvice
 from relet.app.queues import Queue, Queues
 from relet.app.routine_class import Routine, RoutineDecorator, function_of, is_routine, name_of, options_in
 from relet.app.routine_options import RoutineOptions, definition_of, task_options
@@ -62,7 +63,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class App(Produces, DeclaresModules):
+class App(Produces, DeclaresModules, AppAdvice):
     """Tasks, and the store where their jobs are kept.
 
         app = App("sqlite:///jobs.db")                 # or postgresql://…, sqlite+stdlib:///…

@@ -10,6 +10,7 @@ from uuid import UUID
 import msgspec
 
 from relet.app.aio import Looked, Threads, Waiting, await_, wait
+from relet.app.other_queues import JobAdvice
 from relet.app.watch import JobEvent, Seen
 from relet.clock import SECOND, Clock
 from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout
@@ -75,7 +76,7 @@ class Reader(Steered, Protocol):
         ...
 
 
-class Job(Generic[R_co]):
+class Job(JobAdvice, Generic[R_co]):
     """One job. Cheap: it reads the store only when asked."""
 
     __slots__ = ("_app", "_bytes", "created", "in_transaction", "task")

@@ -12,6 +12,7 @@ import msgspec
 
 from relet.app.limit import AskedLimit, Limit, asked
 from relet.app.order_options import OrderOnDead, check_order, with_order
+from relet.app.other_queues import option_for
 from relet.errors import DefinitionError, UsageError
 from relet.job.breaker import Breaker
 from relet.job.duration import Duration, to_bytes, to_us
@@ -199,6 +200,8 @@ def check_names(verb: str, known: type[Any], given: Mapping[str, object]) -> Non
     for name in given.keys() - known.__annotations__.keys():
         close = nearest(name, known.__annotations__)
         advice = f"; did you mean {close!r}?" if close else f"; it has {', '.join(known.__annotations__)}"
+        if instead := option_for(name, known.__annotations__):
+            advice = f"; in Relet, write {instead}"
         raise TypeError(f"{verb} got an unexpected keyword argument {name!r}{advice}")
 
 

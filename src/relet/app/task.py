@@ -23,6 +23,7 @@ from relet.app.hooks import Around
 from relet.app.limit import AskedLimit
 from relet.app.options import CallOptions, CallSpec, Parent, TaskSpec, call_spec, check_names, parent_id
 from relet.app.order_options import check_order
+from relet.app.other_queues import TaskAdvice
 from relet.app.run_now import Trial
 from relet.context import Context
 from relet.context.prices import Prices
@@ -117,7 +118,7 @@ class Producer(Protocol):
         ...
 
 
-class Task(Generic[P, R]):
+class Task(TaskAdvice, Generic[P, R]):
     """A function with a name, a policy and a codec. Calling it calls the function, here and now.
 
     `P` are the parameters that a caller gives: a leading `Context` is left out of them, the worker fills it in.

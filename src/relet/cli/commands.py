@@ -16,9 +16,11 @@ class Command(NamedTuple):
 COMMANDS: tuple[Command, ...] = (
     Command("demo", "demo", "kill a worker while it works, and prove that nothing was lost"),
     Command("init", "init", "write a starter app and relet.toml here; overwrites nothing"),
+    Command("import", "importing", "translate the schedules of a Celery app"),
     Command("up", "up", "run workers and the web server, and restart what ends"),
     Command("worker", "worker", "run jobs"),
     Command("web", "web", "serve the HTTP API and the dashboard"),
+    Command("mcp", "mcp", "serve tools to an AI assistant, by the Model Context Protocol"),
     Command("enqueue", "enqueue", "enqueue one job"),
     Command("run", "run", "run a task now, in this process; or work off what is ready, once"),
     Command("status", "status", "how it stands: jobs, queues, workers, and what needs a person"),
@@ -55,8 +57,8 @@ COMMANDS: tuple[Command, ...] = (
 )
 
 GROUPS: tuple[tuple[str, tuple[str, ...]], ...] = (
-    ("begin", ("demo", "init")),
-    ("run", ("worker", "up", "web", "enqueue", "run")),
+    ("begin", ("demo", "init", "import")),
+    ("run", ("worker", "up", "web", "mcp", "enqueue", "run")),
     ("see how it stands", ("status", "top", "why", "doctor", "health", "uptime", "scale-hint")),
     ("jobs", ("jobs", "dead", "batches", "lines", "leases", "recover")),
     ("by time, and how much at once", ("routines", "schedules", "queues", "workers", "limits", "breakers")),

@@ -41,9 +41,9 @@ class Role(IntEnum):
             raise UsageError(f"role {word!r} is none of {', '.join(words)}. {nearest(word, words)}".strip()) from None
 
 
-Via = Literal["token", "browser", "open", "python", "cli"]
-"""How somebody came in: with a token, signed in with a browser, or where nobody has to say who they are; by a program, or by
-a command."""
+Via = Literal["token", "browser", "open", "python", "cli", "mcp"]
+"""How somebody came in: with a token, signed in with a browser, or where nobody has to say who they are; by a program, by
+a command, or by a tool of `relet mcp`."""
 
 
 @dataclass(frozen=True, slots=True)

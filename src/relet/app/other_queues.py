@@ -1,0 +1,110 @@
+"""Names of Celery, RQ, Dramatiq, Huey and arq, answered with what to write here. None of them is made to work."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Mapping
+from typing import NoReturn
+
+_OF_TASKS = {
+    "delay send": "{task}.enqueue(…)",
+    "apply_async send_with_options schedule": "{task}.options(delay=…, at=…, queue=…).enqueue(…)",
+    "s si signature message": "{task}.call(…), for relet.chain, app.batch and app.enqueue_many",
+    "map starmap chunks": "app.enqueue_many({task}.call(x) for x in …)",
+    "apply call_local": "{task}(…) or {task}.run_now(…)",
+    "retry": "raise RetryLater(delay)",
+    "request": "a first parameter ctx: Context",
+    "update_state": "ctx.progress(percent, message)",
+}
+_OF_APPS = {
+    "send_task enqueue_job": "app.enqueue_by_name(name, arguments)",
+    "enqueue enqueue_call": "task.enqueue(…)",
+    "enqueue_in enqueue_at": "task.options(delay=…, at=…).enqueue(…)",
+    "actor": "@app.task",
+    "periodic_task add_periodic_task": "@app.routine(cron=…) or app.schedules.upsert(…)",
+    "AsyncResult fetch_job": "app.job(id)",
+    "conf config_from_object": "settings in relet.toml, or RELET_… variables",
+    "autodiscover_tasks": "an import of each module with tasks, in the module of the app",
+    "control": "app.workers, app.queues and job.cancel()",
+    "add_middleware pre_execute post_execute": "@app.around_run",
+    "on_startup on_shutdown": "@app.around_worker",
+    "immediate": "with app.inline():",
+}
+_OF_JOBS = {
+    "get get_result return_value": "job.result(timeout)",
+    "revoke abort": "job.cancel()",
+    "status get_status successful failed": "job.state",
+    "ready": "job.state.ended",
+    "task_id job_id message_id": "job.id",
+}
+_OPTIONS = (
+    # theirs, the option that has to exist where it was given, what to write
+    ("countdown _defer_by", "delay", "delay=…"),
+    ("eta _defer_until", "at", "at=…"),
+    ("queue_name _queue_name routing_key", "queue", "queue=…"),
+    ("time_limit soft_time_limit job_timeout", "timeout", "timeout='30s'"),
+    ("ttl max_age _expires", "expires", "expires='1h'"),
+    ("task_id job_id _job_id", "unique", "unique='…'"),
+    ("depends_on link", "after", "after=…, on the job that comes later"),
+    ("max_retries retries max_tries", "retry", "retry=N, which counts the first attempt too"),
+    ("max_retries retries max_tries", "max_attempts", "max_attempts=N, which counts the first attempt too"),
+    ("autoretry_for retry_when", "retry", "retry=Retry(5, on=(OSError,))"),
+    ("dont_autoretry_for throws", "retry", "retry=Retry(5, give_up_on=(ValueError,))"),
+    (
+        "retry_backoff default_retry_delay retry_delay min_backoff max_backoff",
+        "retry",
+        "retry=Retry(5, first=…, cap=…)",
+    ),
+    ("bind context", "retry", "a first parameter ctx: Context"),
+    ("rate_limit", "limits", "limits=[Limit('name', rate='10/min')]"),
+    ("acks_late reject_on_worker_lost", "retry", "nothing: the job of a dead worker always runs again"),
+    ("ignore_result store_results result_ttl", "retry", "nothing: results are kept for the setting keep_finished"),
+)
+
+
+def option_for(name: str, known: Container[str]) -> str | None:
+    """What to write in place of another queue's option, where these options exist."""
+    return next((advice for names, ours, advice in _OPTIONS if name in names.split() and ours in known), None)
+
+
+class _Missing:
+    """An attribute that is not there, and says what is. A `__getattr__` would slow down every other attribute of its class."""
+
+    def __init__(self, name: str, advice: str) -> None:
+        self._name, self._advice = name, advice
+
+    def __get__(self, instance: object, owner: type) -> NoReturn:
+        advice = self._advice.format(task=getattr(instance, "__name__", "task"))
+        raise AttributeError(f"{owner.__name__} has no {self._name!r}. In Relet, write {advice}", name="")
+
+
+class _Advises:
+    """Type checkers, `hasattr` and `dir` do not see these names."""
+
+    __slots__ = ()
+
+    def __init_subclass__(cls, table: Mapping[str, str] | None = None) -> None:
+        super().__init_subclass__()
+        for names, advice in (table or {}).items():
+            for name in names.split():
+                setattr(cls, name, _Missing(name, advice))
+
+    def __dir__(self) -> Iterable[str]:
+        return [name for name in super().__dir__() if hasattr(type(self), name) or hasattr(self, name)]
+
+
+class TaskAdvice(_Advises, table=_OF_TASKS):
+    """For tasks."""
+
+    __slots__ = ()
+
+
+class AppAdvice(_Advises, table=_OF_APPS):
+    """For apps."""
+
+    __slots__ = ()
+
+
+class JobAdvice(_Advises, table=_OF_JOBS):
+    """For handles of jobs."""
+
+    __slots__ = ()

@@ -1,0 +1,109 @@
+"""`relet mcp`, used by the client of the MCP SDK."""
+
+import asyncio
+import json
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from relet import App
+from relet.errors import Refused, UsageError
+from relet.operations.every import OPERATIONS
+from relet.operations.tokens import make_token
+from relet.operations.visitor import Role
+from tests.app.work import work_off
+from tests.web.conftest import make_app
+
+
+@pytest.fixture
+def app(shared_url: str) -> Iterator[App]:
+    pytest.importorskip("mcp")
+    with make_app(shared_url) as app:
+        yield app
+
+
+def server(app: App, role: Role = Role.VIEWER, *scopes: str, token: str = "") -> Any:
+    from relet.cli.mcp_tools import Tools, server_of
+
+    return server_of(Tools(app, "ann", role, scopes, token))
+
+
+def use(target: Any, *calls: tuple[str, dict[str, Any]], **options: Any) -> list[Any]:
+    """The tools by name, then the answer to each call: JSON, or the text of an error."""
+    from mcp import Client
+
+    async def talk() -> list[Any]:
+        async with Client(target, **options) as client:
+            tools = {one.name: one for one in (await client.list_tools()).tools}
+            results = [await client.call_tool(*call) for call in calls]
+        return [tools, *(one.content[0].text if one.is_error else json.loads(one.content[0].text) for one in results)]
+
+    return asyncio.run(talk())
+
+
+def test_a_viewer_reads_without_secrets_and_changes_nothing(app: App):
+    job = app.enqueue_by_name("other", {"password": "hunter2"})
+    named = {"id": str(job.id)}
+    tools, shown, cancel, unfit = use(
+        server(app), ("jobs_show", named), ("jobs_cancel", named), ("jobs_list", {"x": 1})
+    )
+    assert len(tools) == 10
+    assert all(one.annotations.read_only_hint for one in tools.values())
+    assert "password" in json.dumps(shown)
+    assert "hunter2" not in json.dumps(shown)
+    assert "--role" in cancel
+    assert "It takes" in unfit
+    assert job.state == "ready"
+
+
+def test_a_token_narrows_the_rights_and_can_be_revoked(app: App):
+    with app.shared.use() as store:
+        made = make_token(store, "bot", Role.OPERATOR, "ann", scopes=["jobs.list", "jobs.enqueue", "tokens.*"])
+    assert [*use(server(app, token=made.text))[0]] == ["jobs_list"]
+    running = server(app, Role.ADMIN, "*", token=made.text)
+    tools, _ = use(running, ("jobs_enqueue", {"task": "mail.send", "args": {"to": "a"}, "audit_reason": "asked to"}))
+    assert [*tools] == ["jobs_list", "jobs_enqueue"]
+    assert [(one.who, one.via, one.reason, one.outcome) for one in app.audit()] == [("bot", "mcp", "asked to", "done")]
+    app.tokens.revoke(made.id)
+    assert "revoked" in use(running, ("jobs_list", {}))[1]
+    with pytest.raises(Refused):
+        server(app, token=made.text)
+
+
+@pytest.mark.by_turns(2)
+def test_every_operation_is_a_valid_tool(app: App):
+    from jsonschema_rs import validator_for
+
+    everything = server(app, Role.ADMIN, "*")
+    (tools,) = use(everything)
+    assert len(tools) == len(OPERATIONS)
+    assert all(re.fullmatch(r"\w{1,64}", name) and one.description for name, one in tools.items())
+    bare = [name for name, one in tools.items() if validator_for(one.input_schema).is_valid({})]
+    bare.remove("jobs_search")  # it needs one of two fields
+    answers = use(everything, *((name, {}) for name in bare if tools[name].annotations.read_only_hint))[1:]
+    assert len(answers) > 20
+    assert [one for one in answers if isinstance(one, str)] == []
+    for scope, said in (("dead.retyr", "'dead.retry'"), ("dead.retry", "--role operator")):
+        with pytest.raises(UsageError, match=said):
+            server(app, Role.VIEWER, scope)
+
+
+@pytest.mark.slow
+def test_a_client_finds_explains_and_retries_a_dead_job_over_stdio(app: App, tmp_path: Path):
+    from mcp import StdioServerParameters
+
+    job = app.enqueue_by_name("mail.send", {"to": "bad"})
+    work_off(app)
+    (tmp_path / "noisy.py").write_text(
+        f"from relet import App\nprint('hello', end='', flush=True)\napp = App({app.url!r})"
+    )
+    args = ["-m", "relet", "mcp", "-A", "noisy", "--role", "operator"]
+    program, named = StdioServerParameters(command=sys.executable, args=args, cwd=tmp_path), {"id": str(job.id)}
+    _, dead, why, _ = use(program, ("dead_list", {}), ("jobs_why", named), ("dead_retry", named), mode="legacy")
+    assert str(job.id) in json.dumps(dead)
+    assert "no mailbox" in json.dumps(why)
+    assert job.state == "ready"
