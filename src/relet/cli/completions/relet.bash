@@ -1,5 +1,6 @@
 # Completes relet's commands and flags in bash. For this shell: eval "$(relet completion bash)"; for good: put that line into ~/.bashrc.
 
+_shtab_relet_import_subparsers=(celery)
 _shtab_relet_up_subparsers=(status describe logs flush reload restart start stop delete scale systemd import)
 _shtab_relet_jobs_subparsers=(ls show why cancel prioritize snooze release retry again rm)
 _shtab_relet_batches_subparsers=(ls show)
@@ -16,10 +17,12 @@ _shtab_relet_workers_subparsers=(ls drain stop promote)
 _shtab_relet_tokens_subparsers=(ls add revoke)
 _shtab_relet_cluster_subparsers=(init node replace compare health)
 _shtab_relet_migrate_subparsers=(status plan apply)
-_shtab_relet_subparsers=(demo init up worker web enqueue run status health uptime scale-hint top jobs why batches lines dead queues routines schedules limits breakers webhooks costs budgets workers leases recover tokens audit cluster migrate backup doctor completion version)
+_shtab_relet_subparsers=(demo init import up worker web mcp enqueue run status health uptime scale-hint top jobs why batches lines dead queues routines schedules limits breakers webhooks costs budgets workers leases recover tokens audit cluster migrate backup doctor completion version)
 
 _shtab_relet_demo_option_strings=(-h --help --url --chaos --stay --keep --json --quiet --no-color)
 _shtab_relet_init_option_strings=(-h --help --json --jsonl --quiet --no-color)
+_shtab_relet_import_celery_option_strings=(-h --help -A --app --quiet --no-color)
+_shtab_relet_import_option_strings=(-h --help)
 _shtab_relet_up_status_option_strings=(-h --help --watch --ready --folder --json --jsonl --quiet --no-color)
 _shtab_relet_up_describe_option_strings=(-h --help --folder --json --jsonl --quiet --no-color)
 _shtab_relet_up_logs_option_strings=(-h --help --lines -f --follow --grep --folder --json --jsonl --quiet --no-color)
@@ -35,6 +38,7 @@ _shtab_relet_up_import_option_strings=(-h --help --env --quiet --no-color)
 _shtab_relet_up_option_strings=(-h --help --only --no-node --dev --daemon --folder --url -A --app --quiet --no-color)
 _shtab_relet_worker_option_strings=(-h --help -A --app --url -q --queues --slots --worker --grace --log-level --queue-limits --turn-size --lease --heartbeat --hold-lease --poll --routine-grace --orphan-grace --max-concurrent-routines --cancel-grace --offers --tier --tier-wait --seat --seat-rank --seat-failback --max-payload --max-backlog --keep-finished --keep-dead --keep-audit --health-window --health-errors --health-recovered-errors --health-failure-percent --health-minimum --prices --lock-dir --webhook-slots --webhook-timeout --webhook-allow --webhook-patience --webhook-secret --mock --trace-url --log-format --patience --quiet --no-color)
 _shtab_relet_web_option_strings=(-h --help --host --port --auth --allow-host --url -A --app --quiet --no-color)
+_shtab_relet_mcp_option_strings=(-h --help --role --scope --url -A --app --quiet --no-color)
 _shtab_relet_enqueue_option_strings=(-h --help --delay --at --after --expires --deadline --max-attempts --priority --queue --unique --on-conflict --debounce --max-wait --rerun --order --tag --notify --by-name --wait --timeout --url -A --app --json --jsonl --quiet --no-color)
 _shtab_relet_run_option_strings=(-h --help --once -q --queues --slots --url -A --app --json --jsonl --quiet --no-color)
 _shtab_relet_status_option_strings=(-h --help --url -A --app --json --jsonl --quiet --no-color)
@@ -169,8 +173,10 @@ _shtab_relet_option_strings=(-h --help --version)
 
 
 
+_shtab_relet_import_pos_0_choices=(celery)
 _shtab_relet_up_pos_0_choices=(status describe logs flush reload restart start stop delete scale systemd import)
 _shtab_relet_web___auth_choices=(auto on off)
+_shtab_relet_mcp___role_choices=(viewer operator admin)
 _shtab_relet_enqueue___on_conflict_choices=(existing raise replace)
 _shtab_relet_jobs_ls___state_choices=(waiting scheduled ready running succeeded cancelled dead)
 _shtab_relet_jobs_cancel___state_choices=(waiting scheduled ready running succeeded cancelled dead)
@@ -207,7 +213,7 @@ _shtab_relet_cluster_pos_0_choices=(init node replace compare health)
 _shtab_relet_migrate_pos_0_choices=(status plan apply)
 _shtab_relet_doctor___checklist_choices=(daily weekly monthly)
 _shtab_relet_completion_pos_0_choices=(bash zsh)
-_shtab_relet_pos_0_choices=(demo init up worker web enqueue run status health uptime scale-hint top jobs why batches lines dead queues routines schedules limits breakers webhooks costs budgets workers leases recover tokens audit cluster migrate backup doctor completion version)
+_shtab_relet_pos_0_choices=(demo init import up worker web mcp enqueue run status health uptime scale-hint top jobs why batches lines dead queues routines schedules limits breakers webhooks costs budgets workers leases recover tokens audit cluster migrate backup doctor completion version)
 
 _shtab_relet_demo__h_nargs=0
 _shtab_relet_demo___help_nargs=0
@@ -221,6 +227,13 @@ _shtab_relet_init___json_nargs=0
 _shtab_relet_init___jsonl_nargs=0
 _shtab_relet_init___quiet_nargs=0
 _shtab_relet_init___no_color_nargs=0
+_shtab_relet_import_celery__h_nargs=0
+_shtab_relet_import_celery___help_nargs=0
+_shtab_relet_import_celery___quiet_nargs=0
+_shtab_relet_import_celery___no_color_nargs=0
+_shtab_relet_import_pos_0_nargs=A...
+_shtab_relet_import__h_nargs=0
+_shtab_relet_import___help_nargs=0
 _shtab_relet_up_status_pos_0_nargs='*'
 _shtab_relet_up_status__h_nargs=0
 _shtab_relet_up_status___help_nargs=0
@@ -321,6 +334,10 @@ _shtab_relet_web__h_nargs=0
 _shtab_relet_web___help_nargs=0
 _shtab_relet_web___quiet_nargs=0
 _shtab_relet_web___no_color_nargs=0
+_shtab_relet_mcp__h_nargs=0
+_shtab_relet_mcp___help_nargs=0
+_shtab_relet_mcp___quiet_nargs=0
+_shtab_relet_mcp___no_color_nargs=0
 _shtab_relet_enqueue_pos_1_nargs='*'
 _shtab_relet_enqueue__h_nargs=0
 _shtab_relet_enqueue___help_nargs=0

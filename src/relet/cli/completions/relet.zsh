@@ -16,11 +16,13 @@ _shtab_relet_commands() {
     doctor:'Check the store, the host and the jobs, and say what to do.'
     enqueue:'Enqueue one job.'
     health:'Which queues and workers are healthy, and why not; exit status 6 if not all are.'
+    import:'Translate the schedules of a Celery app.'
     init:'Write a starter app and relet.toml here; overwrites nothing.'
     jobs:'List, show, explain, cancel, retry and remove jobs.'
     leases:'List the jobs that are held now, with their leases.'
     limits:'List, set, pause and resume limits that jobs share by name and key.'
     lines:'List lines of jobs with one order key; retry, skip or release their head.'
+    mcp:'Serve tools to an AI assistant, by the Model Context Protocol.'
     migrate:'Bring the store'"'"'s schema to this version.'
     queues:'List, pause, resume, drain and purge queues.'
     recover:'Give back the jobs of workers whose lease has lapsed.'
@@ -98,6 +100,13 @@ _shtab_relet_dead_commands() {
     unmute:'Let later ones wait for somebody again.'
   )
   _describe 'relet dead commands' _commands
+}
+
+_shtab_relet_import_commands() {
+  local _commands=(
+    celery:'Print Celery'"'"'s beat_schedule as schedules; changes nothing.'
+  )
+  _describe 'relet import commands' _commands
 }
 
 _shtab_relet_jobs_commands() {
@@ -875,6 +884,23 @@ _shtab_relet_health_options=(
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_health_defaults_added=0
 
+_shtab_relet_import_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_import_defaults_added=0
+
+_shtab_relet_import_celery_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  {-A,--app}"[the Celery app, as for celery -A]:MODULE[:ATTR]:"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_import_celery_defaults_added=0
+
 _shtab_relet_init_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--json[one JSON object]"
@@ -1320,6 +1346,19 @@ _shtab_relet_lines_skip_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_lines_skip_defaults_added=0
+
+_shtab_relet_mcp_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--role[viewer reads, operator changes (viewer)]:role:(viewer operator admin)"
+  "*--scope[offer these operations in place of the usual ones, such as \"dead.\*\"\; may be repeated]:PATTERN:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_mcp_defaults_added=0
 
 _shtab_relet_migrate_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -2546,11 +2585,13 @@ _shtab_relet() {
         doctor) _arguments -C -s $_shtab_relet_doctor_options ;;
         enqueue) _arguments -C -s $_shtab_relet_enqueue_options ;;
         health) _arguments -C -s $_shtab_relet_health_options ;;
+        import) _shtab_relet_import ;;
         init) _arguments -C -s $_shtab_relet_init_options ;;
         jobs) _shtab_relet_jobs ;;
         leases) _arguments -C -s $_shtab_relet_leases_options ;;
         limits) _shtab_relet_limits ;;
         lines) _shtab_relet_lines ;;
+        mcp) _arguments -C -s $_shtab_relet_mcp_options ;;
         migrate) _shtab_relet_migrate ;;
         queues) _shtab_relet_queues ;;
         recover) _arguments -C -s $_shtab_relet_recover_options ;;
@@ -2706,6 +2747,29 @@ _shtab_relet_dead() {
         show) _arguments -C -s $_shtab_relet_dead_show_options ;;
         stats) _arguments -C -s $_shtab_relet_dead_stats_options ;;
         unmute) _arguments -C -s $_shtab_relet_dead_unmute_options ;;
+      esac
+  esac
+}
+
+_shtab_relet_import() {
+  local context state line curcontext="$curcontext" one_or_more='(*)' remainder='(-)*:' default='*::: :->import'
+
+  # Add default positional/remainder specs only if none exist, and only once per session
+  if (( ! _shtab_relet_import_defaults_added )); then
+    if (( ${_shtab_relet_import_options[(I)${(q)one_or_more}*]} +          ${_shtab_relet_import_options[(I)${(q)remainder}*]} +          ${_shtab_relet_import_options[(I)${(q)default}]} == 0 )); then
+      _shtab_relet_import_options+=(': :_shtab_relet_import_commands' '*::: :->import')
+    fi
+    _shtab_relet_import_defaults_added=1
+  fi
+  _arguments -C -s $_shtab_relet_import_options
+
+  case $state in
+    import)
+      words=($line[1] "${words[@]}")
+      (( CURRENT += 1 ))
+      curcontext="${curcontext%:*:*}:_shtab_relet_import-$line[1]:"
+      case $line[1] in
+        celery) _arguments -C -s $_shtab_relet_import_celery_options ;;
       esac
   esac
 }
