@@ -51,6 +51,7 @@ THINGS = (
     Thing("routine", type(_APP.routines["a"]), ""),
     Thing("app.schedules", type(_APP.schedules), ""),
     Thing("schedule", type(_APP.schedules["a"]), ""),
+    Thing("app.keys", type(_APP.keys), "Encryption keys", "encryption"),
     Thing("app.lines", type(_APP.lines), "Lines of order keys", "order"),
     Thing("line", type(_APP.lines["a"]), ""),
     Thing("app.limits", type(_APP.limits), "Limits", "queues"),

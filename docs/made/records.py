@@ -67,6 +67,7 @@ PRINTED = (
     ("relet schedules ls, upsert, enable, disable, pause, resume, delete", '{"schedules": [Schedule]}'),
     ("relet routines show", '{"routine": Routine, "history": [Firing]}'),
     ("relet schedules show", '{"schedule": Schedule, "history": [Firing]}'),
+    ("relet keys ls, rotate", "KeyReport"),
     ("relet lines ls", '{"lines": [LineInfo]}'),
     ("relet lines show", '{"line": LineInfo, "jobs": [Job]}'),
     ("relet lines retry, skip, release", "Change"),

@@ -17,6 +17,7 @@ from relet.app.figures import Figures
 from relet.app.handles import Job
 from relet.app.inbound import Hook, Received, hook_of, sender_of
 from relet.app.jobs import Jobs
+from relet.app.keys import EncryptionKeys
 from relet.app.limits import SharedLimits
 from relet.app.lines import OrderLines
 from relet.app.mocks import answered_by
@@ -95,6 +96,7 @@ class App(Produces, DeclaresModules, AppAdvice):
         self.routines = Routines(self)
         self.limits = SharedLimits(self)
         self.lines = OrderLines(self)
+        self.keys = EncryptionKeys(self)
         self.schedules = Schedules(self)
         self.breakers = Breakers(self)
         self.webhooks = Webhooks(self)

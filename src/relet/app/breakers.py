@@ -120,7 +120,9 @@ class Breakers:
 
     def _beside(self, url: str) -> Beside:
         found = self._besides.get(url)
-        return found or self._besides.setdefault(url, Beside(partial(open_store, url, self._app.clock)))
+        return found or self._besides.setdefault(
+            url, Beside(partial(open_store, url, self._app.clock, keys=self._app.settings.keys))
+        )
 
     def list(self) -> list[BreakerStatus]:
         """All breakers that the store knows, by name."""

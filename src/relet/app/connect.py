@@ -84,7 +84,7 @@ class Connects:
         """A new connection to the store, for the caller alone: one thread of a worker, say."""
         settings = self.settings
         self._folder = self._folder or working_folder()
-        return open_store(settings.url, self.clock, self._absence, self._folder)
+        return open_store(settings.url, self.clock, self._absence, self._folder, settings.keys)
 
     def cluster_health(self) -> ClusterHealth:
         """Which nodes of the store answer now, which one leads, and how many may still fail. It answers also when none does."""

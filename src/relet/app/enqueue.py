@@ -23,6 +23,7 @@ from relet.app.task import Call
 from relet.clock import Clock, Ids
 from relet.context.context import Context, ParentResult, current
 from relet.errors import ReletWarning, SettingsError, UniqueConflict, UsageError
+from relet.job.envelope import readable
 from relet.job.job import NewBatch, NewJob, ParentEnd
 from relet.job.state import State
 from relet.settings import Settings
@@ -202,7 +203,11 @@ class Produces(Declares, Moves):
         def decode() -> Any:
             if row.result is None:
                 return None
-            return task.codec.decode_result(row.result) if task else msgspec.json.decode(row.result)
+            return (
+                task.codec.decode_result(row.result)
+                if task
+                else msgspec.json.decode(readable(row.result, "The result"))
+            )
 
         outcome = row.outcome or "open"
         return ParentResult(
@@ -270,7 +275,7 @@ class Produces(Declares, Moves):
         """Writes jobs in transactions of the caller."""
         found = self._transactions
         if found is None:
-            found = self._transactions = Transactions(self.url, self.clock, self.open)
+            found = self._transactions = Transactions(self.url, self.clock, self.open, self.settings.keys)
         return found
 
     def _transaction(self, given: object | None) -> object | None:

@@ -17,6 +17,7 @@ from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout
 from relet.job.codec import Codec
 from relet.job.costs import summed, unit_of
 from relet.job.duration import Duration, format_us, to_us
+from relet.job.envelope import readable
 from relet.job.state import State
 from relet.job.textsafe import storable
 from relet.operations import jobs
@@ -261,7 +262,11 @@ class Job(JobAdvice, Generic[R_co]):
             raise JobCancelled(f"{self._name(row)} was cancelled{why}.", job_id=self.id, reason=reason)
         if row.result is None:
             return cast("R_co", None)
-        return self.task.codec.decode_result(row.result) if self.task else msgspec.json.decode(row.result)
+        return (
+            self.task.codec.decode_result(row.result)
+            if self.task
+            else msgspec.json.decode(readable(row.result, "The result"))
+        )
 
     def _late(self, row: JobRow, timeout: Duration | None) -> ResultTimeout:
         waited = format_us(to_us(timeout or 0, name="timeout"))

@@ -25,6 +25,7 @@ from relet.job.outage import OUTAGE_ATTEMPTS
 from relet.job.priority import NORMAL, Priority, to_priority
 from relet.job.requirements import Scalar, tokens
 from relet.job.retry import Retry
+from relet.job.searchable import searchable
 from relet.job.webhook import checked_url
 
 Executor = Literal["auto", "thread", "process", "remote"]
@@ -78,6 +79,7 @@ class TaskSpec(msgspec.Struct, frozen=True):
     """Of a continuous routine: a run calls the function again and again, with such a pause between."""
     order: KeyTemplate | None = None
     order_on_dead: OrderOnDead = "hold"
+    searchable: tuple[str, ...] = ()
 
 
 class TaskOptions(TypedDict, total=False):
@@ -110,6 +112,8 @@ class TaskOptions(TypedDict, total=False):
     """A key template, such as "account:{account_id}": jobs with one key run one at a time, in the order of their commits."""
     order_on_dead: OrderOnDead
     """When such a job dies, those behind it wait for somebody's decision (hold, the default), or go on (continue)."""
+    searchable: Sequence[str]
+    """Arguments by which its jobs are found even when they are encrypted: ["user.id"]."""
     limits: Sequence[Limit]
     """Limits that its jobs share with others, by name and key."""
     fair_by: str
@@ -246,6 +250,7 @@ def _spec(task: str, signature: inspect.Signature, given: TaskOptions) -> TaskSp
         cpu_us=_us(given.get("cpu"), "cpu"),
         max_crashes=given.get("max_crashes", MAX_CRASHES),
         breaker=given.get("breaker"),
+        searchable=searchable(given.get("searchable", ()), signature, task),
     )
 
 

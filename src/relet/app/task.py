@@ -335,6 +335,8 @@ def job_of(
     )
     if key is not None:
         job = _with_wishes(job, spec, said)
+    if spec.searchable:
+        job = replace(job, options=replace(job.options, searchable=spec.searchable))
     order = spec.order if said.order is None else said.order
     if not order:
         return job

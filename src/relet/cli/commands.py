@@ -50,6 +50,7 @@ COMMANDS: tuple[Command, ...] = (
     Command("audit", "audit", "what people did, who and why"),
     Command("cluster", "cluster", "keep the store on three machines, and see how they are"),
     Command("migrate", "migrate", "bring the store's schema to this version"),
+    Command("keys", "keys", "make an encryption key, see which are in use, and rotate them"),
     Command("backup", "backup", "copy the store into a folder, beside running workers"),
     Command("doctor", "doctor", "check the store, the host and the jobs, and say what to do"),
     Command("completion", "completion", "print the completion script of a shell"),
@@ -63,7 +64,7 @@ GROUPS: tuple[tuple[str, tuple[str, ...]], ...] = (
     ("jobs", ("jobs", "dead", "batches", "lines", "leases", "recover")),
     ("by time, and how much at once", ("routines", "schedules", "queues", "workers", "limits", "breakers")),
     ("money, and others", ("costs", "budgets", "webhooks", "tokens", "audit")),
-    ("store and program", ("migrate", "backup", "cluster", "completion", "version")),
+    ("store and program", ("migrate", "backup", "keys", "cluster", "completion", "version")),
 )
 """How `relet --help` lists them: each in one group."""
 

@@ -115,7 +115,7 @@ def _of_store(settings: Settings, clock: Clock, checklist: str | None, tasks: Ma
     if not state.usable:
         yield of_schema(state)
         return
-    store = open_store(settings.url)
+    store = open_store(settings.url, keys=settings.keys)
     try:
         yield from of_checklist(checklist, store, settings, clock) if checklist else of_store(store, settings, clock)
         if tasks:

@@ -103,6 +103,10 @@ class CommandHost:
         """The same, with what the audit log is told."""
         return self._done(operation, given)
 
+    def watched(self, operation: Operation[T], progress: Callable[[Any], object], /, **given: Any) -> T:
+        """Use an operation that tells `progress` of each step."""
+        return self._done(operation, given, progress)[0]
+
     def listed(
         self,
         operation: Operation[P],

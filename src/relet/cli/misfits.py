@@ -30,5 +30,5 @@ def _found(settings: Settings) -> list[tuple[str, str]]:
     if not settings.app or not look(settings.url).usable:
         return []
     tasks = find_app(settings).app.tasks
-    with closing(open_store(settings.url)) as store:
+    with closing(open_store(settings.url, keys=settings.keys)) as store:
         return [(one.found, one.next) for one in check_waiting(tasks, store.insights) if one.level != "ok"]

@@ -29,7 +29,7 @@ def opened(args: Namespace, out: Output, *, make: bool = False, settings: Settin
     settings = settings or resolved(args, out)
     if not make:
         _refuse_missing_file(settings)
-    store = open_store(settings.url)
+    store = open_store(settings.url, keys=settings.keys)
     try:
         _warn_of_old_copy(settings.url, out)
         yield store

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from relet.doctor.findings import Findings, note, ok, warning
 from relet.errors import PayloadError
 from relet.job.codec import STAYS
+from relet.job.envelope import key_of
 from relet.job.state import State
 from relet.job.textsafe import describe
 from relet.records.words import plural
@@ -31,7 +32,7 @@ def check_waiting(tasks: Mapping[str, Any], insights: Insights) -> Findings:
     for state in _WAIT:
         for job in islice(_all(insights, JobFilter(state=state, limit=PAGE)), LOOKED_AT):
             task = tasks.get(job.task)
-            if task is not None and (flaw := _flaw(task, job.args)):
+            if task is not None and not key_of(job.args) and (flaw := _flaw(task, job.args)):
                 flaws[flaw] += 1
     for flaw, count in flaws.most_common(NAMED):
         yield warning(

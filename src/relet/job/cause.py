@@ -8,8 +8,13 @@ from functools import lru_cache
 
 import msgspec
 
+from relet.job.envelope import key_of
+
 LINE_CHARS = 300
 """So much of the first line counts."""
+
+UNREADABLE = "[encrypted]"
+"""The one cause of all errors of a task that cannot be decrypted here."""
 
 _QUOTED = re.compile(r"'[^']{0,200}'|\"[^\"]{0,200}\"|`[^`]{0,200}`")
 _NUMBERED = re.compile(
@@ -19,13 +24,17 @@ _NUMBERED = re.compile(
 
 def masked(error: str) -> str:
     """The first line of an error, with quoted parts, ids and numbers left out."""
-    line = error.strip().partition("\n")[0][:LINE_CHARS]
+    line = _first_line(error)
     return _NUMBERED.sub("#", _QUOTED.sub("'…'", line))
 
 
 def cause_key(task: str, error: str) -> str:
     """A short name for the cause of a failure. Failures of one cause have the same."""
-    return _key(task, error.strip().partition("\n")[0][:LINE_CHARS])
+    return _key(task, _first_line(error))
+
+
+def _first_line(error: str) -> str:
+    return UNREADABLE if key_of(error) else error.strip().partition("\n")[0][:LINE_CHARS]
 
 
 @lru_cache(maxsize=20_000)

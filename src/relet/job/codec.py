@@ -24,6 +24,7 @@ from msgspec import UNSET, Struct, UnsetType
 from relet.errors import DefinitionError, PayloadError
 from relet.job.by_name import encode_by_name
 from relet.job.drift import drift, equal
+from relet.job.envelope import PREFIX, readable
 from relet.job.hints import BARE, Care, HintError, Needs, bounded, hints_of, is_union, needs_of, revive
 from relet.job.payload import MAX_BYTES, WAYS, encode, refuse, refuse_flawed
 
@@ -98,6 +99,8 @@ class Codec:
 
     def decode_args(self, text: str) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Positional and keyword arguments to call the function with. Raises `PayloadError` if they do not fit it."""
+        if text.startswith(PREFIX):
+            readable(text, "The arguments")
         try:
             record = self._decoder.decode(text)
         except (msgspec.DecodeError, ValueError, RecursionError):
@@ -147,6 +150,7 @@ class Codec:
 
     def decode_result(self, text: str) -> Any:
         """What the function returned, by the hint of its result. Raises `PayloadError`."""
+        readable(text, "The result")
         return self._decode(self._result_decoder, text, self._of_result, None, consequence=STAYS)
 
     def check_result(self, text: str) -> None:

@@ -120,6 +120,8 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     """Its order key: jobs with the same one run one at a time, in the order of their commits."""
     order_continues: bool = False
     """If it dies, its line goes on without it."""
+    searchable: tuple[str, ...] = ()
+    """Paths to the arguments whose keyed hashes are stored with them, if they are encrypted."""
 
     def bound(self, own_us: int | None, of_task_us: int | None) -> int | None:
         """So long after its enqueue, if that is bounded still."""

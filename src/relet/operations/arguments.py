@@ -9,6 +9,7 @@ import msgspec
 
 from relet.errors import Refused
 from relet.job.by_name import encode_by_name
+from relet.job.envelope import readable
 from relet.job.payload import read_word
 from relet.operations.operation import Call, Name
 
@@ -37,7 +38,7 @@ def encoded(call: Call, task: str, arguments: Mapping[str, Any]) -> str:
 
 def changed(call: Call, task: str, own: str, new: NewArguments) -> str:
     """Its own arguments, as they are stored, with the new ones. Raises PayloadError, and Refused if they cannot be changed."""
-    kept = _own(own)
+    kept = _own(readable(own, "The arguments"))
     if missing := [name for name in new.unset if name not in kept]:
         raise Refused(f"It has no argument {missing[0]!r}, but {', '.join(kept) or 'none'}. It was left as it is.")
     known = call.app.tasks.get(task)

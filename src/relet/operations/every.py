@@ -16,6 +16,7 @@ from relet.operations import (
     dead,
     health,
     jobs,
+    keys,
     limits,
     lines,
     queues,
@@ -57,6 +58,7 @@ SUBJECTS = (
     budgets,
     batches,
     access,
+    keys,
 )
 
 OPERATIONS: tuple[AnyOperation, ...] = tuple(

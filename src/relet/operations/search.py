@@ -67,9 +67,11 @@ def search(call: Call, given: SearchJobs) -> SearchPage:
     found: list[JobInfo] = []
     while len(found) < ENOUGH:
         window = call.store.insights.search(text, before, WINDOW)
-        rows = (row for job_id in window.ids for row in _wanted(call.store, wanted, job_id))
+        hashed = set(call.store.find_encrypted(given.args, before, WINDOW))
+        ids = sorted({*window.ids, *hashed}, reverse=True)
+        rows = (row for job_id in ids for row in _wanted(call.store, wanted, job_id))
         those = (JobInfo.of(row) for row in rows if given.text is None or _shows(call.store, row, given.text))
-        found += [job for job in those if not ways or _has(job, ways)]
+        found += [job for job in those if not ways or job.id.bytes in hashed or _has(job, ways)]
         before, back_to, looked_at = window.last, window.last_at or back_to, looked_at + window.looked_at
         past = wanted.created_after is not None and back_to is not None and back_to < wanted.created_after
         if before is None or past or call.app.clock.steady() > until:

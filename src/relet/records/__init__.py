@@ -22,6 +22,7 @@ if TYPE_CHECKING:
         UsageEntry,
         WhyJob,
     )
+    from relet.records.keys import EncryptionKey, KeyReport
     from relet.records.limits import KeyInfo, LimitInfo
     from relet.records.lines import LineInfo
     from relet.records.queues import QueueInfo, ShareInfo
@@ -34,6 +35,7 @@ _HOMES = {
     "costs": ("BudgetInfo", "BudgetUse", "Cost"),
     "limits": ("KeyInfo", "LimitInfo"),
     "lines": ("LineInfo",),
+    "keys": ("EncryptionKey", "KeyReport"),
     "webhooks": ("Delivery", "DeliveryTry", "WebhookInfo"),
     "dead": ("CauseInfo", "DeadJob", "DeadStats", "MutedCause"),
     "jobs": (
@@ -67,10 +69,12 @@ __all__ = [
     "DeadStats",
     "Delivery",
     "DeliveryTry",
+    "EncryptionKey",
     "EnqueuedJob",
     "FiringInfo",
     "JobInfo",
     "KeyInfo",
+    "KeyReport",
     "LimitInfo",
     "LineInfo",
     "LogEntry",

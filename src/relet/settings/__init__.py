@@ -76,6 +76,8 @@ class Settings(msgspec.Struct, frozen=True):
     webhook_allow: tuple[str, ...]
     webhook_patience_us: int
     webhook_secret: str
+    keys: str
+    decrypt_role: str
     mock: str
     """ "0", "1" or "always"."""
     trace_url: str

@@ -336,6 +336,21 @@ TABLE: tuple[Setting, ...] = (
         default_words="none: it goes unsigned",
     ),
     Setting(
+        "keys",
+        kinds.KEYS,
+        "",
+        "Encrypt what jobs carry with the first of these keys, and decrypt with any; or `module:function`, which returns them.",
+        "module:function",
+        default_words="none: nothing is encrypted",
+    ),
+    Setting(
+        "decrypt_role",
+        kinds.one_of("viewer", "operator", "admin", "nobody"),
+        "operator",
+        "The least role that sees encrypted values on the dashboard and over HTTP.",
+        "operator",
+    ),
+    Setting(
         "mock",
         kinds.one_of("0", "1", "always"),
         "0",

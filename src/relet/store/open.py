@@ -18,16 +18,24 @@ _LATER = ("rqlite",)
 
 
 def open_store(
-    url: str, clock: Clock | None = None, absence: Absence | None = None, folder: Path | None = None
+    url: str, clock: Clock | None = None, absence: Absence | None = None, folder: Path | None = None, keys: str = ""
 ) -> Store:
     """A new connection to the store at `url`. A SQLite file is made and migrated on the way; PostgreSQL is only checked.
 
     `clock` replaces the clocks of a SQLite store, in tests. `absence` says how long a server is waited for that has gone, and is
     shared by those who wait for it together. `folder` is where relative files of SQLite are, if not in the working directory.
+    `keys` is the setting of that name.
     Raises SettingsError, StoreUnavailable or SchemaMismatch.
     """
     with open_transactions().opening():
-        return _open(url, clock, absence, folder)
+        store = _open(url, clock, absence, folder)
+    if keys:
+        try:
+            store.use_keys(keys)
+        except BaseException:
+            store.close()
+            raise
+    return store
 
 
 def _open(url: str, clock: Clock | None, absence: Absence | None, folder: Path | None) -> Store:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -97,13 +97,13 @@ class Classic:
     # ── dead letters ──────────────────────────────────────────────────────────────────────────────────────────────
     async def dead_letters(self, request: Request) -> Response:
         """Unresolved dead letters, the newest first, with statistics by queue."""
-        await self._allowed(request, "dead.list")
+        visitor = await self._allowed(request, "dead.list")
         query = request.query_params
         limit = query.get("limit", "50")
         if not limit.isdecimal() or not 1 <= int(limit) <= 500:
             raise invalid(f"limit: {limit!r} is not a number from 1 to 500.")
         wanted = DeadFilter(queue=query.get("queue"), resolved=False, limit=int(limit))
-        return JSONResponse(await self._desk.run(lambda store: _letters(store, wanted)))
+        return JSONResponse(await self._read_for(visitor, "dead.list", lambda store: _letters(store, wanted)))
 
     async def resolve_dead_letter(self, request: Request) -> Response:
         """Mark one as resolved, or not."""
@@ -119,7 +119,7 @@ class Classic:
         if by is not None and not isinstance(by, str):
             raise invalid("resolvedBy is not a text. Nothing was done.")
         await self._use("dead.resolve", visitor, given)
-        found = await self._desk.run(lambda store: _letter(dead_of(store, given["id"])))
+        found = await self._read_for(visitor, given["id"], lambda store: _letter(dead_of(store, given["id"])))
         return JSONResponse({"success": True, "job": found})
 
     async def delete_dead_letter(self, request: Request) -> Response:
@@ -140,15 +140,22 @@ class Classic:
         task = said.pop("task", None) or self._only_task()
         given = {"task": task, "args": said.pop("payload", said)}
         answer = await self._use("jobs.enqueue", visitor, given, request.headers.get(KEY_HEADER, ""))
-        return JSONResponse(await self._job(answer["id"]), 201)
+        return JSONResponse(await self._job(visitor, answer["id"]), 201)
 
     async def job(self, request: Request) -> Response:
         """One job."""
-        await self._allowed(request, "jobs.show")
-        return JSONResponse(await self._job(request.path_params["id"]))
+        visitor = await self._allowed(request, "jobs.show")
+        return JSONResponse(await self._job(visitor, request.path_params["id"]))
 
-    async def _job(self, text: str) -> Mapping[str, Any]:
-        return await self._desk.run(lambda store: _job(job_of(store, text)))
+    async def _job(self, visitor: Visitor, text: str) -> Mapping[str, Any]:
+        return await self._read_for(visitor, text, lambda store: _job(job_of(store, text)))
+
+    async def _read_for(self, visitor: Visitor, subject: str, read: Callable[[Store], Any]) -> Any:
+        def work(store: Store) -> Any:
+            with self._desk.decrypting.for_visitor(store, visitor, subject):
+                return read(store)
+
+        return await self._desk.run(work)
 
     def _read(self, form: Mapping[str, str]) -> dict[str, Any]:
         """A form has only text: what stands for a number is one, unless the task takes text there."""

@@ -18,6 +18,7 @@ from relet.app import App
 from relet.clock import SECOND
 from relet.errors import StoreError, StoreUnavailable
 from relet.store.port.store import Store
+from relet.web.decrypting import Decrypting
 from relet.web.recent import Recent
 
 T = TypeVar("T")
@@ -33,6 +34,7 @@ class Desk:
     def __init__(self, app: App, threads: int = THREADS) -> None:
         self.app = app
         self.recent = Recent(app.clock)
+        self.decrypting = Decrypting(app)
         self._idle: LifoQueue[Store | None] = LifoQueue()
         for _ in range(threads):
             self._idle.put(None)
@@ -90,6 +92,8 @@ class Desk:
         try:
             if store is None:
                 store = self.app.open_store()
+                if store.encryption is not None:
+                    store.encryption.concealing = True
             yield store
         except StoreError:
             broken, store = store, None

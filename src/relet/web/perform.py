@@ -46,7 +46,9 @@ async def perform(
     def work(store: Store) -> tuple[int, bytes]:
         def run(used: bytes) -> bytes:
             call = Call(desk.app, store, visitor, used, AT_MOST_US)
-            return msgspec.json.encode(shown(done_by(call, operation, given, reason)))
+            subject = "" if operation.changes else operation.subject(given) or operation.name
+            with desk.decrypting.for_visitor(store, visitor, subject, {operation.name: given}):
+                return msgspec.json.encode(shown(done_by(call, operation, given, reason)))
 
         if not operation.changes:
             return operation.status, run(job_id)
@@ -58,7 +60,7 @@ async def perform(
     if operation.changes:
         return await desk.run(work, ACT_PATIENCE_US, late=OutcomeUnknown)
     if operation.shared:
-        return await desk.shared((operation.name, msgspec.json.encode(given)), work)
+        return await desk.shared((operation.name, msgspec.json.encode(given), desk.decrypting.sharing(visitor)), work)
     return await desk.run(work)
 
 

@@ -76,9 +76,9 @@ class Child:
         self._leaving: str | None = None
         """Why whatever runs here should end when it has finished what it is at."""
         self._lease_until = 0
-        self._url = ""
+        self._url = self._keys = ""
         folder = working_folder()  # now: a job may go elsewhere before it opens its transaction
-        self._tills = EffectConnections(lambda: open_store(self._url, folder=folder))
+        self._tills = EffectConnections(lambda: open_store(self._url, folder=folder, keys=self._keys))
         self._libraries = RunLibraries()
         self._lifespans: Lifespans | None = None
         self._relay = Relay(self._send)
@@ -149,6 +149,7 @@ class Child:
     def _serve_one(self, begin: Begin) -> None:
         self._lease_until = self._clock.steady() + begin.lease_left_us
         self.worker, self._url, self._clean = begin.worker, begin.url, False
+        self._keys = begin.keys
         self._relay.attach(begin.log_level)
         try:
             task = find_task(self._main, begin.module, begin.qualname, begin.claim.task)

@@ -44,9 +44,10 @@ NOT_STARTED_US = SECOND
 class Children:
     """Starts its thread with the first run."""
 
-    def __init__(self, runner: Runner, url: str, clock: Clock, emit: Emitter) -> None:
+    def __init__(self, runner: Runner, url: str, clock: Clock, emit: Emitter, keys: str = "") -> None:
         self._runner = runner
         self._url = url
+        self._keys = keys
         self._clock = clock
         self._emit = emit
         self._processes: dict[int, ChildProcess] = {}
@@ -193,7 +194,7 @@ class Children:
         child.start_by = self._clock.steady() + START_US
         left_us = self._runner.lease_left_us(run.session_id)
         level = getLogger().getEffectiveLevel()
-        child.send(Begin(run.claim, *place, self._runner.worker, run.session_id, left_us, self._url, level))
+        child.send(Begin(run.claim, *place, self._runner.worker, run.session_id, left_us, self._url, level, self._keys))
         run.on_leave = lambda: self._post(lambda: self._leave(run))
         self._leave(run)
 

@@ -13,9 +13,10 @@ from relet.clock import Clock
 from relet.errors import ReletError, UsageError
 from relet.events import Emitter
 from relet.job.breaker import Breaker
+from relet.job.envelope import key_of
 from relet.job.limits import QueueRule
 from relet.job.moment import ends_at, time_text
-from relet.job.outcome import Cancel, RetryLater
+from relet.job.outcome import Cancel, RetryLater, Snooze
 from relet.job.redact import Redactor
 from relet.job.webhook import (
     LIMIT,
@@ -120,6 +121,7 @@ class Deliveries:
                 raise Cancel(f"webhook {row.webhook} is disabled")
             now = store.now()
             wanted: Format = "standard" if hook is None else hook.definition.format
+            _leave_to_others(row.body)
             row = row if row.body is not None else self._with_body(store, row, wanted)
             own = self._app.settings.webhook_secret
             secrets = ((Secret(own),) if own else ()) if hook is None else live_secrets(hook.secrets, now)
@@ -175,11 +177,19 @@ def _asked_us(answer: PostAnswer, now: int) -> int | None:
     return max(SHORTEST_WAIT_US, min(LONGEST_WAIT_US, wait_us))
 
 
+def _leave_to_others(*values: str | None) -> None:
+    """Put the message off, if this worker could not decrypt what it is made of."""
+    for key_id in filter(None, map(key_of, values)):
+        raise Snooze("30s", f"this worker does not have key {key_id}")
+
+
 def _data(store: Store, row: DeliveryRow) -> dict[str, Any]:
     """What a message tells, as it stands when it is made."""
     if row.job_id is None:
         return _details(row.details)
     job = store.insights.job(row.job_id)
+    if job is not None:
+        _leave_to_others(job.args, job.result, job.error)
     found: dict[str, Any] = {"id": row.job_id.hex()} if job is None else shown(JobInfo.of(job))
     return found | {"claim": row.epoch}
 

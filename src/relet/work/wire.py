@@ -25,6 +25,7 @@ class Begin(msgspec.Struct, tag="begin"):
     url: str
     log_level: int
     """What the worker's root logger takes."""
+    keys: str = ""
 
 
 class Halt(msgspec.Struct, tag="halt"):

@@ -157,7 +157,7 @@ class Worker(Scoped):
             tasks, clock, rng, emit, worker=settings.worker, cancel_grace_us=settings.cancel_grace_us
         )
         self._loop, self._threads = Loop(runner), TaskThreads(runner, settings.slots)
-        self._children = Children(runner, settings.url, clock, emit)
+        self._children = Children(runner, settings.url, clock, emit, settings.keys)
         self._lifespans = Lifespans(app.around.workers, self._loop)
         runner.figures = self._figures
         runner.executors = Executors(self._loop, self._threads, self._children)

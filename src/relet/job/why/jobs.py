@@ -13,6 +13,7 @@ from uuid import UUID
 import msgspec
 
 from relet.job.duration import format_us
+from relet.job.envelope import NEED
 from relet.job.job import SOLO_SUSPICIONS, Fired
 from relet.job.limits import QueueLimit
 from relet.job.outcome import Ended
@@ -275,10 +276,16 @@ def _unknown(job: JobSituation, serving: Sequence[LiveWorker]) -> str:
 def _unfit(job: JobSituation, knowing: Sequence[LiveWorker]) -> str:
     offered = frozenset[str]().union(*(worker.offers for worker in knowing))
     missing = [need for need in job.needs if need not in offered]
+    for key in (need.removeprefix(NEED) for need in missing if need.startswith(NEED)):
+        return (
+            f"It is encrypted with key {key}, which none of the live workers that know its task ({_names(knowing)}) has. "
+            f"Set RELET_KEYS, and start one: {_start(job)}"
+        )
+    own = [need for need in job.needs if not need.startswith(NEED)]
     lack = f"{_list(missing)} is offered by none" if missing else "no single one offers all of it"
     return (
         f"It needs {_list(job.needs)}, and of the live workers that know its task ({_names(knowing)}) {lack}. "
-        f"Start one that does: {_start(job)} --offers {quote(','.join(job.needs))}"
+        f"Start one that does: {_start(job)} --offers {quote(','.join(own))}"
     )
 
 

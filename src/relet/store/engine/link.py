@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from relet.errors import Contended, UsageError
+
+if TYPE_CHECKING:
+    from relet.store.engine.cipher import Cipher
 
 Row = tuple[Any, ...]
 Params = Mapping[str, Any]
@@ -23,6 +26,9 @@ class Tx(Protocol):
     Ids are 16 raw bytes on both ways, times integers, JSON is text. `relet.now_us()`, `relet.lease_clock()` and
     `relet.boot()` inside a statement are the store's clocks.
     """
+
+    cipher: Cipher | None
+    """That of its link. It sees the parameters and rows of the four methods below."""
 
     def all(self, name: str, **params: Any) -> list[Row]:
         """Run one statement and fetch its rows."""
@@ -50,6 +56,8 @@ class Link(Protocol):
     """One connection. Engine errors leave it as a StoreError that says what they mean for the data, never bare."""
 
     url: str
+    cipher: Cipher | None
+    """None: there are no keys."""
 
     def write(self) -> AbstractContextManager[Tx]:
         """A write transaction: commits at the end of the block, rolls back when the block raises.

@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from relet.clock import Clock
 from relet.errors import Refused, UsageError
 from relet.forksafe import cached_property
 from relet.job.job import NewBatch, NewJob
-from relet.store.engine.link import Row
+from relet.store.engine.link import Params, Row
+from relet.store.engine.script import Step
 from relet.store.foreign.connection import AsyncForeign, Foreign
 from relet.store.foreign.dialect import Dialect, plain, postgres_dialect, sqlite_dialect
 from relet.store.foreign.place import StorePlace
 from relet.store.foreign.script import Wanted, adrive, drive, enqueueing
+from relet.store.jobs.enqueue import Script
 from relet.store.open import is_cluster
 from relet.store.port.records import Enqueued
+
+if TYPE_CHECKING:
+    from relet.store.engine.cipher import Cipher
 
 KNOWN = (
     "Give a connection of sqlite3, apsw, psycopg 3 or asyncpg, a Connection or Session of SQLAlchemy (also of its "
@@ -43,10 +48,11 @@ _KINDS = {
 class Transactions:
     """Writes jobs of one app in transactions of its callers."""
 
-    def __init__(self, url: str, clock: Clock, open_store: Callable[[], object]) -> None:
+    def __init__(self, url: str, clock: Clock, open_store: Callable[[], object], keys: str = "") -> None:
         """`open_store` opens the app's own store, which makes the tables of a SQLite file that has none."""
         self.place = StorePlace(url)
         self._clock = clock
+        self._keys = keys
         self._open_store = open_store
 
     def enqueue(self, tx: Any, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
@@ -75,13 +81,13 @@ class Transactions:
         async def run(wanted: Wanted) -> list[Row]:
             if isinstance(wanted, str):
                 return plain(await foreign.execute(wanted, {}))
-            sql, rows = self._dialect.prepared(wanted)
+            sql, rows = self._prepared(wanted)
             if wanted.fetch:
                 return [found for row in rows for found in plain(await foreign.execute(sql, row))]
             await foreign.execute_each(sql, rows)
             return []
 
-        return await adrive(enqueueing(self._dialect.script(jobs, batches)), run)
+        return await adrive(enqueueing(self._script(jobs, batches)), run)
 
     def _write(
         self, foreign: Foreign, kind: str, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()
@@ -94,13 +100,29 @@ class Transactions:
         def run(wanted: Wanted) -> list[Row]:
             if isinstance(wanted, str):
                 return plain(foreign.execute(wanted, {}))
-            sql, rows = self._dialect.prepared(wanted)
+            sql, rows = self._prepared(wanted)
             if wanted.fetch:
                 return [found for row in rows for found in plain(foreign.execute(sql, row))]
             foreign.execute_each(sql, rows)
             return []
 
-        return drive(enqueueing(self._dialect.script(jobs, batches)), run)
+        return drive(enqueueing(self._script(jobs, batches)), run)
+
+    def _script(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> Script:
+        return self._dialect.script(jobs if self._cipher is None else self._cipher.jobs(jobs), batches)
+
+    @cached_property
+    def _cipher(self) -> Cipher | None:
+        if not self._keys:
+            return None
+        from relet.store.engine.cipher import Cipher
+
+        return Cipher(self._keys)
+
+    def _prepared(self, step: Step) -> tuple[str, Sequence[Params]]:
+        if self._cipher is not None:
+            step = step._replace(rows=[self._cipher.parameters(step.name, row) for row in step.rows])
+        return self._dialect.prepared(step)
 
     @cached_property
     def _dialect(self) -> Dialect:

@@ -26,6 +26,7 @@ from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Params, Tx
 from relet.store.engine.options import lifted, options_of
 from relet.store.engine.script import Steps
+from relet.store.jobs.arguments import set_arguments
 from relet.store.jobs.tidy import erase
 from relet.store.port.page import ANY_TEXT, ANY_TIME, LAST_ID, contains, page_size
 from relet.store.port.rows import DeadFilter, DeadRow
@@ -52,7 +53,8 @@ class DeadVerbs:
             held = _held(tx, [job_id])
             keyed = {one.job_id: _take_unique(tx, *one) for one in held}
             if held and args is not None:
-                tx.run("retry_args", job_id=job_id, args=args)
+                stored = args if tx.cipher is None else tx.cipher.arguments(args, options_of(held[0].options))
+                drive(tx, set_arguments({job_id: stored}))
             _revive(tx, held, keyed, f"{by} with other arguments" if args is not None else by)
             return bool(held)
 

@@ -15,6 +15,8 @@ from relet.errors import NotFound, Refused
 from relet.job.after import in_order, marked, parents_of
 from relet.job.job import After, NewBatch, NewJob, ParentEnd
 from relet.store.dependencies import lines
+from relet.store.engine.drive import drive
+from relet.store.engine.link import Tx
 from relet.store.engine.script import Step, Steps
 from relet.store.jobs.fresh import batch_row, edge_rows, row, waiting_row
 from relet.store.jobs.unique import is_untied, keyed
@@ -43,6 +45,11 @@ def script(jobs: Sequence[NewJob], batches: Sequence[NewBatch] = (), *, lent: bo
         answers[job.id] = yield from keyed(job)
     yield from later(jobs, batches, answers, heirs(unique), lent=lent)
     return [answers[job.id] for job in jobs]
+
+
+def enqueue_in(tx: Tx, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
+    """Enqueue as a part of another verb, in its open transaction."""
+    return drive(tx, script(jobs if tx.cipher is None else tx.cipher.jobs(jobs), batches))
 
 
 def heirs(jobs: Sequence[NewJob]) -> dict[bytes, Enqueued]:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from relet.clock import Clock
-from relet.job.cause import Cause, grouped
+from relet.errors import Refused
+from relet.job.cause import UNREADABLE, Cause, grouped
 from relet.job.textsafe import storable
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link, Tx
@@ -27,6 +28,8 @@ class MutingVerbs:
             found = {one.key: one for one in grouped(failures)}.get(cause)
             if found is None and cause not in known:
                 return None
+            if found is not None and found.line == UNREADABLE:
+                raise Refused("These errors cannot be decrypted here, so they may have any cause. Nothing was muted.")
             task, line = (found.task, found.line) if found else ("", "")
             tx.run("muted_keep", cause=cause, task=task, line=storable(line), by=storable(by), notes=storable(notes))
             return _resolve(tx, found, by, notes) if found else 0

@@ -51,7 +51,7 @@ class SessionVerbs:
                 lock_place=info.lock_place,
                 queues=json.dumps(info.queues),
                 tasks=json.dumps(info.tasks),
-                offers=json.dumps(info.offers),
+                offers=json.dumps((*info.offers, *(tx.cipher.offers if tx.cipher else ()))),
                 slots=info.slots,
                 tier=info.tier,
                 version=info.version,

@@ -23,6 +23,7 @@ from relet.store.dependencies.next_runs import edge, next_key
 from relet.store.engine.link import Row
 from relet.store.engine.options import options_of
 from relet.store.engine.script import Step, Steps
+from relet.store.jobs.arguments import set_arguments
 from relet.store.jobs.fresh import edge_rows, waiting_row
 from relet.store.jobs.reorder import CANCELLED, due_then
 from relet.store.port.records import Enqueued
@@ -167,7 +168,7 @@ def _merge(job: NewJob, holder: KeyHolder) -> Steps[Enqueued]:
     args, options = merged(job, holder)
     old = {"job_id": holder.job_id}
     if args != holder.args:
-        yield Step("retry_args", [old | {"args": args}])
+        yield from set_arguments({holder.job_id: args})
     if options != holder.options:
         yield Step("retry_options", [old | {"options": encode_options(options)}])
     flags, run_at = flags_of(job, holder), put_off(job, holder)

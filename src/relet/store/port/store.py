@@ -17,6 +17,7 @@ from relet.job.job import Claim, ClaimKey, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.store.port.access import AccessPort
+from relet.store.port.encryption import EncryptionPort
 from relet.store.port.flows import FlowPort
 from relet.store.port.insights import Insights
 from relet.store.port.leadership import LeadershipPort
@@ -119,7 +120,16 @@ Known = Sequence[ClaimKey] | None
 
 
 class Store(
-    FlowPort, OrderPort, LimitPort, SchedulePort, LeadershipPort, WebhookPort, AccessPort, MetricsPort, Protocol
+    FlowPort,
+    EncryptionPort,
+    OrderPort,
+    LimitPort,
+    SchedulePort,
+    LeadershipPort,
+    WebhookPort,
+    AccessPort,
+    MetricsPort,
+    Protocol,
 ):
     """One connection to the place where jobs are kept."""
 

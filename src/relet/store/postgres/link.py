@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache
+from typing import TYPE_CHECKING
 
 import psycopg
 from psycopg import Cursor
@@ -23,6 +24,9 @@ from relet.store.postgres.connection import DEADLINE_US, LIMITS, PLAN, STRICT, D
 from relet.store.postgres.contact import Contact
 from relet.store.postgres.failures import READ_ONLY, DeadlinePassed, lost, translate
 from relet.store.postgres.wire import ENCODE, Prepared, Result, Wire
+
+if TYPE_CHECKING:
+    from relet.store.engine.cipher import Cipher
 
 _TYPES = {
     **dict.fromkeys(
@@ -84,7 +88,10 @@ def statements(schema: str) -> dict[str, Prepared]:
 class PostgresTx:
     """An open transaction (or, for one statement alone, the connection in autocommit mode)."""
 
-    def __init__(self, wire: Wire, known: dict[str, Prepared], *, alone: bool = False) -> None:
+    def __init__(
+        self, wire: Wire, known: dict[str, Prepared], cipher: Cipher | None = None, *, alone: bool = False
+    ) -> None:
+        self.cipher = cipher
         self.wire = wire
         self._statements = known
         self._alone = alone
@@ -108,28 +115,37 @@ class PostgresTx:
 
     def all(self, name: str, **params: object) -> list[Row]:
         statement = self._statements[name]
-        return self.execute(statement, statement.values(params)).rows
+        return self._plain(name, self.execute(statement, statement.values(*self._stored(name, [params]))).rows)
 
     def run(self, name: str, **params: object) -> int:
         statement = self._statements[name]
-        return self.execute(statement, statement.values(params)).written
+        return self.execute(statement, statement.values(*self._stored(name, [params]))).written
 
     def many(self, name: str, rows: Sequence[Params]) -> list[int]:
-        statement = self._statements[name]
+        statement, rows = self._statements[name], self._stored(name, rows)
         if is_packed(statement.names):
             return [self.execute(statement, statement.values(packed(statement.names, rows))).written] if rows else []
         return [result.written for result in self.wire.each(statement, [statement.values(row) for row in rows])]
 
     def each(self, name: str, rows: Sequence[Params]) -> list[Row]:
-        statement = self._statements[name]
+        statement, rows = self._statements[name], self._stored(name, rows)
         if is_packed(statement.names):
-            return self.execute(statement, statement.values(packed(statement.names, rows))).rows if rows else []
-        results = self.wire.each(statement, [statement.values(row) for row in rows])
-        return [found for result in results for found in result.rows]
+            results = [self.execute(statement, statement.values(packed(statement.names, rows)))] if rows else []
+        else:
+            results = self.wire.each(statement, [statement.values(row) for row in rows])
+        return self._plain(name, [found for result in results for found in result.rows])
+
+    def _stored(self, name: str, rows: Sequence[Params]) -> Sequence[Params]:
+        return rows if self.cipher is None else [self.cipher.parameters(name, row) for row in rows]
+
+    def _plain(self, name: str, rows: list[Row]) -> list[Row]:
+        return rows if self.cipher is None else self.cipher.rows(name, rows)
 
 
 class PostgresLink(Contact):
     """See `relet.store.engine.link.Link`."""
+
+    cipher: Cipher | None = None
 
     def __init__(self, address: Address, absence: Absence | None = None) -> None:
         super().__init__(address, absence)
@@ -188,7 +204,7 @@ class PostgresLink(Contact):
         with self.translated():
             wire = self.ready(writes=True)
             self.committing = True
-            yield PostgresTx(wire, self._statements, alone=True)
+            yield PostgresTx(wire, self._statements, self.cipher, alone=True)
 
     @contextmanager
     def glance(self) -> Generator[PostgresTx]:
@@ -198,7 +214,7 @@ class PostgresLink(Contact):
                 yield tx
             return
         with self.translated():
-            yield PostgresTx(self.ready(writes=False), self._statements, alone=True)
+            yield PostgresTx(self.ready(writes=False), self._statements, self.cipher, alone=True)
 
     @contextmanager
     def _transaction(self, begin: str, limit: str = "", *, writes: bool = True) -> Generator[PostgresTx]:
@@ -209,7 +225,7 @@ class PostgresLink(Contact):
         with self.translated():
             wire = self._begun(begin, limit, writes=writes)
             try:
-                yield PostgresTx(wire, self._statements)
+                yield PostgresTx(wire, self._statements, self.cipher)
                 self.committing = writes
                 wire.command(b"commit")
             except BaseException:
@@ -244,7 +260,7 @@ class PostgresLink(Contact):
                 before = _settings(connection)
                 wire.command(b"; ".join((b"savepoint relet_part", STRICT, *([limit.encode()] if limit else []))))
                 try:
-                    yield PostgresTx(wire, self._statements)
+                    yield PostgresTx(wire, self._statements, self.cipher)
                     wire.command(before + b"; release savepoint relet_part")
                 except BaseException:
                     self._undo_part(wire)

@@ -7,6 +7,7 @@ from functools import cache
 from operator import itemgetter
 
 import msgspec
+from msgspec.structs import replace
 
 from relet.job.job import Claim, Counters, Flag
 from relet.job.limits import rule_name
@@ -73,13 +74,16 @@ def plain(settle: Settle) -> bool:
 
 def fused(tx: PostgresTx, schema: str, session_id: bytes, settles: Sequence[Settle], want: Want | None) -> Fused:
     """Run it. All settles must be plain."""
+    if tx.cipher is not None:
+        settles = tx.cipher.results(settles)
+        want = want and replace(want, offers=(*want.offers, *tx.cipher.offers))
     statement, params = composed(schema, session_id, settles, want)
     values = statement.values(params)
     if want is not None and want.limited:
         rows = tx.after("limit_claim", params, statement, values).rows
     else:
         rows = tx.execute(statement, values).rows
-    return _read(rows, settles, want)
+    return _read(rows if tx.cipher is None else tx.cipher.rows("claim_lane", rows), settles, want)
 
 
 def composed(
@@ -201,6 +205,7 @@ def settle_special(
 
 
 def _win(tx: PostgresTx, session_id: bytes, settles: Sequence[Settle]) -> tuple[set[tuple[bytes, int]], list[Moved]]:
+    settles = settles if tx.cipher is None else tx.cipher.results(settles)
     rows = tx.all(
         "turn_flagged",
         session_id=session_id,

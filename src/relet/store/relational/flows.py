@@ -20,7 +20,7 @@ from relet.store.flows.delivery import check, keep_event, tell, tell_untold, wak
 from relet.store.flows.reading import flows_among
 from relet.store.flows.recording import write_records
 from relet.store.flows.undo import unhold
-from relet.store.jobs.enqueue import script
+from relet.store.jobs.enqueue import enqueue_in
 from relet.store.port.flows import NewEvent
 from relet.store.port.records import Enqueued
 from relet.store.port.step_records import Recorded, StepRecord
@@ -52,7 +52,7 @@ class FlowVerbs(ABC):
             recorded = write_records(tx, session_id, records)
             if not jobs or recorded[0].row is None:
                 return recorded
-            answers = drive(tx, script(jobs, batches))
+            answers = enqueue_in(tx, jobs, batches)
         self._tie_new(jobs, answers)
         return recorded
 

@@ -37,6 +37,7 @@ from relet.store.port.insights import Insights
 from relet.store.port.records import Enqueued, Lane, LimitedQueue, Notes, Turned, Want
 from relet.store.port.store import Bell, Effects, Transaction
 from relet.store.relational.access import AccessVerbs
+from relet.store.relational.encryption import EncryptionVerbs
 from relet.store.relational.flows import FlowVerbs
 from relet.store.relational.insights import RelationalInsights
 from relet.store.relational.leadership import LeadershipVerbs
@@ -56,6 +57,7 @@ class RelationalStore(
     ContinuousVerbs,
     KeyedLimitVerbs,
     OrderVerbs,
+    EncryptionVerbs,
     ScheduleVerbs,
     ShareVerbs,
     BreakerVerbs,
@@ -97,7 +99,7 @@ class RelationalStore(
     def enqueue(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
         if not (jobs or batches):
             return []
-        jobs = marked(jobs)
+        jobs = marked(jobs if self._link.cipher is None else self._link.cipher.jobs(jobs))
         if self._link.lasts:  # others must not be held up until it ends
             with self._link.write() as tx:
                 return drive(tx, script(jobs, batches, lent=True))

@@ -15,10 +15,9 @@ from relet.job.job import NewJob, Options
 from relet.job.textsafe import clip, storable
 from relet.job.webhook import GIVE_UP_US, LIMIT, QUEUE, TASK, Format, Secret, Webhook, breaker_of, rotated
 from relet.store.engine.contention import repeated
-from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Row, Tx
 from relet.store.engine.options import options_of
-from relet.store.jobs.enqueue import script
+from relet.store.jobs.enqueue import enqueue_in
 from relet.store.port.page import ANY_TEXT, FIRST_ID, LAST_ID, id_behind, page_size
 from relet.store.port.webhook_rows import DeliveryRow, Tried, TryRow, WebhookHealth, WebhookNews, WebhookRow
 
@@ -132,7 +131,7 @@ class WebhookVerbs(ABC):
             _refuse(tx, delivery)
             tx.run("delivery_sender", id=delivery_id, sender_id=job_id)
             job = _job(job_id, delivery_id, _receiver(delivery.webhook, delivery.url))
-            drive(tx, script([job]))
+            enqueue_in(tx, [job])
         self._tie_new([job])
         return True
 
@@ -274,7 +273,7 @@ def _send(tx: Tx, rows: Sequence[dict[str, Any]]) -> list[NewJob]:
         return []
     tx.many("delivery_new", rows)
     jobs = [_job(row["id"], row["id"], _receiver(row["webhook"], row["url"])) for row in rows]
-    drive(tx, script(jobs))
+    enqueue_in(tx, jobs)
     return jobs
 
 

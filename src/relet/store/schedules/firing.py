@@ -8,12 +8,12 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from relet.errors import UsageError
+from relet.job.envelope import needs_for
 from relet.job.firing import DUE, KEPT_UP, FiringPlan, ScheduleFacts, ScheduleProgress, look
 from relet.job.job import After, Fired, NewJob, ParentEnd
 from relet.job.schedule import Mode
-from relet.store.engine.drive import drive
 from relet.store.engine.link import Tx
-from relet.store.jobs.enqueue import script
+from relet.store.jobs.enqueue import enqueue_in
 from relet.store.port.records import Firing, FiringRound
 from relet.store.port.rows import ScheduleRow
 from relet.store.schedules.reading import bare, in_full, seen_now, successes
@@ -166,7 +166,7 @@ def fire(tx: Tx, runs: Sequence[PlannedRun], ids: MakeIds, statement: str = "fir
             before[name] = _job(run, job_id, before.get(name))
             jobs.append(before[name])
     if jobs:
-        drive(tx, script(jobs))
+        enqueue_in(tx, jobs)
     return jobs
 
 
@@ -186,7 +186,7 @@ def _job(run: PlannedRun, job_id: bytes, before: NewJob | None) -> NewJob:
         schedule.priority,
         schedule.args,
         replace(schedule.options, fire=Fired(schedule.name, run.due_at, previous, run.missed, run.cause)),
-        schedule.needs,
+        needs_for(schedule.args, schedule.needs),  # a worker without the key fires it, too
         run_at=start_at,
         after=(After(behind, ParentEnd.END),) if in_turn and behind is not None else (),
     )

@@ -29,7 +29,7 @@ from relet.dead d join relet.job j on j.id = d.job_id
 where d.job_id = :job_id;
 
 -- name: retry_args
-update relet.job set args = :args where id = :job_id;
+update relet.job set args = :args, needs = :needs where id = :job_id;
 
 -- name: retry_options
 update relet.job set options = :options where id = :job_id;
@@ -79,7 +79,7 @@ where d.job_id < :before
   and (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue) and (:reason = '' or d.reason = :reason)
   and (:failed_after < 0 or d.failed_at >= :failed_after) and (:failed_before < 0 or d.failed_at < :failed_before)
   and (:resolved = -1 or d.resolved = :resolved)
-  and lower(d.error) like lower(:error_like) escape '!'
+  and (lower(d.error) like lower(:error_like) escape '!' or d.error like '{ "$encrypted"%')
 order by d.job_id desc
 limit :limit;
 
@@ -94,7 +94,7 @@ select count(*) from (
 
 -- name: dead_failures
 -- The newest unresolved ones up to a cap (primary key, backwards), with no more of the error than its first line may be.
-select d.job_id, j.task, substr(d.error, 1, 400), d.failed_at
+select d.job_id, j.task, case when d.error like '{ "$encrypted"%' then d.error else substr(d.error, 1, 400) end, d.failed_at
 from (select job_id, error, failed_at from relet.dead where resolved = 0 order by job_id desc limit :cap) d
 join relet.job j on j.id = d.job_id
 where (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue)

@@ -6,7 +6,7 @@ import os
 import threading
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from relet.clock import SECOND, Clock, SystemClock, jitter, pause
 from relet.errors import Contended, StoreError, UsageError
@@ -17,6 +17,9 @@ from relet.store.sqlite.library import LIBRARIES, SEARCH_US, Holder
 from relet.store.sqlite.place import FilePlace
 from relet.store.sqlite.tx import ConstraintViolated, SqliteTx, statements
 
+if TYPE_CHECKING:
+    from relet.store.engine.cipher import Cipher
+
 LONG_US = SECOND
 MOST_DELAYS = 100
 """Of a connection that nobody asks for them."""
@@ -24,6 +27,8 @@ MOST_DELAYS = 100
 
 class SqliteLink:
     """See `relet.store.engine.link.Link`. Every write begins as a writer (BEGIN IMMEDIATE): no upgrade, no deadlock."""
+
+    cipher: Cipher | None = None
 
     def __init__(
         self,
@@ -131,7 +136,7 @@ class SqliteLink:
             if self._until is not None:
                 driver.watch(self._is_over)
             self._begin(driver, begin)
-            tx = SqliteTx(driver, self._statements, self.clocks())
+            tx = SqliteTx(driver, self._statements, self.clocks(), self.cipher)
             yield tx
             committing = True
             self._commit(driver)
@@ -155,7 +160,7 @@ class SqliteLink:
             raise UsageError(ENDED_EARLY)
         try:
             driver.execute("savepoint relet_part")
-            part = SqliteTx(driver, self._statements, self.clocks())
+            part = SqliteTx(driver, self._statements, self.clocks(), self.cipher)
             yield part
             driver.execute("release relet_part")
         except BaseException as error:

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from msgspec.structs import replace
+
 from relet.errors import StoreUnavailable
 from relet.job.job import Claim, Flag, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
@@ -136,6 +138,8 @@ class SqliteStore(RelationalStore):
         self, tx: Tx, session_id: bytes, want: Want, now: int
     ) -> tuple[tuple[Claim, ...], tuple[LimitedQueue, ...]]:
         assert isinstance(tx, SqliteTx)
+        if tx.cipher is not None:
+            want = replace(want, offers=(*want.offers, *tx.cipher.offers))
         may, claims = takeable(want, now), list[Claim]()
         limits = WantedLimits(tx, session_id, want, now) if tx.driver.execute(tx.sql("limit_any"), ()) else None
         for lane in want.lanes:
@@ -165,6 +169,7 @@ def _succeed(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle]) -> list
 
 def _finish(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle], usual: int) -> list[SettleAnswer]:
     """Finish the claims that stand; the others are judged. Those that have got flags since they were made need more."""
+    settles = settles if tx.cipher is None else tx.cipher.results(settles)
     endings = [(settle.job_id, settle.epoch, settle.result) for settle in settles]
     keyed = [settle for settle in settles if settle.flags & _UNIQUE]
     if any(settle.flags & _COUNTED for settle in settles):

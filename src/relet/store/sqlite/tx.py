@@ -7,12 +7,15 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from itertools import chain
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from relet.errors import StoreError
 from relet.store.engine.link import Params, Row
 from relet.store.engine.statements import Made, for_sqlite, load, parameters, rename
 from relet.store.sqlite.driver import Driver
+
+if TYPE_CHECKING:
+    from relet.store.engine.cipher import Cipher
 
 ROWS = (256, 64, 16, 4, 1)
 """So many rows of values has one statement: few sizes, so that each is prepared once."""
@@ -73,7 +76,10 @@ class ConstraintViolated(StoreError):
 class SqliteTx:
     """An open transaction. Its clocks were read when it began, after the wait for the writer."""
 
-    def __init__(self, driver: Driver, statements: dict[str, Prepared], clocks: dict[str, Any]) -> None:
+    def __init__(
+        self, driver: Driver, statements: dict[str, Prepared], clocks: dict[str, Any], cipher: Cipher | None = None
+    ) -> None:
+        self.cipher = cipher
         self.driver = driver
         self.clocks = clocks
         self.made_work = False
@@ -83,9 +89,11 @@ class SqliteTx:
 
     def all(self, name: str, **params: Any) -> list[Row]:
         sql, values, makes_work = self._statements[name]
+        if self.cipher is not None:
+            params = self.cipher.parameters(name, params)
         found = self.driver.execute(sql, values(params | self.clocks))
         self.made_work = self.made_work or (makes_work and self.driver.changes() > 0)
-        return found
+        return found if self.cipher is None else self.cipher.rows(name, found)
 
     def run(self, name: str, **params: Any) -> int:
         self.all(name, **params)
@@ -93,15 +101,18 @@ class SqliteTx:
 
     def many(self, name: str, rows: Sequence[Params]) -> list[int]:
         sql, values, makes_work = self._statements[name]
-        written = self.driver.execute_each(sql, [values({**row, **self.clocks}) for row in rows])
+        written = self.driver.execute_each(sql, [values({**row, **self.clocks}) for row in self._stored(name, rows)])
         self.made_work = self.made_work or (makes_work and any(written))
         return written
 
     def each(self, name: str, rows: Sequence[Params]) -> list[Row]:
         sql, values, makes_work = self._statements[name]
-        found = self.driver.query_each(sql, [values({**row, **self.clocks}) for row in rows])
+        found = self.driver.query_each(sql, [values({**row, **self.clocks}) for row in self._stored(name, rows)])
         self.made_work = self.made_work or (makes_work and bool(found))
-        return found
+        return found if self.cipher is None else self.cipher.rows(name, found)
+
+    def _stored(self, name: str, rows: Sequence[Params]) -> Sequence[Params]:
+        return rows if self.cipher is None else [self.cipher.parameters(name, row) for row in rows]
 
     def each_row(self, name: str, rows: Sequence[Sequence[Any]], *rest: Any) -> int:
         """Run a statement that has one row of values for all of these, with as few steps as can be; returns the rows it wrote."""

@@ -138,10 +138,6 @@ create constraint trigger order_arrived after insert on relet.order_arrival defe
 
 
 
--- Encryption at rest.
-
-
-
 -- Workers over HTTP.
 
 

@@ -56,10 +56,6 @@ end;
 
 
 
--- Encryption at rest.
-
-
-
 -- Workers over HTTP.
 
 

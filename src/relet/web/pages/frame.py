@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import quote, unquote
@@ -96,10 +97,11 @@ class Frame:
         def work(store: Store) -> Gathered:
             look = Look(Call(self.desk.app, store, visitor, b""), query, places)
             around = {"now": time_text(store.now()), "badges": badges(look), "store": store_name(store.url)}
-            return Gathered(**around, **one.facts(look))
+            with self._decrypting(look, one.name):
+                return Gathered(**around, **one.facts(look))
 
         asked = one.name, frozenset(places.items()), frozenset(query.items()), visitor.role, tuple(visitor.scopes)
-        return await self.desk.shared(asked, work)
+        return await self.desk.shared((asked, self.desk.decrypting.sharing(visitor)), work)
 
     async def look(
         self,
@@ -109,7 +111,17 @@ class Frame:
         places: Mapping[str, str] = _NONE,
     ) -> T:
         """What somebody sees there now."""
-        return await self.desk.run(lambda store: at(Look(Call(self.desk.app, store, visitor, b""), query, places)))
+
+        def work(store: Store) -> T:
+            look = Look(Call(self.desk.app, store, visitor, b""), query, places)
+            with self._decrypting(look, getattr(at, "__name__", "dashboard")):
+                return at(look)
+
+        return await self.desk.run(work)
+
+    def _decrypting(self, look: Look, name: str) -> AbstractContextManager[None]:
+        subject, asked = next(iter(look.places.values()), "") or name, {name: {**look.query, **look.places}}
+        return self.desk.decrypting.for_visitor(look.call.store, look.call.visitor, subject, asked)
 
     def page(self, request: Request, visitor: Visitor, template: str, status: int = 200, /, **facts: Any) -> Response:
         """A template with all that surrounds it."""

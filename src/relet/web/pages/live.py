@@ -92,6 +92,7 @@ class Live:
         self, request: Request, visitor: Visitor, one: Page, places: Mapping[str, str], query: Mapping[str, str]
     ) -> AsyncGenerator[bytes]:
         key = (one.name, *sorted(places.items()), *sorted(query.items()), visitor.role, tuple(visitor.scopes))
+        key = (*key, self._frame.desk.decrypting.sharing(visitor))
         source = self._sources.setdefault(key, Source())
         source.listeners += 1
         self._listening += 1

@@ -1,0 +1,74 @@
+"""`relet keys`: make an encryption key, see which are in use, and rotate them."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+
+from relet.cli.exits import Exit
+from relet.cli.host import host
+from relet.cli.output import Output
+from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags
+from relet.clock import SECOND, Clock, secret
+from relet.operations import keys
+from relet.records.keys import EncryptionKey, KeyReport
+from relet.records.words import plural
+from relet.store.port.encryption import Scanned
+
+
+def configure(parser: Parser) -> None:
+    verbs = Verbs(parser)
+    ls = verbs.add("ls", "count the stored values of each key").runs(run_ls)
+    add_output_flags(verbs.add("new", "print a new key, for RELET_KEYS").runs(run_new))
+    rotate = verbs.add("rotate", "encrypt all stored values anew with the first key").runs(run_rotate)
+    rotate.add_argument("--force", action="store_true", help="also while live workers do not have that key")
+    for verb in (ls, rotate):
+        add_store_flags(verb)
+        add_output_flags(verb)
+
+
+def run_new(_args: Namespace, out: Output) -> int:
+    key = secret(32)
+    out.record({"key": key}, lambda: [key])
+    return Exit.OK
+
+
+def run_ls(args: Namespace, out: Output) -> int:
+    with host(args, out) as at:
+        _show(out, at.watched(keys.ls, _Progress(out, at.clock)))
+    return Exit.OK
+
+
+def run_rotate(args: Namespace, out: Output) -> int:
+    """Status 6 while values are left under other keys."""
+    with host(args, out) as at:
+        report = at.watched(keys.rotate, _Progress(out, at.clock), force=args.force)
+    _show(out, report)
+    out.say(f"{plural(report.rewritten, 'value')} written anew, {report.left:,} left")
+    if report.left:
+        out.say("keep the old keys: one is missing here, a process still writes with one, or values are damaged")
+    return Exit.UNHEALTHY if report.left else Exit.OK
+
+
+def _show(out: Output, report: KeyReport) -> None:
+    out.record(report, lambda: [out.plain(_line(key)) for key in report.keys])
+
+
+def _line(key: EncryptionKey) -> str:
+    here = "current" if key.current else "" if key.available else "missing here"
+    without = f"unknown to {', '.join(key.workers_without)}" if key.workers_without else ""
+    return "  ".join(filter(None, (f"{key.id:8}", plural(key.values, "value"), here, without)))
+
+
+class _Progress:
+    """Says every two seconds how far it is."""
+
+    def __init__(self, out: Output, clock: Clock) -> None:
+        self._out, self._clock, self._said_at = out, clock, clock.steady()
+        self._read = self._rewritten = 0
+
+    def __call__(self, page: Scanned) -> None:
+        self._read += page.values.total()
+        self._rewritten += page.rewritten
+        if self._clock.steady() - self._said_at >= 2 * SECOND:
+            self._said_at = self._clock.steady()
+            self._out.say(f"{self._read:,} values read, {self._rewritten:,} written anew")

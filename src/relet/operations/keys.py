@@ -1,0 +1,93 @@
+"""Encryption keys: which are in use, and their rotation."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from relet.clock import MS, SECOND, pause
+from relet.errors import Refused
+from relet.job.envelope import NEED
+from relet.operations.operation import Call, Input, act, query
+from relet.operations.visitor import Role
+from relet.records.keys import EncryptionKey, KeyReport
+from relet.records.record import words_of
+from relet.settings.keys import PLAIN
+from relet.store.port.encryption import Scanned
+
+PASSES = 5
+"""Rows are held, and values copied, while a pass goes by: so it is repeated until one finds nothing to do."""
+REQUEST_US = 5 * SECOND
+BREATH_US = 5 * MS
+
+
+class ScanValues(Input):
+    """Where to begin."""
+
+    after: str = ""
+    """The `next` of the answer before."""
+
+
+@query("keys.list", "/keys", role=Role.ADMIN)
+def ls(call: Call, given: ScanValues) -> KeyReport:
+    """Count the stored values of each encryption key. It reads all of them."""
+    return _report(call, _pass(call, given.after, rotate=False))
+
+
+class RotateKeys(ScanValues):
+    """A rotation to the first of the keys."""
+
+    force: bool = False
+    """Also while live workers do not have that key."""
+
+
+@act("keys.rotate", "/keys/rotate", role=Role.ADMIN)
+def rotate(call: Call, given: RotateKeys) -> KeyReport:
+    """Encrypt all stored values anew with the first key, while work goes on. It is safe to stop it, and to start it again."""
+    keys = call.store.encryption
+    if keys is None:
+        raise Refused(
+            "There are no keys here, so nothing was rotated. Set RELET_KEYS to the new key, then the old ones."
+        )
+    if not given.force and (without := _workers_without(call, keys.current)):
+        raise Refused(
+            f"Key {keys.current} is unknown to live workers ({', '.join(without[:5])}), which could run no job after a "
+            "rotation. Nothing was rotated. Restart them with that key, or force it."
+        )
+    last = _pass(call, given.after, rotate=True)
+    rewritten = last.rewritten
+    for _ in range(PASSES - 1 if call.patience_us is None else 0):
+        if last.rewritten or any(last.values[key] for key in (None, *keys.key_ids) if key != keys.current):
+            last = _pass(call, "", rotate=True)
+            rewritten += last.rewritten
+    call.trace.done = rewritten
+    return _report(call, last._replace(rewritten=rewritten))
+
+
+def _pass(call: Call, after: str, *, rotate: bool) -> Scanned:
+    """Page after page, to the end, or for as long as a request may take. `call.each` hears of each."""
+    until = None if call.patience_us is None else call.app.clock.steady() + REQUEST_US
+    total = Scanned(Counter(), 0, after)
+    while total.next is not None and (until is None or call.app.clock.steady() < until):
+        page = call.store.scan_values(total.next, rotate=rotate)
+        total = Scanned(total.values + page.values, total.rewritten + page.rewritten, page.next)
+        if call.each is not None:
+            call.each(page)
+        if page.rewritten and call.store.alone_writes:
+            pause(BREATH_US)
+        call.let_others_in()
+    return total
+
+
+def _report(call: Call, scanned: Scanned) -> KeyReport:
+    keys, values = call.store.encryption, scanned.values
+    current, known = (keys.current, keys.key_ids) if keys else (None, ())
+    found = [
+        EncryptionKey(key or PLAIN, values[key], key == current, key in (None, *known), _workers_without(call, key))
+        for key in dict.fromkeys((current, *known, *values))
+    ]
+    return KeyReport(found, scanned.rewritten, values.total() - values[current], scanned.next)
+
+
+def _workers_without(call: Call, key_id: str | None) -> list[str]:
+    live = [row for row in call.store.insights.sessions() if row.live]
+    return sorted({row.worker for row in live if key_id and NEED + key_id not in words_of(row.offers)})

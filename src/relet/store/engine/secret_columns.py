@@ -1,0 +1,129 @@
+"""Where values of users are stored: the one list by which they are encrypted when they are written, counted and rotated."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+
+class Column(msgspec.Struct, frozen=True):
+    """A column that is encrypted."""
+
+    name: str
+    written_by: str = ""
+    """Statements, with `:parameter` where that is not the column's name. Those that copy another column are not listed."""
+    member: str = ""
+    """The column is a JSON object that SQL makes or reads, of which this member alone is encrypted."""
+    plain: str = ""
+    """A value that tells nothing, and stays as it is, like the empty one."""
+
+    def secret_of(self, stored: str | None) -> str | None:
+        """The part of its text that is encrypted, or is to be; None: there is none."""
+        value = _object(stored).get(self.member) if stored and self.member else stored
+        return value if isinstance(value, str) and value not in ("", self.plain) else None
+
+    def changed(self, stored: str | None, change: Callable[[str], str]) -> str | None:
+        """Its text, with that part changed."""
+        value = self.secret_of(stored)
+        if stored is None or value is None:
+            return stored
+        if not self.member:
+            return change(value)
+        return msgspec.json.encode(_object(stored) | {self.member: change(value)}).decode()
+
+
+class Table:
+    """A table with such columns."""
+
+    def __init__(self, name: str, key: str, *columns: Column) -> None:
+        self.name, self.key, self.columns = name, key.split(), columns
+
+    @property
+    def least_key(self) -> dict[str, Any]:
+        """A primary key below all others, as parameters whose names give their types."""
+        return dict(
+            ("id", bytes(16)) if name.endswith("id") else (f"{name}_after", -1) if name in _NUMBERS else (name, "")
+            for name in self.key
+        )
+
+
+_NUMBERS = ("epoch", "n", "round")
+_DEFINITION = Column("definition", "schedule_new schedule_change", member="args", plain="{}")
+_DETAILS = Column("details", member="error")
+
+JOB = Table("job", "id", Column("args"))
+"""Encrypted by `Cipher.jobs`, since a job's needs go with its key."""
+
+TABLES = (
+    Table("schedule", "name", _DEFINITION, Column("error")),
+    JOB,
+    Table("control", "job_id", Column("reason", "cancel_ask")),
+    Table("running", "job_id", Column("message", "note_progress")),
+    Table(
+        "finished",
+        "job_id",
+        Column("result", "settle_finished"),
+        Column("error", "settle_finished skip_finished purge_finished:reason"),
+    ),
+    Table("dead", "job_id", Column("error", "settle_dead reclaim_poison:cause"), Column("stack", "settle_dead")),
+    Table(
+        "attempt",
+        "job_id epoch",
+        Column("error", "settle_attempt reclaim_attempts:cause"),
+        Column("stack", "settle_attempt"),
+    ),
+    Table("log_line", "job_id epoch n", Column("message", "note_log retry_noted"), Column("fields", "note_log")),
+    Table("usage", "job_id epoch n", Column("details", "note_usage")),
+    Table("event", "id", Column("value", "event_new")),
+    Table(
+        "step",
+        "job_id round name key",
+        Column("args", "step_write"),
+        Column("value", "step_write"),
+        Column("error", "step_write step_refuse"),
+        Column("stack", "step_write"),
+    ),
+    Table("muted", "cause", Column("line", "muted_keep")),
+    Table("breaker", "name", Column("error", "breaker_write")),
+    Table("delivery", "id", Column("body", "delivery_body"), _DETAILS),
+    Table("delivery_attempt", "delivery_id n", Column("answer", "delivery_tried")),
+    Table("once", "scope key", Column("answer", "once_end")),
+    Table(
+        "audit",
+        "id",
+        Column("asked", "audit_begin"),
+        Column("was", "audit_end"),
+        Column("became", "audit_end"),
+        Column("outcome", "audit_end", plain="done"),
+    ),
+)
+
+READ_MEMBERS = {"schedule_rows": (2, _DEFINITION), "delivery_rows": (7, _DETAILS)}
+"""Statements that return a column with a `member`, and its place in their rows."""
+
+
+def rotation_statements() -> dict[str, str]:
+    """For each table `stored_TABLE`, a page by primary key; and for each column `rotate_TABLE_COLUMN`, which replaces a value
+    unless it has changed or somebody holds its row."""
+    found: dict[str, str] = {}
+    for table in TABLES:
+        key, given = ", ".join(table.key), ", ".join(f":{name}" for name in table.least_key)
+        source, row, names = f"relet.{table.name}", f"({key}) = ({given})", [column.name for column in table.columns]
+        found[f"stored_{table.name}"] = (
+            f"select {key}, {', '.join(names)} from {source} where ({key}) > ({given}) order by {key} limit :limit"
+        )
+        for name in names:
+            found[f"rotate_{table.name}_{name}"] = (
+                f"update {source} set {name} = :new where {row} and {name} = :old "
+                f"and exists (select 1 from {source} where {row} for no key update skip locked)"
+            )
+    return found
+
+
+def _object(text: str) -> dict[str, Any]:
+    try:
+        return msgspec.json.decode(text, type=dict[str, Any])
+    except msgspec.MsgspecError:
+        return {}

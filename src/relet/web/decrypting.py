@@ -1,0 +1,58 @@
+"""Who sees encrypted values over HTTP. The server's connections decrypt nothing, except within `Decrypting.for_visitor`."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import contextmanager
+
+import msgspec
+
+from relet.app import App
+from relet.clock import SECOND
+from relet.job.textsafe import clip, storable
+from relet.operations.visitor import Role, Visitor
+from relet.store.port.store import Store
+
+ACT = "values.decrypt"
+REPEAT_US = 60 * SECOND
+"""A live page is read every second: the same look by the same visitor is written down once in this time."""
+
+
+class Decrypting:
+    """Decrypts for those whose role allows it, and writes their looks into the audit log."""
+
+    def __init__(self, app: App) -> None:
+        self._app = app
+        self._written: tuple[int, set[tuple[str, ...]]] = (0, set())
+
+    def sharing(self, visitor: Visitor) -> object:
+        """Part of the key under which an answer is shared: with encryption, nobody gets that of another visitor."""
+        return (visitor.name, visitor.role, visitor.via) if self._app.settings.keys else None
+
+    @contextmanager
+    def for_visitor(self, store: Store, visitor: Visitor, subject: str, asked: object = None) -> Generator[None]:
+        """Within this block the store decrypts, if the visitor may see that. Raises if the look cannot be written down.
+
+        `subject` is what is looked at; empty for an act, which has its own line in the audit log."""
+        keys, least = store.encryption, self._app.settings.decrypt_role
+        if keys is None or least == "nobody" or visitor.role < Role.read(least):
+            yield
+            return
+        keys.concealing, before = False, keys.decrypted
+        try:
+            yield
+        finally:
+            keys.concealing = True
+        if keys.decrypted > before and subject:
+            said = clip(msgspec.json.encode(asked or {}, enc_hook=str).decode(), 4_000)
+            self._write(store, visitor, storable(clip(subject, 512)), said, keys.decrypted - before)
+
+    def _write(self, store: Store, visitor: Visitor, subject: str, asked: str, values: int) -> None:
+        minute, look = self._app.clock.steady() // REPEAT_US, (visitor.name, visitor.via, subject, asked)
+        if self._written[0] != minute:
+            self._written = (minute, set())
+        if look not in self._written[1]:
+            audit_id = self._app.ids.job()
+            store.begin_audit(audit_id, visitor.name, visitor.role.word, visitor.via, ACT, subject, asked, "")
+            store.end_audit(audit_id, "done", values, None, None)
+            self._written[1].add(look)

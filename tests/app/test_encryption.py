@@ -1,0 +1,177 @@
+"""Encryption at rest as users meet it: nothing in a dump, and on the web only for those who may see it."""
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from starlette.testclient import TestClient
+
+from relet import App, Breaker, Context
+from relet.cli import main
+from relet.errors import PayloadError, Refused, SettingsError
+from relet.settings import Settings
+from relet.web.site import make_site
+from tests.support.receiver import Receiver, status
+from tests.support.waiting import until
+
+OLD, NEW = "o" * 43, "n" * 43
+WORD = "Rumpelstiltskin"
+
+both_engines = pytest.mark.parametrize("url", ["stdlib", "postgres"], indirect=True)
+one_engine = pytest.mark.parametrize("url", ["file"], indirect=True)
+
+
+def made(url: str, keys: str) -> App:
+    app = App(settings=Settings.load({"url": url, "keys": keys, "poll": "50ms", "webhook_allow": "127.0.0.1/32"}))
+
+    @app.task(name="greet", searchable=["name"])
+    def greet(ctx: Context, name: str, effects: bool = False) -> str:
+        ctx.log(f"for {name}", who=name)
+        ctx.progress(50, name)
+        ctx.cost(1, who=name)
+        if effects:
+            with ctx.transaction():
+                greet.enqueue(name)
+        return f"hello {name}"
+
+    @app.task(name="fail", retry=1, breaker=Breaker(failures=2))
+    def fail(name: str) -> None:
+        raise ValueError(f"no {name} " + "x" * 500)
+
+    return app
+
+
+@pytest.fixture
+def app(url: str) -> Iterator[App]:
+    with made(url, OLD) as found:
+        yield found
+
+
+def connect(url: str) -> Any:
+    return closing(sqlite3.connect(url.partition(":///")[2]) if url.startswith("sqlite") else psycopg.connect(url))
+
+
+def dump(url: str) -> list[str]:
+    """Every row of every table."""
+    with connect(url) as db:
+        if url.startswith("sqlite"):
+            return list(db.iterdump())
+        tables = db.execute("select tablename from pg_tables where schemaname = 'relet'").fetchall()
+        return [f"{name} {row}" for (name,) in tables for row in db.execute(f"select * from relet.{name}")]
+
+
+def client(app: App, role: str) -> TestClient:
+    headers = {"Authorization": f"Bearer {app.tokens.add(role, role=role).token}"}
+    return TestClient(make_site(app).asgi, base_url="http://localhost", headers=headers)
+
+
+def use_everything(app: App) -> None:
+    greet, fail = app.tasks["greet"], app.tasks["fail"]
+    with Receiver(status(200, text=WORD)) as receiver, client(app, "admin") as web:
+        app.webhooks.add(receiver.url, ["job.dead", "breaker.opened"], name="ops")
+        jobs = app.enqueue_many([greet.call(WORD, True), greet.options(order="a").call(WORD)])
+        with connect(app.url) as db:
+            db.execute("begin" if app.url.startswith("sqlite") else "select 1")
+            jobs.append(greet.options(tx=db).enqueue(WORD))
+            db.commit()
+        greet.options(delay="1h").enqueue(WORD).cancel(WORD)
+        body = {"task": "fail", "args": {"name": WORD}}
+        assert web.post("/api/v1/jobs", json=body, headers={"Idempotency-Key": "1"}).status_code == 201
+        app.schedules.upsert("daily", fail.call(WORD), every="1d").trigger()
+        with app.worker():
+            assert [job.result("60s") for job in jobs] == [f"hello {WORD}"] * 3
+            until(lambda: len(receiver.received) >= 3, 60)
+        assert all(WORD.encode() in message.body for message in receiver.received)
+    first, _ = app.dead.list(error=WORD)
+    (cause,) = app.dead.causes()
+    app.dead.mute(cause.key)
+    app.dead.retry(first.id, patch={"name": f"{WORD} again"})
+
+
+@both_engines
+def test_no_dump_has_an_argument_and_none_has_the_old_key_after_a_rotation(app: App, tmp_path: Path):
+    use_everything(app)
+    assert [row for row in dump(app.url) if WORD in row or OLD in row] == []
+    (old,) = app.keys.list()
+    with made(app.url, f"{NEW},{OLD}") as both:
+        report = both.keys.rotate()
+    assert (report.rewritten, report.left) == (old.values, 0)
+    assert [row for row in dump(app.url) if WORD in row or f"relet1.{old.id}" in row] == []
+    with made(app.url, NEW) as only:
+        assert all(WORD in job.args["name"] for job in only.jobs.list(task="greet"))
+        assert WORD in repr(only.schedules["daily"].status())
+    app.close()
+    assert not [file for file in tmp_path.glob("jobs.db*") if WORD.encode() in file.read_bytes()]
+
+
+@one_engine
+def test_an_operator_sees_values_and_is_written_down_and_a_viewer_sees_none(app: App):
+    job = app.tasks["fail"].enqueue(WORD)
+    with app.worker():
+        until(app.dead.list, 60)
+    pages = [f"/admin/workers/{page}" for page in (f"jobs/{job.id}", f"jobs/{job.id}/args", "dead", "dead/export")]
+    viewer = {"Authorization": f"Bearer {app.tokens.add('viewer').token}"}
+    with client(app, "operator") as web:
+        for path in (f"/api/v1/jobs/{job.id}", "/api/v1/jobs", "/api/v1/dead", *pages) * 2:
+            assert WORD in web.get(path).text, path
+            hidden = web.get(path, headers=viewer).text
+            assert (WORD in hidden, "[encrypted" in hidden, "relet1." in hidden) == (False, True, False), path
+    looks = app.audit(act="values.decrypt")
+    assert {look.who for look in looks} == {"operator"}
+    assert {str(job.id), "jobs.list", "dead"} <= {look.subject for look in looks}
+
+
+@one_engine
+def test_a_viewer_finds_a_job_by_a_named_argument_only(app: App):
+    job, _ = app.tasks["greet"].enqueue(WORD), app.tasks["fail"].enqueue(WORD)
+    with client(app, "viewer") as web:
+        found = web.get("/api/v1/jobs/search", params={"args": f"name={WORD}"})
+    assert [one["id"] for one in found.json()["jobs"]] == [str(job.id)]
+    assert WORD not in found.text
+
+
+@one_engine
+def test_without_the_key_no_ciphertext_is_taken_for_a_value(app: App):
+    job = app.tasks["greet"].enqueue(WORD)
+    app.schedules.upsert("daily", app.tasks["greet"].call(WORD), every="1d")
+    with App(app.url) as keyless, app.worker():
+        keyless.schedules["daily"].trigger()
+        until(lambda: [one.result for one in app.jobs.list()] == [f"hello {WORD}"] * 2, 60)
+        assert all(one.needs for one in app.jobs.list())
+        for read in (keyless.job(job.id).result, lambda: keyless.jobs.again(job.id)):
+            with pytest.raises(PayloadError, match="is not among RELET_KEYS"):
+                read()
+        with made(app.url, f"{NEW},{OLD}") as early, pytest.raises(Refused, match="unknown to live workers"):
+            early.keys.rotate()
+
+
+def fetch() -> list[str]:
+    return [NEW, OLD]
+
+
+@one_engine
+def test_commands_rotate_and_say_what_is_left(
+    app: App, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+):
+    app.tasks["greet"].enqueue(WORD)
+    monkeypatch.setenv("RELET_KEYS", NEW)
+    assert main(["keys", "rotate", "--url", app.url]) == 6
+    assert "1 value  missing here" in capsys.readouterr().out
+    monkeypatch.setenv("RELET_KEYS", f"{__name__}:fetch")
+    assert main(["keys", "rotate", "--url", app.url]) == 0
+    capsys.readouterr()
+    assert main(["keys", "new"]) == 0
+    made(app.url, capsys.readouterr().out).open().close()
+
+
+@pytest.mark.parametrize(
+    "keys", [OLD[:-3], f"{OLD},plain", f"first:{OLD}", "builtins:list", "builtins:int", "no.such:one"]
+)
+def test_wrong_keys_open_no_store_and_are_not_repeated(keys: str):
+    with pytest.raises(SettingsError) as raised:
+        made("sqlite:///:memory:", keys).open()
+    assert OLD[:20] not in str(raised.value)

@@ -1,0 +1,31 @@
+"""A rotation of keys that is killed in the middle, beside a worker."""
+
+import pytest
+
+from relet.store.engine.keyring import keyring_of
+from tests.crash import tasks
+from tests.crash.scene import Scene
+from tests.support.waiting import until
+
+OLD, NEW = "o" * 43, "n" * 43
+BOTH = f"{NEW},{OLD}"
+JOBS = 6_000
+
+
+@pytest.mark.slow
+def test_a_killed_rotation_loses_nothing_and_is_finished_by_the_next(scene: Scene) -> None:
+    app, new_id = tasks.app, keyring_of(NEW).current
+    app.settings = app.settings.override({"keys": OLD})
+    jobs = app.enqueue_many(tasks.add.call(n, 1) for n in range(JOBS))
+    rotation = scene.command("keys", "rotate", keys=BOTH)
+    until(lambda: scene.rows(f"select 1 from relet.job where args like '%{new_id}.%' limit 1"), 120)
+    rotation.kill()
+    scene.check()
+
+    scene.process(keys=BOTH, slots="50").ready()
+    app.settings = app.settings.override({"keys": BOTH})
+    app.keys.rotate()
+    until(lambda: scene.rows("select count(*) from relet.finished") == [(JOBS,)], 120)
+    assert app.keys.rotate().left == 0
+    app.settings = app.settings.override({"keys": NEW})
+    assert [job.result() for job in jobs[::50]] == list(range(1, JOBS, 50))

@@ -1,0 +1,123 @@
+"""With keys, a store holds no value in plain, and lets no job to a worker that could not read it."""
+
+import re
+from collections import Counter
+
+import pytest
+
+from relet.clock import SECOND
+from relet.errors import UsageError
+from relet.job.envelope import key_of
+from relet.job.job import After, Options
+from relet.job.why.jobs import explain
+from relet.store.engine.keyring import keyring_of
+from relet.store.engine.secret_columns import TABLES
+from relet.store.engine.statements import load
+from relet.store.port.records import JobProgress, Notes
+from relet.store.port.store import Store
+from tests.store.beds import Bed
+from tests.store.hands import Worker, ids, new, news, put, put_new
+
+OLD, NEW = "o" * 43, "n" * 43
+OLD_ID, NEW_ID = keyring_of(f"{OLD},{NEW}").ids
+ARGS = '{"card":"4242 é"}'
+
+
+def keyed(bed: Bed, *keys: str) -> Store:
+    store = bed.open()
+    store.use_keys(",".join(keys))
+    return store
+
+
+def scanned(store: Store, *, rotate: bool = False) -> Counter[str | None]:
+    values, after = Counter[str | None](), ""
+    while after is not None:
+        page = store.scan_values(after, rotate=rotate)
+        values, after = values + page.values, page.next
+    return values
+
+
+def test_a_worker_without_the_key_leaves_the_job_alone_and_why_says_so(bed: Bed, store: Store):
+    secret, plain = put_new(keyed(bed, OLD), args=ARGS), put_new(store, args=ARGS)
+    assert ids(Worker(keyed(bed, NEW)).claim()) == [plain]
+    assert Worker(store).claim() == ()
+    situation = store.insights.why(secret)
+    assert situation is not None
+    assert f"encrypted with key {OLD_ID}, which none of the live workers" in explain(situation)[0]
+    assert Worker(keyed(bed, NEW, OLD)).take().args == ARGS
+
+
+@pytest.mark.parametrize(("before", "after"), [("plain", NEW), (OLD, NEW), (OLD, "plain")], ids=["on", "new", "off"])
+def test_after_a_rotation_jobs_in_every_state_need_only_the_new_key(bed: Bed, before: str, after: str):
+    old, both, only = keyed(bed, before), keyed(bed, after, OLD), keyed(bed, after)
+    first = put(old, *news(205, args=ARGS))
+    put(old, new(args=ARGS, after=(After(first[4]),)))
+    worker = Worker(old)
+    won, failed, dead, running = worker.claim(4)
+    worker.end(won, result="7")
+    worker.fail(failed)
+    worker.bury(dead)
+    worker.turn(notes=Notes(progress=[JobProgress(running.job_id, 1, 50, "half")]))
+    assert list(scanned(only)) == [keyring_of(before).current]
+    assert scanned(both, rotate=True) == scanned(only) == {keyring_of(after).current: 211}
+
+    only.reclaim(worker.id, "killed")
+    only.retry_dead(dead.job_id, None, "ann")
+    bed.advance(20 * SECOND)
+    only.promote(10)
+    heir = Worker(only)
+    claims = heir.claim(300)
+    heir.end(next(claim for claim in claims if claim.job_id == first[4]))
+    assert [claim.args for claim in (*claims, heir.take())] == [ARGS] * 205
+    row = only.insights.job(won.job_id)
+    assert row is not None
+    assert row.result == "7"
+
+
+def test_new_arguments_bring_their_key_along(bed: Bed):
+    old, both = keyed(bed, OLD), keyed(bed, NEW, OLD)
+    dead, _ = put(old, new(), new(unique="u", rerun=True, needs=("gpu=a",)))
+    worker = Worker(old, offers=("gpu=a",))
+    worker.bury(worker.take())
+    both.retry_dead(dead, ARGS, "ann")
+    put(both, new(unique="u", rerun=True, args=ARGS))
+    assert worker.claim() == ()
+    assert ids(Worker(both).claim()) == [dead]
+    assert Worker(keyed(bed, NEW), offers=("gpu=a",)).take().args == ARGS
+
+
+def test_a_damaged_value_fails_no_other_and_is_not_overwritten(bed: Bed):
+    put(keyed(bed, OLD), new(args=ARGS, priority=2), new(args=ARGS))
+    bed.rows(f"update relet.job set args = replace(args, '{OLD_ID}.', '{OLD_ID}.AAAA') where priority = 2")
+    both = keyed(bed, NEW, OLD)
+    assert scanned(both, rotate=True) == {OLD_ID: 1, NEW_ID: 1}
+    assert [key_of(claim.args) for claim in Worker(both).claim()] == [OLD_ID, None]
+
+
+def test_named_arguments_are_found_before_and_after_a_rotation(bed: Bed):
+    named = Options(searchable=("user.id",))
+    found, _ = put(keyed(bed, OLD), *[new(args=f'{{"user":{{"id":{n}}},"x":1}}', options=named) for n in (42, 421)])
+    both = keyed(bed, NEW, OLD)
+    assert both.find_encrypted(["user.id=42"], None, 100) == [found]
+    assert both.find_encrypted(["x=1"], None, 100) == []
+    scanned(both, rotate=True)
+    assert keyed(bed, NEW).find_encrypted(["user.id=42"], None, 100) == [found]
+
+
+def test_a_position_that_no_page_has_given_is_refused(store: Store):
+    for after in ("x", "00", "927f90", "92019101"):
+        with pytest.raises(UsageError, match="earlier answer"):
+            store.scan_values(after, rotate=False)
+
+
+def test_every_statement_that_is_given_a_secret_column_is_listed():
+    """A new one that is not would write in plain."""
+    texts = load("sqlite")
+    for table in (one for one in TABLES if one.name != "job"):
+        for column in table.columns:
+            listed = {
+                name: given or column.name for name, _, given in (w.partition(":") for w in column.written_by.split())
+            }
+            assert all(f":{given}" in texts[name] for name, given in listed.items())
+            writes = re.compile(rf"(?s)(into|update) relet\.{table.name}\b.*:{column.name}\b")
+            assert {name for name, text in texts.items() if writes.search(text)} <= {*listed, "delivery_new"}
