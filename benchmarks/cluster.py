@@ -1,0 +1,105 @@
+"""The figures of a cluster of three nodes on this machine: `python -m benchmarks.cluster [JOBS]`. Needs etcd."""
+
+import sys
+import time
+from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import closing
+from multiprocessing import get_context
+from pathlib import Path
+from select import select
+from statistics import median
+from tempfile import TemporaryDirectory
+
+import psutil
+
+from relet.clock import HOUR
+from relet.job.outcome import Ended
+from relet.store.cluster.config import NODES
+from relet.store.cluster.local import LocalCluster
+from relet.store.open import open_store
+from tests.store.hands import Worker, decide, news, put_new
+
+ROUND = 20_000
+
+
+def drain(url: str) -> float:
+    """Jobs a second that are claimed and settled in turns of 500."""
+    with closing(open_store(url)) as store:
+        store.enqueue(news(ROUND))
+        worker, began = Worker(store, lease_us=HOUR), time.monotonic()
+        claims = worker.claim(500)
+        while claims:
+            claims = worker.turn([decide(claim, Ended.SUCCESS) for claim in claims], want=worker.want(500)).claims
+        return ROUND / (time.monotonic() - began)
+
+
+def produce(url: str, start: float, seconds: float = 5) -> float:
+    """Single enqueues a second."""
+    with closing(open_store(url)) as store:
+        time.sleep(max(0, start - time.monotonic()))
+        count = 0
+        while time.monotonic() < start + seconds:
+            count += bool(put_new(store, queue="idle"))
+        return count / seconds
+
+
+def crossing_ms(nodes: LocalCluster) -> float:
+    """From the start of an enqueue on one node until a sleeping worker on another has claimed the job."""
+    with closing(open_store(nodes.url(2))) as here, closing(open_store(nodes.url(3))) as there:
+        worker, bell, times = Worker(there), there.bell(), []
+        for _ in range(50):
+            time.sleep(0.05)
+            bell.take()
+            began = time.monotonic()
+            put_new(here)
+            select([bell], [], [], 5)
+            worker.take()
+            times.append(time.monotonic() - began)
+        return median(times) * 1000
+
+
+def pause_s(nodes: LocalCluster, fault: Callable[[int], None]) -> float:
+    """From a fault of the leader until another node acknowledges a job."""
+    leader = nodes.leader()
+    with closing(open_store(nodes.url(leader % 3 + 1))) as store:
+        began = time.monotonic()
+        fault(leader)
+        put_new(store, queue="idle")
+        took = time.monotonic() - began
+    nodes.start(leader)
+    nodes.thaw(leader)
+    time.sleep(2)
+    nodes.wait()
+    return took
+
+
+def main(jobs: int) -> None:
+    began = time.monotonic()
+    with TemporaryDirectory() as folder, LocalCluster(Path(folder)) as nodes:
+        print(f"init, until three nodes take writes: {time.monotonic() - began:.1f} s")
+        print(f"enqueued on one node, claimed on another: {crossing_ms(nodes):.1f} ms")
+        print(f"single enqueues, one node: {produce(nodes.url(1), time.monotonic()):.0f}/s")
+        with ProcessPoolExecutor(3, get_context("spawn")) as pool:
+            rates = list(pool.map(produce, map(nodes.url, NODES), [time.monotonic() + 5] * 3))
+        print(f"single enqueues, three nodes: {sum(rates):.0f}/s, busiest to idlest {max(rates) / min(rates):.2f}")
+        for fault in (nodes.kill_etcd, nodes.kill, nodes.freeze):
+            print(f"longest pause of 3, {fault.__name__}: {max(pause_s(nodes, fault) for _ in range(3)):.1f} s")
+        pairs = [(drain(nodes.url(1)), drain(f"sqlite:///{folder}/plain.db")) for _ in range(3)]
+        print(
+            f"turns of 500: {median(a for a, _ in pairs):.0f} jobs/s, {median(a / b for a, b in pairs):.2f} of SQLite"
+        )
+        for _ in range(3, jobs // ROUND):
+            drain(nodes.url(1))
+        memory = psutil.Process(int(nodes.folder(1).etcd_pid.read_text())).memory_info().rss
+        disk = sum(file.stat().st_size for file in nodes.folder(1).etcd.rglob("*"))
+        print(f"etcd after {jobs:,} jobs: {memory / 1e6:.0f} MB of memory, {disk / 1e6:.0f} MB of disk")
+        began, digests, size = time.monotonic(), nodes.compare(), nodes.folder(1).copy.stat().st_size
+        print(
+            f"{len(digests)} copies of {size / 1e6:.0f} MB compared in {time.monotonic() - began:.1f} s: {set(digests.values())}"
+        )
+        print(f"load average: {psutil.getloadavg()[0]:.1f}")
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]) if sys.argv[1:] else 1_000_000)

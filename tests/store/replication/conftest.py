@@ -1,0 +1,34 @@
+"""Three real nodes with their etcd, shared by the tests of a module."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from relet.errors import SettingsError
+from relet.store.cluster.config import NODES
+from relet.store.cluster.etcd_process import find_etcd
+from relet.store.cluster.local import LocalCluster
+
+
+@pytest.fixture(scope="session")
+def etcd() -> None:
+    try:
+        find_etcd()
+    except SettingsError as error:
+        pytest.skip(str(error))
+
+
+@pytest.fixture(scope="module")
+def formed(etcd: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    with LocalCluster(tmp_path_factory.mktemp("cluster"), print) as nodes:
+        yield nodes
+
+
+@pytest.fixture
+def nodes(formed: LocalCluster) -> LocalCluster:
+    """All three run and take writes."""
+    for node in NODES:
+        formed.start(node)
+        formed.thaw(node)
+    formed.wait()
+    return formed

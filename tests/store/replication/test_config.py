@@ -1,0 +1,116 @@
+"""`cluster.toml`, and what the commands say before any node runs."""
+
+import socket
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from relet.cli import main
+from relet.clock import ManualClock
+from relet.errors import SettingsError, UsageError
+from relet.settings import Settings
+from relet.store.cluster.config import Address, Cluster, locate
+from relet.store.cluster.etcd_process import find_etcd
+from relet.store.cluster.local import free_addresses
+from relet.store.cluster.members import plan
+from relet.store.foreign.enlist import Transactions
+from tests.store.hands import new
+from tests.support.sqlite import put_database
+
+Said = pytest.CaptureFixture[str]
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Cluster:
+    made = plan(tmp_path / "cluster.toml", free_addresses(), "däta")
+    made.write()
+    return made
+
+
+@pytest.mark.parametrize("text", ["127.0.0.1", "localhost:9000", "[::1]", "[::1]:9000"])
+def test_an_address_is_shown_as_it_was_written(text: str):
+    assert str(Address.parse(text)) == text
+
+
+@pytest.mark.parametrize("text", ["", "::1", "https://one", "one,two", "one:0", "one:65535", "0.0.0.0", "a..b"])
+def test_what_is_no_address_is_refused(text: str):
+    with pytest.raises(SettingsError, match="HOST:PORT"):
+        Address.parse(text)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_the_file_names_the_store_however_it_was_saved(cluster: Cluster, tmp_path: Path, encoding: str):
+    cluster.file.write_text(cluster.file.read_text("utf-8"), encoding, newline="\r\n")
+    (tmp_path / "relet.toml").write_text('url = "sqlite:///relet.db"')
+    assert locate(Settings.load(cwd=tmp_path / "below", env={}).url).config == cluster.config
+    assert Settings.load(env={"RELET_URL": "sqlite:///other.db"}).url == "sqlite:///other.db"
+
+
+def test_the_file_of_another_program_or_project_is_left_alone(cluster: Cluster, tmp_path: Path):
+    (inner := tmp_path / "inner").mkdir()
+    (inner / "relet.toml").touch()
+    (inner / "cluster.toml").write_text("[kubernetes]")
+    assert Settings.load(cwd=inner, env={}).source("url") == "default"
+
+
+def test_a_file_that_is_cut_off_is_refused_without_showing_the_key(cluster: Cluster, capsys: Said):
+    cluster.file.write_bytes(cluster.file.read_bytes()[:-50])
+    assert main(["status"]) == 2
+    said = capsys.readouterr().err
+    assert "Copy it from another node" in said
+    assert cluster.config.key.splitlines()[2] not in said
+
+
+def test_commands_say_what_is_missing(cluster: Cluster, capsys: Said):
+    for words, advice in (
+        (["status"], "RELET_NODE=1"),
+        (["status", "--url", cluster.url(2)], "relet up"),
+        (["status", "--url", cluster.url(4)], "?node=2"),
+        (["cluster", "node", "--url", "sqlite:///jobs.db"], "relet cluster init"),
+        (["cluster", "init", *cluster.config.nodes], "--yes"),
+        (["cluster", "init", "127.0.0.1"], "three addresses"),
+        (["cluster", "init", *["127.0.0.1"] * 3], "overlap"),
+    ):
+        assert main(words) != 0
+        assert advice in capsys.readouterr().err
+
+
+def test_an_init_that_fails_leaves_nothing(etcd: None, tmp_path: Path, capsys: Said):
+    addresses = free_addresses()
+    put_database(tmp_path / "old.db")
+    with closing(sqlite3.connect(tmp_path / "old.db")) as db:
+        db.execute("create table notes (text)")
+    with socket.create_server(Address.parse(addresses[0]).peer):
+        for more, cause in ((["--from", "gone.db"], "gone.db"), (["--from", "old.db"], "notes"), ([], "already in use")):
+            assert main(["cluster", "init", *addresses, *more]) != 0
+            assert cause in capsys.readouterr().err.partition("relet: ")[2]
+    assert [path.name for path in tmp_path.rglob("*") if path.is_file()] == ["old.db"]
+
+
+@pytest.mark.parametrize("version", ["3.3.25", "3.4.21", "3.5.0", "3.5.5"])
+def test_an_etcd_that_can_lose_data_is_refused(version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    (program := tmp_path / "etcd").write_text(f"#!/bin/sh\necho etcd Version: {version}")
+    program.chmod(0o700)
+    monkeypatch.setenv("RELET_ETCD", str(program))
+    with pytest.raises(SettingsError, match="can lose data"):
+        find_etcd()
+
+
+def test_systemd_gets_a_unit_for_the_node_and_one_that_follows_it(cluster: Cluster, tmp_path: Path, capsys: Said):
+    assert (main(["up", "systemd"]), main(["up", "systemd", "--node"])) == (0, 0)
+    _, workers, node = capsys.readouterr().out.split("[Unit]")
+    assert f"After={tmp_path.name}-node.service\n" in workers
+    assert "relet up --no-node\n" in workers
+    assert "relet cluster node\n" in node
+
+
+def test_a_transaction_of_another_connection_is_refused(cluster: Cluster):
+    with closing(sqlite3.connect(":memory:")) as db, pytest.raises(UsageError, match=r"app\.transaction"):
+        Transactions(cluster.url(1), ManualClock(), object).enqueue(db, [new()])

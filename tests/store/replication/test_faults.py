@@ -1,0 +1,305 @@
+"""Faults of real nodes while all three are written to. Afterwards every acknowledged job is in every copy, and all are equal."""
+
+import resource
+import signal
+import ssl
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from pathlib import Path
+from random import Random
+from shutil import which
+from threading import Event
+from typing import Any
+
+import pytest
+
+from relet.clock import SECOND
+from relet.errors import Refused, SettingsError, StoreError, StoreFull, StoreUnavailable
+from relet.store.backup import backup
+from relet.store.cluster.certificates import visitor
+from relet.store.cluster.channel import Channel
+from relet.store.cluster.config import NODES
+from relet.store.cluster.copy import connect
+from relet.store.cluster.etcd import Etcd
+from relet.store.cluster.etcd_log import EtcdLog
+from relet.store.cluster.local import LocalCluster
+from relet.store.cluster.log import NoAnswer, Trimmed
+from relet.store.cluster.members import make_room
+from relet.store.open import open_store
+from tests.store.hands import Worker, new, put_new
+from tests.support.up import alive
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+def eventually(call: Callable[[], Any]) -> Any:
+    """The first result that is true. On a loaded machine any call may meet an election."""
+
+    def look() -> Any:
+        with suppress(StoreError, NoAnswer):
+            return call()
+
+    return until(look, 100, 0.2)
+
+
+def others(node: int) -> list[int]:
+    return [other for other in NODES if other != node]
+
+
+def rows(file: Path, sql: str) -> list[Any]:
+    with closing(connect(file)) as driver:
+        return [row[0] for row in driver.execute(sql)]
+
+
+def obstacle(nodes: LocalCluster, node: int) -> str:
+    state = nodes.folder(node).state()
+    return state.obstacle if state else ""
+
+
+def are_equal(nodes: LocalCluster) -> bool:
+    digests = eventually(lambda: found if len(found := nodes.compare()) == 3 else None)
+    return len(set(digests.values())) == 1
+
+
+def etcd_of(nodes: LocalCluster, node: int) -> closing[Etcd]:
+    return closing(Etcd(nodes.cluster.addresses[node], visitor(nodes.cluster)))
+
+
+class Traffic:
+    """A producer on each node, which keeps its connection through whatever happens."""
+
+    def __init__(self) -> None:
+        self.acknowledged: dict[int, list[bytes]] = {node: [] for node in NODES}
+        self.refused: dict[bytes, StoreError] = {}
+        self.done = Event()
+
+    def produce(self, node: int, url: str) -> None:
+        with closing(open_store(url)) as store:
+            while not self.done.wait(0.1):
+                job = new(queue="traffic")
+                try:
+                    store.enqueue([job])
+                except (StoreUnavailable, StoreFull) as error:
+                    self.refused[job.id] = error
+                except StoreError:
+                    pass
+                else:
+                    self.acknowledged[node].append(job.id)
+
+    def goes_on(self, *nodes: int) -> None:
+        wanted = {node: len(self.acknowledged[node]) + 2 for node in nodes}
+        eventually(lambda: all(len(self.acknowledged[node]) >= count for node, count in wanted.items()))
+
+    def is_told(self, kind: type[StoreError], words: str) -> None:
+        eventually(lambda: any(isinstance(one, kind) and words in str(one) for one in [*self.refused.values()]))
+
+
+@pytest.fixture
+def traffic(nodes: LocalCluster) -> Iterator[Traffic]:
+    made = Traffic()
+    with ThreadPoolExecutor(3) as pool:
+        producers = [pool.submit(made.produce, node, nodes.url(node)) for node in NODES]
+        try:
+            made.goes_on(*NODES)
+            yield made
+            made.goes_on(*NODES)
+        finally:
+            made.done.set()
+            for producer in producers:
+                producer.result()
+    assert are_equal(nodes)
+    kept = set(rows(nodes.folder(1).copy, "select job_id from relet_ready"))
+    assert {job for jobs in made.acknowledged.values() for job in jobs} <= kept
+    assert not made.refused.keys() & kept
+
+
+def test_writes_go_on_when_the_leading_etcd_is_killed(nodes: LocalCluster, traffic: Traffic):
+    nodes.kill_etcd(nodes.leader())
+    traffic.goes_on(*NODES)
+
+
+def test_the_jobs_of_a_dead_machine_are_let_again(nodes: LocalCluster, traffic: Traffic):
+    leader = nodes.leader()
+    with closing(open_store(nodes.url(leader))) as there, closing(open_store(nodes.url(others(leader)[0]))) as here:
+        eventually(lambda: put_new(here))
+        (held,) = eventually(lambda: Worker(there, lease_us=4 * SECOND).claim(1))
+        nodes.kill(leader)
+        traffic.goes_on(*others(leader))
+        heir = eventually(lambda: Worker(here))
+        (again,) = eventually(lambda: (here.reclaim_expired(), heir.claim(1))[1])
+        assert (again.job_id, again.epoch) == (held.job_id, held.epoch + 1)
+    nodes.start(leader)
+
+
+def test_a_leader_that_freezes_is_replaced_and_comes_back(nodes: LocalCluster, traffic: Traffic):
+    nodes.freeze(leader := nodes.leader())
+    traffic.goes_on(*others(leader))
+    nodes.thaw(leader)
+
+
+def test_after_a_loss_of_power_two_nodes_go_on_and_copies_catch_up(
+    nodes: LocalCluster, traffic: Traffic, tmp_path: Path
+):
+    nodes.kill(3)  # its report now holds the log, as that of a copy whose last commits are not on its disk
+    copy, earlier = nodes.folder(1).copy, tmp_path / "earlier.db"
+    traffic.goes_on(1, 2)
+    rows(copy, f"vacuum into '{earlier}'")
+    traffic.goes_on(1, 2)
+    nodes.kill(1, 2)
+    with (
+        closing(connect(copy)) as now,
+        closing(connect(earlier)) as old,
+        now.raw.backup("main", old.raw, "main") as undo,
+    ):
+        undo.step()
+    nodes.start(1)
+    nodes.start(3)
+    traffic.goes_on(1, 3)
+    nodes.start(2)
+
+
+def test_a_node_without_a_majority_refuses_writes_and_can_be_read(
+    nodes: LocalCluster, traffic: Traffic, tmp_path: Path
+):
+    nodes.freeze(2)
+    nodes.freeze(3)
+    traffic.is_told(StoreUnavailable, "Node 1 sees no majority since")
+    assert "no majority" in backup(nodes.url(1), tmp_path / "backup.db")
+    for url in (nodes.url(1), f"sqlite:///{tmp_path}/backup.db"):
+        with closing(open_store(url)) as store:
+            assert store.insights.job(traffic.acknowledged[1][0]) is not None
+    with pytest.raises(Refused, match="init --from"):
+        make_room(nodes.cluster, 3)
+    nodes.thaw(2)
+    nodes.thaw(3)
+
+
+def test_a_node_that_is_killed_takes_its_etcd_along(nodes: LocalCluster, traffic: Traffic):
+    etcd = int(nodes.folder(2).etcd_pid.read_text())
+    nodes.running[2].process.kill()
+    nodes.stop(2)
+    eventually(lambda: not alive([etcd]))
+    traffic.is_told(StoreUnavailable, "Node 2 is not running here")
+    nodes.start(2)
+
+
+def test_a_copy_that_is_deleted_is_fetched_again(nodes: LocalCluster, traffic: Traffic):
+    nodes.folder(2).copy.unlink()
+    traffic.goes_on(2)
+
+
+def test_a_copy_that_is_unreadable_is_set_aside(nodes: LocalCluster):
+    nodes.kill(2)
+    rows(nodes.folder(2).copy, "pragma wal_checkpoint(truncate)")
+    nodes.folder(2).copy.write_bytes(b"rubbish" * 1000)
+    nodes.start(2)
+    assert are_equal(nodes)
+    assert (nodes.folder(2).path / "damaged.db").read_bytes().startswith(b"rubbish")
+
+
+def test_a_copy_that_differs_from_two_others_is_set_aside(nodes: LocalCluster, traffic: Traffic):
+    stray = "select at from relet_done_last where what = 'stray'"
+    rows(nodes.folder(3).copy, "pragma busy_timeout = 60000; insert into relet_done_last values ('stray', 1)")
+    assert not are_equal(nodes)
+    eventually(lambda: not rows(nodes.folder(3).copy, stray))
+    assert rows(nodes.folder(3).path / "damaged.db", stray) == [1]
+
+
+def test_a_node_whose_next_entry_was_trimmed_fetches_a_copy(nodes: LocalCluster, traffic: Traffic):
+    nodes.kill(3)
+    traffic.goes_on(1, 2)
+    with etcd_of(nodes, 1) as etcd:
+        eventually(lambda: etcd.call("kv/compaction", {"revision": etcd.call("maintenance/status").header.revision}))
+    nodes.start(3)
+
+
+def test_the_log_is_trimmed_to_what_all_disks_have(nodes: LocalCluster, traffic: Traffic):
+    (revision,) = rows(nodes.folder(1).copy, "select revision from relet_copy")
+    with etcd_of(nodes, 1) as etcd, pytest.raises(Trimmed):
+        eventually(lambda: not EtcdLog(etcd, 1).following(revision))
+
+
+def test_a_node_that_lost_its_disk_waits_until_it_is_replaced(nodes: LocalCluster, traffic: Traffic):
+    nodes.lose_disk(1)
+    nodes.start(1)
+    eventually(lambda: "relet cluster replace 1" in obstacle(nodes, 1))
+    traffic.goes_on(2, 3)
+    assert not nodes.folder(1).etcd_pid.exists()
+    nodes.replace(1)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="limits of another process can be set only on Linux")
+def test_a_node_with_a_full_disk_refuses_and_the_others_go_on(nodes: LocalCluster, traffic: Traffic):
+    pid = nodes.running[2].process.pid
+    before = resource.prlimit(pid, resource.RLIMIT_FSIZE)
+    resource.prlimit(pid, resource.RLIMIT_FSIZE, (4096, before[1]))
+    traffic.is_told(StoreFull, "Node 2")
+    traffic.goes_on(1, 3)
+    resource.prlimit(pid, resource.RLIMIT_FSIZE, before)
+
+
+STOPS_ITSELF = """
+import os, signal, sys, relet
+with relet.App(sys.argv[1]).transaction() as db:
+    db.execute("create table late (id integer primary key)")
+    print("writing", flush=True)
+    os.kill(os.getpid(), signal.SIGSTOP)
+"""
+
+
+def test_a_process_that_is_stopped_while_it_writes_is_overtaken(nodes: LocalCluster, traffic: Traffic):
+    command = [sys.executable, "-c", STOPS_ITSELF, nodes.url(2)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+        try:
+            assert process.stdout.readline() == "writing\n"
+            traffic.goes_on(1, 3)
+            process.send_signal(signal.SIGCONT)
+            assert "Nothing was written" in process.stdout.read()
+        finally:
+            process.kill()
+    assert rows(nodes.folder(2).copy, "select name from sqlite_master where name = 'late'") == []
+
+
+def test_a_transaction_of_nearly_8_mb_gets_through_and_survives_a_restart(nodes: LocalCluster, traffic: Traffic):
+    def write() -> bool:
+        with closing(open_store(nodes.url(1))) as store:
+            own = store.begin()
+            own.connection.execute("create table if not exists large (id integer primary key, data)")
+            own.connection.execute("replace into large values (1, ?)", (Random(1).randbytes(7_950_000),))
+            own.commit()
+        return True
+
+    eventually(write)
+    traffic.goes_on(2)
+    nodes.kill(2)
+    nodes.start(2)
+    assert rows(nodes.folder(2).copy, "select length(data) from large") == [7_950_000]
+
+
+@pytest.mark.skipif(which("faketime") is None, reason="faketime is not installed")
+def test_a_node_whose_clock_is_wrong_takes_no_writes(nodes: LocalCluster, traffic: Traffic):
+    library = subprocess.check_output(["faketime", "-m", "now", "printenv", "LD_PRELOAD"], text=True).strip()
+    nodes.kill(3)
+    nodes.start(3, ["env", f"LD_PRELOAD={library}", "FAKETIME=+10m", "FAKETIME_DONT_FAKE_MONOTONIC=1"])
+    traffic.is_told(StoreUnavailable, "Node 3 has a clock that is more than 10 s ahead")
+    traffic.goes_on(1, 2)
+    nodes.kill(3)
+    nodes.start(3)
+
+
+def test_every_port_wants_a_certificate(nodes: LocalCluster):
+    context, address = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), nodes.cluster.addresses[1]
+    context.load_verify_locations(nodes.folder(1).authority)
+    for port in (address, address.client, address.peer):
+        with pytest.raises(NoAnswer) as refused, Channel(port, context).post("/status", b"", 30 * SECOND):
+            pass
+        assert isinstance(refused.value.__cause__, ssl.SSLError | ConnectionError)
+
+
+def test_a_copy_is_not_opened_as_a_plain_store(nodes: LocalCluster):
+    with pytest.raises(SettingsError, match="copy of a cluster"):
+        open_store(f"sqlite:///{nodes.folder(1).copy}")

@@ -1,0 +1,62 @@
+"""What a node decides from reports, clocks and tickets."""
+
+import pytest
+
+from relet.clock import HOUR, SECOND, ManualClock
+from relet.store.cluster.etcd import Event, Pair
+from relet.store.cluster.node.clocks import ClockWatch
+from relet.store.cluster.node.line import Line
+from relet.store.cluster.reports import KEEP_BYTES, Report, is_outvoted, trim_point
+
+
+@pytest.mark.parametrize(("revisions", "small", "large"), [((5, 9, 7), 5, 7), ((9, 7), 0, 7), ((9,), 0, 0)])
+def test_the_log_keeps_what_fewer_than_two_disks_have(revisions: tuple[int, ...], small: int, large: int):
+    reports = {node: Report(1, revision) for node, revision in enumerate(revisions, 1)}
+    assert (trim_point(reports, KEEP_BYTES), trim_point(reports, KEEP_BYTES + 1)) == (small, large)
+
+
+@pytest.mark.parametrize(
+    ("found", "outvoted"), [("1a 1a 1a", []), ("1a 1b 1a", [2]), ("1a 1b 1c", []), ("1a 1b", []), ("1a 2b 1a", [])]
+)
+def test_a_copy_gives_way_only_to_two_that_agree_at_the_same_entry(found: str, outvoted: list[int]):
+    reports = {node: Report(9, 9, compared=int(at), digest=digest) for node, (at, digest) in enumerate(found.split(), 1)}
+    assert [node for node in reports if is_outvoted(node, reports)] == outvoted
+
+
+@pytest.mark.parametrize(
+    ("ahead", "error"), [((0, 0), 0), ((9, 9), 0), ((60, 61), -60), ((-60, -60), 60), ((60, 0), 0), ((60, 600), 0)]
+)
+def test_a_clock_is_wrong_when_two_others_agree_against_it(ahead: tuple[int, int], error: int):
+    watch = ClockWatch(clock := ManualClock())
+    watch.error_us({})
+    assert watch.error_us({node: clock.now() + s * SECOND for node, s in enumerate(ahead)}) == error * SECOND
+
+
+def test_old_reports_say_nothing_about_a_clock():
+    watch = ClockWatch(clock := ManualClock())
+    for _ in ("at the start", "after a freeze"):
+        readings = dict.fromkeys((2, 3), clock.now())
+        clock.advance(HOUR)
+        assert (watch.error_us(readings), watch.error_us(readings)) == (0, 0)
+
+
+def ticket(node: int, place: int) -> Pair:
+    return Pair(b"line/%d/%d" % (node, place), b"1000", 1, place, place)
+
+
+def test_writers_go_in_the_order_of_the_line():
+    line = Line(1, ManualClock())
+    line.reset([ticket(1, 4), ticket(2, 5), ticket(1, 6)], 6)
+    line.note(Event(ticket(3, 2)))  # replayed from before
+    assert (line.barrier(3), line.barrier(6)) == (4, 5)
+    line.note(Event(Pair(ticket(2, 5).key, mod_revision=7), "DELETE"))
+    assert line.barrier(7) == 8
+
+
+def test_a_turn_has_an_end_only_if_another_node_waits():
+    line = Line(1, clock := ManualClock())
+    line.note(Event(ticket(2, 5)))
+    assert line.holder() is None
+    clock.advance(SECOND)
+    line.note(Event(ticket(3, 6)))
+    assert line.holder() == (2, SECOND, 1000, [ticket(2, 5)])
