@@ -10,6 +10,7 @@ from pathlib import Path
 from select import select
 from statistics import median
 from tempfile import TemporaryDirectory
+from threading import Barrier
 
 import psutil
 
@@ -34,11 +35,11 @@ def drain(url: str) -> float:
         return ROUND / (time.monotonic() - began)
 
 
-def produce(url: str, start: float, seconds: float = 5) -> float:
+def produce(url: str, together: Barrier, seconds: float = 5) -> float:
     """Single enqueues a second."""
     with closing(open_store(url)) as store:
-        time.sleep(max(0, start - time.monotonic()))
-        count = 0
+        together.wait()
+        count, start = 0, time.monotonic()
         while time.monotonic() < start + seconds:
             count += bool(put_new(store, queue="idle"))
         return count / seconds
@@ -79,9 +80,9 @@ def main(jobs: int) -> None:
     with TemporaryDirectory() as folder, LocalCluster(Path(folder)) as nodes:
         print(f"init, until three nodes take writes: {time.monotonic() - began:.1f} s")
         print(f"enqueued on one node, claimed on another: {crossing_ms(nodes):.1f} ms")
-        print(f"single enqueues, one node: {produce(nodes.url(1), time.monotonic()):.0f}/s")
-        with ProcessPoolExecutor(3, get_context("spawn")) as pool:
-            rates = list(pool.map(produce, map(nodes.url, NODES), [time.monotonic() + 5] * 3))
+        print(f"single enqueues, one node: {produce(nodes.url(1), Barrier(1)):.0f}/s")
+        with ProcessPoolExecutor(3, spawn := get_context("spawn")) as pool, spawn.Manager() as shared:
+            rates = list(pool.map(produce, map(nodes.url, NODES), [shared.Barrier(3)] * 3))
         print(f"single enqueues, three nodes: {sum(rates):.0f}/s, busiest to idlest {max(rates) / min(rates):.2f}")
         for fault in (nodes.kill_etcd, nodes.kill, nodes.freeze):
             print(f"longest pause of 3, {fault.__name__}: {max(pause_s(nodes, fault) for _ in range(3)):.1f} s")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from uuid import uuid4
 
 import msgspec
 
@@ -10,10 +11,13 @@ from examples.agency.leads import Lead
 from examples.database import run
 
 _TABLES = (
-    "create table if not exists lead (email text primary key, site text not null, company text not null, points integer)",
+    (
+        "create table if not exists lead"
+        " (email text not null primary key, site text not null, company text not null, points integer)"
+    ),
     "create table if not exists done (site text not null, what text not null, primary key (site, what))",
-    "create table if not exists visit (site text not null, what text not null)",
-    "create table if not exists letter (site text primary key, lead text not null, sent_at double precision not null)",
+    "create table if not exists visit (id text not null primary key, site text not null, what text not null)",
+    "create table if not exists letter (site text not null primary key, lead text not null, sent_at double precision not null)",
 )
 
 
@@ -72,7 +76,7 @@ def done(db: Any, what: str) -> list[str]:
 
 def add_visit(db: Any, site: str, what: str) -> None:
     """Its owner has opened the mail, or followed the link in it."""
-    run(db, "insert into visit values (:site, :what)", site=site, what=what)
+    run(db, "insert into visit values (:id, :site, :what)", id=uuid4().hex, site=site, what=what)
 
 
 def delivered(db: Any) -> list[tuple[Any, ...]]:

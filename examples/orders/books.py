@@ -9,7 +9,10 @@ from examples.database import run
 
 def open_books(db: Any) -> None:
     """Make the table if it is not there. A second order of one number is an error, not a row."""
-    run(db, "create table if not exists purchase (number text primary key, item text not null, claim integer not null)")
+    run(
+        db,
+        "create table if not exists purchase (number text not null primary key, item text not null, claim integer not null)",
+    )
 
 
 def enter(db: Any, number: str, item: str, claim: int) -> None:

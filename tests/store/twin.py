@@ -97,6 +97,7 @@ class TwinLink(ClusterLink):
     def __init__(self, log: MemoryLog, number: int, clock: Clock) -> None:
         target = f"file:/twin-{uuid4().hex}?vfs=memdb"
         self.number, self.log, self.copy = number, log, _cloned(_first_copy().raw, target)
+        self.copy._checked = self.copy.cookie(), self.copy.position().layout  # saves milliseconds for each test
         self.told: NodeState | None = NodeState(barrier=2)
         self.reads_lag = False
         super().__init__("cluster:///twin", lambda: ApswDriver(target), clock, "twin", Writer(log, self))
@@ -161,7 +162,23 @@ class ClusterBed(Bed):
                 return tx.driver.execute(sql.replace("relet.", "relet_"))
 
         self._own.follow()
+        if sql.startswith("select"):
+            return self._own.copy.driver.execute(sql.replace("relet.", "relet_"))
         return self._own.repeat(run)
+
+    def save(self) -> None:
+        self._saved_at = self._wall()
+        self._saved = {table: self.rows(f"select * from relet.{table}") for table in self.tables}
+
+    def restore(self) -> None:
+        self.clock.advance(self._saved_at - self._wall())
+        with self._own.lasting() as tx:
+            for table, rows in self._saved.items():
+                tx.driver.execute(f"delete from relet_{table}")
+                for row in rows:
+                    tx.driver.execute(f"insert into relet_{table} values ({', '.join('?' * len(row))})", row)
+        for link in self._links:
+            link.follow()
 
     def literal(self, some_id: bytes) -> str:
         return f"x'{some_id.hex()}'"

@@ -1,5 +1,6 @@
 """Two verbs at once, at every statement boundary of the first: the invariants hold, and it is as if one had come first."""
 
+from contextlib import closing
 from functools import partial
 
 import pytest
@@ -11,6 +12,7 @@ from tests.store.interleavings.scene import scene_of
 from tests.store.interleavings.stage import CORE, TRIPLES, VERBS, StageScene
 from tests.store.interleavings.stepping import Happening, Stepper, attempt, interleave
 from tests.store.invariants import check_invariants
+from tests.store.twin import ClusterBed
 from tests.support.postgres import Databases
 
 PLAYED = CORE if SCALE == 1 else tuple(VERBS)
@@ -99,6 +101,14 @@ def test_two_verbs_at_once_end_as_one_after_the_other(scene: StageScene, mine: s
     stepper = Stepper(scene.mine)
 
     judge([fault for theirs in partners(mine, PLAYED) for fault in faults(scene, stepper, mine, theirs)])
+
+
+@pytest.mark.slow(sample=10)
+@pytest.mark.parametrize("mine", PLAYED)
+def test_a_verb_that_another_node_overtakes_at_any_statement_ends_as_if_it_came_second(mine: str):
+    with closing(ClusterBed()) as bed:
+        scene = StageScene(bed)
+        assert faults(scene, Stepper(scene.mine), mine, PLAYED[PLAYED.index(mine) - 1]) == []
 
 
 def triple_faults(scene: StageScene, stepper: Stepper, verbs: tuple[str, str, str], gap: int) -> list[str]:

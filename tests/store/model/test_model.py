@@ -9,6 +9,7 @@ from hypothesis.stateful import run_state_machine_as_test
 from tests.store.beds import PostgresBed, memory_bed
 from tests.store.model.machine import StoreMachine
 from tests.store.model.play import play
+from tests.store.twin import ClusterBed
 
 SCALE = int(os.environ.get("RELET_TEST_SCALE", "1"))
 """How many times as many examples as usual; above 1 they are drawn anew each time."""
@@ -37,6 +38,12 @@ def test_sqlite_answers_as_the_oracle_does():
 def test_sqlite_answers_as_the_oracle_does_over_long_histories(chunk: int):
     for seed in range(chunk * 30, (chunk + 1) * 30):
         play(StoreMachine(memory_bed), seed, 150)
+
+
+@pytest.mark.slow(sample=3)
+@pytest.mark.parametrize("seed", range(3))
+def test_a_cluster_answers_as_the_oracle_does(seed: int):
+    play(StoreMachine(lambda: ClusterBed(str(seed))), seed, 150)
 
 
 def test_postgres_answers_as_the_oracle_does(postgres_bed: PostgresBed):

@@ -40,7 +40,9 @@ class Machine:
 
     def run(self, *words: str) -> subprocess.CompletedProcess[str]:
         command, env = [sys.executable, "-m", "relet", *words], os.environ | self.env
-        done = subprocess.run(command, cwd=self.folder, env=env, capture_output=True, text=True, check=False, timeout=110)
+        done = subprocess.run(
+            command, cwd=self.folder, env=env, capture_output=True, text=True, check=False, timeout=110
+        )
         print("$ relet", *words, f"\n{done.stderr}{done.stdout}")
         return done
 

@@ -88,7 +88,11 @@ def test_an_init_that_fails_leaves_nothing(etcd: None, tmp_path: Path, capsys: S
     with closing(sqlite3.connect(tmp_path / "old.db")) as db:
         db.execute("create table notes (text)")
     with socket.create_server(Address.parse(addresses[0]).peer):
-        for more, cause in ((["--from", "gone.db"], "gone.db"), (["--from", "old.db"], "notes"), ([], "already in use")):
+        for more, cause in (
+            (["--from", "gone.db"], "gone.db"),
+            (["--from", "old.db"], "notes"),
+            ([], "already in use"),
+        ):
             assert main(["cluster", "init", *addresses, *more]) != 0
             assert cause in capsys.readouterr().err.partition("relet: ")[2]
     assert [path.name for path in tmp_path.rglob("*") if path.is_file()] == ["old.db"]

@@ -10,7 +10,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
 from random import Random
-from shutil import which
 from threading import Event
 from typing import Any
 
@@ -280,15 +279,46 @@ def test_a_transaction_of_nearly_8_mb_gets_through_and_survives_a_restart(nodes:
     assert rows(nodes.folder(2).copy, "select length(data) from large") == [7_950_000]
 
 
-@pytest.mark.skipif(which("faketime") is None, reason="faketime is not installed")
+TEN_MINUTES_AHEAD = """
+import sys, time, relet.cli
+time.time_ns = lambda real=time.time_ns: real() + 600 * 10**9
+relet.cli.main(sys.argv[sys.argv.index("cluster"):])
+"""
+
+
 def test_a_node_whose_clock_is_wrong_takes_no_writes(nodes: LocalCluster, traffic: Traffic):
-    library = subprocess.check_output(["faketime", "-m", "now", "printenv", "LD_PRELOAD"], text=True).strip()
     nodes.kill(3)
-    nodes.start(3, ["env", f"LD_PRELOAD={library}", "FAKETIME=+10m", "FAKETIME_DONT_FAKE_MONOTONIC=1"])
+    nodes.start(3, [sys.executable, "-c", TEN_MINUTES_AHEAD])
     traffic.is_told(StoreUnavailable, "Node 3 has a clock that is more than 10 s ahead")
     traffic.goes_on(1, 2)
     nodes.kill(3)
     nodes.start(3)
+
+
+FORKS = """
+import os, sys, threading, uuid, relet
+app = relet.App(sys.argv[1])
+@app.task(name="forked", queue="forked")
+def task(): ...
+def ask():
+    store = app.open_store()
+    while True:
+        store.insights.job(uuid.uuid4().bytes)
+task.enqueue()
+threading.Thread(target=ask, daemon=True).start()
+for _ in range(10):
+    if not (child := os.fork()):
+        task.enqueue()
+        os._exit(0)
+    assert os.waitpid(child, 0)[1] == 0
+task.enqueue()
+os._exit(0)
+"""
+
+
+def test_a_producer_may_fork_while_another_thread_waits_for_the_log(nodes: LocalCluster):
+    subprocess.run([sys.executable, "-c", FORKS, nodes.url(2)], check=True, timeout=100)
+    assert rows(nodes.folder(2).copy, "select count(*) from relet_ready where queue = 'forked'") == [12]
 
 
 def test_every_port_wants_a_certificate(nodes: LocalCluster):

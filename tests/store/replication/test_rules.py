@@ -19,7 +19,9 @@ def test_the_log_keeps_what_fewer_than_two_disks_have(revisions: tuple[int, ...]
     ("found", "outvoted"), [("1a 1a 1a", []), ("1a 1b 1a", [2]), ("1a 1b 1c", []), ("1a 1b", []), ("1a 2b 1a", [])]
 )
 def test_a_copy_gives_way_only_to_two_that_agree_at_the_same_entry(found: str, outvoted: list[int]):
-    reports = {node: Report(9, 9, compared=int(at), digest=digest) for node, (at, digest) in enumerate(found.split(), 1)}
+    reports = {
+        node: Report(9, 9, compared=int(at), digest=digest) for node, (at, digest) in enumerate(found.split(), 1)
+    }
     assert [node for node in reports if is_outvoted(node, reports)] == outvoted
 
 

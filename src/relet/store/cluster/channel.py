@@ -7,6 +7,7 @@ import select
 import ssl
 from collections.abc import Generator
 from contextlib import contextmanager
+from functools import partial
 from http.client import HTTPException, HTTPResponse, HTTPSConnection
 
 from relet.clock import SECOND
@@ -30,8 +31,9 @@ class Channel:
 
     def __init__(self, address: Address, context: ssl.SSLContext) -> None:
         self._address = address
-        self._http = HTTPSConnection(address.host, address.port, context=context)
-        self._pid = 0
+        self._new = partial(HTTPSConnection, address.host, address.port, context=context)
+        self._http = self._new()
+        self._pid = os.getpid()
 
     @contextmanager
     def post(self, path: str, body: bytes, timeout_us: int) -> Generator[HTTPResponse]:
@@ -52,13 +54,17 @@ class Channel:
                 self.close()
 
     def close(self) -> None:
+        if self._pid != os.getpid():  # a thread of the parent may hold the lock of the response, which is left alone
+            self._inherited, self._http, self._pid = self._http, self._new(), os.getpid()
+            if self._inherited.sock is not None:
+                self._inherited.sock.close()
         self._http.close()
 
     def _connect(self, timeout: float) -> None:
         try:
             if not self._is_open():
                 self.close()
-                self._http.timeout, self._pid = timeout, os.getpid()
+                self._http.timeout = timeout
                 self._http.connect()
             self._http.sock.settimeout(timeout)
         except OSError as error:

@@ -150,8 +150,7 @@ class ClusterLink(SqliteLink):
         """Takes its turn before it begins, so that no other node writes meanwhile."""
         with self._call():
             if not self.lasts:
-                self._await_turn(self.writer.join(HOLD_US))
-                self._is_current = True
+                self._take_turn()
             took_us = 0
             try:
                 with super().lasting() as tx:
@@ -160,6 +159,14 @@ class ClusterLink(SqliteLink):
                     took_us = self._real.steady() - began_at
             except Overtaken:
                 raise (Unstorable(_TOO_LONG) if took_us > HOLD_US else Contended(_OVERTAKEN)) from None
+
+    def _take_turn(self) -> None:
+        """Other nodes will wait for this one, so it first makes sure that its copy is neither locked for good nor far behind."""
+        with suppress(_RollBack), super().write():
+            raise _RollBack
+        self.catch_up()
+        self._await_turn(self.writer.join(HOLD_US))
+        self._is_current = True
 
     def run_script(self, statements: Sequence[str]) -> None:
         """As all that the open write block does; see `Recorder.run_script`."""

@@ -13,6 +13,7 @@ from relet.errors import SchemaMismatch, StoreFull
 from relet.store.cluster.copy import Copy, Damaged, connect
 from relet.store.cluster.etcd import Event, under
 from relet.store.cluster.etcd_log import LINE, LOG, logged
+from relet.store.cluster.etcd_process import has_data
 from relet.store.cluster.log import Entry, Logged, Trimmed
 from relet.store.cluster.node.line import Line
 from relet.store.cluster.node.resync import UNREADABLE, resync
@@ -36,6 +37,8 @@ class Follower:
     def step(self) -> None:
         """Follow until the watch ends. Raises NoAnswer."""
         node = self._node
+        if not has_data(node.folder):  # it has yet to join
+            return
         try:
             with closing(Copy(connect(node.folder.copy))) as copy:
                 self._follow(copy)

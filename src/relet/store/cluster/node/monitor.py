@@ -62,16 +62,15 @@ class Monitor:
         self._role = role
 
     def _end_turn(self, holder: Holder) -> None:
-        """Remove the first ticket when its time is up, and all tickets of a node that has dropped out."""
-        if not holder.held_us:
+        """Remove the tickets of a node whose time is up, or that has dropped out."""
+        if not holder.held_us or (holder.held_us <= holder.allowed_us and self._is_present(holder.node)):
             return
-        gone = holder.tickets[:1] if holder.held_us > holder.allowed_us else []
-        if holder.node != self._node.number and not self._is_present(holder.node):
-            gone = holder.tickets
-        for ticket in gone:
+        for ticket in holder.tickets:
             same: Request = {"key": ticket.key, "target": "CREATE", "create_revision": ticket.create_revision}
             self._etcd.transact(delete(ticket.key), when=[same])
 
     def _is_present(self, other: int) -> bool:
+        if other == self._node.number:
+            return True
         found = statuses(self._node.cluster.reread(), self._node.tls, [other])
         return other in found and found[other].has_majority

@@ -49,6 +49,7 @@ def resync(node: Situation, etcd: Etcd, reason: str, *, keep: bool) -> None:
             return
         finally:
             _remove(part)
+    pause(SECOND)
 
 
 def _check(file: Path, log_id: str) -> None:

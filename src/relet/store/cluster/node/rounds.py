@@ -46,15 +46,15 @@ class Rounds:
         self._check_clock(reports)
         if node.status.applied is None:
             return
-        if node.status.synced is None or node.clock.steady() - self._reported_at >= REPORT_US:
-            reports = self._report()
-        if node.status.applied == 0 and len(reports) >= 2:
-            self._open_log()
         if not node.status.obstacle:
             # A long round was an outage or a freeze, during which workers could not renew either.
             self._leases.look(0 if looked_at is None else min(node.clock.steady() - looked_at, 2 * ROUND_US))
             self._looked_at = node.clock.steady()
             self._compare()
+        if node.status.synced is None or node.clock.steady() - self._reported_at >= REPORT_US:
+            reports = self._report()
+        if node.status.applied == 0 and len(reports) >= 2:
+            self._open_log()
         self._trim(reports)
 
     def _report(self) -> dict[int, Report]:
