@@ -19,6 +19,7 @@ _shtab_relet_commands() {
     import:'Translate the schedules of a Celery app.'
     init:'Write a starter app and relet.toml here; overwrites nothing.'
     jobs:'List, show, explain, cancel, retry and remove jobs.'
+    keys:'Make an encryption key, see which are in use, and rotate them.'
     leases:'List the jobs that are held now, with their leases.'
     limits:'List, set, pause and resume limits that jobs share by name and key.'
     lines:'List lines of jobs with one order key; retry, skip or release their head.'
@@ -123,6 +124,15 @@ _shtab_relet_jobs_commands() {
     why:'Why a job is not running, or what became of it.'
   )
   _describe 'relet jobs commands' _commands
+}
+
+_shtab_relet_keys_commands() {
+  local _commands=(
+    ls:'Count the stored values of each key.'
+    new:'Print a new key, for RELET_KEYS.'
+    rotate:'Encrypt all stored values anew with the first key.'
+  )
+  _describe 'relet keys commands' _commands
 }
 
 _shtab_relet_limits_commands() {
@@ -1149,6 +1159,51 @@ _shtab_relet_jobs_why_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_jobs_why_defaults_added=0
+
+_shtab_relet_keys_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_keys_defaults_added=0
+
+_shtab_relet_keys_ls_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_keys_ls_defaults_added=0
+
+_shtab_relet_keys_new_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_keys_new_defaults_added=0
+
+_shtab_relet_keys_rotate_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--force[also while live workers do not have that key]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_keys_rotate_defaults_added=0
 
 _shtab_relet_leases_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -2477,6 +2532,8 @@ _shtab_relet_worker_options=(
   "--webhook-allow[Networks of your own that messages may be sent to, such as 10.1.0.0\/16, beside public addresses. (none)]:NETWORK:"
   "--webhook-patience[A webhook that has failed for so long without a success is disabled\; 0\: never. (5d)]:DURATION:"
   "--webhook-secret[Signs what jobs tell to addresses of their own (notify). Not for a command line. (none\: it goes unsigned)]:SECRET:"
+  "--keys[Encrypt what jobs carry with the first of these keys, and decrypt with any\; or module\:function, which returns them. (none\: nothing is encrypted)]:KEY:"
+  "--decrypt-role[The least role that sees encrypted values on the dashboard and over HTTP. (operator)]:viewer|operator|admin|nobody:"
   "--mock[1\: calls that the app declares by app.mock go to their stand-ins, and not to the outside world. always\: also with a store that others share. (0)]:0|1|always:"
   "--trace-url[Where traces are shown, with \{trace\} in the place of the id\: pages of jobs link there. (none)]:ADDRESS:"
   "--log-format[Log lines for people (pretty) or for programs (json). (pretty)]:pretty|json:"
@@ -2588,6 +2645,7 @@ _shtab_relet() {
         import) _shtab_relet_import ;;
         init) _arguments -C -s $_shtab_relet_init_options ;;
         jobs) _shtab_relet_jobs ;;
+        keys) _shtab_relet_keys ;;
         leases) _arguments -C -s $_shtab_relet_leases_options ;;
         limits) _shtab_relet_limits ;;
         lines) _shtab_relet_lines ;;
@@ -2802,6 +2860,31 @@ _shtab_relet_jobs() {
         show) _arguments -C -s $_shtab_relet_jobs_show_options ;;
         snooze) _arguments -C -s $_shtab_relet_jobs_snooze_options ;;
         why) _arguments -C -s $_shtab_relet_jobs_why_options ;;
+      esac
+  esac
+}
+
+_shtab_relet_keys() {
+  local context state line curcontext="$curcontext" one_or_more='(*)' remainder='(-)*:' default='*::: :->keys'
+
+  # Add default positional/remainder specs only if none exist, and only once per session
+  if (( ! _shtab_relet_keys_defaults_added )); then
+    if (( ${_shtab_relet_keys_options[(I)${(q)one_or_more}*]} +          ${_shtab_relet_keys_options[(I)${(q)remainder}*]} +          ${_shtab_relet_keys_options[(I)${(q)default}]} == 0 )); then
+      _shtab_relet_keys_options+=(': :_shtab_relet_keys_commands' '*::: :->keys')
+    fi
+    _shtab_relet_keys_defaults_added=1
+  fi
+  _arguments -C -s $_shtab_relet_keys_options
+
+  case $state in
+    keys)
+      words=($line[1] "${words[@]}")
+      (( CURRENT += 1 ))
+      curcontext="${curcontext%:*:*}:_shtab_relet_keys-$line[1]:"
+      case $line[1] in
+        ls) _arguments -C -s $_shtab_relet_keys_ls_options ;;
+        new) _arguments -C -s $_shtab_relet_keys_new_options ;;
+        rotate) _arguments -C -s $_shtab_relet_keys_rotate_options ;;
       esac
   esac
 }
