@@ -53,7 +53,7 @@ class Connects:
         found = self._settings
         if found is None:
             with open_transactions().opening():  # reading imports, and no fork may come in between
-                found = self._settings = Settings.load(code={"url": self._url})
+                found = self._settings = self._load_settings()
                 self._found_url = "" if self._is_of_test else found.url
                 self._folder = working_folder()
                 self._changed(found)
@@ -66,6 +66,9 @@ class Connects:
         self._settings, self._folder = settings, working_folder()
         self._is_of_test = settings.url != self._found_url and said_by_a_test(settings)
         self._changed(settings)
+
+    def _load_settings(self) -> Settings:
+        return Settings.load(code={"url": self._url})
 
     def _sharing(self) -> SharedStore:
         """A connection for all threads, which does not keep the app alive."""

@@ -192,5 +192,7 @@ def _nothing() -> Problem:
         Exit.NOT_FOUND,
         "no App was named, and none was found here",
         "Looked in app.py, tasks.py, main.py and <package>/tasks.py of this directory; RELET_APP is not set.",
-        "Next: relet init writes a starter; or name yours: -A module:app",
+        'Next: with "relet.contrib.django" in INSTALLED_APPS, run: python manage.py relet COMMAND'
+        if Path("manage.py").is_file()
+        else "Next: relet init writes a starter; or name yours: -A module:app",
     )

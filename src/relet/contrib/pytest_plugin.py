@@ -32,6 +32,14 @@ def surroundings() -> tuple[str | None, str]:
 AT_START = surroundings()
 """Before any code of tests has run. See `relet.app.rehearsal`."""
 
+AFTER_TEST = ExitStack()
+"""Closed after each test and its fixtures."""
+
+
+def pytest_runtest_logfinish() -> None:
+    """A test has ended."""
+    AFTER_TEST.close()
+
 
 @pytest.fixture
 def relet_test() -> Generator[Callable[[App], Harness]]:

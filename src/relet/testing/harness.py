@@ -34,10 +34,10 @@ When = Literal["claim", "mid", "before_commit", "after_commit"]
 class Harness:
     """See `relet.testing`. Made by `relet_test(app)`; closing it gives the app its own store back."""
 
-    def __init__(self, app: App, *, offers: tuple[str, ...] | None = None) -> None:
+    def __init__(self, app: App, *, offers: tuple[str, ...] | None = None, clock: ManualClock | None = None) -> None:
         """`offers`: what the worker offers, as `key=value`; by default all that the app's tasks require."""
         self.app = app
-        self.clock = ManualClock()
+        self.clock = clock or ManualClock()
         """Stands still but for `advance` and `play`."""
         self._ids = Ids(self.clock)
         self._offers = offers if offers is not None else _all_needs(app)

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, cast
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
-from django.db import connections  # pyright: ignore[reportMissingTypeStubs]  Django has none
+from django.db import connections
 
 
 def tidy() -> None:

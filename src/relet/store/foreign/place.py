@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,8 @@ from urllib.parse import unquote, urlsplit
 from relet.store.foreign.connection import Engine
 
 _HERE = frozenset({"", "localhost", "127.0.0.1", "::1"})
+_LIBPQ = ("dbname", "host", "port", "user", "pass", "service", "ssl", "gss", "krb", "require", "channel_binding")
+"""Prefixes of the keywords that say where a server is and how to log in. Timeouts and session options are the site's own."""
 
 
 class StorePlace:
@@ -66,8 +69,18 @@ class StorePlace:
 
     def _is_database(self, settings: Mapping[str, Any]) -> bool:
         name, servers = _servers(self.url)
-        server = _host(str(settings.get("HOST") or "")), str(settings.get("PORT") or "5432")
-        return settings["NAME"] == name and server in servers
+        theirs, their_servers = _named_by(libpq_keywords(settings))
+        return theirs == name and not servers.isdisjoint(their_servers)
+
+
+def libpq_keywords(settings: Mapping[str, Any]) -> dict[str, str]:
+    """How Django connects to a PostgreSQL of its settings, with the OPTIONS that are libpq's: TLS, `service`, `passfile`."""
+    options: Mapping[str, Any] = settings.get("OPTIONS") or {}
+    found = {key: str(value) for key, value in options.items() if key.startswith(_LIBPQ) and value is not None}
+    if role := options.get("assume_role"):
+        found["options"] = "-c role=" + re.sub(r"([\\ ])", r"\\\1", role)
+    keys = {"dbname": "NAME", "host": "HOST", "port": "PORT", "user": "USER", "password": "PASSWORD"}
+    return found | {keyword: str(settings[key]) for keyword, key in keys.items() if settings.get(key)}
 
 
 def _servers(url: str) -> tuple[str, set[tuple[str, str]]]:
@@ -76,11 +89,16 @@ def _servers(url: str) -> tuple[str, set[tuple[str, str]]]:
 
     from relet.store.postgres.address import Address
 
-    said = conninfo_to_dict(Address.parse(url).conninfo)
+    return _named_by(conninfo_to_dict(Address.parse(url).conninfo))
+
+
+def _named_by(said: Mapping[str, object]) -> tuple[str, set[tuple[str, str]]]:
     hosts = str(said.get("host", "")).split(",")
     ports = str(said.get("port", "5432")).split(",")
     ports = ports if len(ports) == len(hosts) else ports[:1] * len(hosts)
-    return str(said.get("dbname", "")), {(_host(host), port) for host, port in zip(hosts, ports, strict=True)}
+    return str(said.get("dbname") or said.get("service", "")), {
+        (_host(host), port) for host, port in zip(hosts, ports, strict=True)
+    }
 
 
 def _host(host: str) -> str:

@@ -9,7 +9,7 @@ none, absent: found out at connect). Everything else is libpq's, its environment
 from __future__ import annotations
 
 import re
-from urllib.parse import SplitResult, parse_qsl, urlencode, urlsplit, urlunsplit
+from urllib.parse import SplitResult, parse_qsl, quote, urlencode, urlsplit, urlunsplit
 
 import msgspec
 from psycopg import ProgrammingError
@@ -75,7 +75,7 @@ class Address(msgspec.Struct, frozen=True):
     def parse(cls, url: str) -> Address:
         """Raises SettingsError for a URL that cannot be meant."""
         parts = urlsplit(url)
-        query = dict(parse_qsl(parts.query, keep_blank_values=True))
+        query = dict(parse_qsl(parts.query.replace("+", "%2B"), keep_blank_values=True))  # to libpq, + is no space
         shown = _shown(url)
         schema, pooler = query.get("schema", "relet"), query.get("pooler", "")
         if not _SCHEMA.fullmatch(schema):
@@ -86,7 +86,7 @@ class Address(msgspec.Struct, frozen=True):
             raise SettingsError(
                 f"Store URL {shown}: pooler={pooler!r}; use pooler=1 behind a transaction-mode pooler, 0 without."
             )
-        rest = urlencode({key: value for key, value in query.items() if key not in _OWN})
+        rest = urlencode({key: value for key, value in query.items() if key not in _OWN}, quote_via=quote)
         try:
             given = conninfo_to_dict(_written(parts._replace(query=rest)))
         except ProgrammingError as error:

@@ -1,15 +1,4 @@
-"""Jobs in a Django project's own database.
-
-    app = App(url("default"))                    # in a module that is imported after settings
-
-    with transaction.atomic():
-        order = Order.objects.create(…)
-        charge.enqueue(order.id)                 # written, and rolled back, with the order
-
-Nothing has to be registered: an enqueue inside `transaction.atomic()` of the alias whose database is the app's joins that
-transaction, and so does `task.options(tx=connection)`. Outside of an atomic block a job is written at once. SQLite files are
-opened by the standard library's sqlite3, as Django does.
-"""
+"""The store URL of an entry of DATABASES."""
 
 from __future__ import annotations
 
@@ -18,9 +7,10 @@ from pathlib import Path
 from typing import Any, cast
 from urllib.parse import quote, urlencode
 
-from django.db import connections  # pyright: ignore[reportMissingTypeStubs]  Django has none
+from django.db import connections
 
 from relet.errors import SettingsError
+from relet.store.foreign.place import libpq_keywords
 
 
 def url(alias: str = "default") -> str:
@@ -50,7 +40,6 @@ def _file(path: Path) -> str:
 
 
 def _postgres(settings: Mapping[str, Any]) -> str:
-    """By libpq's words, so that a socket directory as the host needs no care."""
-    words = {"host": "HOST", "port": "PORT", "user": "USER", "password": "PASSWORD"}
-    said = {word: str(settings[key]) for word, key in words.items() if settings.get(key)}
-    return f"postgresql:///{quote(str(settings['NAME']))}?{urlencode(said)}"
+    """By libpq's keywords, so that a socket directory as the host needs no care."""
+    keywords = libpq_keywords(settings)
+    return f"postgresql:///{quote(keywords.pop('dbname', ''), safe='')}?{urlencode(keywords, quote_via=quote)}"

@@ -1,0 +1,32 @@
+"""Relet as a Django app.
+
+    INSTALLED_APPS += ["relet.contrib.django"]
+    TASKS = {"default": {"BACKEND": "relet.contrib.django.Backend", "QUEUES": []}}
+    urlpatterns += [path("jobs/", include("relet.contrib.django.urls"))]
+
+Jobs are kept in the project's database, and an enqueue inside `transaction.atomic()` joins that transaction. `app` is the
+project's App. An App of your own, `App(url("default"))`, joins transactions too, and needs none of these settings.
+"""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from relet.contrib.django.database import url
+
+__all__ = ["Backend", "app", "jobs_of_test", "policy", "url"]
+
+# Imported on use: `Backend` needs django.tasks, which Django 5.2 lacks.
+_MODULES = {"Backend": "backend", "app": "project", "jobs_of_test": "project", "policy": "adoption"}
+
+if TYPE_CHECKING:
+    from relet.contrib.django.adoption import policy
+    from relet.contrib.django.backend import Backend
+    from relet.contrib.django.project import app, jobs_of_test
+else:
+
+    def __getattr__(name: str) -> object:
+        if name not in _MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)

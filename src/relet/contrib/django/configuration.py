@@ -1,0 +1,78 @@
+"""The setting RELET: where jobs are kept, which modules hold tasks, and any setting of Relet by its name."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, cast
+
+from django.conf import settings
+from django.db import DEFAULT_DB_ALIAS, connections
+from msgspec.structs import replace
+
+from relet.contrib.django.database import url
+from relet.errors import SettingsError
+from relet.job.nearest import nearest
+from relet.settings import Settings
+from relet.settings.setting import Given
+from relet.settings.table import BY_NAME
+from relet.store.foreign.place import StorePlace
+from relet.store.open import sqlite_file
+
+_OWN = ("database", "imports")
+
+
+def load() -> tuple[Settings, str | None]:
+    """Relet's settings, and the alias of the database that is the store, if one is. Raises SettingsError."""
+    written = _written()
+    found = Settings.load()
+    given = {key: Given(value, "settings.RELET") for key, value in written.items() if key not in _OWN}
+    alias = None
+    if "url" in written:
+        given["url"] = Given(_anchored(str(written["url"])), "settings.RELET")
+    elif "database" in written or found.source("url") == "default":
+        alias = written.get("database", DEFAULT_DB_ALIAS)
+        given["url"] = Given(_url_of(alias), f"settings.DATABASES[{alias!r}]")
+    found = replace(found, given={**found.given, **given}).override({})
+    return found, alias or _alias_of(found.url)
+
+
+def imports() -> Sequence[str]:
+    """Modules with tasks that a worker would not import otherwise. Raises SettingsError."""
+    names = _written().get("imports", ())
+    return [names] if isinstance(names, str) else names
+
+
+def _written() -> dict[str, Any]:
+    setting: object = getattr(settings, "RELET", {})
+    if not isinstance(setting, Mapping):
+        raise SettingsError('settings.RELET is not a dictionary. Write, for example, RELET = {"database": "default"}.')
+    items = cast("Mapping[object, Any]", setting).items()
+    written = {str(key).lower(): value for key, value in items if value not in (None, "")}
+    known = (*_OWN, *BY_NAME)
+    for key in written.keys() - known:
+        meant = nearest(key, known)
+        advice = f"Did you mean {meant!r}?" if meant else "It takes database, imports, and the settings of Relet."
+        raise SettingsError(f"settings.RELET has an unknown key {key!r}. {advice}")
+    if written.keys() >= {"url", "database"}:
+        raise SettingsError("settings.RELET has both 'url' and 'database'. Remove one of them.")
+    return written
+
+
+def _url_of(alias: str) -> str:
+    if alias not in connections:
+        raise SettingsError(f"settings.RELET names the database {alias!r}; DATABASES has {', '.join(connections)}.")
+    return url(alias)
+
+
+def _anchored(store: str) -> str:
+    """A relative file is below BASE_DIR: web server and worker may start in different directories."""
+    file = sqlite_file(store)
+    if file is None or file.is_absolute():
+        return store
+    return store.replace(":///", f":///{Path(getattr(settings, 'BASE_DIR', '.')).absolute()}/", 1)
+
+
+def _alias_of(store: str) -> str | None:
+    place = StorePlace(store)
+    return next((one.alias for one in connections.all() if place.is_django(one.vendor, one.settings_dict)), None)

@@ -1,0 +1,78 @@
+"""`manage.py relet …`: any command of `relet`, on this project."""
+
+from __future__ import annotations
+
+import os
+import sys
+from argparse import REMAINDER, ArgumentParser
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from typing import Any
+
+from django.core.management import BaseCommand, CommandError
+
+from relet.app.rehearsal import is_running
+from relet.cli import main
+from relet.contrib.django.project import app
+
+_APP = "relet.contrib.django.jobs:app"
+_INSTALLED = tuple(f"{prefix}{os.sep}lib" for prefix in (sys.prefix, sys.base_prefix))
+_CHECKED = ("worker", "up", "web", "doctor")
+"""Commands before which the system checks run. The others are for a quick look, and must work during an incident."""
+
+
+class Command(BaseCommand):
+    """Hands its arguments to `relet`."""
+
+    help = "Run jobs, and look at them: any command of `relet`, on this project."
+    requires_system_checks = ()
+
+    def run_from_argv(self, argv: list[str]) -> None:
+        """From a terminal. `--help`, `--version` and the exit status are Relet's."""
+        parser = ArgumentParser(add_help=False, allow_abbrev=False)
+        for applied in ("--settings", "--pythonpath"):  # by Django, before it looks for the command
+            parser.add_argument(applied)
+        parser.add_argument("--skip-checks", action="store_true")
+        options, words = parser.parse_known_args(argv[2:])
+        if words and words[0] in _CHECKED and not options.skip_checks:
+            try:
+                self.check()
+            except CommandError as error:
+                sys.exit(str(error))
+        sys.exit(_run(words))
+
+    def print_help(self, prog_name: str, subcommand: str) -> None:  # noqa: ARG002  Django's signature
+        main(["--help"])
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        parser.add_argument("args", nargs=REMAINDER)
+
+    def handle(self, *words: str, **options: Any) -> None:
+        """From `call_command`. Raises CommandError with the exit status."""
+        with redirect_stdout(options.get("stdout") or sys.stdout), redirect_stderr(options.get("stderr") or sys.stderr):
+            status = _run(words)
+        if status:
+            raise CommandError(f"relet {words[0]} ended with exit status {status}.", returncode=status)
+
+
+def _run(words: Sequence[str]) -> int:
+    if is_running():
+        app.rehearse()
+        with _environment(RELET_APP=_APP, RELET_URL=app.url):
+            return main(words)
+    # The processes of `relet up` do not start by manage.py, which may have added to the path.
+    added = [folder for folder in sys.path if folder and not folder.startswith(_INSTALLED)]
+    with _environment(RELET_APP=_APP, PYTHONPATH=os.pathsep.join(added)):
+        return main(words)
+
+
+@contextmanager
+def _environment(**variables: str) -> Generator[None]:
+    before = {name: os.environ[name] for name in variables if name in os.environ}
+    os.environ.update(variables)
+    try:
+        yield
+    finally:
+        for name in variables:
+            os.environ.pop(name, None)
+        os.environ.update(before)

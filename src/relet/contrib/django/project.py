@@ -1,0 +1,77 @@
+"""The App of the project. There is one a process, as there is one `django.conf.settings`; backends are made for each thread."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from relet.app import App
+from relet.app.rehearsal import is_running
+from relet.app.task import AnyTask, Task
+from relet.contrib.django import configuration
+from relet.errors import NotFound, UsageError
+from relet.settings import Settings
+from relet.store.port.records import Enqueued
+
+if TYPE_CHECKING:
+    from relet.contrib.django.testing import ProjectHarness
+
+
+class ProjectApp(App):
+    """An App that takes its settings from Django, and gives each test a store of its own."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.database: str | None = None
+        """The alias of the database that is its store, once its settings are read; None: the store is elsewhere."""
+        self.adopted: dict[str, Any] = {}
+        """Tasks declared by Django's `@task`, by name."""
+        self.harness: ProjectHarness | None = None
+        """That of the running test, once it has used the app."""
+
+    def task_of(self, task: Any) -> AnyTask:
+        """The Relet task behind a Django task, for batches, schedules, hooks and `.options(…)`. Raises NotFound."""
+        name: str = task.name if isinstance(task, Task) else task.module_path
+        if name not in self.tasks:
+            raise NotFound(f"Task {name} does not run on Relet. Check the BACKEND of its entry in settings.TASKS.")
+        return self.tasks[name]
+
+    def _load_settings(self) -> Settings:
+        settings, self.database = configuration.load()
+        return settings
+
+    def rehearse(self) -> None:
+        from relet.contrib.django.testing import ProjectHarness, at_end_of_test
+
+        if self._moved or self._is_of_test:
+            return
+        with self._rehearsal.lock.here():
+            if self.harness is None:
+                self.harness = ProjectHarness(self, self.task_of)
+                at_end_of_test(self._end_test)
+
+    def _end_test(self) -> None:
+        harness, self.harness = self.harness, None
+        if harness is not None:
+            harness.close()
+            self.shared.close()  # a test that began with a read has connected this to the harness's store
+
+    def follow(self, answers: Sequence[Enqueued]) -> None:
+        if self.harness is not None:
+            self.harness.catch_up()
+        if self.database is not None:
+            super().follow(answers)
+
+
+app = ProjectApp()
+
+
+def jobs_of_test() -> ProjectHarness:
+    """The harness that holds the jobs of the running test: `jobs_of_test().run_until_idle()`. Raises UsageError outside of
+    tests, and in one that has chosen another store."""
+    if not is_running():
+        raise UsageError("jobs_of_test() was called outside of a test. Call it in a test method or function.")
+    app.rehearse()
+    if app.harness is None:
+        raise UsageError("This test has moved the app to a store of its own. Use what relet_test(app) has returned.")
+    return app.harness

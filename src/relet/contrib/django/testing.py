@@ -1,0 +1,73 @@
+"""The harness of the project's App: made when a test first uses the app, and closed when that test ends."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Mapping
+from threading import main_thread
+from traceback import walk_stack
+from typing import Any
+
+from django.db.models.signals import post_migrate
+
+from relet.app import App
+from relet.app.handles import Job
+from relet.app.task import AnyTask
+from relet.clock import ManualClock
+from relet.job.duration import Duration
+from relet.testing.harness import Harness, When
+from relet.testing.looking import Result
+
+
+class ProjectHarness(Harness):
+    """A harness that takes Django's tasks as well as Relet's. Its clock starts at the present, as `timezone.now()` does."""
+
+    def __init__(self, app: App, task_of: Callable[[Any], AnyTask]) -> None:
+        super().__init__(app, clock=ManualClock(app.patience.now()))
+        self._task_of = task_of
+
+    def catch_up(self) -> None:
+        """Keep the clock from falling behind real time, by which the code under test computes `run_after`."""
+        self.clock.jump(max(0, self.app.patience.now() - self.clock.now()))
+
+    def enqueued(self, task: Any, /, **partial: Any) -> list[Job[Any]]:
+        return super().enqueued(self._task_of(task), **partial)
+
+    def assert_enqueued(self, task: Any, /, **partial: Any) -> Job[Any]:
+        return super().assert_enqueued(self._task_of(task), **partial)
+
+    def refute_enqueued(self, task: Any, /, **partial: Any) -> None:
+        super().refute_enqueued(self._task_of(task), **partial)
+
+    def result(self, task: Any, /, **partial: Any) -> Result[Any]:
+        return super().result(self._task_of(task), **partial)
+
+    def run_at_most(self, most: Mapping[Any, int]) -> int:
+        return super().run_at_most({self._task_of(task): count for task, count in most.items()})
+
+    def crash(self, task: Any, at: When = "mid") -> Job[Any]:
+        return super().crash(self._task_of(task), at)
+
+    def zombie(self, task: Any, for_: Duration = "3m") -> Job[Any]:
+        return super().zombie(self._task_of(task), for_)
+
+
+def at_end_of_test(end: Callable[[], None]) -> None:
+    """Call this when the running test ends; in `setUpTestData`, when its class does."""
+    # unittest has no hook for it. Async tests and live servers get here in another thread than the one that runs the test.
+    top = sys._current_frames()[main_thread().ident or 0]  # pyright: ignore[reportPrivateUsage]  documented all the same
+    for frame, _ in walk_stack(top):
+        name = frame.f_code.co_name
+        if name == "run" and frame.f_globals.get("__name__") == "unittest.case":
+            return frame.f_locals["self"].addCleanup(end)
+        if name == "setUpClass" and "cls" in frame.f_locals:
+            return frame.f_locals["cls"].addClassCleanup(end)
+    if "PYTEST_CURRENT_TEST" in os.environ and (plugin := sys.modules.get("relet.contrib.pytest_plugin")):
+        plugin.AFTER_TEST.callback(end)
+
+    def migrated(**_: object) -> None:
+        post_migrate.disconnect(dispatch_uid=__name__)
+        end()
+
+    return post_migrate.connect(migrated, weak=False, dispatch_uid=__name__)  # a data migration may have enqueued

@@ -1,0 +1,84 @@
+"""The dashboard and the HTTP API behind the site's login: `path("jobs/", include("relet.contrib.django.urls"))`."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from functools import lru_cache
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any
+
+from django.conf import global_settings, settings
+from django.contrib.auth import logout
+from django.contrib.auth.decorators import login_not_required
+from django.contrib.auth.views import redirect_to_login
+from django.core.exceptions import ImproperlyConfigured, PermissionDenied
+from django.db import connections, transaction
+from django.http import HttpRequest, HttpResponseBase
+from django.shortcuts import redirect
+from django.urls import NoReverseMatch, is_valid_path, path, reverse
+from django.views.decorators.csrf import csrf_exempt
+
+from relet.app.rehearsal import is_running
+from relet.contrib.django.bridge import Bridge, scope_of
+from relet.contrib.django.project import app
+from relet.contrib.django.visitors import visitor_of
+from relet.log import edge
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp
+
+_VISITOR = "relet.visitor"
+_FOR_PROGRAMS = ("api/", "hooks/", "metrics")
+"""These ask for a token or a signature themselves."""
+
+
+@csrf_exempt  # the dashboard checks a CSRF token of its own
+@login_not_required
+def dashboard(request: HttpRequest, rest: str = "") -> HttpResponseBase:
+    """Every request below the mount point."""
+    visitor = visitor_of(request)
+    if visitor is None and not rest.startswith(_FOR_PROGRAMS):
+        return _turn_away(request)
+    if is_running():
+        app.rehearse()
+    scope = {**scope_of(request, rest), _VISITOR: visitor}
+    response = _bridge(os.getpid()).answer(_site(os.getpid(), app.url), request, scope)
+    if rest == "sign-out" and response.status_code == 303:
+        logout(request)
+        return redirect(settings.LOGOUT_REDIRECT_URL or request.path.removesuffix(rest))
+    return response
+
+
+def _turn_away(request: HttpRequest) -> HttpResponseBase:
+    user: Any = getattr(request, "user", None)
+    if user is None or user.is_authenticated:
+        raise PermissionDenied("The dashboard needs the permission relet.view_jobs or relet.steer_jobs.")
+    login = settings.LOGIN_URL
+    if login == global_settings.LOGIN_URL and not is_valid_path(login):  # as in a new project
+        with suppress(NoReverseMatch):
+            login = reverse("admin:login")
+    return redirect_to_login(request.get_full_path(), login)
+
+
+@lru_cache(1)
+def _bridge(_pid: int) -> Bridge:
+    return Bridge()
+
+
+@lru_cache(1)
+def _site(_pid: int, _store: str) -> ASGIApp:
+    """Made anew after a fork, and for the store of each test."""
+    if not all(map(find_spec, ("starlette", "jinja2", "prometheus_client"))):
+        raise ImproperlyConfigured("The dashboard needs more packages: pip install 'relet[web]'")
+    from relet.web.site import make_site
+
+    return make_site(app, identify=lambda request: request.scope[_VISITOR], emit=edge(app.patience)).asgi
+
+
+# The dashboard has connections of its own. With ATOMIC_REQUESTS on SQLite they would wait for the request's lock.
+for _alias in connections:
+    dashboard = transaction.non_atomic_requests(_alias)(dashboard)
+
+app_name = "relet"
+urlpatterns = [path("", dashboard, name="dashboard"), path("<path:rest>", dashboard, name="dashboard")]

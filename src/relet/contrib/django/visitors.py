@@ -1,0 +1,21 @@
+"""Django's users as visitors of the dashboard."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.http import HttpRequest
+
+from relet.operations.visitor import Role, Visitor
+
+_ROLES = {"relet.steer_jobs": Role.OPERATOR, "relet.view_jobs": Role.VIEWER}
+
+
+def visitor_of(request: HttpRequest) -> Visitor | None:
+    """The logged-in user with their role; None: there is none, or they have neither permission."""
+    user: Any = getattr(request, "user", None)
+    if user is None or not user.is_active:
+        return None
+    granted = (role for permission, role in _ROLES.items() if user.has_perm(permission))
+    role = Role.ADMIN if getattr(user, "is_superuser", False) else next(granted, None)
+    return None if role is None else Visitor(str(user.get_username()), role, "browser")

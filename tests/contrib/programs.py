@@ -1,0 +1,74 @@
+"""Other people's programs, run as their users run them."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import httpx2
+
+from tests.support.waiting import until
+
+PATIENCE = 100
+
+
+class Folder:
+    """Where they run, with none of the variables of this test session."""
+
+    def __init__(self, path: Path, **variables: str) -> None:
+        self.path = path
+        ours = ("RELET_", "DJANGO_", "PYTEST_", "SENTRY_")
+        self.variables = {name: value for name, value in os.environ.items() if not name.startswith(ours)} | variables
+
+    def python(self, *words: str, status: int = 0) -> str:
+        """All that it prints."""
+        with self.running(*words) as process:
+            assert process.wait(PATIENCE) == status
+        return self._log.read_text()
+
+    @contextmanager
+    def running(self, *words: str) -> Iterator[subprocess.Popen[bytes]]:
+        self._log = log = self.path / f"{len([*self.path.glob('*.log')])}.log"
+        with log.open("wb") as out:
+            how = {"cwd": self.path, "env": self.variables, "stdout": out, "stderr": out, "start_new_session": True}
+            process = subprocess.Popen([sys.executable, *words], stdin=subprocess.DEVNULL, **how)
+        try:
+            yield process
+        finally:
+            process.terminate()
+            try:
+                process.wait(PATIENCE)
+            except subprocess.TimeoutExpired:
+                os.killpg(process.pid, signal.SIGKILL)
+                process.wait()
+            print(words, log.read_text())
+
+    @contextmanager
+    def serving(self, *words: str) -> Iterator[httpx2.Client]:
+        """A client of a server; PORT in its words stands for a free one."""
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            port = free.getsockname()[1]
+
+        def listens() -> bool:
+            assert server.poll() is None
+            with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
+                return True
+            return False
+
+        with self.running(*(word.replace("PORT", str(port)) for word in words)) as server:
+            until(listens, PATIENCE, 0.1)
+            # No connection is used twice: servers close theirs after an error, and after some idle seconds.
+            how = {
+                "timeout": PATIENCE,
+                "follow_redirects": True,
+                "trust_env": False,
+                "headers": {"connection": "close"},
+            }
+            with httpx2.Client(base_url=f"http://127.0.0.1:{port}", **how) as client:
+                yield client

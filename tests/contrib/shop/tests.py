@@ -1,0 +1,229 @@
+"""The project's own tests, run by `manage.py test` and by pytest-django."""
+
+import json
+import re
+from contextlib import suppress
+from datetime import timedelta
+from io import StringIO
+from uuid import uuid4
+
+import pytest
+from django.contrib.auth.models import Permission, User
+from django.core.management import CommandError, call_command
+from django.db import transaction
+from django.test import Client, SimpleTestCase, TestCase, TransactionTestCase
+from django.utils import timezone
+from shop import tasks
+from shop.models import Order
+
+from relet.contrib.django import app, jobs_of_test, policy
+from relet.contrib.django.checks import check_store
+from relet.contrib.django.framework import exceptions, signals
+from relet.errors import DefinitionError, JobCancelled
+
+
+def ended(result):
+    jobs_of_test().run_until_idle(skip_ahead=True)
+    result.refresh()
+    return result
+
+
+class Backend(TestCase):
+    def test_a_task_sees_the_rows_of_the_test(self):
+        result = tasks.charge.enqueue(Order.objects.create().pk)
+        assert (result.status, result.attempts, result.started_at) == ("READY", 0, None)
+        assert ended(result).return_value == 1
+        assert result.enqueued_at <= result.started_at <= result.finished_at <= timezone.now()
+        assert ended(tasks.count.enqueue()).return_value == 1
+        assert Order.objects.get().state == "paid"
+
+    def test_a_result_has_the_arguments_and_options_that_were_given(self):
+        for args, kwargs in (([1, "x"], {}), ([1], {"state": "x"}), ([], {"order_id": 1})):
+            made = tasks.charge.using(priority=-7, queue_name="other").enqueue(*args, **kwargs)
+            read = tasks.charge.get_result(made.id)
+            assert (read.args, read.kwargs, read.task) == (args, kwargs, made.task)
+
+    def test_values_follow_djangos_rules(self):
+        result = ended(tasks.echo.enqueue((1, b"a"), args={1: None}))
+        assert result.return_value == [[[1, "a"]], {"args": {"1": None}}]
+        for args in ((Order(),), (timezone.now(),), ()):
+            with pytest.raises(TypeError):
+                tasks.charge.enqueue(*args)
+        jobs_of_test().refute_enqueued(tasks.charge)
+        assert ended(tasks.unstorable.enqueue()).errors[0].exception_class is TypeError
+
+    def test_the_default_priority_is_that_of_other_jobs(self):
+        assert app.job(tasks.echo.enqueue().id).info().priority == tasks.ship.enqueue(1).info().priority
+
+    def test_run_after_holds_with_and_without_time_zones(self):
+        tasks.echo.using(run_after=timezone.now() + timedelta(hours=1)).enqueue()
+        with self.settings(USE_TZ=False, TIME_ZONE="Asia/Tokyo"):
+            result = tasks.echo.using(run_after=timezone.now() + timedelta(hours=1)).enqueue()
+            assert result.enqueued_at <= timezone.now()
+        assert [jobs_of_test().play("59m"), jobs_of_test().play("1m")] == [0, 2]
+
+    def test_a_failure_is_not_retried(self):
+        result = ended(tasks.fail.enqueue(404))
+        assert (result.status, result.attempts) == ("FAILED", 1)
+        assert result.errors[0].exception_class_path == "shop.models.Order.DoesNotExist"
+        assert "Order.objects.get" in result.errors[0].traceback
+
+    def test_a_policy_adds_retries_and_a_unique_key(self):
+        result = tasks.flaky.enqueue("a")
+        assert tasks.flaky.enqueue(key="a").id == result.id
+        assert ended(result).return_value == ["builtins.OSError"] * 2
+        assert result.attempts == 3
+
+    def test_signals_tell_each_start_and_one_end_and_cannot_fail_the_job(self):
+        seen = []
+
+        def hear(task_result, **_):
+            seen.append((task_result.status, Order.objects.count()))
+            assert task_result.status == "READY"
+
+        for signal in (signals.task_enqueued, signals.task_started, signals.task_finished):
+            signal.connect(hear)
+            self.addCleanup(signal.disconnect, hear)
+        for task, args, runs, end in (
+            (tasks.flaky, ["a"], 3, "SUCCESSFUL"),
+            (tasks.count, [], 1, "SUCCESSFUL"),
+            (tasks.fail, [404], 1, "FAILED"),
+        ):
+            seen.clear()
+            assert ended(task.enqueue(*args)).status == end
+            assert seen == [(status, 0) for status in ("READY", *["RUNNING"] * runs, end)]
+
+    def test_a_cancelled_job_has_failed(self):
+        result = tasks.echo.enqueue()
+        app.jobs.prioritize(result.id, 5000)
+        app.cancel(result.id)
+        assert (ended(result).status, result.errors[0].exception_class) == ("FAILED", JobCancelled)
+
+    def test_a_crash_does_not_use_up_the_attempt(self):
+        result = tasks.echo.enqueue()
+        jobs_of_test().crash(tasks.echo, "claim")
+        assert (ended(result).status, result.errors) == ("SUCCESSFUL", [])
+
+    def test_other_ids_have_no_result(self):
+        for wrong in ("", "7", uuid4(), tasks.ship.enqueue(1).id):
+            with pytest.raises(exceptions.TaskResultDoesNotExist):
+                tasks.echo.get_result(wrong)
+
+    async def test_async_code_enqueues_and_reads(self):
+        result = await tasks.echo.aenqueue(1)
+        assert (await tasks.echo.aget_result(result.id)).args == [1]
+
+    def test_relets_own_calls_take_a_django_task(self):
+        echo = app.task_of(tasks.echo)
+        assert echo.run_now(1).result == [[1], {}]
+        job = echo.options(delay="1h").enqueue(2)
+        assert ended(tasks.echo.get_result(job.id)).return_value == [[2], {}]
+
+    def test_a_misplaced_policy_is_refused(self):
+        with pytest.raises(DefinitionError, match="below @task"):
+            policy(retry=2)(tasks.echo)
+        with pytest.raises(DefinitionError, match="queue_name"):
+            policy(queue="a")
+
+
+class Transactions(TestCase):
+    @classmethod
+    def setUpTestData(cls):
+        tasks.echo.enqueue()
+
+    def test_jobs_go_with_their_rows(self):
+        with suppress(RuntimeError), transaction.atomic():
+            tasks.charge.enqueue(0)
+            raise RuntimeError
+        with suppress(RuntimeError):
+            self.client.get("/order?fail")
+        self.client.get("/order")
+        jobs_of_test().assert_enqueued(tasks.charge, order_id=Order.objects.get().pk)
+        assert [job.task for job in app.jobs.list()] == ["shop.tasks.charge", "shop.tasks.echo"]
+
+    test_and_so_in_the_next_test = test_jobs_go_with_their_rows
+
+
+def begins_clean_and_leaves_a_mess(_self=None):
+    assert app.jobs.list() == []
+    tasks.echo.enqueue()
+    tasks.echo.using(run_after=timezone.now() + timedelta(hours=1)).enqueue()
+    assert jobs_of_test().run_until_idle() == 1
+    jobs_of_test().advance("2h")
+    app.queues["default"].pause()
+
+
+class WithoutDatabase(SimpleTestCase):
+    test_one = test_two = begins_clean_and_leaves_a_mess
+
+
+class WithCommits(TransactionTestCase):
+    test_one = test_two = begins_clean_and_leaves_a_mess
+
+
+test_a_function_of_pytest = test_another_one = begins_clean_and_leaves_a_mess
+
+
+class Commands(TestCase):
+    def test_call_command_sees_the_jobs_of_the_test(self):
+        result, out = tasks.echo.enqueue(), StringIO()
+        call_command("relet", "jobs", "ls", "--json", stdout=out, stderr=StringIO())
+        assert result.id in out.getvalue()
+        with pytest.raises(CommandError, match="exit status 3"):
+            call_command("relet", "jobs", "show", str(uuid4()), stderr=StringIO())
+
+    def test_djangos_commands_pass_over_the_model(self):
+        call_command("makemigrations", "--check", stdout=StringIO())
+        call_command("dumpdata", "--all", "relet", stdout=(out := StringIO()))
+        assert json.loads(out.getvalue()) == []
+
+    def test_checks_name_what_is_wrong(self):
+        for setting, said in (
+            ({"databse": "default"}, "Did you mean 'database'"),
+            ({"database": "jobs"}, "DATABASES has default"),
+            ({"database": "default", "URL": "sqlite:///x.db"}, "both"),
+            ({"slots": "many"}, "settings.RELET"),
+            ({"url": "redis://localhost"}, "redis"),
+            ("sqlite:///x.db", "not a dictionary"),
+        ):
+            with self.settings(RELET=setting):
+                assert said in check_store()[0].msg
+        with self.modify_settings(INSTALLED_APPS={"remove": "relet.contrib.django"}):
+            assert tasks.echo.get_backend().check()[0].id == "relet.E002"
+
+
+class Dashboard(TestCase):
+    def browser(self, *permissions, **fields):
+        user = User.objects.create(username=uuid4().hex, is_staff=True, **fields)
+        user.user_permissions.set(Permission.objects.filter(codename__in=permissions))
+        client = Client(enforce_csrf_checks=True)
+        client.force_login(user)
+        return client
+
+    def csrf(self, client):
+        return re.search(r'name="csrf" value="(\w+)"', client.get("/jobs/", follow=True).text)[1]
+
+    def test_strangers_are_sent_to_the_login(self):
+        assert self.client.get("/jobs/").url == "/admin/login/?next=/jobs/"
+        for path in ("api/v1/jobs", "metrics"):
+            assert self.client.get(f"/jobs/{path}").status_code == 401
+        assert self.browser().get("/jobs/").status_code == 403
+
+    def test_permissions_are_roles(self):
+        path = f"/jobs/api/v1/jobs/{tasks.echo.enqueue().id}/cancel"
+        viewer, operator, admin = self.browser("view_jobs"), self.browser("steer_jobs"), self.browser(is_superuser=True)
+        for client, csrf, status in ((viewer, True, 403), (operator, False, 403), (operator, True, 200)):
+            headers = {"x-relet-csrf": self.csrf(client) if csrf else ""}
+            assert client.post(path, {}, "application/json", headers=headers).status_code == status
+        assert [one.get("/jobs/api/v1/tokens").status_code for one in (operator, admin)] == [403, 200]
+
+    def test_the_admin_leads_there(self):
+        assert "/admin/relet/dashboard/" not in self.browser().get("/admin/").text
+        viewer = self.browser("view_jobs")
+        assert "/admin/relet/dashboard/" in viewer.get("/admin/").text
+        assert viewer.get("/admin/relet/dashboard/").url == "/jobs/"
+
+    def test_signing_out_ends_djangos_session(self):
+        client = self.browser("view_jobs")
+        client.post("/jobs/sign-out", {"csrf": self.csrf(client)})
+        assert client.get("/jobs/").url.startswith("/admin/login/")
