@@ -22,6 +22,7 @@ LIKE = {"schedules": "routines"}
 """Commands of which most verbs do the same as those of another."""
 MORE = {
     "worker": " Each of the [settings](settings.md) is a flag of it, too: `turn_size` is `--turn-size`, and `-q` is `--queues`."
+    " `--help-all` lists them."
 }
 _EXIT_WORDS = {
     Exit.OK: "done; for a worker: it has ended, and what it ran has, too",
@@ -62,6 +63,7 @@ def command_line() -> str:
         """
         Data goes to stdout, talk goes to stderr. Colours are left out where stdout is no terminal, with `NO_COLOR`, and with
         `TERM=dumb`. A job can be named by the first digits of its id (at least four), if they are of one job only.
+        Wherever there is `ls`, `list` does the same.
 
         Which App: `-A module:attribute`, then `RELET_APP`, then `app` in `pyproject.toml` or `relet.toml`, then the only App
         in `app.py`, `tasks.py`, `main.py` or `<package>/tasks.py`. The command says which rule it used. Which store: `--url`,
@@ -164,7 +166,8 @@ def _verbs(parser: ArgumentParser) -> Iterator[tuple[str, ArgumentParser]]:
     for action in parser._actions:
         choices: object = action.choices
         if isinstance(choices, dict):  # that of verbs alone has them by name
-            yield from cast("dict[str, ArgumentParser]", choices).items()
+            verbs = cast("dict[str, ArgumentParser]", choices)
+            yield from ((name, verb) for name, verb in verbs.items() if verb.prog.endswith(f" {name}"))  # no aliases
 
 
 def _leaves(name: str, parser: ArgumentParser) -> Iterator[tuple[str, ArgumentParser]]:

@@ -38,7 +38,7 @@ def test_every_command_has_its_arguments_described() -> None:
         (["completion", "tcsh"], ["no 'tcsh'", "There are: bash, zsh."]),
         (["jobs", "ls", "--workload", "x"], ["no flag '--workload'"]),
         (["calendar"], ["no 'calendar'", "There are: demo, init"]),
-        (["jobs", "list"], ["no 'list'", "Did you mean 'ls'?"]),
+        (["jobs", "remove"], ["no 'remove'", "Did you mean 'rm'?"]),
         (["dead", "delete", "x"], ["no 'delete'", "Did you mean 'rm'?"]),
         (["logs"], ["no 'logs'", "Did you mean 'relet up logs'?"]),
         (["retry", "x"], ["no 'retry'", "Did you mean 'relet dead retry'?"]),
@@ -103,7 +103,7 @@ def test_what_is_looked_for_at_the_top_leads_to_a_command_that_is_there(cli: Cli
 
 
 def test_the_help_of_a_worker_begins_with_what_people_need(cli: Cli) -> None:
-    said = cli("worker", "--help").out.partition("what most people need")[2]
+    said = cli("worker", "--help-all").out.partition("what most people need")[2]
     assert said.index("--app") < said.index("--slots") < said.index("--heartbeat")
 
 
@@ -122,3 +122,17 @@ def test_help_imports_neither_store_nor_command() -> None:
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=30, check=True)
     assert done.stderr.strip() == "[]"
+
+
+def test_the_help_of_a_worker_is_short_and_says_where_the_rest_is(cli: Cli) -> None:
+    short = cli("worker", "--help").out
+    assert len(short.splitlines()) <= 40
+    assert "--help-all" in short
+    assert "--turn-size" not in short
+    assert "--turn-size" in cli("worker", "--help-all").out
+
+
+@pytest.mark.parametrize("noun", ["jobs", "dead", "queues", "workers", "routines", "tokens"])
+def test_list_is_ls(cli: Cli, noun: str) -> None:
+    listed = cli(noun, "list", "--help")
+    assert (listed.status, listed.out) == (0, cli(noun, "ls", "--help").out)

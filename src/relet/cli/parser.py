@@ -37,6 +37,23 @@ class Parser(argparse.ArgumentParser):
     names_app = False
     """A word that is too much is probably the App."""
 
+    rare: Arguments | None = None
+    """The group of flags that `--help` leaves out."""
+
+    def add_rare_group(self, title: str) -> Arguments:
+        """A group that only `--help-all` shows."""
+        self.add_argument("--help-all", action=_HelpAll, nargs=0, dest="help", help=f"also show {title}")
+        self.rare = self.add_argument_group(title)
+        return self.rare
+
+    def format_help(self, *args: Any, **kwargs: Any) -> str:
+        groups = self._action_groups
+        self._action_groups = [group for group in groups if group is not self.rare]
+        try:
+            return super().format_help(*args, **kwargs)
+        finally:
+            self._action_groups = groups
+
     def runs(self, run: Run) -> Parser:
         """Make `run` what this parser's command does."""
         self.set_defaults(run=run, leaf=self)
@@ -80,6 +97,13 @@ class Parser(argparse.ArgumentParser):
         self.exit(2, "\n  ".join(lines) + "\n")
 
 
+class _HelpAll(argparse.Action):
+    def __call__(self, parser: Any, *_args: Any, **_kwargs: Any) -> None:
+        parser.rare = None
+        parser.print_help()
+        parser.exit()
+
+
 _ALIKE = {
     "add": ("upsert", "create", "set"),
     "create": ("add",),
@@ -87,7 +111,6 @@ _ALIKE = {
     "describe": ("show",),
     "get": ("show",),
     "info": ("show",),
-    "list": ("ls",),
     "new": ("add", "create"),
     "remove": ("rm",),
     "run": ("trigger",),
@@ -114,7 +137,10 @@ class Verbs:
 
     def add(self, name: str, sentence: str) -> Parser:
         """One more, with its line of help."""
-        return self._action.add_parser(name, help=sentence, sentence=sentence[:1].upper() + sentence[1:] + ".")
+        aliases = ["list"] if name == "ls" else []
+        return self._action.add_parser(
+            name, aliases=aliases, help=sentence, sentence=sentence[:1].upper() + sentence[1:] + "."
+        )
 
 
 def printable(text: str) -> str:

@@ -56,7 +56,7 @@ def configure(parser: Parser) -> None:
     usual = parser.add_argument_group(
         "what most people need", "each also as a variable (RELET_SLOTS=20) or in relet.toml"
     )
-    others = parser.add_argument_group("all other settings", "the same")
+    others = parser.add_rare_group("all other settings")
     short = {"app": ["-A"], "queues": ["-q"]}
     for row in sorted(table(), key=lambda row: USUAL.index(row.name) if row.name in USUAL else len(USUAL)):
         group = usual if row.name in USUAL else others
