@@ -1,0 +1,105 @@
+"""Failed jobs as events in Sentry.
+
+    sentry_sdk.init(dsn=…)          # in the module of the app, which child processes import too
+    instrument(app)
+
+An error is captured where it is raised. A job can also die without one that a hook could see: by a timeout, a killed child,
+arguments that no longer fit. So a captured error gets a note, which is stored with its stack, and each dead letter without that
+note is sent as a message.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from functools import partial
+from threading import current_thread, main_thread
+from typing import TYPE_CHECKING, Any, Literal
+
+import sentry_sdk
+
+from relet.app import App
+from relet.app.hooks import Hook
+from relet.context import Context
+from relet.errors import LeaseLost, UsageError, Verdict
+from relet.job.cause import cause_key
+from relet.job.raised import leaves
+from relet.records import DeadJob
+from relet.records.record import data_of
+from relet.records.shown import hidden, shown
+from relet.store.connections.within import RUNNING
+
+if TYPE_CHECKING:
+    from sentry_sdk.types import Event, Hint
+
+_NOTE = "Handed to Sentry"
+
+
+def instrument(app: App, *, when: Literal["dead", "failed"] = "dead") -> None:
+    """Send one event for each job that dies; with `when="failed"`, also for each error that is retried.
+
+    Call it before a worker starts. Called again, it only changes `when`. Raises UsageError."""
+    if when not in ("dead", "failed"):
+        raise UsageError(f"instrument(when={when!r}): use 'dead' or 'failed'.")
+
+    def sentry(ctx: Context) -> Generator[None]:
+        with sentry_sdk.isolation_scope() as scope:
+            _label(scope, ctx.task, queue=ctx.queue, job=ctx.job_id, attempt=ctx.attempt, claim=ctx.epoch)
+            if _sends_arguments() and (claim := getattr(RUNNING.get(), "claim", None)):
+                scope.set_context("relet", {"arguments": hidden(data_of(claim.args))})
+            try:
+                yield
+            except BaseException as error:
+                if not ctx.cancelled and _is_error(error) and (when == "failed" or ctx.is_final(error)):
+                    _capture(error)
+                raise
+
+    hook = Hook(sentry, takes_context=True)
+    others = [one for one in app.around.runs if one.name != hook.name]
+    if len(others) == len(app.around.runs):
+        app.on_dead()(_report_dead)
+        sentry_sdk.get_global_scope().add_event_processor(partial(_drop_log_of_death, app))
+    app.around.runs[:] = [hook, *others]  # outermost: other hooks may fail, or turn an error into a verdict
+
+
+def _label(scope: sentry_sdk.Scope, task: str, **tags: object) -> None:
+    scope.clear_breadcrumbs()
+    scope.set_transaction_name(task, "task")
+    scope.set_tags({f"relet.{name}": str(value) for name, value in {"task": task, **tags}.items()})
+
+
+def _sends_arguments() -> bool:
+    """By the option that Sentry's own integrations for queues obey, which has changed with version 3."""
+    options = sentry_sdk.get_client().options
+    collection: dict[str, Any] = options.get("data_collection") or {}
+    return bool(collection.get("queues", options.get("send_default_pii")))
+
+
+def _is_error(error: BaseException) -> bool:
+    return not any(isinstance(one, (Verdict, LeaseLost)) for one in leaves(error))
+
+
+def _capture(error: BaseException) -> None:
+    if not sentry_sdk.is_initialized():
+        return
+    event_id = sentry_sdk.capture_exception(error)
+    error.add_note(f"{_NOTE} as event {event_id}." if event_id else f"{_NOTE}.")
+    if current_thread() is main_thread():  # a child process, which may be killed at any time from now on
+        sentry_sdk.flush()
+
+
+def _report_dead(letter: DeadJob) -> None:
+    if _NOTE in letter.stack:
+        return
+    safe = shown(letter)
+    with sentry_sdk.isolation_scope() as scope:
+        _label(scope, letter.task, queue=letter.queue, job=letter.id, attempt=letter.attempts, claim=letter.claims)
+        arguments = {"arguments": safe["args"]} if _sends_arguments() else {}
+        scope.set_context("relet", {"reason": letter.reason, "stack": safe["stack"], **arguments})
+        fingerprint = ["relet", cause_key(letter.task, letter.error)]
+        sentry_sdk.capture_message(f"{letter.task} is dead: {safe['error']}", "error", fingerprint=fingerprint)
+
+
+def _drop_log_of_death(app: App, event: Event, hint: Hint) -> Event | None:
+    """Sentry's logging integration would report the same death again, from the worker's log."""
+    logged: dict[str, Any] = getattr(hint.get("log_record"), "relet", {})
+    return None if logged.get("event") in ("job.dead", "job.abandoned") and logged.get("task") in app.tasks else event

@@ -1,0 +1,85 @@
+"""The real sentry-sdk beside a real worker, with a transport that writes into a file."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from relet import App
+from tests.contrib.programs import PATIENCE, Folder
+from tests.support.waiting import until
+
+TASKS = """
+import asyncio, json, os, signal, threading
+import sentry_sdk
+from relet import App, Cancel, Context, Reject, Retry, Snooze
+from relet.contrib.sentry import instrument
+
+class IntoFile(sentry_sdk.transport.Transport):
+    def capture_envelope(self, envelope):
+        if event := envelope.get_event():
+            with open("events.jsonl", "ab", buffering=0) as out:
+                out.write(json.dumps(event).encode() + b"\\n")
+
+when = os.environ["WHEN"]
+wanted = when == "failed"
+privacy = {"send_default_pii": wanted} if sentry_sdk.VERSION < "3" else {"data_collection": {"queues": wanted}}
+sentry_sdk.init(transport=IntoFile, auto_enabling_integrations=False, **privacy)
+app = App("sqlite:///jobs.db")
+instrument(app)
+instrument(app, when=when)
+
+def fail(password: str = ""): raise ValueError("no")
+def block(): threading.Event().wait()
+app.task(name="raises", retry=Retry(2, first=0))(fail)
+app.task(name="misfit")(fail)
+app.task(name="child_raises", retry=1, executor="process")(fail)
+app.task(name="thread_hangs", retry=1, timeout="50ms")(block)
+app.task(name="child_hangs", retry=1, timeout="50ms", executor="process")(block)
+
+@app.task(name="times_out", retry=1, timeout="50ms")
+async def wait(): await asyncio.Event().wait()
+@app.task(name="child_killed", retry=1, executor="process")
+def die(): os.kill(os.getpid(), signal.SIGKILL)
+@app.task(name="rejects")
+def reject(): raise Reject("never")
+@app.task(name="no_error")
+def snooze(ctx: Context): raise Snooze(0) if ctx.epoch == 1 else Cancel()
+"""
+
+
+def events_of(folder: Path, when: str, **jobs: dict[str, Any]) -> dict[str, list[Any]]:
+    (folder / "tasks.py").write_text(TASKS)
+    with App(f"sqlite:///{folder}/jobs.db") as app:
+        made = [app.enqueue_by_name(name, arguments) for name, arguments in jobs.items()]
+        with Folder(folder, WHEN=when).running("-m", "relet", "worker", "--cancel-grace", "100ms") as worker:
+            until(lambda: worker.poll() or all(job.state.ended for job in made), PATIENCE, 0.1)
+    found = defaultdict(list)
+    for event in map(json.loads, (folder / "events.jsonl").read_text().splitlines()):
+        # A loaded machine may make the worker log errors of its own, which name no task.
+        if task := event.get("tags", {}).get("relet.task") or event.get("extra", {}).get("relet", {}).get("task"):
+            found[task].append(event)
+    return found
+
+
+@pytest.mark.slow
+def test_each_kind_of_death_is_reported_once(tmp_path: Path) -> None:
+    kinds = ("raises", "child_raises", "thread_hangs", "child_hangs", "times_out", "child_killed", "rejects")
+    deaths = {kind: {} for kind in kinds} | {"misfit": {"other": 1}}
+    found = events_of(tmp_path, "dead", **deaths, no_error={})
+    assert {task: len(events) for task, events in found.items()} == dict.fromkeys(deaths, 1)
+    assert {task for task, (event,) in found.items() if "exception" in event} == {"raises", "child_raises"}
+    assert len({str(event["fingerprint"]) for (event,) in found.values() if "message" in event}) == 6
+    assert not any("arguments" in event["contexts"].get("relet", {}) for (event,) in found.values())
+
+
+def test_each_failed_run_is_reported_on_request_with_redacted_arguments(tmp_path: Path) -> None:
+    ((task, events),) = events_of(tmp_path, "failed", raises={"password": "hunter2"}, no_error={}).items()
+    assert [(event["transaction"], event["tags"]["relet.attempt"]) for event in events] == [(task, "1"), (task, "2")]
+    assert events[0]["contexts"]["relet"]["arguments"]["password"] != "hunter2"
+    with App(f"sqlite:///{tmp_path}/jobs.db") as app:
+        assert events[1]["event_id"] in app.dead.list()[0].stack
