@@ -80,6 +80,7 @@ INTERNAL = {
             "asubmit_batch",
             "left_by_parents",
             "keep_at",
+            "warn_on_loop",
             "try_out",
             "context_of",
             "moved",

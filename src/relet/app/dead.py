@@ -49,6 +49,12 @@ class Dead:
         said = {**_said(query), "before": None if before is None else as_uuid(before), "counted": False}
         return do(self._app, dead.ls, **said, limit=min(limit, LONGEST_PAGE)).dead if limit > 0 else []
 
+    async def alist(
+        self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[DeadQuery]
+    ) -> list[DeadJob]:
+        """`list` from async code."""
+        return await self._app.threads.run(lambda: self.list(limit=limit, before=before, **query))
+
     def walk(self, **query: Unpack[DeadQuery]) -> Iterator[DeadJob]:
         """All of them, page by page."""
         before: UUID | None = None

@@ -61,7 +61,7 @@ class Produces(Declares, Moves):
         """Enqueue one call: what `task.enqueue` does."""
         task = call.task
         if task.tx is None:
-            self._warn_on_loop(f"{task.name}.enqueue()", f"{task.name.rpartition('.')[2]}.aenqueue(…)", 4)
+            self.warn_on_loop(f"{task.name}.enqueue()", f"{task.name.rpartition('.')[2]}.aenqueue(…)", 4)
         return self._submit([call], task.tx)[0]
 
     async def asubmit(self, call: Call[R]) -> Job[R]:
@@ -76,7 +76,7 @@ class Produces(Declares, Moves):
         listed = checked(self, calls)
         tx = _one_tx(listed, tx)
         if tx is None:
-            self._warn_on_loop("app.enqueue_many()", "app.aenqueue_many(…)", 3)
+            self.warn_on_loop("app.enqueue_many()", "app.aenqueue_many(…)", 3)
         return self._submit(listed, tx)
 
     async def aenqueue_many(self, calls: Iterable[Call[R]], *, tx: object | None = None) -> list[Job[R]]:
@@ -297,7 +297,8 @@ class Produces(Declares, Moves):
             return given if kind_of(given) == "apsw" else None
         return given if given is not None else open_atomic(lambda: self.transactions.place)
 
-    def _warn_on_loop(self, said: str, better: str, level: int) -> None:
+    def warn_on_loop(self, said: str, better: str, level: int) -> None:
+        """Warn, once, if an event loop runs in this thread."""
         if self._warned_on_loop or not loop_runs_here():
             return
         self._warned_on_loop = True

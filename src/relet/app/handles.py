@@ -76,6 +76,10 @@ class Reader(Steered, Protocol):
         """The real clock: a wait takes real time, also where the store's clock is a manual one."""
         ...
 
+    def warn_on_loop(self, said: str, better: str, level: int) -> None:
+        """Warn, once, if an event loop runs in this thread."""
+        ...
+
 
 class Job(JobAdvice, Generic[R_co]):
     """One job. Cheap: it reads the store only when asked."""
@@ -108,17 +112,24 @@ class Job(JobAdvice, Generic[R_co]):
     @property
     def state(self) -> State:
         """Where the job stands now. Raises NotFound."""
+        self._app.warn_on_loop("job.state", "job.ainfo()", 3)
         return self._row().state
 
     @property
     def progress(self) -> Progress | None:
         """What it last said about how far it is, while it runs; None: nothing. Raises NotFound."""
+        self._app.warn_on_loop("job.progress", "job.ainfo()", 3)
         row = self._row()
         return None if row.percent is None else Progress(row.percent, row.message or "")
 
     def info(self) -> JobInfo:
         """Everything about it, read once. Raises NotFound."""
+        self._app.warn_on_loop("job.info()", "job.ainfo()", 3)
         return JobInfo.of(self._row())
+
+    async def ainfo(self) -> JobInfo:
+        """`info` from async code."""
+        return await self._app.threads.run(self.info)
 
     @property
     def attempts(self) -> list[AttemptInfo]:

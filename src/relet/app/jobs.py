@@ -53,6 +53,12 @@ class Jobs:
         """A page of jobs, newest first. `before` is the id of the last one seen."""
         return [*self._found(query, None if before is None else as_uuid(before), limit)]
 
+    async def alist(
+        self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[JobQuery]
+    ) -> list[JobInfo]:
+        """`list` from async code."""
+        return await self._app.threads.run(lambda: self.list(limit=limit, before=before, **query))
+
     def walk(self, **query: Unpack[JobQuery]) -> Iterator[JobInfo]:
         """All of them, page by page."""
         return self._found(query)

@@ -10,7 +10,7 @@ from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from relet.web.paths import sent_path
+from relet.web.paths import sent_path, with_mount_point
 from relet.web.problem import MEDIA_TYPE, Problem, too_large
 
 TOLD = "relet.told"
@@ -69,6 +69,7 @@ class Door:
         if problem := self._refusal(headers):
             await _told(problem, scope, receive, with_headers)
             return
+        scope = with_mount_point(scope)
         scope = {**scope, "path": sent_path(scope)}
         try:
             with self._within(headers):

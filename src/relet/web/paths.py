@@ -14,6 +14,16 @@ def cookie_path(request: Request) -> str:
     return request.scope.get("root_path", "") or "/"
 
 
+def with_mount_point(scope: Scope) -> Scope:
+    """Litestar takes the mount point out of `path`, adds a slash, and gives no `root_path`; `raw_path` still has it all."""
+    if "litestar_app" not in scope or not scope.get("raw_path"):
+        return scope
+    raw: bytes = scope["raw_path"].partition(b"?")[0]
+    whole = unquote(raw.decode("latin-1"))
+    root = whole.rstrip("/").removesuffix(scope["path"].strip("/")).rstrip("/")
+    return {**scope, "path": whole, "raw_path": raw, "root_path": root}
+
+
 def sent_path(scope: Scope) -> str:
     """The path of a request with its names encoded, as it was sent: a slash within a name is none between names. What an
     application around us has taken of it stays as that has read it."""
