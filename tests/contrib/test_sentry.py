@@ -28,7 +28,7 @@ class IntoFile(sentry_sdk.transport.Transport):
 when = os.environ["WHEN"]
 wanted = when == "failed"
 privacy = {"send_default_pii": wanted} if sentry_sdk.VERSION < "3" else {"data_collection": {"queues": wanted}}
-sentry_sdk.init(transport=IntoFile, auto_enabling_integrations=False, **privacy)
+sentry_sdk.init(transport=IntoFile(), auto_enabling_integrations=False, **privacy)
 app = App("sqlite:///jobs.db")
 instrument(app)
 instrument(app, when=when)

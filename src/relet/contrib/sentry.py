@@ -79,7 +79,7 @@ def _is_error(error: BaseException) -> bool:
 
 
 def _capture(error: BaseException) -> None:
-    if not sentry_sdk.is_initialized():
+    if sentry_sdk.get_client().transport is None:  # no DSN, or no `init` in this process
         return
     event_id = sentry_sdk.capture_exception(error)
     error.add_note(f"{_NOTE} as event {event_id}." if event_id else f"{_NOTE}.")

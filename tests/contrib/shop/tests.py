@@ -200,9 +200,6 @@ class Dashboard(TestCase):
         client.force_login(user)
         return client
 
-    def csrf(self, client):
-        return re.search(r'name="csrf" value="(\w+)"', client.get("/jobs/", follow=True).text)[1]
-
     def test_strangers_are_sent_to_the_login(self):
         assert self.client.get("/jobs/").url == "/admin/login/?next=/jobs/"
         for path in ("api/v1/jobs", "metrics"):
@@ -210,11 +207,18 @@ class Dashboard(TestCase):
         assert self.browser().get("/jobs/").status_code == 403
 
     def test_permissions_are_roles(self):
-        path = f"/jobs/api/v1/jobs/{tasks.echo.enqueue().id}/cancel"
+        job = tasks.echo.enqueue().id
         viewer, operator, admin = self.browser("view_jobs"), self.browser("steer_jobs"), self.browser(is_superuser=True)
-        for client, csrf, status in ((viewer, True, 403), (operator, False, 403), (operator, True, 200)):
-            headers = {"x-relet-csrf": self.csrf(client) if csrf else ""}
-            assert client.post(path, {}, "application/json", headers=headers).status_code == status
+        assert viewer.get("/jobs/", follow=True).status_code == 200
+        csrf = re.search(r'name="csrf" value="(\w+)"', operator.get(f"/jobs/admin/workers/jobs/{job}").text)[1]
+
+        def cancel(client, token):
+            return client.post(
+                f"/jobs/api/v1/jobs/{job}/cancel", {}, "application/json", headers={"x-relet-csrf": token}
+            )
+
+        self.assertContains(cancel(viewer, csrf), "operator", status_code=403)
+        assert [cancel(operator, token).status_code for token in ("", csrf)] == [403, 200]
         assert [one.get("/jobs/api/v1/tokens").status_code for one in (operator, admin)] == [403, 200]
 
     def test_the_admin_leads_there(self):
@@ -222,8 +226,3 @@ class Dashboard(TestCase):
         viewer = self.browser("view_jobs")
         assert "/admin/relet/dashboard/" in viewer.get("/admin/").text
         assert viewer.get("/admin/relet/dashboard/").url == "/jobs/"
-
-    def test_signing_out_ends_djangos_session(self):
-        client = self.browser("view_jobs")
-        client.post("/jobs/sign-out", {"csrf": self.csrf(client)})
-        assert client.get("/jobs/").url.startswith("/admin/login/")

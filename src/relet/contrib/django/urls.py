@@ -9,13 +9,11 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from django.conf import global_settings, settings
-from django.contrib.auth import logout
 from django.contrib.auth.decorators import login_not_required
 from django.contrib.auth.views import redirect_to_login
 from django.core.exceptions import ImproperlyConfigured, PermissionDenied
 from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponseBase
-from django.shortcuts import redirect
 from django.urls import NoReverseMatch, is_valid_path, path, reverse
 from django.views.decorators.csrf import csrf_exempt
 
@@ -43,11 +41,7 @@ def dashboard(request: HttpRequest, rest: str = "") -> HttpResponseBase:
     if is_running():
         app.rehearse()
     scope = {**scope_of(request, rest), _VISITOR: visitor}
-    response = _bridge(os.getpid()).answer(_site(os.getpid(), app.url), request, scope)
-    if rest == "sign-out" and response.status_code == 303:
-        logout(request)
-        return redirect(settings.LOGOUT_REDIRECT_URL or request.path.removesuffix(rest))
-    return response
+    return _bridge(os.getpid()).answer(_site(os.getpid(), app.url), request, scope)
 
 
 def _turn_away(request: HttpRequest) -> HttpResponseBase:
