@@ -5,7 +5,7 @@
 #     COPY . /app
 FROM python:3.13-slim-bookworm AS build
 WORKDIR /build
-COPY pyproject.toml README.md LICENSE ./
+COPY pyproject.toml hatch_build.py README.md LICENSE ./
 COPY src src
 RUN python -m venv /opt/relet \
     && /opt/relet/bin/pip install --no-cache-dir '.[postgres,web,uvloop]'

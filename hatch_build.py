@@ -1,0 +1,52 @@
+"""The parts of the package's metadata that depend on where the repository is published.
+
+A package page cannot resolve relative links. The address is $PROJECT_URL, else the git remote `origin` if that is on GitHub or
+GitLab. Without one, links become the paths of their files, which the sdist holds.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from pathlib import Path
+from typing import Any
+
+from hatchling.metadata.plugin.interface import MetadataHookInterface
+
+_LINK = re.compile(r"\[([^\]\n]+)\]\((?!\w+:|#)([\w./#-]+)\)")
+_IMAGE = re.compile(r'\b(src|srcset)="(?!\w+:)')
+_PAGES = {
+    "Documentation": "/blob/HEAD/docs/index.md",
+    "Changelog": "/blob/HEAD/CHANGELOG.md",
+    "Issues": "/issues",
+    "Source": "",
+}
+
+
+class Links(MetadataHookInterface):
+    """Fills in `readme` and `urls`."""
+
+    def update(self, metadata: dict[str, Any]) -> None:
+        root = Path(self.root)
+        home = os.environ.get("PROJECT_URL", "").rstrip("/") or _origin(root)
+        readme = _with_links((root / "README.md").read_text("utf-8"), home)
+        metadata["readme"] = {"content-type": "text/markdown", "text": readme}
+        metadata["urls"] = {name: home + path for name, path in _PAGES.items() if home}
+
+
+def _origin(root: Path) -> str:
+    """Without the credentials that a remote may hold."""
+    command = ["git", "--git-dir", root / ".git", "remote", "get-url", "origin"]
+    try:
+        remote = subprocess.run(command, capture_output=True, text=True, check=False).stdout
+    except OSError:
+        return ""
+    found = re.search(r"[/@](github\.com|gitlab\.com)[:/]([\w./-]+?)(?:\.git)?/?$", remote)
+    return f"https://{found[1]}/{found[2]}" if found else ""
+
+
+def _with_links(readme: str, home: str) -> str:
+    if not home:
+        return _LINK.sub(r"\1 (`\2`)", re.sub(r"(?s)<picture>.*?</picture>\n*", "", readme))
+    return _IMAGE.sub(rf'\1="{home}/raw/HEAD/', _LINK.sub(rf"[\1]({home}/blob/HEAD/\2)", readme))

@@ -1,0 +1,53 @@
+"""What is built for a package index."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import tarfile
+import zipfile
+from pathlib import Path
+
+import pytest
+from hatchling.builders.sdist import SdistBuilder
+from hatchling.builders.wheel import WheelBuilder
+
+ROOT = Path(__file__).parents[2]
+HOME = "https://github.com/example/relet"
+TARGET = re.compile(r'(?:\]\(|src="|srcset=")([^)"#]+)')
+
+
+@pytest.mark.parametrize(
+    "remote", ["https://me:hunter2@github.com/example/relet.git", "git@github.com:example/relet", "/srv/relet"]
+)
+def test_no_link_of_the_package_page_is_broken(remote: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    if not shutil.which("git"):
+        pytest.skip("needs git")
+    monkeypatch.delenv("PROJECT_URL", raising=False)
+    for name in ("pyproject.toml", "hatch_build.py", "README.md", "LICENSE"):
+        shutil.copy(ROOT / name, tmp_path)
+    (tmp_path / "src").symlink_to(ROOT / "src")
+    for words in (["init", "-q"], ["remote", "add", "origin", remote]):
+        subprocess.run(["git", *words], cwd=tmp_path, check=True)
+    metadata = WheelBuilder(str(tmp_path)).metadata.core
+    targets = TARGET.findall(metadata.readme)
+    assert all(target.startswith("http") for target in targets)
+    files = [target.partition("/HEAD/")[2] for target in targets if target.startswith(HOME)]
+    assert all((ROOT / file).exists() for file in files)
+    assert (bool(files), metadata.urls.get("Source")) == ((True, HOME) if "github" in remote else (False, None))
+
+
+@pytest.mark.slow
+def test_a_wheel_from_the_sdist_has_every_file_and_the_links(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PROJECT_URL", HOME)
+    (sdist,) = SdistBuilder(str(ROOT)).build(directory=str(tmp_path))
+    monkeypatch.delenv("PROJECT_URL")
+    with tarfile.open(sdist) as packed:
+        packed.extractall(tmp_path, filter="data")
+    (wheel,) = WheelBuilder(sdist.removesuffix(".tar.gz")).build(directory=str(tmp_path), versions=["standard"])
+    sources = [path for path in (ROOT / "src/relet").rglob("*.*") if "__pycache__" not in path.parts]
+    with zipfile.ZipFile(wheel) as built:
+        assert {str(path.relative_to(ROOT / "src")) for path in sources} <= set(built.namelist())
+        metadata = built.read(next(name for name in built.namelist() if name.endswith("/METADATA"))).decode()
+    assert f"Project-URL: Source, {HOME}" in metadata
