@@ -44,7 +44,7 @@ def instrument(app: App, *, when: Literal["dead", "failed"] = "dead") -> None:
     def sentry(ctx: Context) -> Generator[None]:
         with sentry_sdk.isolation_scope() as scope:
             _label(scope, ctx.task, queue=ctx.queue, job=ctx.job_id, attempt=ctx.attempt, claim=ctx.epoch)
-            if _sends_arguments() and (claim := getattr(RUNNING.get(), "claim", None)):
+            if _sends_arguments(app) and (claim := getattr(RUNNING.get(), "claim", None)):
                 scope.set_context("relet", {"arguments": hidden(data_of(claim.args))})
             try:
                 yield
@@ -56,7 +56,7 @@ def instrument(app: App, *, when: Literal["dead", "failed"] = "dead") -> None:
     hook = Hook(sentry, takes_context=True)
     others = [one for one in app.around.runs if one.name != hook.name]
     if len(others) == len(app.around.runs):
-        app.on_dead()(_report_dead)
+        app.on_dead()(partial(_report_dead, app))
         sentry_sdk.get_global_scope().add_event_processor(partial(_drop_log_of_death, app))
     app.around.runs[:] = [hook, *others]  # outermost: other hooks may fail, or turn an error into a verdict
 
@@ -67,11 +67,11 @@ def _label(scope: sentry_sdk.Scope, task: str, **tags: object) -> None:
     scope.set_tags({f"relet.{name}": str(value) for name, value in {"task": task, **tags}.items()})
 
 
-def _sends_arguments() -> bool:
+def _sends_arguments(app: App) -> bool:
     """By the option that Sentry's own integrations for queues obey, which has changed with version 3."""
     options = sentry_sdk.get_client().options
     collection: dict[str, Any] = options.get("data_collection") or {}
-    return bool(collection.get("queues", options.get("send_default_pii")))
+    return not app.settings.keys and bool(collection.get("queues", options.get("send_default_pii")))
 
 
 def _is_error(error: BaseException) -> bool:
@@ -87,13 +87,13 @@ def _capture(error: BaseException) -> None:
         sentry_sdk.flush()
 
 
-def _report_dead(letter: DeadJob) -> None:
+def _report_dead(app: App, letter: DeadJob) -> None:
     if _NOTE in letter.stack:
         return
     safe = shown(letter)
     with sentry_sdk.isolation_scope() as scope:
         _label(scope, letter.task, queue=letter.queue, job=letter.id, attempt=letter.attempts, claim=letter.claims)
-        arguments = {"arguments": safe["args"]} if _sends_arguments() else {}
+        arguments = {"arguments": safe["args"]} if _sends_arguments(app) else {}
         scope.set_context("relet", {"reason": letter.reason, "stack": safe["stack"], **arguments})
         fingerprint = ["relet", cause_key(letter.task, letter.error)]
         sentry_sdk.capture_message(f"{letter.task} is dead: {safe['error']}", "error", fingerprint=fingerprint)
