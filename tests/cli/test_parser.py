@@ -29,7 +29,7 @@ def test_every_command_has_its_arguments_described() -> None:
         (["jobs", "lss"], ["no 'lss'", "Did you mean 'ls'?", "relet jobs --help"]),
         (["jobs", "ls", "--qeue", "x"], ["no flag '--qeue'", "Did you mean '--queue'?"]),
         (["jobs", "ls", "--state", "redy"], ["--state", "'redy'", "Did you mean 'ready'?"]),
-        (["jobs"], ["which command?", "There are: ls, show, why"]),
+        (["jobs"], ["which command?", "There are: ls, list, show, why"]),
         (["jobs", "ls", "--limit", "-3"], ["--limit", "'-3' is not a whole number of at least 1"]),
         (["leases", "--limit", "many"], ["--limit", "'many' is not a whole number of at least 1"]),
         (["--json", "status"], ["behind it: relet status --json"]),
