@@ -27,7 +27,8 @@ async function run(task, job, signal) {
     if (sizeOf(result) > MOST_BYTES) return { error: "the result is too large", retry: false };
     return { result };
   } catch (error) {
-    return { error: String(error).slice(0, 4000), stack: error?.stack?.slice(0, 16_000), retry: error?.retry };
+    const retry = typeof error?.retry === "object" ? undefined : error?.retry; // false, or a delay
+    return { error: String(error).slice(0, 4000), stack: String(error?.stack ?? "").slice(0, 16_000), retry };
   }
 }
 

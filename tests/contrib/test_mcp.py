@@ -107,3 +107,16 @@ def test_a_client_finds_explains_and_retries_a_dead_job_over_stdio(app: App, tmp
     assert str(job.id) in json.dumps(dead)
     assert "no mailbox" in json.dumps(why)
     assert job.state == "ready"
+
+
+@pytest.mark.by_turns(2)
+def test_encrypted_values_are_for_operators_and_their_reads_are_audited(app: App):
+    with App(settings=app.settings.override({"keys": "k" * 43})) as keyed:
+        _, job = (keyed.enqueue_by_name("other", {"name": "Rumpelstiltskin"}, order="account:7") for _ in range(2))
+        calls = ("jobs_show", {"id": str(job.id)}), ("jobs_list", {}), ("jobs_why", {"id": str(job.id)})
+        _, *answers = use(server(keyed), *calls)
+        assert "Rumpelstiltskin" not in str(answers)
+        assert "encrypted with key" in str(answers[0])
+        assert "account:7" in str(answers[2])
+        assert "Rumpelstiltskin" in str(use(server(keyed, Role.OPERATOR), calls[0])[1])
+        assert [(one.act, one.via) for one in keyed.audit()] == [("values.decrypt", "mcp")]

@@ -21,6 +21,7 @@ from relet.events import silent
 from relet.operations.tokens import make_token
 from relet.operations.visitor import Role
 from relet.remote.upkeep import ReclaimWhenReachable
+from relet.settings import Settings
 from relet.web.site import make_site
 from tests.store.beds import Bed
 from tests.store.conftest import *  # noqa: F403  the fixtures of beds
@@ -34,9 +35,11 @@ API = "/api/v1"
 class Site:
     """An app with a remote task, and two servers."""
 
-    def __init__(self, bed: Bed, stack: ExitStack) -> None:
+    def __init__(self, bed: Bed, stack: ExitStack, **settings: str) -> None:
         self.bed, self.store = bed, bed.open()
-        self.app = app = stack.enter_context(App(bed.url, clock=getattr(bed, "clock", None)))
+        self.app = app = stack.enter_context(
+            App(settings=Settings.load({"url": bed.url, **settings}), clock=getattr(bed, "clock", None))
+        )
         self.resize = self.task(name="resize", retry=Retry(2, "fixed", first="10s"))
         self.servers = cycle([stack.enter_context(TestClient(make_site(app, open_to_all=True).asgi)) for _ in range(2)])
         self.headers: dict[str, str] = {}
@@ -334,3 +337,27 @@ def test_jobs_of_one_order_key_come_one_at_a_time_also_after_a_lost_lease(site: 
     for width in (1, 2, 3):
         assert [one["args"]["width"] for one in got] == [width]
         got = site.take(session, done=[of(got[0], result="")])
+
+
+def test_encrypted_jobs_arrive_plain_and_a_server_without_the_key_spoils_none(site: Site):
+    with ExitStack() as stack:
+        keyed = Site(site.bed, stack, keys="k" * 43, decrypt_role="nobody")
+
+        @keyed.app.task(name="draw", executor="remote")
+        def draw(ctx: Context) -> None: ...
+
+        job, session = keyed.resize.enqueue("secret"), keyed.open()
+        child = draw.options(after=job).enqueue()
+        assert (site.take(session), job.info().claims) == ([], 0)
+        assert keyed.take(session) == keyed.take(session) != []
+        assert (site.take(session), job.info().attempts) == ([], 0)
+        site.advance(5)
+        (got,) = keyed.take(session, wait=20)
+        keyed.post(session, say=[of(got, n=0, log="secret")], done=[of(got, result=got["args"]["path"])])
+        session = keyed.open("draw")
+        assert keyed.take(session)[0]["parents"][0]["result"] == "secret"
+        child.cancel("secret")
+        assert keyed.post(session)["cancel"][0]["reason"] == "secret"
+        assert "secret" not in str(
+            [site.bed.rows(f"select * from relet.{one}") for one in ("job", "finished", "log_line")]
+        )

@@ -36,7 +36,7 @@ def load(name: str) -> Any:
     """The app that `celery -A name` finds, with its tasks and periodic tasks. Raises what its code raises."""
     celery = import_module("celery.app.utils").find_app(name)
     if not isinstance(celery, import_module("celery").Celery):
-        raise UsageError(f"it is a {type(celery).__name__}, not a Celery app")
+        raise TypeError(f"found {type(celery).__module__}.{type(celery).__name__}, not celery.Celery")
     celery.loader.import_default_modules()
     celery.finalize()
     return celery

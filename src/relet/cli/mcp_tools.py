@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from asyncio import to_thread
 from collections.abc import Mapping, Sequence
+from contextlib import closing
 from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
@@ -25,6 +26,7 @@ from relet.operations.perform import check, perform, taken
 from relet.operations.visitor import Role, Visitor
 from relet.records.shown import shown
 from relet.store.port.store import Store
+from relet.web.decrypting import Decrypting
 
 if TYPE_CHECKING:
     from relet.app import App
@@ -60,6 +62,7 @@ class Tools:
         for scope in scopes:
             _check_scope(scope, role)
         self._app, self._token = app, token
+        self._decrypting = Decrypting(app)
         self._unnamed = Visitor(name, role, "mcp")
         with app.shared.use() as store:
             visitor = self._visitor(store)
@@ -76,11 +79,16 @@ class Tools:
             raise NotFound(f"No tool {name!r} is offered. The flags --role and --scope of relet mcp choose them.")
         operation, app = self.by_name[name], self._app
         fields = {**_defaults(operation), **{key: value for key, value in arguments.items() if key != REASON}}
-        with app.shared.use() as store, app.shared.through(store):
+        with closing(app.open_store()) as store, app.shared.through(store):
+            if store.encryption is not None:
+                store.encryption.concealing = True
             visitor = self._visitor(store)
             check(operation, visitor)
             call = Call(app, store, visitor, app.ids.job(), PATIENCE_US)
-            answer = perform(call, operation, taken(fields, operation.takes), str(arguments.get(REASON) or ""))
+            given = taken(fields, operation.takes)
+            subject = "" if operation.changes else operation.subject(given) or operation.name
+            with self._decrypting.for_visitor(store, visitor, subject, {operation.name: given}):
+                answer = perform(call, operation, given, str(arguments.get(REASON) or ""))
         text = msgspec.json.encode(shown(answer)).decode()
         if len(text) > MOST_CHARS and _defaults(operation) and fields["limit"] != 1:
             raise UsageError(f"The answer has {len(text):,} characters. Ask again with a smaller limit.")

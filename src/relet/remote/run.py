@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from itertools import count
 from typing import Any, cast
 from uuid import UUID
@@ -16,6 +15,7 @@ from relet.clock import SECOND
 from relet.context import Context
 from relet.context.run_info import ParentResult
 from relet.errors import PayloadError, UsageError
+from relet.job.envelope import key_of
 from relet.job.job import Claim
 from relet.job.outcome import Ended, Outcome, RetryLater, Snooze, success
 from relet.job.payload import encode
@@ -31,6 +31,9 @@ from relet.work.verdicts import REASON_CHARS, unfit, verdict
 
 ENTRIES = 2 * MOST_AMOUNTS
 """Numbers of usage rows reserved for one note: its amounts, a cost, and a model call."""
+
+UNREADABLE_S = 5
+"""How long a job is put off that another server has claimed with a key which this one lacks."""
 
 _BY_NAME = msgspec.json.Decoder(dict[str, Raw])
 _NOWHERE = Nowhere()
@@ -74,8 +77,7 @@ class RemoteRun(Run):
     def __init__(self, claim: Claim, task: RemoteTask, session_id: bytes, host: TurnHost) -> None:
         super().__init__(claim, task.known, session_id, cast("RunHost", host), _NOWHERE)
         self._task = task
-        self.refusal = self.admit()
-        """Its outcome, if it must not start."""
+        self._refusal = self.admit()
 
     @property
     def age_us(self) -> int:
@@ -94,8 +96,16 @@ class RemoteRun(Run):
             return None
         return Outcome(left[1], error=f"ran into its {left[1]}")
 
-    def delivery(self) -> RemoteJob:
-        """What the worker is sent."""
+    def delivery(self) -> RemoteJob | Outcome:
+        """What the worker is sent; or its outcome, if it must not start."""
+        if (key_id := key_of(self.claim.args)) is not None:
+            return verdict(Snooze(UNREADABLE_S, f"this server cannot decrypt its arguments (key {key_id})"))
+        try:
+            return self._refusal or self.decode() or self._job()
+        except PayloadError as error:  # the result of a parent
+            return self.raised(error)
+
+    def _job(self) -> RemoteJob:
         claim, left = self.claim, self.time_left()
         return RemoteJob(
             UUID(bytes=claim.job_id),
@@ -157,9 +167,7 @@ def _failure(report: RunReport) -> Outcome:
 
 
 def _parent(parent: ParentResult) -> RemoteParent:
-    result = None
-    with suppress(PayloadError):  # it no longer fits the hint of its task
-        result = _as_json(parent.result) if parent.succeeded else None
+    result = _as_json(parent.result) if parent.succeeded else None
     return RemoteParent(parent.id, parent.task, parent.outcome, result)
 
 

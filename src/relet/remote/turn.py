@@ -11,6 +11,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.clock import MS, SECOND
+from relet.job.envelope import NEED
 from relet.job.job import Claim, ClaimKey
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Settle, SettleAnswer
@@ -173,7 +174,8 @@ class RemoteTurn:
         ordered = sorted(pairs, key=lambda pair: (places[pair[0]], sign * pair[1]))
         lanes = tuple(Lane(*pair) for pair in ordered[:MOST_LANES])
         tasks = tuple(filter(server.offers, words_of(row.tasks)))
-        return Want(limit, lanes, tasks, tuple(words_of(row.offers)))
+        # The row names the encryption keys of the server that opened it. Those of this one count, and the store adds them.
+        return Want(limit, lanes, tasks, tuple(one for one in words_of(row.offers) if not one.startswith(NEED)))
 
     def _exchange(self, settles: Sequence[Settle], want: Want | None) -> tuple[Sequence[SettleAnswer], list[Claim]]:
         """Settle and claim."""
@@ -204,12 +206,12 @@ class RemoteTurn:
         jobs: list[RemoteJob] = []
         refused: list[Settle] = []
         for run in map(self._run, claims):
-            if (outcome := run.refusal or run.decode()) is None:
+            if isinstance(made := run.delivery(), RemoteJob):
                 self._runs[run.key] = run
-                jobs.append(run.delivery())
+                jobs.append(made)
             else:
                 self._runs.pop(run.key, None)
-                refused.append(run.settle(outcome, self._server.rng))
+                refused.append(run.settle(made, self._server.rng))
                 self.again_us = 0
         self._write(refused, None)
         return jobs

@@ -25,6 +25,7 @@ from relet.remote import operations
 from relet.remote.protocol import TurnAnswer, TurnRequest
 from relet.remote.server import RemoteCall, RemoteServer
 from relet.remote.turn import LOOK_US, RemoteTurn
+from relet.store.port.store import Store
 from relet.web.api import JSON, ROOT
 from relet.web.auth import Auth
 from relet.web.desk import Desk
@@ -79,10 +80,12 @@ class Turns:
         return Response(msgspec.json.encode(answer), operation.status, {"cache-control": "no-store"}, JSON)
 
     async def _call(self, visitor: Visitor, work: Callable[[RemoteCall], T]) -> T:
-        app, server = self._desk.app, self._server
-        return await self._desk.run(
-            lambda store: work(RemoteCall(app, store, visitor, b"", server=server)), late=OutcomeUnknown
-        )
+        def with_store(store: Store) -> T:
+            if store.encryption is not None:  # a worker needs the values, whatever `decrypt_role` shows to people
+                store.encryption.concealing = False
+            return work(RemoteCall(self._desk.app, store, visitor, b"", server=self._server))
+
+        return await self._desk.run(with_store, late=OutcomeUnknown)
 
     def _keep_up(self) -> Upkeep:
         """Begins with the first remote worker: a server without any does no chores."""
