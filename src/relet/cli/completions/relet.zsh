@@ -48,6 +48,7 @@ _shtab_relet_commands() {
 
 _shtab_relet_batches_commands() {
   local _commands=(
+    list:'List batches with their counts, newest first.'
     ls:'List batches with their counts, newest first.'
     show:'How far a batch is, what comes after it, and its jobs.'
   )
@@ -57,6 +58,7 @@ _shtab_relet_batches_commands() {
 _shtab_relet_breakers_commands() {
   local _commands=(
     close:'Let everything pass again.'
+    list:'List circuit breakers, and how they stand.'
     ls:'List circuit breakers, and how they stand.'
     open:'Let nothing pass until they are closed.'
     reset:'Close them, and forget how often they have opened.'
@@ -69,6 +71,7 @@ _shtab_relet_budgets_commands() {
   local _commands=(
     forget:'End a budget, until a worker starts whose code declares it.'
     lift:'Open what a budget has closed, until its window ends.'
+    list:'List budgets, and what is spent of them.'
     ls:'List budgets, and what is spent of them.'
     set:'Change a budget, or make one; what is not given stays as it is.'
     show:'One budget, with its tenants.'
@@ -90,6 +93,7 @@ _shtab_relet_cluster_commands() {
 _shtab_relet_dead_commands() {
   local _commands=(
     causes:'Why they are dead: the newest 10,000, grouped by task and error.'
+    list:'List dead letters, newest first.'
     ls:'List dead letters, newest first.'
     mute:'Resolve dead letters of a cause, now and whenever they come.'
     muted:'Causes that are muted.'
@@ -114,6 +118,7 @@ _shtab_relet_jobs_commands() {
   local _commands=(
     again:'Enqueue jobs anew that have succeeded or were cancelled.'
     cancel:'Cancel jobs that wait, and ask running ones to end.'
+    list:'List jobs, newest first.'
     ls:'List jobs, newest first.'
     prioritize:'Let jobs that wait go before others, or behind them.'
     release:'Take jobs that hang from their worker, and let them run again.'
@@ -128,6 +133,7 @@ _shtab_relet_jobs_commands() {
 
 _shtab_relet_keys_commands() {
   local _commands=(
+    list:'Count the stored values of each key.'
     ls:'Count the stored values of each key.'
     new:'Print a new key, for RELET_KEYS.'
     rotate:'Encrypt all stored values anew with the first key.'
@@ -138,6 +144,7 @@ _shtab_relet_keys_commands() {
 _shtab_relet_limits_commands() {
   local _commands=(
     forget:'End limits, until a worker starts whose code declares it.'
+    list:'List limits, and what is used of them.'
     ls:'List limits, and what is used of them.'
     pause:'Let no further job in; what has passed goes on.'
     resume:'End a pause.'
@@ -149,6 +156,7 @@ _shtab_relet_limits_commands() {
 
 _shtab_relet_lines_commands() {
   local _commands=(
+    list:'List lines, each with its head.'
     ls:'List lines, each with its head.'
     release:'Go on without the head, which stays as it is.'
     retry:'Run the head again now, in its place.'
@@ -171,6 +179,7 @@ _shtab_relet_queues_commands() {
   local _commands=(
     drain:'Refuse new jobs, work off those that are there.'
     limit:'Hold queues to so many jobs at once, and so many starts in a time.'
+    list:'List queues with their counts.'
     ls:'List queues with their counts.'
     pause:'No new runs from these queues; what runs goes on.'
     purge:'Cancel all jobs that wait in these queues; running ones go on.'
@@ -190,6 +199,7 @@ _shtab_relet_routines_commands() {
     disable:'No runs of these routines, not even triggered ones.'
     enable:'Let disabled routines run again, with no failures counted.'
     history:'What became of the due times of a routine, the newest first.'
+    list:'List routines, and how they are doing.'
     ls:'List routines, and how they are doing.'
     pause:'No runs by time; they may still be triggered.'
     resume:'End a pause.'
@@ -206,6 +216,7 @@ _shtab_relet_schedules_commands() {
     disable:'No runs of these schedules, not even triggered ones.'
     enable:'Let disabled schedules run again, with no failures counted.'
     history:'What became of the due times of a schedule, the newest first.'
+    list:'List schedules, and how they are doing.'
     ls:'List schedules, and how they are doing.'
     pause:'No runs by time; they may still be triggered.'
     resume:'End a pause.'
@@ -219,6 +230,7 @@ _shtab_relet_schedules_commands() {
 _shtab_relet_tokens_commands() {
   local _commands=(
     add:'Make a token, and print it, this once.'
+    list:'List tokens.'
     ls:'List tokens.'
     revoke:'End tokens, and the sign-ins that came from them.'
   )
@@ -249,6 +261,7 @@ _shtab_relet_webhooks_commands() {
     deliveries:'What was sent, or one message with its attempts.'
     disable:'Let it hear of nothing; what was not sent is dropped.'
     enable:'Let it hear of what happens from now on.'
+    list:'List webhooks.'
     ls:'List webhooks.'
     redeliver:'Send messages once more, as they are.'
     rm:'Remove it; what was not sent is dropped.'
@@ -262,6 +275,7 @@ _shtab_relet_webhooks_commands() {
 _shtab_relet_workers_commands() {
   local _commands=(
     drain:'Ask workers to finish what they run, and end.'
+    list:'List workers with their leases.'
     ls:'List workers with their leases.'
     promote:'Let a worker that stands by have its seat.'
     stop:'Ask workers to give back what they run, and end.'
@@ -318,6 +332,23 @@ _shtab_relet_batches_options=(
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_batches_defaults_added=0
 
+_shtab_relet_batches_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--label[only batches with this label]:label:"
+  "--open[only batches that have not ended]"
+  "--limit[at most N batches (50)]:N:"
+  "--before[only batches older than this one\: the next page]:ID:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_batches_list_defaults_added=0
+
 _shtab_relet_batches_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--label[only batches with this label]:label:"
@@ -371,6 +402,19 @@ _shtab_relet_breakers_close_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_breakers_close_defaults_added=0
+
+_shtab_relet_breakers_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_breakers_list_defaults_added=0
 
 _shtab_relet_breakers_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -464,6 +508,19 @@ _shtab_relet_budgets_lift_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_budgets_lift_defaults_added=0
+
+_shtab_relet_budgets_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_budgets_list_defaults_added=0
 
 _shtab_relet_budgets_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -643,6 +700,30 @@ _shtab_relet_dead_causes_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_dead_causes_defaults_added=0
+
+_shtab_relet_dead_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--task[only of this task, by its whole name]:task:"
+  "--queue[only of this queue]:queue:"
+  "--reason[only with this reason\: attempts, permanent, rejected, poison, deadline]:reason:"
+  "--error[only with this text in the error, in any case]:TEXT:"
+  "--cause[only of this cause, by its name in \`relet dead causes\`]:cause:"
+  "--since[failed since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[failed before that]:WHEN:"
+  "--resolved[only resolved ones]"
+  "--all[open and resolved ones]"
+  "--limit[how many (50)]:limit:"
+  "--before[only letters of jobs older than this one\: the next page]:ID:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_dead_list_defaults_added=0
 
 _shtab_relet_dead_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -982,6 +1063,28 @@ _shtab_relet_jobs_cancel_options=(
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_jobs_cancel_defaults_added=0
 
+_shtab_relet_jobs_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--state[only jobs in this state]:state:(waiting scheduled ready running succeeded cancelled dead)"
+  "--task[only jobs of this task, by its whole name]:task:"
+  "--queue[only jobs of this queue]:queue:"
+  "--worker[only jobs that this worker runs or ended]:NAME:"
+  "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[enqueued before that]:WHEN:"
+  "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
+  "--limit[how many (50)]:limit:"
+  "--before[only jobs older than this one\: the next page]:ID:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_jobs_list_defaults_added=0
+
 _shtab_relet_jobs_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--state[only jobs in this state]:state:(waiting scheduled ready running succeeded cancelled dead)"
@@ -1167,6 +1270,19 @@ _shtab_relet_keys_options=(
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_keys_defaults_added=0
 
+_shtab_relet_keys_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_keys_list_defaults_added=0
+
 _shtab_relet_keys_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
@@ -1240,6 +1356,19 @@ _shtab_relet_limits_forget_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_limits_forget_defaults_added=0
+
+_shtab_relet_limits_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_limits_list_defaults_added=0
 
 _shtab_relet_limits_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -1324,6 +1453,22 @@ _shtab_relet_lines_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_lines_defaults_added=0
+
+_shtab_relet_lines_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--blocked[only those whose head is dead]"
+  "--after[the page behind this key]:KEY:"
+  "--limit[at most N (50)]:N:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_lines_list_defaults_added=0
 
 _shtab_relet_lines_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -1505,6 +1650,19 @@ _shtab_relet_queues_limit_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_queues_limit_defaults_added=0
+
+_shtab_relet_queues_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_queues_list_defaults_added=0
 
 _shtab_relet_queues_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -1729,6 +1887,19 @@ _shtab_relet_routines_history_options=(
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_routines_history_defaults_added=0
 
+_shtab_relet_routines_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_routines_list_defaults_added=0
+
 _shtab_relet_routines_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
@@ -1924,6 +2095,19 @@ _shtab_relet_schedules_history_options=(
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_schedules_history_defaults_added=0
 
+_shtab_relet_schedules_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_schedules_list_defaults_added=0
+
 _shtab_relet_schedules_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
@@ -2060,6 +2244,19 @@ _shtab_relet_tokens_add_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_tokens_add_defaults_added=0
+
+_shtab_relet_tokens_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_tokens_list_defaults_added=0
 
 _shtab_relet_tokens_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -2392,6 +2589,19 @@ _shtab_relet_webhooks_enable_options=(
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_webhooks_enable_defaults_added=0
 
+_shtab_relet_webhooks_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_webhooks_list_defaults_added=0
+
 _shtab_relet_webhooks_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
@@ -2492,6 +2702,7 @@ _shtab_relet_why_defaults_added=0
 
 _shtab_relet_worker_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--help-all[also show all other settings]"
   {-A,--app}"[Where the App is\: module\:attribute, or module when it holds one App. (the only App in app.py, tasks.py, main.py or \<package\>\/tasks.py)]:TEXT:"
   "--url[Where jobs are kept\: sqlite\:\/\/\/file.db, sqlite\+stdlib\:\/\/\/file.db, postgresql\:\/\/host,host\/database or cluster\:\/\/\/cluster.toml. A cluster.toml in the project sets it, over the other files. (sqlite\:\/\/\/relet.db)]:URL:"
   "*"{-q,--queues}"[Queues to work on with their shares, such as email\=5,default\=1\; \* stands for all others. (all queues, evenly)]:QUEUE=SHARE:"
@@ -2566,6 +2777,20 @@ _shtab_relet_workers_drain_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_workers_drain_defaults_added=0
+
+_shtab_relet_workers_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--ended[also those that ended within this time, such as \"1h\"]:WITHIN:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_workers_list_defaults_added=0
 
 _shtab_relet_workers_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -2690,6 +2915,7 @@ _shtab_relet_batches() {
       (( CURRENT += 1 ))
       curcontext="${curcontext%:*:*}:_shtab_relet_batches-$line[1]:"
       case $line[1] in
+        list) _arguments -C -s $_shtab_relet_batches_list_options ;;
         ls) _arguments -C -s $_shtab_relet_batches_ls_options ;;
         show) _arguments -C -s $_shtab_relet_batches_show_options ;;
       esac
@@ -2715,6 +2941,7 @@ _shtab_relet_breakers() {
       curcontext="${curcontext%:*:*}:_shtab_relet_breakers-$line[1]:"
       case $line[1] in
         close) _arguments -C -s $_shtab_relet_breakers_close_options ;;
+        list) _arguments -C -s $_shtab_relet_breakers_list_options ;;
         ls) _arguments -C -s $_shtab_relet_breakers_ls_options ;;
         open) _arguments -C -s $_shtab_relet_breakers_open_options ;;
         reset) _arguments -C -s $_shtab_relet_breakers_reset_options ;;
@@ -2743,6 +2970,7 @@ _shtab_relet_budgets() {
       case $line[1] in
         forget) _arguments -C -s $_shtab_relet_budgets_forget_options ;;
         lift) _arguments -C -s $_shtab_relet_budgets_lift_options ;;
+        list) _arguments -C -s $_shtab_relet_budgets_list_options ;;
         ls) _arguments -C -s $_shtab_relet_budgets_ls_options ;;
         set) _arguments -C -s $_shtab_relet_budgets_set_options ;;
         show) _arguments -C -s $_shtab_relet_budgets_show_options ;;
@@ -2796,6 +3024,7 @@ _shtab_relet_dead() {
       curcontext="${curcontext%:*:*}:_shtab_relet_dead-$line[1]:"
       case $line[1] in
         causes) _arguments -C -s $_shtab_relet_dead_causes_options ;;
+        list) _arguments -C -s $_shtab_relet_dead_list_options ;;
         ls) _arguments -C -s $_shtab_relet_dead_ls_options ;;
         mute) _arguments -C -s $_shtab_relet_dead_mute_options ;;
         muted) _arguments -C -s $_shtab_relet_dead_muted_options ;;
@@ -2852,6 +3081,7 @@ _shtab_relet_jobs() {
       case $line[1] in
         again) _arguments -C -s $_shtab_relet_jobs_again_options ;;
         cancel) _arguments -C -s $_shtab_relet_jobs_cancel_options ;;
+        list) _arguments -C -s $_shtab_relet_jobs_list_options ;;
         ls) _arguments -C -s $_shtab_relet_jobs_ls_options ;;
         prioritize) _arguments -C -s $_shtab_relet_jobs_prioritize_options ;;
         release) _arguments -C -s $_shtab_relet_jobs_release_options ;;
@@ -2882,6 +3112,7 @@ _shtab_relet_keys() {
       (( CURRENT += 1 ))
       curcontext="${curcontext%:*:*}:_shtab_relet_keys-$line[1]:"
       case $line[1] in
+        list) _arguments -C -s $_shtab_relet_keys_list_options ;;
         ls) _arguments -C -s $_shtab_relet_keys_ls_options ;;
         new) _arguments -C -s $_shtab_relet_keys_new_options ;;
         rotate) _arguments -C -s $_shtab_relet_keys_rotate_options ;;
@@ -2908,6 +3139,7 @@ _shtab_relet_limits() {
       curcontext="${curcontext%:*:*}:_shtab_relet_limits-$line[1]:"
       case $line[1] in
         forget) _arguments -C -s $_shtab_relet_limits_forget_options ;;
+        list) _arguments -C -s $_shtab_relet_limits_list_options ;;
         ls) _arguments -C -s $_shtab_relet_limits_ls_options ;;
         pause) _arguments -C -s $_shtab_relet_limits_pause_options ;;
         resume) _arguments -C -s $_shtab_relet_limits_resume_options ;;
@@ -2935,6 +3167,7 @@ _shtab_relet_lines() {
       (( CURRENT += 1 ))
       curcontext="${curcontext%:*:*}:_shtab_relet_lines-$line[1]:"
       case $line[1] in
+        list) _arguments -C -s $_shtab_relet_lines_list_options ;;
         ls) _arguments -C -s $_shtab_relet_lines_ls_options ;;
         release) _arguments -C -s $_shtab_relet_lines_release_options ;;
         retry) _arguments -C -s $_shtab_relet_lines_retry_options ;;
@@ -2989,6 +3222,7 @@ _shtab_relet_queues() {
       case $line[1] in
         drain) _arguments -C -s $_shtab_relet_queues_drain_options ;;
         limit) _arguments -C -s $_shtab_relet_queues_limit_options ;;
+        list) _arguments -C -s $_shtab_relet_queues_list_options ;;
         ls) _arguments -C -s $_shtab_relet_queues_ls_options ;;
         pause) _arguments -C -s $_shtab_relet_queues_pause_options ;;
         purge) _arguments -C -s $_shtab_relet_queues_purge_options ;;
@@ -3024,6 +3258,7 @@ _shtab_relet_routines() {
         disable) _arguments -C -s $_shtab_relet_routines_disable_options ;;
         enable) _arguments -C -s $_shtab_relet_routines_enable_options ;;
         history) _arguments -C -s $_shtab_relet_routines_history_options ;;
+        list) _arguments -C -s $_shtab_relet_routines_list_options ;;
         ls) _arguments -C -s $_shtab_relet_routines_ls_options ;;
         pause) _arguments -C -s $_shtab_relet_routines_pause_options ;;
         resume) _arguments -C -s $_shtab_relet_routines_resume_options ;;
@@ -3056,6 +3291,7 @@ _shtab_relet_schedules() {
         disable) _arguments -C -s $_shtab_relet_schedules_disable_options ;;
         enable) _arguments -C -s $_shtab_relet_schedules_enable_options ;;
         history) _arguments -C -s $_shtab_relet_schedules_history_options ;;
+        list) _arguments -C -s $_shtab_relet_schedules_list_options ;;
         ls) _arguments -C -s $_shtab_relet_schedules_ls_options ;;
         pause) _arguments -C -s $_shtab_relet_schedules_pause_options ;;
         resume) _arguments -C -s $_shtab_relet_schedules_resume_options ;;
@@ -3085,6 +3321,7 @@ _shtab_relet_tokens() {
       curcontext="${curcontext%:*:*}:_shtab_relet_tokens-$line[1]:"
       case $line[1] in
         add) _arguments -C -s $_shtab_relet_tokens_add_options ;;
+        list) _arguments -C -s $_shtab_relet_tokens_list_options ;;
         ls) _arguments -C -s $_shtab_relet_tokens_ls_options ;;
         revoke) _arguments -C -s $_shtab_relet_tokens_revoke_options ;;
       esac
@@ -3147,6 +3384,7 @@ _shtab_relet_webhooks() {
         deliveries) _arguments -C -s $_shtab_relet_webhooks_deliveries_options ;;
         disable) _arguments -C -s $_shtab_relet_webhooks_disable_options ;;
         enable) _arguments -C -s $_shtab_relet_webhooks_enable_options ;;
+        list) _arguments -C -s $_shtab_relet_webhooks_list_options ;;
         ls) _arguments -C -s $_shtab_relet_webhooks_ls_options ;;
         redeliver) _arguments -C -s $_shtab_relet_webhooks_redeliver_options ;;
         rm) _arguments -C -s $_shtab_relet_webhooks_rm_options ;;
@@ -3176,6 +3414,7 @@ _shtab_relet_workers() {
       curcontext="${curcontext%:*:*}:_shtab_relet_workers-$line[1]:"
       case $line[1] in
         drain) _arguments -C -s $_shtab_relet_workers_drain_options ;;
+        list) _arguments -C -s $_shtab_relet_workers_list_options ;;
         ls) _arguments -C -s $_shtab_relet_workers_ls_options ;;
         promote) _arguments -C -s $_shtab_relet_workers_promote_options ;;
         stop) _arguments -C -s $_shtab_relet_workers_stop_options ;;
