@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, cast
 
 import relet
 from docs.made.markdown import cell, page, said
-from relet import App, Batch, Call, Context, Job, Routine, Task
+from relet import App, Batch, Call, Context, Flow, Job, Routine, Task
 from relet.app.dead import DeadQuery
 from relet.app.jobs import JobQuery
 from relet.app.options import CallOptions, TaskOptions
@@ -41,6 +41,7 @@ THINGS = (
     Thing("job", Job, "Job", "enqueue"),
     Thing("ctx", Context, "Context"),
     Thing("ctx.lease", Lease, "Lease", "effects"),
+    Thing("flow", Flow, "Flow", "flows"),
     Thing("batch", Batch, "Batches", "dependencies"),
     Thing("app.batches", type(_APP.batches), ""),
     Thing("app.jobs", type(_APP.jobs), "Many jobs"),

@@ -108,7 +108,7 @@ def states() -> str:
 
 _STATE_WORDS = {
     State.WAITING: "comes after other jobs, of which not all have ended",
-    State.SCHEDULED: "waits for a time: delayed, snoozed, or between two attempts",
+    State.SCHEDULED: "waits for a time: delayed, snoozed, between two attempts, or a flow that waits",
     State.READY: "can be claimed",
     State.RUNNING: "let to a worker under its lease",
     State.SUCCEEDED: "its function returned, and the result is stored",
@@ -121,6 +121,7 @@ _OUTCOME_WORDS = {
     Ended.TIMEOUT: ("the run took longer than its timeout", "an attempt"),
     Ended.RETRY_LATER: ("the task said `RetryLater`", "an attempt"),
     Ended.SNOOZE: ("the task said `Snooze`, or the store failed under it", "nothing"),
+    Ended.WAIT: ("a flow left its worker until a time, an event or the end of its jobs", "nothing"),
     Ended.REJECT: ("the task said `Reject`", "an attempt; the job is dead"),
     Ended.CANCEL: ("a person cancelled it, or the task said `Cancel`", "nothing; the job is cancelled"),
     Ended.EXPIRE: ("it was not started before it expired", "nothing; the job is cancelled"),

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from relet.app import App
     from relet.app.batch import Batch
     from relet.app.chains import chain
+    from relet.app.flow import AsyncFlow, Flow
     from relet.app.handles import Job
     from relet.app.inbound import Received
     from relet.app.limit import Limit
@@ -40,6 +41,7 @@ __version__ = "0.1.0"
 
 __all__ = [
     "App",
+    "AsyncFlow",
     "Batch",
     "Breaker",
     "BreakerOpen",
@@ -47,6 +49,7 @@ __all__ = [
     "Cancel",
     "Context",
     "Fire",
+    "Flow",
     "Job",
     "Limit",
     "Price",
@@ -65,6 +68,7 @@ __all__ = [
 
 _HOMES = {
     "App": "relet.app.app",
+    "AsyncFlow": "relet.app.flow",
     "Batch": "relet.app.batch",
     "Breaker": "relet.job.breaker",
     "BreakerOpen": "relet.job.outcome",
@@ -72,6 +76,7 @@ _HOMES = {
     "Cancel": "relet.job.outcome",
     "Context": "relet.context.context",
     "Fire": "relet.context.run_info",
+    "Flow": "relet.app.flow",
     "Job": "relet.app.handles",
     "Limit": "relet.app.limit",
     "Price": "relet.job.prices",

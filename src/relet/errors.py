@@ -18,6 +18,7 @@
     │   └── SchemaMismatch               its schema is not one that this version may write to
     ├── LeaseLost                        this worker no longer holds the job; what it writes is refused
     ├── ModuleFailed                     a WebAssembly module could not be loaded, or exited with an error
+    ├── StepFailed                       a step of this flow has failed for good
     ├── JobFailed                        the awaited job is dead
     ├── JobCancelled                     the awaited job was cancelled
     ├── ResultTimeout (TimeoutError)     the awaited job has not ended in time; it goes on
@@ -125,6 +126,19 @@ class LeaseLost(ReletError):
 
 class ModuleFailed(ReletError):
     """A WebAssembly module could not be loaded, or exited with an error. The attempt has failed."""
+
+
+class StepFailed(ReletError):
+    """A step of this flow has failed for good. `kind` names the class of its last error, which itself is not kept: this is raised
+    alike in every later run. If it leaves the flow, that is dead, and is undone."""
+
+    def __init__(self, message: str, *, step: str, kind: str, error: str, stack: str, tries: int) -> None:
+        super().__init__(message)
+        self.step = step
+        self.kind = kind
+        self.error = error
+        self.stack = stack
+        self.tries = tries
 
 
 class JobFailed(ReletError):

@@ -27,6 +27,7 @@ class Bed(ABC):
         *("job", "scheduled", "ready", "running", "dead", "muted", "finished", "attempt", "unique_key", "control"),
         *("log_line", "usage", "session", "suspect", "seat", "queue", "limit_rule", "tally"),
         *("waiting", "edge", "batch", "member"),
+        *("flow", "step", "event"),
         *("schedule", "firing", "share", "weight"),
         *("gate", "slot"),
         *("order_line", "order_arrival"),

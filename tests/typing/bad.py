@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from relet import App, Task
+from relet import App, AsyncFlow, Flow, Task
 from tests.typing.good import Lead, add, app, build, charge, email, fetch_lead
 
 add.enqueue("x", 2)  # wrong
@@ -45,3 +45,30 @@ app.worker().drain(grace_us=5)  # wrong
 app.worker().wait([5])  # wrong
 add.enqueue(1, 2).cancel(grace=[20])  # wrong
 App(5)  # wrong
+
+
+@app.task
+def shout(text: str) -> None:
+    print(text)
+
+
+@app.task
+def plain_flow(flow: Flow, n: int) -> int:
+    flow.step(add.call("x", 2))  # wrong
+    flow.step(add.call(1, 2), undo=shout)  # wrong
+    flow.step(add(1, 2))  # wrong
+    shout(flow.run_all({"a": add.call(1, 2)})["a"])  # wrong
+    shout(flow.wait_for("go", str, timeout="1d"))  # wrong
+    shout(flow.wait_for("go", str))
+    return flow.step(add.call(n, 2))
+
+
+@app.task(queue="flows")
+async def async_flow(flow: AsyncFlow, n: int) -> int:
+    shout(await flow.step(add.call(1, 2)))  # wrong
+    await flow.run(plain_flow.call("x"))  # wrong
+    return await flow.run(plain_flow.call(n)) + await flow.step(lambda: n, name="n")
+
+
+async_flow.enqueue(1)
+async_flow.enqueue("x")  # wrong

@@ -12,7 +12,7 @@ from relet.app.breakers import Breakers, Circuit
 from relet.app.budgets import Budget, Budgets
 from relet.app.costs import Costs
 from relet.app.dead import Dead
-from relet.app.enqueue import Produces
+from relet.app.emit import Emits
 from relet.app.figures import Figures
 from relet.app.handles import Job
 from relet.app.inbound import Hook, Received, hook_of, sender_of
@@ -64,7 +64,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class App(Produces, DeclaresModules, AppAdvice):
+class App(Emits, DeclaresModules, AppAdvice):
     """Tasks, and the store where their jobs are kept.
 
         app = App("sqlite:///jobs.db")                 # or postgresql://…, sqlite+stdlib:///…

@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
 from relet.app.awaited import is_async
+from relet.app.flow import AsyncFlow, Flow
+from relet.app.flow_tasks import as_flow
 from relet.app.hooks import Around, Hook
 from relet.app.options import TaskOptions, check_names, spec_of
 from relet.app.task import AnyTask, AsyncTask, Producer, Task
@@ -29,12 +31,12 @@ R = TypeVar("R")
 
 
 class TaskDecorator(Protocol):
-    """What `app.task(queue=…)` returns."""
+    """What `app.task(queue=…)` returns. A function that takes any `Context` takes a flow's, so the first two are for both."""
 
     @overload
-    def __call__(self, fn: Callable[Concatenate[Context, P], Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
+    def __call__(self, fn: Callable[Concatenate[AsyncFlow, P], Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
     @overload
-    def __call__(self, fn: Callable[Concatenate[Context, P], R], /) -> Task[P, R]: ...
+    def __call__(self, fn: Callable[Concatenate[Flow, P], R], /) -> Task[P, R]: ...
     @overload
     def __call__(self, fn: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
     @overload
@@ -72,9 +74,9 @@ class Declares(Producer):
         self.max_payload_bytes = MAX_BYTES
 
     @overload
-    def task(self, fn: Callable[Concatenate[Context, P], Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
+    def task(self, fn: Callable[Concatenate[AsyncFlow, P], Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
     @overload
-    def task(self, fn: Callable[Concatenate[Context, P], R], /) -> Task[P, R]: ...
+    def task(self, fn: Callable[Concatenate[Flow, P], R], /) -> Task[P, R]: ...
     @overload
     def task(self, fn: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...
     @overload
@@ -86,7 +88,8 @@ class Declares(Producer):
     ) -> Any:
         """Make a task of a function: `@app.task`, or `@app.task(queue="billing", timeout="2m")`.
 
-        A first parameter annotated as `Context` is filled in by the worker. Everything is checked now: raises
+        A first parameter annotated as `Context` is filled in by the worker; as `Flow` or `AsyncFlow`, it makes the task a
+        durable flow. Everything is checked now: raises
         DefinitionError for options and hints that cannot be, and TypeError for an option that does not exist.
         """
         check_names("app.task()", TaskOptions, given)
@@ -144,13 +147,15 @@ class Declares(Producer):
             raise DefinitionError(f"{cast('Task[..., Any]', fn)!r} is a task already.")
         known = task_name(name if name is not None else import_path(fn))
         _check_function(known, fn)
-        takes_context = _takes_context(known, fn)
+        context = _context_of(known, fn)
+        takes_context = context is not None
         codec = Codec.for_function(fn, skip_first=takes_context, task=known, max_bytes=self.max_payload_bytes)
         spec = spec_of(known, codec.signature, given)
         kind = AsyncTask[..., Any] if is_async(fn) else Task[..., Any]
         task = kind(self, fn, known, spec, codec, takes_context)
         limits = self._limits_of(task)
-        self._register(task)
+        for each in (task, *(as_flow(task, context) if context else ())):
+            self._register(each)
         self.limits_of_code |= limits
         return task
 
@@ -208,8 +213,8 @@ def _check_function(name: str, fn: object) -> None:
         raise DefinitionError(f"task {name!r}: a generator is not run to its end by a call; return a value instead.")
 
 
-def _takes_context(name: str, fn: Callable[..., Any]) -> bool:
-    """Whether the first parameter is annotated as the Context. Raises DefinitionError if another one is."""
+def _context_of(name: str, fn: Callable[..., Any]) -> type | None:
+    """The kind of Context that the first parameter is annotated as. Raises DefinitionError if another one is."""
     try:
         signature, _ = hints_of(fn)
     except HintError as flaw:
@@ -217,7 +222,7 @@ def _takes_context(name: str, fn: Callable[..., Any]) -> bool:
     contexts = [n for n, p in enumerate(signature.parameters.values()) if _is_context(p.annotation)]
     if contexts and contexts != [0]:
         raise DefinitionError(f"task {name!r}: Context must be its first parameter, and only that.")
-    return bool(contexts)
+    return next(iter(signature.parameters.values())).annotation if contexts else None
 
 
 def _is_context(hint: object) -> bool:

@@ -77,6 +77,8 @@ class TaskSpec(msgspec.Struct, frozen=True):
     breaker: Breaker | None = None
     idle_us: int | None = None
     """Of a continuous routine: a run calls the function again and again, with such a pause between."""
+    flow: Literal["", "flow", "undo"] = ""
+    """Whether it is a flow, or the task that undoes one."""
     order: KeyTemplate | None = None
     order_on_dead: OrderOnDead = "hold"
     searchable: tuple[str, ...] = ()

@@ -203,6 +203,7 @@ class Task(TaskAdvice, Generic[P, R]):
 
         What the function raises comes out of here. Nothing is stored or retried.
         """
+        self._refuse_flow()
         return self.app.try_out(Call(self, args, kwargs))
 
     def spares(self, queue: str, error: BaseException) -> tuple[str, ...]:
@@ -224,6 +225,11 @@ class Task(TaskAdvice, Generic[P, R]):
         return bonds((*self._said.after, *parents), self._said)
 
     @property
+    def said(self) -> CallSpec:
+        """What `options` has said."""
+        return self._said
+
+    @property
     def tx(self) -> object | None:
         """The caller's connection, if one was given by `options(tx=…)`."""
         return self._said.tx
@@ -239,7 +245,15 @@ class Task(TaskAdvice, Generic[P, R]):
     def _with_context(self, args: tuple[Any, ...]) -> tuple[Any, ...]:
         if not self.takes_context or (args and isinstance(args[0], Context)):
             return args
+        self._refuse_flow()
         return (self.app.context_of(self.name), *args)
+
+    def _refuse_flow(self) -> None:
+        if self.spec.flow:
+            raise UsageError(
+                f"{self.name} is a flow, and needs a store for its records. Enqueue it: from another flow by flow.run(…), "
+                "in a test under relet.testing.relet_test(app) or app.inline()."
+            )
 
     def _arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
         """By name. They fit the signature, for they have been encoded."""

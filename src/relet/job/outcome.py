@@ -102,6 +102,14 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     """For failures: something else is away."""
 
 
+class Left(Verdict):
+    """Returned for a flow that has left its worker before its end."""
+
+    def __init__(self, outcome: Outcome) -> None:
+        super().__init__(outcome.error)
+        self.outcome = outcome
+
+
 def success(result: str | None) -> Outcome:
     """The function returned."""
     return Outcome(Ended.SUCCESS, result=result)
@@ -110,6 +118,8 @@ def success(result: str | None) -> Outcome:
 def from_verdict(verdict: Verdict) -> Outcome:
     """The outcome that a task asked for."""
     match verdict:
+        case Left():
+            return verdict.outcome
         case Snooze():
             breaker = verdict.breaker if isinstance(verdict, BreakerOpen) else None
             return Outcome(Ended.SNOOZE, error=verdict.reason, delay_us=verdict.delay_us, breaker=breaker)

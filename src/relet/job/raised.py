@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import cast
 
-from relet.errors import Verdict
+from relet.errors import JobCancelled, JobFailed, StepFailed, Verdict
 from relet.job.outcome import Cancel, Reject, RetryLater, Snooze
 
 Kinds = tuple[type[BaseException], ...]
@@ -49,6 +49,19 @@ def leads_to(error: BaseException, wanted: BaseException) -> bool:
             seen.add(id(found))
             pending += [each for each in (*_members(found), found.__cause__ or found.__context__) if each is not None]
     return False
+
+
+def causes(error: BaseException, depth: int = 0) -> Iterator[BaseException]:
+    """The error itself, all that are inside it, and all that these were raised `from`."""
+    yield error
+    for each in (*_members(error), error.__cause__) if depth < _DEEPEST else ():
+        if each is not None:
+            yield from causes(each, depth + 1)
+
+
+def gives_up(error: BaseException) -> bool:
+    """Whether a flow that ends with this is given up: a failure that is recorded would come again in every attempt."""
+    return any(isinstance(each, (StepFailed, JobFailed, JobCancelled)) for each in causes(error))
 
 
 def verdict_in(error: BaseException) -> Verdict | None:

@@ -63,11 +63,12 @@ class Way(Enum):
 
 def way_of(job: NewJob, holder: KeyHolder) -> Way:
     """What to do with a call that finds this holder. Parents that it names are another question."""
+    begun = holder.runs or holder.flags & Flag.FLOW  # a flow that waits is in the middle of its work
     if over(job, holder):
-        return Way.FOLLOW if holder.runs else Way.REPLACE
+        return Way.FOLLOW if begun else Way.REPLACE
     if job.on_conflict == "raise":
         return Way.REFUSE
-    if holder.runs:
+    if begun:
         return Way.FOLLOW if job.rerun else Way.STANDS
     if job.on_conflict == "replace":
         return Way.REPLACE

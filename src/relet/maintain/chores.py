@@ -144,7 +144,9 @@ class Promote:
 
     name = "promote"
 
-    def __init__(self, poll_us: int, work: Work) -> None:
+    def __init__(self, poll_us: int, work: Work, *, flows: bool = False) -> None:
+        """`flows`: this worker runs flows, which return to the head of their lanes."""
+        self._flows = flows
         self.every_us = min(poll_us, LOOK_US)
         self._poll_us = poll_us
         self._work = work
@@ -158,7 +160,7 @@ class Promote:
         for _ in range(MOST_BATCHES):
             found = sum(count for _, count in store.promote(BATCH))
             if found:
-                self._work(again=False)
+                self._work(again=self._flows)
             if found < BATCH:
                 return self._until(store.next_due(), store.now())
         return MS

@@ -12,6 +12,7 @@ from relet.job.duration import to_us
 from relet.job.ids import as_uuid, id_text
 from relet.job.moment import from_at_or_none
 from relet.job.state import State
+from relet.job.steps import UNDO_SUFFIX
 from relet.operations import bulk
 from relet.operations.bulk import Changes
 from relet.operations.operation import Call, Id, Ids, Input, Name
@@ -104,15 +105,26 @@ def change_many(
     fitting: Fitting,
     change: Callable[[list[bytes]], Mapping[bytes, State | None]],
     did: Callable[[State], str],
+    *,
+    spare_undo: bool = False,
 ) -> Changes:
-    """Do it to all that are chosen, a few hundred in one transaction."""
+    """Do it to all that are chosen, a few hundred in one transaction. With `spare_undo`, to undo jobs of flows only if their
+    ids or their task are named."""
+    found = chosen(call, given, fitting)
+    if spare_undo and given.ids is None and not given.task:
+        found = (one for one in found if not _is_undo(call.store, one.row))
 
     def some(many: list[Found]) -> Iterator[Change]:
         job_ids = list(dict.fromkeys(one.id for one in many))  # one that went on meanwhile is found twice
         states = change(job_ids)
         return (fitting.became(job_id, states.get(job_id), did) for job_id in job_ids)
 
-    return bulk.in_sets(call, chosen(call, given, fitting), some, fitting.stands, dry_run=given.dry_run)
+    return bulk.in_sets(call, found, some, fitting.stands, dry_run=given.dry_run)
+
+
+def _is_undo(store: Store, row: JobRow | None) -> bool:
+    flow = store.insights.flow(row.id) if row is not None and row.task.endswith(UNDO_SUFFIX) else None
+    return flow is not None and flow.undoes is not None
 
 
 def change_each(

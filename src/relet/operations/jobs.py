@@ -230,7 +230,7 @@ def cancel_many(call: Call, given: CancelJobs) -> Changes:
     def some(job_ids: list[bytes]) -> Mapping[bytes, State | None]:
         return call.store.cancel_many(job_ids, given.reason, call.by, grace_us)
 
-    return change_many(call, given, LIVE, some, _cancelled)
+    return change_many(call, given, LIVE, some, _cancelled, spare_undo=True)
 
 
 def _cancelled(found: State) -> str:

@@ -7,6 +7,7 @@ import contextvars
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from threading import Lock
 from typing import Any
 
 from relet.app.awaited import wait_by, whole_async
@@ -16,11 +17,15 @@ from relet.errors import UsageError
 from relet.job.job import Claim, ClaimKey
 from relet.job.outcome import Outcome
 from relet.job.settlement import SettleAnswer
+from relet.job.steps import StepRow
 from relet.store.foreign.django import has_django
 from relet.store.port.records import JobUsage, LogLine, Note
+from relet.store.port.step_records import StepRecord
 from relet.store.port.store import Beat, Effects, Lane, Notes, SessionInfo, Store, Want
+from relet.testing.crashes import AtRecord
 from relet.work.libraries import RunLibraries
 from relet.work.notebook import key_of, to_notes
+from relet.work.receipts import acknowledge
 from relet.work.registry import Known, Registry
 from relet.work.run import Nowhere, Run, RunStop
 
@@ -57,6 +62,13 @@ class Hand:
         self._effects = ExitStack()
         self.fragile = False
         """Die as soon as a task says something."""
+        self.at_record: AtRecord | None = None
+        """Decides whether it dies at a record of a flow."""
+        self.before_turn: Callable[[], None] | None = None
+        self.killed = False
+        self._clerk = ThreadPoolExecutor(1, "relet-test-clerk")
+        self._noting = Lock()
+        self._flows: dict[ClaimKey, Run] = {}
         self.opens_at: int | None = None
         """When the rate of a queue lets a job start that the last claim was refused."""
         info = SessionInfo(session_id, self.worker, "test", 1, (), tuple(registry), offers)
@@ -66,6 +78,7 @@ class Hand:
     def close(self) -> None:
         """Let go of its connections."""
         self._effects.close()
+        self._clerk.shutdown()
         self._loop.close()
         self._store.close()
 
@@ -84,7 +97,40 @@ class Hand:
         self._libraries.look()
         known = Known(self._registry[claim.task], self._libraries, lent=True)
         run = Run(claim, known, self.session_id, self, Nowhere())
-        return run, run.admit() or run.decode() or self._body(run)
+        if known.spec.flow:
+            self._flows[run.key], run.at_record = run, self._lives_on
+        try:
+            return run, run.admit() or run.decode() or self._body(run)
+        finally:
+            if self._flows.pop(run.key, None) is not None:
+                self._clerk.submit(int).result()  # records that nobody has waited for
+
+    def _lives_on(self, row: StepRow, written: bool) -> bool:
+        if not self.killed:
+            self.killed = (self.fragile and not row.under_way) or not (
+                self.at_record is None or self.at_record(row, written)
+            )
+        return not self.killed
+
+    def _record(self, record: StepRecord) -> None:
+        """With what was said before it. Not in this thread, whose event loop a step beside it may need to end its transaction."""
+        with self._noting:
+            notes, self._notes = (
+                [note for note in self._notes if not isinstance(note, StepRecord) or note.key != record.key],
+                [],
+            )
+
+        def turn() -> None:
+            try:
+                if self.before_turn is not None:
+                    self.before_turn()
+                sent = to_notes([*notes, record])
+                answers = self._store.turn(self.session_id, (), sent, None).recorded[-1:]
+            except Exception:  # noqa: BLE001  the flow writes it alone then, and meets the error itself
+                answers = ()
+            acknowledge(self._flows, [record], answers)
+
+        self._clerk.submit(turn)
 
     def settle(self, run: Run, outcome: Outcome) -> SettleAnswer:
         """Write the end of a run, with what it said before, and with the effects of its own transaction."""
@@ -136,9 +182,13 @@ class Hand:
         return self._clock.now()
 
     def note(self, note: Note) -> None:
-        if self.fragile:
+        if isinstance(note, StepRecord) and note.awaited:
+            self._record(note)
+        elif self.fragile and not isinstance(note, StepRecord):
             raise Killed
-        self._notes.append(note)
+        else:
+            with self._noting:
+                self._notes.append(note)
 
     def lease_left_us(self, session_id: bytes) -> int:  # noqa: ARG002  a hand has one session only
         return self._renewed_at + self.lease_us - self._clock.steady()

@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping
+from collections.abc import Callable, Generator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Any, Literal, Self, TypeVar
+from typing import Any, Literal, Self, TypeVar, get_args
 
 from relet.app import App
 from relet.app.handles import Job
-from relet.app.task import Task
+from relet.app.task import Call, Task
 from relet.clock import SECOND, Ids, ManualClock
+from relet.errors import UsageError
 from relet.job.duration import Duration, to_us
 from relet.job.job import Claim
 from relet.job.schedule import check_together
 from relet.job.settlement import SettleAnswer
 from relet.job.state import State
+from relet.job.steps import FOREVER_US
 from relet.maintain.declaring import declare
 from relet.store.port.records import uuid_of
 from relet.store.port.rows import JobRow
+from relet.testing.crashes import AtRecord, Crashes, before_its_record
 from relet.testing.hand import Hand, Killed
 from relet.testing.looking import Result, call_text, jobs_of, listing
 
@@ -42,12 +45,16 @@ class Harness:
         self._ids = Ids(self.clock)
         self._offers = offers if offers is not None else _all_needs(app)
         self._stack = ExitStack()
-        url = f"sqlite:///:memory:?name=test-{Ids().session().hex()}"
+        url = self._new_store()
         self._stack.enter_context(app.moved(url, self.clock))
         self._store = app.open_store()
         self._stack.callback(self._store.close)
         self._declare()
         self._worker = self._new_worker(LEASE_US)
+
+    def _new_store(self) -> str:
+        """The URL of an empty store that goes by `clock`."""
+        return f"sqlite:///:memory:?name=test-{Ids().session().hex()}"
 
     def close(self) -> None:
         """Give the app its own store back."""
@@ -150,7 +157,11 @@ class Harness:
 
     def _next_due(self) -> int | None:
         """When a job may start next: by its own time, or by the rate of its queue."""
-        return min((at for at in (self._store.next_due(), self._worker.opens_at) if at is not None), default=None)
+        never = self.clock.now() + FOREVER_US // 2  # a flow that waits without a timeout
+        return min(
+            (at for at in (self._store.next_due(), self._worker.opens_at) if at is not None and at < never),
+            default=None,
+        )
 
     def _pass_until(self, at: int) -> None:
         self.clock.advance(max(0, at - self.clock.now()))
@@ -195,6 +206,7 @@ class Harness:
         self._store.tie(PROMOTE)
         while self._store.tell_crowd():
             pass
+        self._store.deliver(PROMOTE)
         self._store.promote(PROMOTE)
         self._store.reclaim_expired()
         self._store.honour_cancels(PROMOTE)
@@ -205,13 +217,17 @@ class Harness:
             self._worker = self._new_worker(LEASE_US)
 
     # ── faults ────────────────────────────────────────────────────────────────────────────────────────────────────
-    def crash(self, task: Task[..., R], at: When = "mid") -> Job[R]:
+    def crash(self, task: Task[..., R], at: When | str = "mid") -> Job[R]:
         """A worker takes the next job of this task and is killed; another one sees that, and gives its job back.
 
         `at`: "claim", before the function is called; "mid", when it first says something to its context, or where it ends;
         "before_commit", when it has returned and that is not written yet; "after_commit", when it is written and the worker
         has not heard of it. What the function did outside stays done. `run_until_idle` then runs the job again.
+
+        Of a flow, `at` may name a step, "charge" or "mail[ann]": the worker is killed between its effect and its record.
         """
+        if at not in get_args(When):
+            return self._crash_at_step(task, at)
         worker = self._new_worker(LEASE_US)
         claim = self._claimed(worker, task)
         if at != "claim":
@@ -223,6 +239,71 @@ class Harness:
         worker.close()
         self._store.reclaim(worker.session_id, "its process was killed")
         return Job(self.app, claim.job_id, task)
+
+    def _crash_at_step(self, task: Task[..., R], step: str) -> Job[R]:
+        if not task.spec.flow:
+            raise UsageError(f"{task.name} is no flow: `at` is one of {', '.join(get_args(When))}, not {step!r}.")
+        self._keep_alive()
+        claim = self._claimed(self._worker, task)
+        if not self._run_at_risk(claim, before_its_record(step), None):
+            raise AssertionError(
+                f"This run of {task.name} did not do a step {step!r}. If the flow waits before that, bring it there first: "
+                "t.run_until_idle(), t.advance(…), app.emit(…)."
+            )
+        return Job(self.app, claim.job_id, task)
+
+    def crash_everywhere(
+        self,
+        flow: Task[..., R] | Call[R],
+        /,
+        *args: Any,
+        events: Mapping[str, object] | None = None,
+        reset: Callable[[], object] = lambda: None,
+        check: Callable[[Job[R]], object] = lambda _job: None,
+        **kwargs: Any,
+    ) -> int:
+        """Run a flow once to find its boundaries, before and after each record. Then run a new job of it for each boundary with a
+        kill there, with a cancel, and with both. Returns how many jobs there were.
+
+        Fails, and says where, if a kill changes the result, if an undo does not succeed, or if `check` fails: that is given each
+        job when it has ended and is undone, to look at the outside world. `reset` is called before each job. `events` are
+        emitted when the flow waits for them; time skips ahead.
+        """
+        call = flow if isinstance(flow, Call) else flow.call(*args, **kwargs)
+        if not call.task.spec.flow:
+            raise UsageError(f"{call.task.name} is no flow, and has no steps to crash between. Use t.crash(…).")
+        return Crashes(self.app, call, events or {}, self._work_at_risk, self._skip_ahead).everywhere(reset, check)
+
+    def _skip_ahead(self) -> bool:
+        due = self._next_due()
+        if due is not None:
+            self._pass_until(due)
+        return due is not None
+
+    def _work_at_risk(self, at_record: AtRecord, meanwhile: Callable[[], None]) -> int:
+        """Run what is due; `meanwhile` is called before each turn."""
+        for runs in range(MOST_RUNS):
+            self._do_chores()
+            claim = self._worker.claim(list(self.app.tasks))
+            if claim is None:
+                return runs
+            self._run_at_risk(claim, at_record, meanwhile)
+            meanwhile()
+        raise AssertionError(f"There were {MOST_RUNS:,} runs, and there is still work. {listing(self._store)}")
+
+    def _run_at_risk(self, claim: Claim, at_record: AtRecord, meanwhile: Callable[[], None] | None) -> bool:
+        """True: the worker was killed, and another has taken its place."""
+        worker = self._worker
+        worker.at_record, worker.before_turn = at_record, meanwhile
+        run, outcome = worker.run(claim)
+        worker.at_record = worker.before_turn = None
+        if worker.killed:
+            worker.close()
+            self._store.reclaim(worker.session_id, "its process was killed")
+            self._worker = self._new_worker(LEASE_US)
+        else:
+            worker.settle(run, outcome)
+        return worker.killed
 
     def zombie(self, task: Task[..., R], for_: Duration = "3m") -> Job[R]:
         """A worker takes the next job of this task, and stands still for `for_`, twice its lease. Meanwhile another one runs

@@ -44,7 +44,7 @@ from relet.work.registry import Known, Runnable
 from relet.work.relayed import Relay
 from relet.work.run import Nowhere, Run, RunStop
 from relet.work.verdicts import failure
-from relet.work.wire import Begin, Begun, Done, FromChild, Halt, Leave, Pass, Waits, said, to_child
+from relet.work.wire import Begin, Begun, Done, FromChild, Halt, Leave, Pass, Progressed, Receipt, Waits, said, to_child
 
 PROGRESS_US = 50 * MS
 """Progress is passed on at most so often; the last one always is."""
@@ -117,12 +117,19 @@ class Child:
                         self._leaving = reason
                         if self._run is not None:
                             self._run.leave(reason)
+                    case Receipt() as receipt:
+                        self._acknowledge(receipt)
                     case other:
                         self._lease_until = self._clock.steady() + other.left_us
         if self._run is not None:
             os._exit(1)  # the worker is gone; whatever this run still did would be refused
         self._inbox.put(None)
         self._loop.came()
+
+    def _acknowledge(self, receipt: Receipt) -> None:
+        run = self._run
+        if run is not None and run.key == receipt.claim and (tell := run.on_recorded) is not None:
+            tell(receipt.key, receipt.answer)
 
     def _halt(self, stop: RunStop) -> None:
         run = self._run
@@ -159,6 +166,7 @@ class Child:
             run = self._run = Run(begin.claim, Known(task, self._libraries), begin.session_id, self, Nowhere())
             if self._leaving is not None:
                 run.leave(self._leaving)
+            run.on_progress = lambda: self._send(Progressed())
             self._send(Begun())
             outcome = Context().run(self._body, run)
             outcome, answer = run.conclude(outcome, self._rng)

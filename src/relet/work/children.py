@@ -26,7 +26,21 @@ from relet.work.forks import at_fork, blank
 from relet.work.relayed import relay
 from relet.work.run import Run
 from relet.work.wake import Wake
-from relet.work.wire import Begin, Begun, Done, Halt, Lease, Leave, Logged, Pass, Waits, from_child
+from relet.work.wire import (
+    Begin,
+    Begun,
+    Done,
+    Halt,
+    Lease,
+    Leave,
+    Logged,
+    Pass,
+    Progressed,
+    Receipt,
+    Said,
+    Waits,
+    from_child,
+)
 
 if TYPE_CHECKING:
     from relet.work.runner import Runner
@@ -163,14 +177,15 @@ class Children:
             case Pass(begins):
                 if run is not None:
                     (self._runner.begin_pass if begins else self._runner.end_pass)(run)
-            case Waits(job_ids):
-                if run is not None:
-                    self._runner.awaits(run.key, job_ids)
+            case Progressed() if run is not None:
+                run.made_progress()
+            case Waits(job_ids) if run is not None:
+                self._runner.awaits(run.key, job_ids)
             case Done() as done:
                 self._done(child, done)
             case Logged() as line:
                 relay(line, run)
-            case other if run is not None:
+            case Said() as other if run is not None:
                 self._runner.note(other.note())
             case _:
                 pass
@@ -195,6 +210,9 @@ class Children:
         left_us = self._runner.lease_left_us(run.session_id)
         level = getLogger().getEffectiveLevel()
         child.send(Begin(run.claim, *place, self._runner.worker, run.session_id, left_us, self._url, level, self._keys))
+        run.on_recorded = lambda key, answer: self._post(
+            lambda: child.run is run and child.send(Receipt(run.key, key, answer))
+        )
         run.on_leave = lambda: self._post(lambda: self._leave(run))
         self._leave(run)
 

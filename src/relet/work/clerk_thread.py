@@ -26,6 +26,7 @@ from relet.work.calls import CallConnection
 from relet.work.clerk import Clerk
 from relet.work.figures import CLAIMED, DELAYED, DONE, STARTED
 from relet.work.notebook import NOTHING, LineKey
+from relet.work.receipts import acknowledge, may_wake_flows
 from relet.work.runner import Runner, SettledElsewhere
 from relet.work.wake import Wake
 
@@ -45,6 +46,7 @@ class ClerkThread:
         """A job was put off for so long."""
         self.on_routine: Callable[[], None] = _nothing
         """A run of a routine or schedule has succeeded: others may wait for that."""
+        self.on_flow: Callable[[], None] = _nothing
         self._answered_at = clock.steady()
         self._content = False
         self.lag_us = 0
@@ -59,7 +61,7 @@ class ClerkThread:
         self._inbox: deque[Callable[[Clerk, int], None]] = deque()
         self._asleep = False
         self._enough = 1
-        self._note_wakes = True
+        self._note_wakes = self._record_wakes = True
         self._finished = False
         self._bell: tuple[Store, Bell | None] | None = None
         self._thread = Thread(target=self._serve, name="relet-clerk", daemon=True)
@@ -69,6 +71,7 @@ class ClerkThread:
         self._runner.on_ended = self._ended
         self._runner.breakers = self.clerk.breakers
         self._runner.on_note = self._noted
+        self._runner.on_record = self._recorded
         self._runner.on_wait = self._wake.set
         self._thread.start()
 
@@ -107,6 +110,11 @@ class ClerkThread:
             self._asleep = False
             self._wake.set()
 
+    def _recorded(self) -> None:
+        if self._record_wakes:
+            self._record_wakes = False
+            self._wake.set()
+
     def _noted(self) -> None:
         if self._note_wakes:
             self._note_wakes = False
@@ -140,6 +148,7 @@ class ClerkThread:
         self.clerk.lending.wait(self._runner.waits.copy(), now)
         written = self._take_ended(now)
         self._take_seen(now)
+        self._record_wakes = True
         while self._runner.notes:
             self.clerk.notes.write(self._runner.notes.popleft(), now)
         if written:
@@ -241,6 +250,9 @@ class ClerkThread:
             self._runner.start(turn.session_id, taken.start)
         if turn.notes:
             self._runner.gone(turn.notes.lines)
+            acknowledge(self._runner.runs, turn.notes.records, answer.recorded)
+        if self._runner.known.has_flows and may_wake_flows(turn.settles):
+            self.on_flow()
         self._answered_at, self._turned = now, (now, answer.now)
         self._calls.answered()
         if taken.refused or taken.others:
@@ -270,6 +282,7 @@ class ClerkThread:
         failure = self._calls.failed(error)
         if failure in (Failure.DATA, Failure.DEFECT) and not turn.settles and turn.want is None:
             self._runner.gone(turn.notes.lines)  # refused for what they are
+            acknowledge(self._runner.runs, turn.notes.records)
         for culprit in self.clerk.failed(turn, failure, self._clock.steady()):
             self._emit("job.unstorable", job=str(UUID(bytes=culprit.job_id)), task=culprit.task, error=describe(error))
 
@@ -364,7 +377,7 @@ _SETTLE = itemgetter(1)
 def tell_end(settle: Settle, emit: Emitter) -> None:
     """Emit the event of an accepted settle that is no success."""
     emit(
-        _EVENTS.get(settle.to, "job.snoozed" if settle.ended is Ended.SNOOZE else "job.failed"),
+        _EVENTS.get(settle.to, "job.snoozed" if settle.ended in (Ended.SNOOZE, Ended.WAIT) else "job.failed"),
         job=str(UUID(bytes=settle.job_id)),
         task=settle.task,
         attempt=settle.counters.attempt,

@@ -29,6 +29,7 @@ from relet.maintain.chores import (
 )
 from relet.maintain.continuous import TellPasses, Trim
 from relet.maintain.fire import FireSchedules
+from relet.maintain.flows import Deliver, SweepFlows
 from relet.maintain.measure import Measure, Show
 from relet.maintain.seat import Sit
 from relet.maintain.tell import PruneDeliveries, TellWebhooks
@@ -74,7 +75,7 @@ def duties(house: WorkerParts) -> list[Chore]:
     found: list[Chore] = [
         Neighbours(house.locks.free, house.locks.dead, house.locks.forget, house.causes, work, emit),
         _reclaim(house),
-        *common_duties(settings, house.clock, work, house.send, emit),
+        *common_duties(settings, house.clock, work, house.send, emit, flows=house.runner.known.has_flows),
         TellPasses(house.runner.untold, house.runner.told),
         _measure(house, settings.health_rules),
         Show(lambda: house.keeper.session_id, house.beat),
@@ -84,15 +85,18 @@ def duties(house: WorkerParts) -> list[Chore]:
     return found
 
 
-def common_duties(settings: Settings, clock: Clock, work: Work, send: Callable[[], None], emit: Emitter) -> list[Chore]:
-    """Those that need no session: a server does them, too, for its remote workers."""
+def common_duties(
+    settings: Settings, clock: Clock, work: Work, send: Callable[[], None], emit: Emitter, *, flows: bool = False
+) -> list[Chore]:
+    """Those that need no session: a server does them, too, for its remote workers. `flows`: the worker runs flows."""
     found: list[Chore] = [
-        Promote(settings.poll_us, work),
+        Promote(settings.poll_us, work, flows=flows),
         FireSchedules(Ids(clock), work, emit),
         Trim(settings.cancel_grace_us, emit),
         HonourCancels(),
         Tie(),
         TellCrowds(),
+        SweepFlows(settings.keep_finished_us),
         Mend(work, emit),
         SweepLines(),
         Hush(),
@@ -102,6 +106,8 @@ def common_duties(settings: Settings, clock: Clock, work: Work, send: Callable[[
         TellWebhooks(Ids(clock), send),
         PruneDeliveries(settings.keep_finished_us),
     ]
+    if flows:
+        found.append(Deliver(work))
     if settings.max_backlog:
         found.append(Backlog(settings.max_backlog, emit))
     return found

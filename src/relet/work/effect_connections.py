@@ -86,10 +86,16 @@ class _Lent:
             self._end(sound)
         return answer
 
+    def commit(self) -> None:
+        self._end_by(self._effects.commit)
+
     def roll_back(self) -> None:
+        self._end_by(self._effects.roll_back)
+
+    def _end_by(self, end: Callable[[], None]) -> None:
         sound = False
         try:
-            self._effects.roll_back()
+            end()
             sound = True
         finally:
             self._end(sound)

@@ -10,6 +10,7 @@ from importlib.util import find_spec
 from types import ModuleType
 from typing import Any, NamedTuple, cast
 
+from relet.app.task import Task
 from relet.errors import DefinitionError
 from relet.work.importing import IMPORTING
 from relet.work.project import load
@@ -83,7 +84,8 @@ def _task_in(value: Any, name: str) -> Runnable | None:
     """`value` if it is the task, or the task in it if it is an app."""
     if getattr(value, "name", None) == name and hasattr(value, "codec") and hasattr(value, "fn"):
         return cast("Runnable", value)
-    tasks = getattr(value, "tasks", None)
+    is_task = issubclass(type(value), Task)  # a flow leads to its undo task
+    tasks = getattr(value.app if is_task else value, "tasks", None)
     return cast("Mapping[str, Runnable]", tasks).get(name) if isinstance(tasks, Mapping) else None
 
 

@@ -10,12 +10,14 @@ from typing import Any
 from relet.context import Context
 from relet.context.run_info import Facts, ParentResult
 from relet.errors import StoreError, UsageError
-from relet.job.job import Claim, ClaimKey, Options
+from relet.job.job import Claim, ClaimKey, Counters, Options
 from relet.job.raised import leaves
+from relet.job.steps import StepKey, StepRow
 from relet.store.connections.room import Room, part_of
 from relet.store.engine.link import WaitBeside
 from relet.store.open import place_of
 from relet.store.port.records import JobUsage, LogLine, Note
+from relet.store.port.step_records import Recorded
 from relet.store.port.store import Effects
 from relet.work.notebook import Line, LineKey, key_of
 from relet.work.pace import Pace
@@ -37,6 +39,12 @@ class RunLine(ABC):
     leaving: str | None = None
     """Why it should end when it has finished what it is at."""
     on_leave: Callable[[], object] | None = None
+    on_wake: Callable[[], object] | None = None
+    on_recorded: Callable[[StepKey, Recorded | None], object] | None = None
+    """Of a flow: a turn has answered its record. None for an answer: the store has refused the whole turn."""
+    at_record: Callable[[StepRow, bool], bool] | None = None
+    """Under test: asked before and after a record is written whether the worker lives on."""
+    on_progress: Callable[[], object] | None = None
     pace: Pace | None = None
     """Of a continuous run: it makes passes, and does not end by itself."""
     handle: Any = None
@@ -68,10 +76,32 @@ class RunLine(ABC):
         """What the task sees; made when first asked for."""
         context = self._context
         if context is None:
-            facts = self._facts = self._facts or self._known_facts()
-            context = Context(facts, self)
+            context = self._new_context()
             self._context = None if self._over else context
         return context
+
+    def _new_context(self) -> Context:
+        return Context(self.facts, self)
+
+    def show_as(self, context: Context | None) -> None:
+        """This is its context from now on; None: a plain one again."""
+        self._context = context
+
+    @property
+    def facts(self) -> Facts:
+        """What it is; made when first asked for."""
+        facts = self._facts = self._facts or self._known_facts()
+        return facts
+
+    def warn(self, message: str) -> None:
+        """A line of ours in the job's log."""
+        self._new_context().log(message, level="warning")
+
+    def made_progress(self) -> None:
+        """A flow has recorded something new: its failures are counted anew."""
+        if self.on_progress is not None:
+            self.on_progress()
+        self.claim = self.claim._replace(counters=Counters(releases=self.claim.counters.releases))
 
     def _known_facts(self) -> Facts:
         claim = self.claim
@@ -119,7 +149,9 @@ class RunLine(ABC):
             self.on_leave()
 
     def wake(self) -> None:
-        """End the rest between two passes."""
+        """End the rest between two passes, or the wait for a record."""
+        if self.on_wake is not None:
+            self.on_wake()
         if self.pace is not None:
             self.pace.wake()
 
@@ -177,6 +209,8 @@ class RunLine(ABC):
     def let_go(self) -> None:
         """Its body is over: drop all that leads back to this run, or what it had would wait for the garbage collector."""
         self.handle = self.on_leave = None
+        if self.on_recorded is not None:
+            self.on_recorded = self.on_wake = None
         if self._facts is not None:
             self._over = True
             self.args, self._context, self._on_lost, self._turned_away = (), None, None, None

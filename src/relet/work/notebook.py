@@ -7,6 +7,7 @@ from collections.abc import Collection, Sequence
 
 from relet.job.job import ClaimKey
 from relet.store.port.records import JobProgress, JobUsage, LimitPause, LogLine, Note, Notes, QueuePause
+from relet.store.port.step_records import RecordKey, StepRecord
 
 Line = LogLine | JobUsage
 """What is kept of a run; progress is only shown."""
@@ -34,6 +35,9 @@ class Notebook:
         self._progress: dict[ClaimKey, JobProgress] = {}
         self._lines: deque[Line] = deque()
         self._pauses: list[QueuePause | LimitPause] = []
+        self._records: dict[RecordKey, StepRecord] = {}
+        self._awaited = False
+        """A flow waits for one of them."""
 
     def write(self, note: Note, now: int) -> None:
         """One more note."""
@@ -41,20 +45,24 @@ class Notebook:
             self.since = now
         if isinstance(note, JobProgress):
             self._progress[note.job_id, note.epoch] = note
+        elif isinstance(note, StepRecord):
+            self._records[note.key] = note
+            self._awaited = self._awaited or note.awaited
         elif isinstance(note, QueuePause | LimitPause):
             self._pauses.append(note)
         else:
             self._lines.append(note)
 
     def due(self, now: int, after_us: int) -> bool:
-        """True when the oldest note has waited long enough. A pause does not wait."""
-        return self.since is not None and (now - self.since >= after_us or bool(self._pauses))
+        """True when the oldest note has waited long enough. A pause does not wait, nor does a flow's record."""
+        return self.since is not None and (now - self.since >= after_us or bool(self._pauses) or self._awaited)
 
     def take(self) -> Notes:
         """Everything that waits."""
         if self.since is None:
             return NOTHING
-        notes = to_notes([*self._progress.values(), *self._lines, *self._pauses])
+        notes = to_notes([*self._progress.values(), *self._lines, *self._pauses, *self._records.values()])
+        self._records, self._awaited = {}, False
         self._progress.clear()
         self._pauses.clear()
         self._lines.clear()
@@ -66,7 +74,7 @@ class Notebook:
         self._lines = deque(line for line in self._lines if key_of(line) not in written)
         for job_id, epoch, _, _ in written:
             self._progress.pop((job_id, epoch), None)
-        if not (self._lines or self._progress or self._pauses):
+        if not (self._lines or self._progress or self._pauses or self._records):
             self.since = None
 
     def put_back(self, notes: Notes, now: int) -> None:
@@ -77,6 +85,8 @@ class Notebook:
         self._progress = {(note.job_id, note.epoch): note for note in notes.progress} | self._progress
         self._lines.extendleft(reversed([*notes.logs, *notes.usage]))
         self._pauses[:0] = [*notes.pauses, *notes.limit_pauses]
+        self._records = {record.key: record for record in notes.records} | self._records
+        self._awaited = bool(self._records)
 
 
 def to_notes(lines: Sequence[Note]) -> Notes:
@@ -87,6 +97,7 @@ def to_notes(lines: Sequence[Note]) -> Notes:
         [line for line in lines if isinstance(line, JobUsage)],
         tuple([line for line in lines if isinstance(line, QueuePause)]),
         tuple([line for line in lines if isinstance(line, LimitPause)]),
+        tuple([line for line in lines if isinstance(line, StepRecord)]),
     )
 
 

@@ -24,6 +24,10 @@ class TaskCodec(Protocol):
         """What to call the function with. Raises PayloadError."""
         ...
 
+    def decode_result(self, text: str) -> Any:
+        """What it returned, from JSON. Raises PayloadError."""
+        ...
+
     def change_without_hint(self, value: Any, text: str) -> str:
         """What becomes of a result for want of a hint; empty: nothing, or it was said."""
         ...
@@ -93,11 +97,13 @@ class Known:
         "timed",
     )
 
-    def __init__(self, task: Runnable, libraries: RunLibraries, *, lent: bool = False) -> None:
-        """`lent`: it runs in a thread of somebody else. Raises DefinitionError for a hook that cannot go around it."""
+    def __init__(self, task: Runnable, libraries: RunLibraries | Callable[..., Any], *, lent: bool = False) -> None:
+        """A step of a flow is within its flow's hooks, and gives its function in the place of `libraries`.
+
+        `lent`: it runs in a thread of somebody else. Raises DefinitionError for a hook that cannot go around it."""
         spec = task.spec
         self.task = task
-        self.fn = _surrounded(task, libraries, lent=lent)
+        self.fn = _surrounded(task, libraries, lent=lent) if isinstance(libraries, RunLibraries) else libraries
         """Its function as a run calls it: within hooks and tracing, where there are any."""
         self.spec = spec
         self.codec = task.codec
@@ -121,8 +127,16 @@ def _surrounded(task: Runnable, libraries: RunLibraries, *, lent: bool) -> Calla
     if task.spec.executor == "remote":
         return task.fn
     hooks = [*libraries.hooks(is_async=task.is_async, lent=lent), *task.around.of(task)]
-    fn = wrapped(task.fn if task.is_async else whole(task.fn), hooks, is_async=task.is_async)
+    fn = wrapped(_body(task, lent=lent), hooks, is_async=task.is_async)
     return fn if task.tracing is None else task.tracing.around(fn, is_async=task.is_async)
+
+
+def _body(task: Runnable, *, lent: bool) -> Callable[..., Any]:
+    if task.spec.flow:
+        from relet.work.flows.driver import Driver
+
+        return Driver(task, alone=lent).fn
+    return task.fn if task.is_async else whole(task.fn)
 
 
 class PreparedTasks:
@@ -132,6 +146,7 @@ class PreparedTasks:
         self._registry = registry
         self._known: dict[str, Known] = {}
         self._libraries = RunLibraries()
+        self.has_flows = any(task.spec.flow for task in registry.values())
 
     def look(self) -> None:
         """A run may have loaded a library that leaves something behind: then what goes around the tasks is made anew."""

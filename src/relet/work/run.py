@@ -19,7 +19,7 @@ from relet.job.breaker import queue_breaker, task_breaker
 from relet.job.firing import KEPT_UP
 from relet.job.job import Claim, Counters, decode_options
 from relet.job.outcome import Ended, Outcome
-from relet.job.raised import leads_to, leaves, verdict_in
+from relet.job.raised import gives_up, leads_to, leaves, verdict_in
 from relet.job.retry import Retry
 from relet.job.settlement import Policy, Ran, Settle, SettleAnswer, is_dead, settle
 from relet.job.textsafe import clip, describe, stack_of, storable
@@ -30,7 +30,7 @@ from relet.work.notebook import LineKey, to_notes
 from relet.work.pace import Pace
 from relet.work.registry import Known
 from relet.work.run_host import RunHost, RunStop
-from relet.work.verdicts import REASON_CHARS, failure, retries, unfit, verdict
+from relet.work.verdicts import REASON_CHARS, failure, given_up, retries, unfit, verdict
 
 _LOG = getLogger("relet.results")
 
@@ -168,6 +168,8 @@ class Run(RunLine):
             return Outcome(Ended.RELEASE, error=describe(error))
         if self._is_the_stores(error):
             return Outcome(Ended.SNOOZE, error=describe(error), delay_us=SECOND)
+        if self.known.spec.flow and gives_up(error):
+            return given_up(error)
         spares = self.task.spares(self.claim.queue, error)
         return failure(error, retryable=retries(self.known.spec.retry, error), spares=spares)
 

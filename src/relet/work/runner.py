@@ -19,6 +19,7 @@ from relet.job.job import SOLO_SUSPICIONS, Claim, ClaimKey
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Ran, Settle, SettleAnswer
 from relet.store.port.records import JobUsage, Note, Passes
+from relet.store.port.step_records import StepRecord
 from relet.store.port.store import Effects
 from relet.work.breakers import FAILED, HELD, RunSeen, WorkerBreakers
 from relet.work.copies import Copies
@@ -85,13 +86,13 @@ class Runner:
         self.executors: Executors
         self.on_ended: Callable[[], None] = _nothing
         self.on_note: Callable[[], None] = _nothing
+        self.on_record: Callable[[], None] = _nothing
         self.on_wait: Callable[[], None] = _nothing
         self.on_watched: Callable[[int], None] = _ignore
         """Something is to be seen to by then."""
         self.lease_deadline: Callable[[], int] = _never
         self.open_effects: Callable[[bytes], Effects] = _no_effects
-        self._clock = clock
-        self._rng = rng
+        self._clock, self._rng = clock, rng
         self._emit = emit
         self.session: bytes | None = None
         """The session whose claims may be started; None: there is none that may be trusted."""
@@ -347,7 +348,7 @@ class Runner:
         if isinstance(note, JobUsage):
             self.ledger.add(note)
         self.notes.append(note)
-        self.on_note()
+        (self.on_record if isinstance(note, StepRecord) and note.awaited else self.on_note)()
 
     def gone(self, lines: Iterable[Line]) -> None:
         """These lines need not be written any more."""

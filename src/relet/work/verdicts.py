@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from relet.errors import PayloadError, Verdict
+from relet.errors import JobFailed, PayloadError, StepFailed, Verdict
 from relet.job.outage import is_outage
 from relet.job.outcome import Ended, Outcome, from_verdict
 from relet.job.payload import NOTHING_WRITTEN
-from relet.job.raised import counts
+from relet.job.raised import causes, counts
 from relet.job.retry import Retry
 from relet.job.textsafe import STACK_CHARS, clip, describe, stack_of, storable
 
@@ -25,6 +25,12 @@ def failure(error: BaseException, *, retryable: bool, spares: tuple[str, ...] = 
         spares=spares,
         outage=retryable and is_outage(error),
     )
+
+
+def given_up(error: BaseException) -> Outcome:
+    """A flow that ends with a failure of one of its steps or jobs. The stack is that of the failure, where it has one."""
+    stacks = (each.stack for each in causes(error) if isinstance(each, (StepFailed, JobFailed)))
+    return Outcome(Ended.REJECT, error=describe(error), stack=next(stacks, "") or stack_of(error))
 
 
 def unfit(error: PayloadError) -> Outcome:

@@ -6,10 +6,12 @@ from collections.abc import Iterable
 
 import msgspec
 
-from relet.job.job import Claim
+from relet.job.job import Claim, ClaimKey
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import SettleAnswer
+from relet.job.steps import StepKey
 from relet.store.port.records import JobProgress, JobUsage, LimitPause, LogLine, Note, QueuePause
+from relet.store.port.step_records import Recorded, StepRecord
 from relet.work.notebook import LineKey
 
 
@@ -48,7 +50,15 @@ class Leave(msgspec.Struct, tag="leave"):
     reason: str
 
 
-ToChild = Begin | Halt | Lease | Leave
+class Receipt(msgspec.Struct, tag="receipt"):
+    """To the child: a turn has answered this record of that claim."""
+
+    claim: ClaimKey
+    key: StepKey
+    answer: Recorded | None
+
+
+ToChild = Begin | Halt | Lease | Leave | Receipt
 
 
 class Begun(msgspec.Struct, tag="begun"):
@@ -69,10 +79,11 @@ class Said(msgspec.Struct, tag="said"):
     usage: JobUsage | None = None
     pause: QueuePause | None = None
     limit_pause: LimitPause | None = None
+    record: StepRecord | None = None
 
     def note(self) -> Note:
         """The note."""
-        note = self.progress or self.log or self.usage or self.pause or self.limit_pause
+        note = self.progress or self.log or self.usage or self.pause or self.limit_pause or self.record
         assert note is not None
         return note
 
@@ -153,7 +164,11 @@ class Done(msgspec.Struct, tag="done"):
         )
 
 
-FromChild = Begun | Pass | Said | Waits | Logged | Done
+class Progressed(msgspec.Struct, tag="progressed"):
+    """From the child: its flow has recorded something new, so its failures are counted anew."""
+
+
+FromChild = Begun | Progressed | Pass | Said | Waits | Logged | Done
 
 to_child: msgspec.json.Decoder[ToChild] = msgspec.json.Decoder(ToChild)
 from_child: msgspec.json.Decoder[FromChild] = msgspec.json.Decoder(FromChild)
@@ -170,5 +185,7 @@ def said(note: Note) -> Said:
             return Said(pause=note)
         case LimitPause():
             return Said(limit_pause=note)
+        case StepRecord():
+            return Said(record=note)
         case _:
             return Said(usage=note)

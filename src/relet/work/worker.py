@@ -192,11 +192,11 @@ class Worker(Scoped):
     def _connect(self) -> None:
         """Who tells whom."""
         house, clerk = self._keeper.house, self._clerk
-        self._runner.open_effects = self._tills.begin
-        self._runner.lease_deadline = lambda: self._keeper.keeper.deadline
+        self._runner.open_effects, self._runner.lease_deadline = self._tills.begin, lambda: self._keeper.keeper.deadline
         clerk.on_doubt = self._keeper.doubt
         clerk.on_due = lambda in_us: self._caretaker.hasten("promote", in_us)
         clerk.on_routine = lambda: self._caretaker.hasten("fire", 0)
+        clerk.on_flow = lambda: self._caretaker.hasten("deliver", 0)
         house.prepare = self._prepare
         house.opened = self._opened
         house.trusted = self._trusted

@@ -21,6 +21,7 @@ REACHES = {
     Ended.TIMEOUT: State.SCHEDULED,
     Ended.RETRY_LATER: State.SCHEDULED,
     Ended.SNOOZE: State.SCHEDULED,
+    Ended.WAIT: State.SCHEDULED,
     Ended.REJECT: State.DEAD,
     Ended.CANCEL: State.CANCELLED,
     Ended.EXPIRE: State.CANCELLED,

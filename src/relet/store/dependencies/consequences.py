@@ -181,6 +181,10 @@ def leave_uncounted(ended: Iterable[tuple[bytes, Came]]) -> Steps[None]:
 
 
 def _skip(failed: Mapping[bytes, tuple[bytes, str]], flags: Mapping[bytes, int]) -> Steps[list[Moved]]:
+    if unneeded := [{"job_id": child} for child in failed if flags[child] & Flag.UNDO]:  # nobody has enqueued these
+        for name in ("free_waiting", "erase_edges", "erase_control", "erase_flow", "erase_job"):
+            yield Step(name, unneeded)
+        failed = {child: why for child, why in failed.items() if not flags[child] & Flag.UNDO}
     if not failed:
         return []
     rows = [{"job_id": child, "error": _skipped(*why)} for child, why in failed.items()]
@@ -209,7 +213,10 @@ def _count(ended: Sequence[Moved]) -> Steps[tuple[dict[bytes, str], list[bytes]]
     if not ended:
         return {}, []
     found = yield from _fetch("job_options", "job_id", [moved.job_id for moved in ended])
-    batches = {job_id: options_of(options).batch for job_id, options in found}
+    options = {job_id: options_of(text) for job_id, text in found}
+    if of_flows := [{"child_id": job_id} for job_id in sorted(options) if options[job_id].flow is not None]:
+        yield Step("step_child_ended", of_flows)
+    batches = {job_id: known.batch for job_id, known in options.items()}
     counts: dict[bytes, Counter[State]] = {}
     for moved in ended:
         batch = batches.get(moved.job_id)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from relet.clock import Clock
 from relet.errors import Refused, UsageError
 from relet.forksafe import cached_property
 from relet.job.job import NewBatch, NewJob
 from relet.store.engine.link import Params, Row
-from relet.store.engine.script import Step
+from relet.store.engine.script import Step, Steps
 from relet.store.foreign.connection import AsyncForeign, Foreign
 from relet.store.foreign.dialect import Dialect, plain, postgres_dialect, sqlite_dialect
 from relet.store.foreign.place import StorePlace
@@ -44,6 +44,8 @@ _KINDS = {
     ("django", "ConnectionProxy"): "django",
 }
 
+T = TypeVar("T")
+
 
 class Transactions:
     """Writes jobs of one app in transactions of its callers."""
@@ -57,24 +59,34 @@ class Transactions:
 
     def enqueue(self, tx: Any, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
         """Write all or none, to be committed or rolled back with the transaction. Raises UsageError for a wrong one."""
+        return self.write(tx, lambda: self._script(jobs, batches))
+
+    def write(self, tx: Any, script: Callable[[], Steps[T]]) -> T:
+        """The same of any script."""
         kind, tx = _unwrapped(tx)
         foreign = _blocking(kind, tx)
         if foreign is None:
-            raise UsageError(f"tx is awaited ({_name(tx)}); from async code use: await task.options(tx=…).aenqueue(…).")
-        return self._write(foreign, kind, jobs, batches)
+            raise UsageError(
+                f"tx is awaited ({_name(tx)}); from async code use: await task.options(tx=…).aenqueue(…), or app.aemit(…)."
+            )
+        return self._write(foreign, kind, script)
 
     async def aenqueue(self, tx: Any, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
         """The same from async code, for connections of either sort."""
+        return await self.awrite(tx, lambda: self._script(jobs, batches))
+
+    async def awrite(self, tx: Any, script: Callable[[], Steps[T]]) -> T:
+        """The same of any script."""
         kind, tx = _unwrapped(tx)
         if kind == "sqlalchemy async":
 
-            def write(lent: Any) -> list[Enqueued]:
-                return self._write(_sqlalchemy(lent), kind, jobs, batches)
+            def write(lent: Any) -> T:
+                return self._write(_sqlalchemy(lent), kind, script)
 
             return await tx.run_sync(write)
         foreign = _awaited(kind, tx)
         if foreign is None:
-            return self.enqueue(tx, jobs, batches)
+            return self.write(tx, script)
         self._check_engine(foreign)
         foreign.check()
 
@@ -87,11 +99,9 @@ class Transactions:
             await foreign.execute_each(sql, rows)
             return []
 
-        return await adrive(enqueueing(self._script(jobs, batches)), run)
+        return await adrive(enqueueing(script()), run)
 
-    def _write(
-        self, foreign: Foreign, kind: str, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()
-    ) -> list[Enqueued]:
+    def _write(self, foreign: Foreign, kind: str, script: Callable[[], Steps[T]]) -> T:
         self._check_engine(foreign)
         if foreign.engine == "sqlite":
             self._check_file(foreign, kind)
@@ -106,7 +116,7 @@ class Transactions:
             foreign.execute_each(sql, rows)
             return []
 
-        return drive(enqueueing(self._script(jobs, batches)), run)
+        return drive(enqueueing(script()), run)
 
     def _script(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> Script:
         return self._dialect.script(jobs if self._cipher is None else self._cipher.jobs(jobs), batches)

@@ -6,11 +6,10 @@ The order of statements is one generator; a connection only runs them, blocking 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator
+from typing import TypeVar
 
 from relet.store.engine.link import Row
-from relet.store.engine.script import Step
-from relet.store.jobs.enqueue import Script
-from relet.store.port.records import Enqueued
+from relet.store.engine.script import Step, Steps
 
 SAVEPOINT = "savepoint relet_enqueue"
 ROLL_BACK = "rollback to savepoint relet_enqueue"
@@ -19,10 +18,11 @@ RELEASE = "release savepoint relet_enqueue"
 Wanted = str | Step
 """SQL as it is, or a named statement."""
 
-Enqueueing = Generator[Wanted, list[Row], list[Enqueued]]
+T = TypeVar("T")
+Enqueueing = Generator[Wanted, list[Row], T]
 
 
-def enqueueing(steps: Script) -> Enqueueing:
+def enqueueing(steps: Steps[T]) -> Enqueueing[T]:
     """Enqueue all or none within the transaction that is open."""
     yield SAVEPOINT
     try:
@@ -35,7 +35,7 @@ def enqueueing(steps: Script) -> Enqueueing:
     return answers
 
 
-def drive(steps: Enqueueing, run: Callable[[Wanted], list[Row]]) -> list[Enqueued]:
+def drive(steps: Enqueueing[T], run: Callable[[Wanted], list[Row]]) -> T:
     """Run a script; an error of the connection goes through it, so that it can tidy up."""
     try:
         wanted = next(steps)
@@ -50,7 +50,7 @@ def drive(steps: Enqueueing, run: Callable[[Wanted], list[Row]]) -> list[Enqueue
         return done.value
 
 
-async def adrive(steps: Enqueueing, run: Callable[[Wanted], Awaitable[list[Row]]]) -> list[Enqueued]:
+async def adrive(steps: Enqueueing[T], run: Callable[[Wanted], Awaitable[list[Row]]]) -> T:
     """The same, awaited."""
     try:
         wanted = next(steps)

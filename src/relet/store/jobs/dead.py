@@ -11,7 +11,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.clock import Clock
-from relet.errors import UniqueConflict
+from relet.errors import Refused, UniqueConflict
 from relet.job.cause import cause_key
 from relet.job.duration import MAX_US
 from relet.job.job import Flag
@@ -26,6 +26,8 @@ from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Params, Tx
 from relet.store.engine.options import lifted, options_of
 from relet.store.engine.script import Steps
+from relet.store.flows.reading import flows_among
+from relet.store.flows.undo import refuse_delete, refuse_retry, reopen
 from relet.store.jobs.arguments import set_arguments
 from relet.store.jobs.tidy import erase
 from relet.store.port.page import ANY_TEXT, ANY_TIME, LAST_ID, contains, page_size
@@ -51,6 +53,8 @@ class DeadVerbs:
         tell_whole_crowds(self._link, [job_id])
         with self._link.write() as tx:
             held = _held(tx, [job_id])
+            for flow in flows_among(tx, [one.job_id for one in held]):
+                refuse_retry(flow, other_arguments=args is not None)
             keyed = {one.job_id: _take_unique(tx, *one) for one in held}
             if held and args is not None:
                 stored = args if tx.cipher is None else tx.cipher.arguments(args, options_of(held[0].options))
@@ -62,12 +66,7 @@ class DeadVerbs:
     def retry_many_dead(self, job_ids: Sequence[bytes], by: str) -> list[bytes]:
         tell_whole_crowds(self._link, job_ids)
         with self._link.write() as tx:
-            held, keyed = _held(tx, job_ids), dict[bytes, int]()
-            for one in held:
-                with suppress(UniqueConflict):
-                    keyed[one.job_id] = _take_unique(tx, *one)
-            _revive(tx, [one for one in held if one.job_id in keyed], keyed, by)
-            return list(keyed)
+            return _retry_all(tx, job_ids, by)
 
     @repeated
     def resolve_dead(self, job_id: bytes, resolved: bool, by: str, notes: str) -> bool:
@@ -82,6 +81,7 @@ class DeadVerbs:
         with self._link.write() as tx:
             if not _held(tx, [job_id]):
                 return False
+            refuse_delete(tx, job_id)
             drive(tx, _deleted(job_id))
             erase(tx, [job_id])
             return True
@@ -105,6 +105,19 @@ def _deleted(job_id: bytes) -> Steps[None]:
     yield from consequences([*skipped, Moved(job_id, Flag.ORDERED, State.CANCELLED)])
 
 
+def _retry_all(tx: Tx, job_ids: Sequence[bytes], by: str) -> list[bytes]:
+    """Retry those that are dead and can be; returns them."""
+    held, keyed = _held(tx, job_ids), dict[bytes, int]()
+    flows = {flow.job_id: flow for flow in flows_among(tx, [one.job_id for one in held])}
+    for one in held:
+        with suppress(Refused):
+            if one.job_id in flows:
+                refuse_retry(flows[one.job_id])
+            keyed[one.job_id] = _take_unique(tx, *one)
+    _revive(tx, [one for one in held if one.job_id in keyed], keyed, by)
+    return list(keyed)
+
+
 def _revive(tx: Tx, held: Sequence[_Held], keyed: Mapping[bytes, int], by: str) -> None:
     """dead -> ready, or waiting where limits or a place come first: all of them by each statement."""
     if not held:
@@ -114,6 +127,10 @@ def _revive(tx: Tx, held: Sequence[_Held], keyed: Mapping[bytes, int], by: str) 
     tx.many("retry_options", [{"job_id": one.job_id, "options": lifted(one.options, MAX_US)} for one in held])
     tx.many("retry_noted", [{**row, "message": message} for row in rows])
     flags = _come_back(tx, held)
+    children: list[bytes] = []
+    for flow in flows_among(tx, flags):
+        flags[flow.job_id] |= int(Flag.FLOW if flow.undoes is None else Flag.FLOW | Flag.UNDO)
+        children += reopen(tx, flow)
     moves = [Moved(one.job_id, flags[one.job_id] | keyed[one.job_id], State.WAITING) for one in held]
     moves = _into_lines(tx, held, moves)
     waiting = [moved for moved in moves if moved.flags & _ASKS]
@@ -127,6 +144,8 @@ def _revive(tx: Tx, held: Sequence[_Held], keyed: Mapping[bytes, int], by: str) 
     tx.many("erase_dead", rows)
     if waiting:
         drive(tx, consequences(waiting))
+    if children:  # the dead jobs of which these flows died
+        _retry_all(tx, children, by)
 
 
 def _into_lines(tx: Tx, held: Sequence[_Held], moves: Sequence[Moved]) -> list[Moved]:

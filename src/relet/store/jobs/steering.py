@@ -12,6 +12,7 @@ from relet.store.dependencies.consequences import Moved, consequences, leave_unc
 from relet.store.engine.contention import repeated
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Params, Tx
+from relet.store.flows.undo import refuse_delete
 from relet.store.jobs.dead import DeadVerbs
 from relet.store.jobs.muting import MutingVerbs
 from relet.store.jobs.reorder import CANCELLED, LOOKS, WAITS, ReorderVerbs, moving, stands
@@ -48,6 +49,7 @@ class SteeringVerbs(DeadVerbs, MutingVerbs, ReorderVerbs):
             ended = tx.all("lock_finished", job_id=job_id)
             if not ended:
                 return stands(tx, job_id)
+            refuse_delete(tx, job_id)
             erase(tx, [job_id])
             return State(ended[0][0])
 

@@ -26,6 +26,8 @@ _ERASE = (
     "erase_usage",
     "erase_control",
     "erase_edges",
+    "erase_steps",
+    "erase_flow",
     "erase_job",
 )
 

@@ -14,6 +14,7 @@ from relet.job.state import State
 from relet.store.dependencies.consequences import OF_NOTE, Moved, consequences
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Params, Row, Tx
+from relet.store.flows.undo import give_up
 from relet.store.port.records import JobUsage, LimitPause, Notes
 
 _INSERT = {
@@ -28,6 +29,7 @@ _INSERT = {
 _UNIQUE = int(Flag.UNIQUE)
 """As a number: an operation on flags makes a member of the enum, which takes longer than the rest of a settle."""
 
+_REJECTED = (Ended.REJECT, SettleAnswer.ACCEPTED)
 _TAKEN_BACK = (Ended.LOST, Ended.RELEASE)
 
 
@@ -93,6 +95,8 @@ def _write(tx: Tx, session_id: bytes, settles: Sequence[Settle]) -> tuple[tuple[
         for place, answer in zip(places, ended, strict=True):
             answers[place] = answer
     notable = [(s, a) for s, a in zip(settles, answers, strict=True) if flags.get(s.job_id, 0) & OF_NOTE]
+    if rejected := [s.job_id for s, a in notable if (s.ended, a) == _REJECTED and flags[s.job_id] & Flag.FLOW]:
+        give_up(tx, rejected)
     return tuple(answers), [Moved(s.job_id, flags[s.job_id], s.to) for s, a in notable if a is SettleAnswer.ACCEPTED]
 
 

@@ -86,6 +86,10 @@ class FlowPort(Protocol):
         Raises Refused if it has none that is held."""
         ...
 
+    def prune_events(self, older_us: int, limit: int) -> int:
+        """Forget events that were emitted so long ago, and before every job that lives or is dead. Returns how many."""
+        ...
+
     def sweep_flows(self, after: bytes, limit: int) -> bytes | None:
         """Make up, for a page of flows, for what workers of schema 17 leave undone: records of erased jobs, ends of child jobs.
         Returns where to go on; None: that was the end."""

@@ -11,6 +11,7 @@ import msgspec
 from relet.job.job import Claim
 from relet.job.settlement import SettleAnswer
 from relet.store.port.rows import BreakerRow
+from relet.store.port.step_records import Recorded, StepRecord
 
 
 class Enqueued(NamedTuple):
@@ -135,7 +136,7 @@ class LimitPause(NamedTuple):
     """Wall time; wins over `delay_us`."""
 
 
-Note = JobProgress | LogLine | JobUsage | QueuePause | LimitPause
+Note = JobProgress | LogLine | JobUsage | QueuePause | LimitPause | StepRecord
 """What a running job has to say."""
 
 
@@ -148,9 +149,10 @@ class Notes(msgspec.Struct, frozen=True):
     pauses: Sequence[QueuePause] = ()
     limit_pauses: Sequence[LimitPause] = ()
     """Written behind the settles, for they lock limits."""
+    records: Sequence[StepRecord] = ()
 
     def __bool__(self) -> bool:
-        return bool(self.progress or self.logs or self.usage or self.pauses or self.limit_pauses)
+        return bool(self.progress or self.logs or self.usage or self.pauses or self.limit_pauses or self.records)
 
     @property
     def lines(self) -> tuple[LogLine | JobUsage, ...]:
@@ -183,6 +185,8 @@ class Turned(msgspec.Struct, frozen=True):
     """The limited ones of the queues that were wanted."""
     walk_us: int | None = None
     """How long a server looked for the claims, without commit and network. None: it does not say."""
+    recorded: Sequence[Recorded] = ()
+    """One per record of its notes, in order."""
 
 
 class ProbeEnd(NamedTuple):

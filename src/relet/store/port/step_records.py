@@ -25,6 +25,9 @@ class Writing(StrEnum):
     """The value of the event that answered this wait does not fit: wait for the next."""
 
 
+_AWAITED = (Writing.SAVE, Writing.REFUSE)
+
+
 class StepRecord(msgspec.Struct, frozen=True, gc=False):
     """A row to be written under the fence of its claim. Writing it twice changes nothing."""
 
@@ -39,6 +42,11 @@ class StepRecord(msgspec.Struct, frozen=True, gc=False):
     """The flow has made progress: attempts, crashes and suspicions of the job go back to zero."""
     undo_id: bytes | None = None
     """Enqueue the flow's undo job with this id, unless it has one."""
+
+    @property
+    def awaited(self) -> bool:
+        """Whether its flow waits for the answer."""
+        return self.writing in _AWAITED
 
     @property
     def key(self) -> RecordKey:

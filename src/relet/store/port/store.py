@@ -68,6 +68,10 @@ class Effects(Protocol):
         and left nothing to commit."""
         ...
 
+    def commit(self) -> None:
+        """Commit without a settle: for a step of a flow, whose record was written through `store`."""
+        ...
+
     def roll_back(self) -> None:
         """Undo everything. Harmless when repeated."""
         ...

@@ -6,13 +6,14 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import cast
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from relet.errors import Contended, OutcomeUnknown, StoreError
 from relet.job.job import Claim, Flag, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.store.engine.contention import Reconnecting, repeated
 from relet.store.engine.link import Row, Tx
+from relet.store.flows.recording import write_records
 from relet.store.jobs.turn import hold_claims, write_notes
 from relet.store.measured.costs import write_spend
 from relet.store.measured.ran import count_runs
@@ -186,6 +187,7 @@ class PostgresStore(RelationalStore):
         with self._link.write() as tx:
             # Held from here on: the statements that follow are many, and a reclaim must not come between them.
             tx.all("session_hold", session_id=session_id)
+            recorded = write_records(tx, session_id, notes.records) if notes.records else ()
             if notes.usage:  # before sums and budgets are: effects have their own claim first, and then those
                 hold_claims(tx, session_id, settles)
             used = write_notes(tx, session_id, notes)
@@ -199,7 +201,7 @@ class PostgresStore(RelationalStore):
                 answers = settle_special(tx, session_id, settles, pauses)
                 count_runs(tx, settles, answers)
                 done = fused(tx, self._schema, session_id, (), want)
-            return self._turned(tx, done, answers)
+            return replace(self._turned(tx, done, answers), recorded=recorded)
 
     def _turn_alone(self, session_id: bytes, settles: Sequence[Settle], want: Want | None) -> Turned:
         """Successes and a claim: one statement, which is its own transaction."""

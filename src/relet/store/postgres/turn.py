@@ -26,7 +26,7 @@ from relet.store.postgres.wire import Prepared
 _FRESH = Counters()
 _SUCCEEDED = State.SUCCEEDED
 _UNIQUE, _COUNTED = int(Flag.UNIQUE), int(Flag.COUNTED)
-_SPECIAL = ~(_UNIQUE | _COUNTED | int(Flag.FAIR))
+_SPECIAL = ~(_UNIQUE | _COUNTED | int(Flag.FAIR | Flag.FLOW))
 """Bound once, and a number: for each of many settles, enums would cost more than all the rest."""
 
 

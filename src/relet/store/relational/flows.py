@@ -16,7 +16,7 @@ from relet.store.dependencies.consequences import consequences, tell_children
 from relet.store.engine.contention import repeated
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Tx
-from relet.store.flows.delivery import check, keep_event, tell, tell_untold, wake
+from relet.store.flows.delivery import check, forget_events, keep_event, tell, tell_untold, wake
 from relet.store.flows.reading import flows_among
 from relet.store.flows.recording import write_records
 from relet.store.flows.undo import unhold
@@ -61,7 +61,7 @@ class FlowVerbs(ABC):
         with self._link.write() as tx:
             if self._link.lasts:
                 return drive(tx, keep_event(event))
-            tx.run("event_new", **event._asdict())
+            tx.many("event_new", [event._asdict()])
             _, answered = tell(tx, event.id, TOLD, committed=False)
         with suppress(StoreError):  # what this cannot do now, the chore will
             found = TOLD
@@ -101,14 +101,18 @@ class FlowVerbs(ABC):
             drive(tx, consequences(drive(tx, tell_children({job_id: State.DEAD.value}))))
             return flow.undo_id
 
+    def prune_events(self, older_us: int, limit: int) -> int:
+        with self._link.write() as tx:
+            return forget_events(tx, older_us, limit)
+
     def sweep_flows(self, after: bytes, limit: int) -> bytes | None:
         with self._link.read() as tx:
             page = tx.all("flow_sweep", past=after, limit=limit)
             ended = tx.all("step_overlooked", past=after, least=page[-1][0]) if page else []
         gone = [{"job_id": job_id} for job_id, there in page if not there]
         children = [{"child_id": child} for (child,) in sorted(ended)]
-        for name, rows in (("erase_steps", gone), ("erase_flow", gone), ("step_child_ended", children)):
-            if rows:
-                with self._link.write() as tx:
+        if gone or children:
+            with self._link.write() as tx:
+                for name, rows in (("erase_steps", gone), ("erase_flow", gone), ("step_child_ended", children)):
                     tx.many(name, rows)
         return page[-1][0] if len(page) == limit else None

@@ -17,6 +17,7 @@ from relet.store.dependencies.tie import DependencyVerbs
 from relet.store.engine.contention import repeated
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Tx
+from relet.store.flows.recording import write_records
 from relet.store.jobs.awaited import AwaitedVerbs
 from relet.store.jobs.effects import RelationalEffects
 from relet.store.jobs.enqueue import script
@@ -124,6 +125,7 @@ class RelationalStore(
             held = tx.all("session_hold", session_id=session_id)
             now = int(held[0][1] if held else tx.all("session_now")[0][0])
             live = bool(held and held[0][0])
+            recorded = write_records(tx, session_id, notes.records) if notes.records else ()
             used = write_notes(tx, session_id, notes) if notes else ()
             pauses = (*notes.limit_pauses, *write_spend(tx, used))
             if pauses:  # before the ends: for those behind them
@@ -131,7 +133,7 @@ class RelationalStore(
             answers = self._settle(tx, session_id, settles) if settles else ()
             count_runs(tx, settles, answers)
             claims, limited = self._claim(tx, session_id, want, now) if want and live and held[0][2] else ((), ())
-            return Turned(live, now, answers, claims, limited)
+            return Turned(live, now, answers, claims, limited, recorded=recorded)
 
     def _settle(self, tx: Tx, session_id: bytes, settles: Sequence[Settle]) -> tuple[SettleAnswer, ...]:
         """End claims. Engines may have a shorter way for the plain successes."""

@@ -84,9 +84,6 @@ returning parent_id;
 -- name: undo_released
 update relet.flow set released = 1 where job_id = :job_id;
 
--- name: undo_among
-select f.job_id from relet.flow f where f.job_id = :job_id and f.undoes is not null;
-
 -- A dead flow is retried.
 
 -- name: flow_next_round

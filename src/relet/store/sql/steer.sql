@@ -65,18 +65,18 @@ order by c.job_id limit :limit
 for update of c skip locked;
 
 -- name: purge_lock_waiting
--- Those that are purged (primary key). What another transaction moves just now is passed.
-select w.job_id, w.flags from relet.waiting w where w.queue = :queue order by w.job_id limit :limit
+-- Those that are purged (primary key): not the undo jobs of flows. What another transaction moves just now is passed.
+select w.job_id, w.flags from relet.waiting w where w.queue = :queue and w.flags & 1024 = 0 order by w.job_id limit :limit
 for update skip locked;
 
 -- name: purge_lock_scheduled
 -- The first due first (index scheduled_due).
-select s.job_id, s.flags from relet.scheduled s where s.queue = :queue order by s.run_at, s.job_id limit :limit
+select s.job_id, s.flags from relet.scheduled s where s.queue = :queue and s.flags & 1024 = 0 order by s.run_at, s.job_id limit :limit
 for update skip locked;
 
 -- name: purge_lock_ready
 -- From the head (primary key).
-select r.job_id, r.flags from relet.ready r where r.queue = :queue order by r.rank, r.seq limit :limit
+select r.job_id, r.flags from relet.ready r where r.queue = :queue and r.flags & 1024 = 0 order by r.rank, r.seq limit :limit
 for update skip locked;
 
 -- name: purge_finished

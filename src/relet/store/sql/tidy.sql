@@ -4,7 +4,8 @@
 -- scheduled -> ready, oldest due time first; those with limits or shares go to waiting. (The statements see the same rows: nobody else
 -- writes meanwhile.)
 insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
-select d.queue, d.rank, relet.next_seq(), d.job_id, d.task, d.needs, d.flags, d.epoch,
+select d.queue, d.rank, relet.next_seq() * case when d.flags & 512 = 0 then 1 else -1 end, -- a flow has had its turn
+       d.job_id, d.task, d.needs, d.flags, d.epoch,
        d.attempt, d.crashes, d.suspicions, d.releases, relet.now_us()
 from (select * from relet.scheduled where run_at <= relet.now_us() order by run_at, job_id limit :limit) d
 where d.flags & 68 = 0 and not exists (select 1 from relet.queue q where q.name = d.queue and q.fair = 1)

@@ -15,7 +15,7 @@ from relet.store.port.records import Lane, Want
 from relet.store.sqlite.tx import SqliteTx
 
 _FRESH = Counters()
-USUAL = int(Flag.UNIQUE | Flag.FAIR)
+USUAL = int(Flag.UNIQUE | Flag.FAIR | Flag.FLOW)
 """Flags for which nothing follows from a success, once the unique key is given back."""
 
 Ending = tuple[bytes, int, str | None]

@@ -15,7 +15,8 @@ marked as materialized (
     from due d),
 now as (
     insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
-    select d.queue, d.rank, relet.next_seq(), d.job_id, d.task, d.needs, d.flags, d.epoch,
+    select d.queue, d.rank, relet.next_seq() * case when d.flags & 512 = 0 then 1 else -1 end, -- a flow has had its turn
+           d.job_id, d.task, d.needs, d.flags, d.epoch,
            d.attempt, d.crashes, d.suspicions, d.releases, (select relet.now_us())
     from (select * from marked where all_flags & 68 = 0 order by run_at, job_id) d
     returning queue),
@@ -65,6 +66,8 @@ with finished as (delete from relet.finished where job_id = any(:gone_ids)),
      logs as (delete from relet.log_line where job_id = any(:gone_ids)),
      edges as (delete from relet.edge where child_id = any(:gone_ids)),
      usage as (delete from relet.usage where job_id = any(:gone_ids)),
+     steps as (delete from relet.step where job_id = any(:gone_ids)),
+     flows as (delete from relet.flow where job_id = any(:gone_ids)),
      controls as (delete from relet.control where job_id = any(:gone_ids))
 delete from relet.job where id = any(:gone_ids);
 

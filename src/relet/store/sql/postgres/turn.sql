@@ -25,7 +25,7 @@ gone as (
       -- Written so that no index answers it: a plan that began with all rows of the session would look at each for each.
       and r.session_id is not distinct from m.id
       -- Those with other flags than those of a unique key and of a share are passed by: more than this has to be written for them.
-      and r.flags & ~65 = 0
+      and r.flags & ~577 = 0
     returning r.job_id, r.session_id, r.epoch, r.attempt, r.claimed_at, r.flags, r.queue, r.counted, m.now, m.result),
 done as (
     insert into relet.finished (job_id, outcome, session_id, epoch, attempt, started_at, finished_at, result)

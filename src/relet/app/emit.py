@@ -1,0 +1,42 @@
+"""Events for flows that wait."""
+
+from __future__ import annotations
+
+from relet.app.enqueue import Produces
+from relet.job.payload import encode
+from relet.job.steps import checked_name
+from relet.job.textsafe import kept_text
+from relet.store.flows.delivery import keep_event
+from relet.store.port.flows import NewEvent
+
+
+class Emits(Produces):
+    """The side of an app that emits events."""
+
+    def emit(self, event: str, value: object = True, *, tx: object | None = None, by: str = "") -> int:
+        """Answer the flows that wait for `event` (`flow.wait_for`), and those that exist now and will wait for it later.
+
+        Returns how many waits it has answered: 0 if none waits yet, or another event came first. It takes part in a transaction
+        as an enqueue does; then it counts from the commit on, and returns how many wait now. Raises PayloadError, UsageError
+        and StoreError.
+        """
+        new, tx = self._event(event, value, by), self._transaction(tx)
+        return self._emit(new) if tx is None else self.transactions.write(tx, lambda: keep_event(new))
+
+    async def aemit(self, event: str, value: object = True, *, tx: object | None = None, by: str = "") -> int:
+        """`emit` from async code."""
+        new, tx = self._event(event, value, by), self._transaction(tx)
+        if tx is None:
+            return await self.threads.run(lambda: self._emit(new))
+        return await self.transactions.awrite(tx, lambda: keep_event(new))
+
+    def _event(self, event: str, value: object, by: str) -> NewEvent:
+        name = checked_name(event, "The name of an event")
+        text = encode(value, f"the value of event {name!r}", max_bytes=self.settings.max_payload_bytes)
+        return NewEvent(self.ids.job(), name, text, kept_text(self.who(by), 300))
+
+    def _emit(self, event: NewEvent) -> int:
+        with self.shared.use() as store:
+            answered = store.emit(event)
+        self._written([])
+        return answered

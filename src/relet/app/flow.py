@@ -1,0 +1,230 @@
+"""Durable flows: a task whose first parameter is a `Flow` or an `AsyncFlow` remembers its steps.
+
+    @app.task
+    def order(flow: Flow, order_id: int) -> str:
+        receipt = flow.step(charge.call(order_id), undo=refund)
+        flow.sleep("3d")
+        flow.step(ask_for_review.call(order_id))
+        return receipt.id
+
+The function runs from its start each time the flow comes back, and what is recorded is answered and not done again. Records are
+found by name and key: a name that is used twice needs a `key`.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from datetime import datetime
+from typing import Any, Protocol, Self, TypeVar, overload
+from uuid import UUID
+
+from relet.app.task import AnyTask, Call, Task
+from relet.context.context import Context, RunLink
+from relet.context.run_info import Facts
+from relet.errors import UsageError
+from relet.job.duration import Duration
+from relet.job.moment import from_at
+from relet.job.retry import Retry
+from relet.job.steps import checked_name
+from relet.job.textsafe import shown
+
+Key = str | int | UUID
+R = TypeVar("R")
+K = TypeVar("K", bound=Key)
+
+
+class FlowVerbs(Protocol):
+    """The verbs of one run of a flow. Those of a plain flow block, and never suspend."""
+
+    async def step(
+        self, what: object, name: str | None, key: str, undo: AnyTask | None, retry: Retry | int | None
+    ) -> Any: ...
+
+    async def run(self, calls: list[tuple[str, Call[Any]]], name: str | None, undo: AnyTask | None) -> list[Any]: ...
+
+    async def sleep(self, until: datetime | Duration, key: str) -> None: ...
+
+    async def wait_for(self, event: str, hint: Any, timeout: datetime | Duration | None, key: str) -> Any: ...
+
+    async def now(self, key: str) -> datetime: ...
+
+
+class FlowContext(Context):
+    """What `Flow` and `AsyncFlow` have alike."""
+
+    def __init__(self, facts: Facts, line: RunLink, verbs: FlowVerbs, created_at: int) -> None:
+        super().__init__(facts, line)
+        self._verbs = verbs
+        self._created_at = created_at
+        self._prefix = ""
+
+    @property
+    def enqueued_at(self) -> datetime:
+        """When the flow was enqueued, in UTC: tells flows from before a deploy from later ones."""
+        return from_at(self._created_at)
+
+    def under(self, key: Key) -> Self:
+        """The same flow with `key` before all of its keys: for a helper function that is called more than once."""
+        scoped = copy.copy(self)
+        scoped._prefix = self._key(key)
+        return scoped
+
+    def _key(self, key: object) -> str:
+        if key is None:
+            return self._prefix
+        if not isinstance(key, Key):
+            raise UsageError(f"A key must read the same in every run: give a str, an int or a UUID, not {shown(key)}.")
+        return checked_name(f"{self._prefix}/{key}" if self._prefix else str(key), "A key")
+
+    async def _run_all(self, calls: Mapping[K, Call[R]], key: Key | None, name: str | None) -> dict[K, R]:
+        if not isinstance(calls, Mapping):  # pyright: ignore[reportUnnecessaryIsInstance]  a list is the usual slip
+            raise UsageError("run_all takes calls by their keys: flow.run_all({item.id: task.call(item.id) for …}).")
+        scope = self if key is None else self.under(key)
+        results = await self._verbs.run([(scope._key(each), call) for each, call in calls.items()], name, None)
+        return dict(zip(calls, results, strict=True))
+
+
+class Flow(FlowContext):
+    """The context of a flow that is a plain function. Its verbs are called from the function's own thread."""
+
+    def step(
+        self,
+        what: Call[R] | Callable[[], R],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        undo: Task[[R], Any] | None = None,
+        retry: Retry | int | None = None,
+    ) -> R:
+        """Run a call of a task, or a function without arguments, here, and record what it returns. At least once; once recorded,
+        never again. The result is decoded by the function's return hint, in the first run too.
+
+        `name` is by default that of the function, `retry` that of the task. `undo` is called with the result if the flow is
+        given up. Raises StepFailed after the last try, and UsageError.
+        """
+        return completed(self._verbs.step(what, name, self._key(key), undo, retry))
+
+    def run(
+        self, call: Call[R], /, *, key: Key | None = None, name: str | None = None, undo: Task[[R], Any] | None = None
+    ) -> R:
+        """Enqueue a job, exactly once, and wait for its result. Raises JobFailed and JobCancelled."""
+        return completed(self._verbs.run([(self._key(key), call)], name, undo))[0]
+
+    def run_all(self, calls: Mapping[K, Call[R]], /, *, key: Key | None = None, name: str | None = None) -> dict[K, R]:
+        """Enqueue jobs as one batch and wait until all have ended; their results by the same keys. Raises what `run` would for
+        the first that has not succeeded."""
+        return completed(self._run_all(calls, key, name))
+
+    def sleep(self, until: datetime | Duration, /, *, key: Key | None = None) -> None:
+        """Wait for a duration, or until a moment, without a worker. No crash or restart begins the time anew."""
+        completed(self._verbs.sleep(until, self._key(key)))
+
+    @overload
+    def wait_for(self, event: str, type_: type[R], /, *, timeout: None = None, key: Key | None = None) -> R: ...
+    @overload
+    def wait_for(
+        self, event: str, type_: type[R], /, *, timeout: datetime | Duration, key: Key | None = None
+    ) -> R | None: ...
+    @overload
+    def wait_for(
+        self, event: str, type_: Any = Any, /, *, timeout: datetime | Duration | None = None, key: Key | None = None
+    ) -> Any: ...
+    def wait_for(
+        self, event: str, type_: Any = Any, /, *, timeout: datetime | Duration | None = None, key: Key | None = None
+    ) -> Any:
+        """Wait for `app.emit(event, value)`, and return the value as `type_`; None after `timeout`.
+
+        The first event of this name since the flow was enqueued counts, also if it came before this call. One whose value does
+        not fit the type is passed over, with a line in the job's log.
+        """
+        return completed(self._verbs.wait_for(event, type_, timeout, self._key(key)))
+
+    def now(self, *, key: Key | None = None) -> datetime:
+        """The store's time when the flow first came here, in UTC."""
+        return completed(self._verbs.now(self._key(key)))
+
+
+class AsyncFlow(FlowContext):
+    """The context of a flow that is `async def`: the verbs of `Flow`, awaited. Run them side by side with `asyncio.gather` or a
+    `TaskGroup`; the flow leaves its worker when every branch waits in one."""
+
+    @overload
+    async def step(
+        self,
+        what: Call[R] | Callable[[], Awaitable[R]],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        undo: Task[[R], Any] | None = None,
+        retry: Retry | int | None = None,
+    ) -> R: ...
+    @overload
+    async def step(
+        self,
+        what: Callable[[], R],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        retry: Retry | int | None = None,
+    ) -> R: ...
+    async def step(
+        self,
+        what: Call[Any] | Callable[[], Any],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        undo: AnyTask | None = None,
+        retry: Retry | int | None = None,
+    ) -> Any:
+        """See `Flow.step`. A plain function runs in a thread."""
+        return await self._verbs.step(what, name, self._key(key), undo, retry)
+
+    async def run(
+        self, call: Call[R], /, *, key: Key | None = None, name: str | None = None, undo: Task[[R], Any] | None = None
+    ) -> R:
+        """See `Flow.run`."""
+        return (await self._verbs.run([(self._key(key), call)], name, undo))[0]
+
+    async def run_all(
+        self, calls: Mapping[K, Call[R]], /, *, key: Key | None = None, name: str | None = None
+    ) -> dict[K, R]:
+        """See `Flow.run_all`."""
+        return await self._run_all(calls, key, name)
+
+    async def sleep(self, until: datetime | Duration, /, *, key: Key | None = None) -> None:
+        """See `Flow.sleep`."""
+        await self._verbs.sleep(until, self._key(key))
+
+    @overload
+    async def wait_for(self, event: str, type_: type[R], /, *, timeout: None = None, key: Key | None = None) -> R: ...
+    @overload
+    async def wait_for(
+        self, event: str, type_: type[R], /, *, timeout: datetime | Duration, key: Key | None = None
+    ) -> R | None: ...
+    @overload
+    async def wait_for(
+        self, event: str, type_: Any = Any, /, *, timeout: datetime | Duration | None = None, key: Key | None = None
+    ) -> Any: ...
+    async def wait_for(
+        self, event: str, type_: Any = Any, /, *, timeout: datetime | Duration | None = None, key: Key | None = None
+    ) -> Any:
+        """See `Flow.wait_for`."""
+        return await self._verbs.wait_for(event, type_, timeout, self._key(key))
+
+    async def now(self, *, key: Key | None = None) -> datetime:
+        """See `Flow.now`."""
+        return await self._verbs.now(self._key(key))
+
+
+def completed(body: Coroutine[Any, Any, R]) -> R:
+    """Run a coroutine that never suspends, without an event loop: so plain and async flows share one implementation."""
+    try:
+        body.send(None)
+    except StopIteration as end:
+        return end.value
+    raise AssertionError("a verb of a plain flow has suspended")

@@ -1,0 +1,46 @@
+"""Declaring a flow: what is checked, and the task that undoes it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from relet.app.flow import AsyncFlow, FlowContext
+from relet.app.options import TaskSpec
+from relet.app.task import AnyTask
+from relet.errors import DefinitionError
+from relet.job.codec import Codec
+from relet.job.names import task_name
+from relet.job.steps import UNDO_SUFFIX
+
+
+def as_flow(task: AnyTask, context: type) -> list[AnyTask]:
+    """Mark the task as a flow, if it takes the context of one; returns the tasks that come with it. Raises DefinitionError."""
+    if not issubclass(context, FlowContext):
+        return []
+    if issubclass(context, AsyncFlow) is not task.is_async:
+        kind, right = ("`async def`", "AsyncFlow") if task.is_async else ("a plain function", "Flow")
+        raise DefinitionError(
+            f"task {task.name!r} is {kind}: annotate its first parameter as {right}, not {context.__name__}."
+        )
+    task.spec = replace(task.spec, flow="flow")
+    name, fn = task_name(task.name + UNDO_SUFFIX), _undo_function(task)
+    spec = TaskSpec(queue=task.spec.queue, executor=task.spec.executor, flow="undo")
+    return [type(task)(task.app, fn, name, spec, Codec.for_function(fn, task=name))]
+
+
+def _undo_function(flow: AnyTask) -> Callable[[], Any]:
+    """Stands for the undo of a flow, which the worker does itself. It is of the flow's kind and place, so that the same hooks
+    fit it and a child process finds it."""
+
+    def undo() -> None:
+        """Undo the steps of a flow that was given up."""
+
+    async def undo_async() -> None:
+        """Undo the steps of a flow that was given up."""
+
+    fn = undo_async if flow.is_async else undo
+    fn.__module__, fn.__qualname__ = flow.fn.__module__, getattr(flow.fn, "__qualname__", fn.__qualname__)
+    return fn

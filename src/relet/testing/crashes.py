@@ -1,0 +1,133 @@
+"""A flow, run again and again with a fault at another of its boundaries: before and after each record."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from relet.app import App
+from relet.app.handles import Job
+from relet.app.task import Call
+from relet.job.state import State
+from relet.job.steps import StepKind, StepRow
+
+R = TypeVar("R")
+
+MOST_WAITS = 10_000
+
+AtRecord = Callable[[StepRow, bool], bool]
+"""Told of a row before it is written (False) and after (True); returns whether the worker lives on."""
+
+
+class Fault(NamedTuple):
+    """What happens at a boundary."""
+
+    words: str
+    kills: bool
+    cancels: bool
+
+
+FAULTS = (Fault("a kill", True, False), Fault("a cancel", False, True), Fault("a cancel and a kill", True, True))
+
+
+class Crashes(Generic[R]):
+    """See `Harness.crash_everywhere`."""
+
+    def __init__(
+        self,
+        app: App,
+        call: Call[R],
+        events: Mapping[str, object],
+        work: Callable[[AtRecord, Callable[[], None]], int],
+        skip_ahead: Callable[[], bool],
+    ) -> None:
+        self._app = app
+        self._call = call
+        self._events = events
+        self._work = work
+        self._skip_ahead = skip_ahead
+        self._seen: list[str] = []
+        """The boundaries of the latest trial."""
+
+    def everywhere(self, reset: Callable[[], object], check: Callable[[Job[R]], object]) -> int:
+        """Run all trials; returns how many there were."""
+        reset()
+        check(first := self._trial(-1, FAULTS[0]))
+        expected, places = self._end(first), len(self._seen)
+        for place, fault in ((place, fault) for fault in FAULTS for place in range(places)):
+            try:
+                reset()
+                job = self._trial(place, fault)
+                came = self._end(job)
+                if came != expected and not (fault.cancels and came[0] is State.CANCELLED):
+                    raise AssertionError(
+                        f"The flow came to {_words(*came)}, and without a fault to {_words(*expected)}."
+                    )
+                check(job)
+            except AssertionError as error:
+                where = self._seen[place] if place < len(self._seen) else "that it never came to"
+                raise AssertionError(f"With {fault.words} {where}: {error}") from error
+        return 1 + places * len(FAULTS)
+
+    def _trial(self, place: int, fault: Fault) -> Job[R]:
+        self._seen = []
+        job, waits, said = self._app.submit(self._call), set[str](), set[str]()
+        cancels: list[Job[R]] = []
+
+        def at_record(row: StepRow, written: bool) -> bool:
+            self._seen.append(f"{'after' if written else 'before'} {row.label} is recorded as {row.state}")
+            here = len(self._seen) - 1 == place
+            if here and fault.cancels:
+                cancels.append(job)
+            if row.kind is StepKind.WAIT:
+                waits.add(row.name)
+            return not (here and fault.kills)
+
+        def cancel() -> None:
+            while cancels:
+                cancels.pop().cancel("cancelled by crash_everywhere")
+
+        for _ in range(MOST_WAITS):
+            self._work(at_record, cancel)
+            if self._is_over(job):
+                return job
+            due = (waits & self._events.keys()) - said
+            said |= due
+            for event in sorted(due):
+                self._app.emit(event, self._events[event])
+            if not (due or self._skip_ahead()):
+                break
+        raise AssertionError(
+            f"The flow does not end: {self._app.why(job.id)[0]} Give what it waits for as events={{…}}."
+        )
+
+    def _is_over(self, job: Job[R]) -> bool:
+        with self._app.shared.use() as store:
+            row, flow = store.insights.job(job.id.bytes), store.insights.flow(job.id.bytes)
+        undo = flow.undo_state if flow else None
+        return row is not None and row.state.ended and (undo in (None, State.WAITING) or undo.ended)
+
+    def _end(self, job: Job[R]) -> tuple[State, Any]:
+        """How it has ended. Fails if its undo has."""
+        with self._app.shared.use() as store:
+            row, flow = store.insights.job(job.id.bytes), store.insights.flow(job.id.bytes)
+            undo = store.insights.job(flow.undo_id) if flow and flow.undo_id else None
+        assert row is not None, "it has just ended"
+        if undo is not None and undo.state is State.DEAD:
+            raise AssertionError(f"The undo job is dead: {undo.error}")
+        if row.state is State.DEAD and not self._seen:
+            raise AssertionError(f"The flow is dead before its first step: {row.error}")
+        return row.state, job.result() if row.state is State.SUCCEEDED else None
+
+
+def _words(state: State, result: object) -> str:
+    return repr(result) if state is State.SUCCEEDED else f"the state {state}"
+
+
+def before_its_record(step: str) -> AtRecord:
+    """Kill the worker when this step has had its effect, and that is not recorded."""
+
+    def at_record(row: StepRow, written: bool) -> bool:
+        return written or row.under_way or step not in (row.name, row.label)
+
+    return at_record

@@ -1,0 +1,1 @@
+"""How a flow runs. Loaded with the first job of one."""

@@ -1,0 +1,255 @@
+"""An async flow is a tree of asyncio tasks. It leaves its worker when no verb is at work and every leaf waits in one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from contextvars import ContextVar
+from typing import Any, TypeVar
+
+from relet.app import App
+from relet.app.awaited import wait_by
+from relet.clock import SECOND
+from relet.errors import StoreError
+from relet.job.outcome import Ended, Outcome
+from relet.job.steps import StepKind, StepRow, StepState
+from relet.work.flows.journal import Journal
+from relet.work.flows.tries import TIMED_OUT, StepTry
+from relet.work.flows.waiting import Waiter
+from relet.work.run import Run
+
+T = TypeVar("T")
+Branch = asyncio.Future[Any]
+
+LOOK_S = 1.0
+"""How often a flow that stays on its worker looks for the answers of its waiting branches."""
+
+PASSES = 16
+"""Passes of the loop without news before a flow leaves: the end of a branch takes one for each nested `gather`."""
+
+_FLOW: ContextVar[LoopWaiter | None] = ContextVar("relet_flow", default=None)
+"""The flow whose own code this is. Tasks that a step starts are no branches."""
+
+
+class _Factory:
+    """The task factory of a loop on which flows run, before the one that it had."""
+
+    def __init__(self, former: Callable[..., Branch] | None) -> None:
+        self._former = former
+
+    def __call__(self, loop: asyncio.AbstractEventLoop, coro: Any, /, **given: Any) -> Any:
+        task = self._former(loop, coro, **given) if self._former else asyncio.Task[Any](coro, loop=loop, **given)
+        if (flow := _FLOW.get()) is not None:
+            flow.adopt(task)
+        return task
+
+
+class LoopWaiter(Waiter):
+    """See `Waiter`."""
+
+    def __init__(self, run: Run, app: App, journal: Journal, *, alone: bool) -> None:
+        """`alone`: nothing else happens while it runs, as in a test; so there is no use in staying for an answer."""
+        super().__init__()
+        self._run = run
+        self._app = app
+        self._journal = journal
+        self._alone = alone
+        self._loop = asyncio.get_running_loop()
+        self._parents: dict[Branch, Branch | None] = {}
+        self._live: set[Branch] = set()
+        self._parked: dict[Branch | None, tuple[asyncio.Future[None], Sequence[StepRow]]] = {}
+        self._shielded: set[Branch] = set()
+        self._verbs = 0
+        """Verbs that have begun and not ended, parked or at work."""
+        self._news = asyncio.Event()
+        self._unwinding = self._warned = self._stuck = False
+        self._look_at = self._loop.time() + LOOK_S
+
+    def __enter__(self) -> None:
+        super().__enter__()
+        self._verbs += 1
+        self._stuck = False
+
+    def __exit__(self, *_error: object) -> None:
+        self._verbs -= 1
+        if self._parked or self.over:
+            self._news.set()
+
+    def adopt(self, task: Branch) -> None:
+        """The code of the flow has started this task."""
+        self._parents[task] = asyncio.current_task(self._loop)
+        self._live.add(task)
+        task.add_done_callback(self._ended)
+
+    def _ended(self, task: Branch) -> None:
+        self._live.discard(task)
+        self._shielded.discard(task)
+        self._news.set()
+
+    # ── the run ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    async def drive(self, body: Callable[[], Any]) -> Any:
+        if not isinstance(former := self._loop.get_task_factory(), _Factory):
+            self._loop.set_task_factory(_Factory(former))
+        self.adopt(root := self._loop.create_task(self._root(body)))
+        try:
+            await self._watch()
+            if not self.over or self.halted is not None:
+                self.awaited = [row for _, rows in self._parked.values() for row in rows]
+                return None
+        finally:
+            await self._unwind()
+        value, error = root.result()
+        if error is not None:
+            raise error
+        return value
+
+    async def _root(self, body: Callable[[], Any]) -> tuple[Any, BaseException | None]:
+        _FLOW.set(self)
+        try:
+            return await body(), None
+        except BaseException as error:  # noqa: BLE001  a SystemExit that leaves a task would stop the loop
+            return None, error
+        finally:
+            self.over = True
+
+    async def _watch(self) -> None:
+        """Until the flow has ended or can leave. Steps that are under way end first."""
+        while True:
+            self._news.clear()
+            if self._parked:
+                await self._look()
+            if self._idle and (self.over or self.halted or await self._all_wait()):
+                return
+            timer = self._loop.call_later(self._patience(), self._news.set) if self._parked else None
+            await self._news.wait()
+            if timer is not None:
+                timer.cancel()
+
+    @property
+    def _idle(self) -> bool:
+        return (
+            self._verbs == len(self._parked)
+            and not self._shielded
+            and not any(woken.done() for woken, _ in self._parked.values())
+        )
+
+    async def _all_wait(self) -> bool:
+        if not self._parked:
+            return False
+        for _ in range(PASSES if len(self._parents) > 1 else 0):
+            await asyncio.sleep(0)
+        if self._news.is_set() or not self._idle:
+            return False
+        return not self._elsewhere() or self._run.leaving is not None or (self._alone and self._warned)
+
+    def _elsewhere(self) -> set[Branch]:
+        """Leaves that await something else than the flow."""
+        inner: set[Branch] = set()
+        for task in self._live:
+            parent = self._parents.get(task)
+            while parent is not None and parent not in inner:
+                inner.add(parent)
+                parent = self._parents.get(parent)
+        return self._live.difference(inner, self._parked)
+
+    def _patience(self) -> float:
+        now = self._journal.now()
+        dues = (row.due_at for _, rows in self._parked.values() for row in rows if row.due_at is not None)
+        return max(0.001, min([self._look_at - self._loop.time(), *((due - now) / SECOND for due in dues)]))
+
+    async def _look(self) -> None:
+        """Wake the branches whose time has come, or whose answer is there."""
+        if self._loop.time() >= self._look_at:
+            self._warn_of_stuck()
+            await self._read_answers()
+            self._look_at = self._loop.time() + LOOK_S
+        now, known = self._journal.now(), self._journal.rows
+        for woken, rows in self._parked.values():
+            due = any(row.due_at is not None and row.due_at <= now for row in rows)
+            answered = rows and all(known[row.name, row.key].state is not StepState.OPEN for row in rows)
+            if (due or answered) and not woken.done():
+                woken.set_result(None)
+
+    async def _read_answers(self) -> None:
+        parked = [row for _, rows in self._parked.values() for row in rows]
+        listening = [(row.name, row.key) for row in parked if row.kind is StepKind.WAIT or row.child_id]
+        keys = [key for key in listening if self._journal.rows[key].state is StepState.OPEN]
+        with suppress(StoreError):  # again in a second
+            for row in await self.blocking(lambda: self._journal.read(keys)) if keys else ():
+                self._journal.keep(row)
+
+    def _warn_of_stuck(self) -> None:
+        elsewhere = self._elsewhere() if self._idle else ()
+        if elsewhere and self._stuck and not self._warned:
+            self._warned = True
+            self._run.warn(
+                f"This flow waits, and keeps its slot, because a branch awaits something else than the flow"
+                f"{_place(next(iter(elsewhere)))}. Move that into a step, or use flow.sleep."
+            )
+        self._stuck = bool(elsewhere)
+
+    async def _unwind(self) -> None:
+        """Cancel all branches. Of a flow that is cancelled, steps with an undo may end first."""
+        self.over = self._unwinding = True
+        stop = self._run.stop
+        spared = self._shielded if stop is not None and stop.ended is Ended.CANCEL else set[Branch]()
+        try:
+            while left := self._live | self._shielded:
+                for task in left - spared:
+                    task.cancel()
+                await asyncio.wait(left)
+        finally:
+            for task in self._shielded:
+                task.cancel()
+
+    # ── what verbs ask ────────────────────────────────────────────────────────────────────────────────────────────
+
+    async def park(self, rows: Sequence[StepRow]) -> None:
+        if self._unwinding:
+            raise asyncio.CancelledError
+        me, woken = asyncio.current_task(), self._loop.create_future()
+        self._parked[me] = woken, rows
+        self._news.set()
+        try:
+            await woken
+        finally:
+            del self._parked[me]
+
+    async def result(self, future: Future[T]) -> T:
+        return future.result() if future.done() else await asyncio.wrap_future(future, loop=self._loop)
+
+    async def blocking(self, verb: Callable[[], T]) -> T:
+        return await self._app.threads.run(verb)
+
+    async def call(self, step: StepTry) -> Outcome:
+        token = _FLOW.set(None)
+        try:
+            return await (step.call_on_loop() if step.known.is_async else self._in_thread(step))
+        finally:
+            _FLOW.reset(token)
+
+    async def _in_thread(self, step: StepTry) -> Outcome:
+        def bring(body: Coroutine[Any, Any, Any]) -> Any:
+            step.brought = asyncio.run_coroutine_threadsafe(body, self._loop)
+            return step.brought.result()
+
+        outcome = asyncio.wrap_future(step.call_in_thread(lambda: wait_by(bring)))
+        try:
+            await asyncio.wait([outcome], timeout=step.timeout_s)
+        finally:
+            late = None if outcome.done() else step.abandon(TIMED_OUT)
+        return late or await outcome
+
+    async def to_its_end(self, work: Coroutine[Any, Any, T]) -> T:
+        task = asyncio.Task(work, loop=self._loop)
+        self._shielded.add(task)
+        task.add_done_callback(self._ended)
+        return await asyncio.shield(task)
+
+
+def _place(task: Branch) -> str:
+    frames = task.get_stack(limit=1) if isinstance(task, asyncio.Task) else []
+    return "".join(f" ({frame.f_code.co_filename}:{frame.f_lineno})" for frame in frames)

@@ -1,0 +1,176 @@
+"""Before a deploy: run the new code over the records of the flows that are half-way, up to the first thing that it would do."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextvars import Context
+from typing import NamedTuple, NoReturn
+
+from msgspec.structs import replace
+
+from relet.app import App
+from relet.app.awaited import by_itself
+from relet.app.flow import completed
+from relet.context.context import enter
+from relet.errors import StoreUnavailable, UsageError
+from relet.job.job import Claim, ClaimKey, Counters
+from relet.job.outcome import Ended, Left
+from relet.job.raised import gives_up, verdict_in
+from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
+from relet.job.textsafe import describe
+from relet.store.engine.options import options_of
+from relet.store.port.flows import FlowFilter, FlowRow
+from relet.store.port.records import Note
+from relet.store.port.rows import JobRow
+from relet.store.port.step_records import Writing
+from relet.work.flows.driver import Driver
+from relet.work.flows.journal import Journal
+from relet.work.flows.recorder import Recorder
+from relet.work.flows.waiting import Waiter
+from relet.work.registry import Known
+from relet.work.run import Nowhere, Run
+
+
+class Checked(NamedTuple):
+    """What this code would do with one flow. Rows are given by their labels."""
+
+    job_id: bytes
+    task: str
+    goes_on: tuple[str, ...] = ()
+    """What it would do next."""
+    waits: tuple[str, ...] = ()
+    """What it would go on waiting for."""
+    unasked: tuple[str, ...] = ()
+    """Records that it has not asked for up to there."""
+    inserted: tuple[str, ...] = ()
+    """New steps that it would do although it has not come to all finished ones: added before those, or renamed."""
+    unknown: tuple[str, ...] = ()
+    """Tasks that it needs and this app does not have: its own, or an undo."""
+    error: str = ""
+    """What its code raises between steps, or why its arguments or a record do not fit."""
+
+    @property
+    def ok(self) -> bool:
+        """It goes on where it was. Steps that were only removed do no harm."""
+        return not (self.inserted or self.unknown or self.error)
+
+
+def check(app: App, task: str = "") -> Iterator[Checked]:
+    """Of each flow that has records and has not finished, the newest first. Runs no step and writes nothing; code between steps
+    does run. Raises StoreError."""
+    drivers: dict[str, Driver] = {}
+    for flow, job, now in _half_way(app, task):
+        found = app.tasks.get(flow.task)
+        if found is None:
+            yield Checked(job.id, job.task, unknown=(job.task,))
+        elif not found.spec.flow:
+            yield Checked(job.id, job.task, error="its task is no flow any more, and would begin anew")
+        else:
+            driver = drivers.get(job.task) or drivers.setdefault(job.task, Driver(found, alone=True))
+            claim = Claim(
+                job.id,
+                job.epoch + 1,
+                job.task,
+                job.queue,
+                0,
+                0,
+                0,
+                Counters(),
+                job.args,
+                job.options,
+                job.created_at,
+                now,
+                None,
+            )
+            replay = _replay(app, driver, Run(claim, Known(found, found.fn), b"", _Nobody(now), Nowhere()))
+            yield Context().run(by_itself if found.is_async else completed, replay)
+
+
+def _half_way(app: App, task: str) -> Iterator[tuple[FlowRow, JobRow, int]]:
+    wanted = FlowFilter(task)
+    while True:
+        with app.shared.use() as store:
+            page, now = store.insights.flows(wanted), store.now()
+            jobs = [(flow, store.insights.job(flow.job_id)) for flow in page if not flow.released]
+        if not page:
+            return
+        yield from ((flow, job, now) for flow, job in jobs if job is not None)
+        wanted = replace(wanted, before=page[-1].job_id)
+
+
+async def _replay(app: App, driver: Driver, run: Run) -> Checked:
+    run.options = options_of(run.claim.options)
+    if (unfit := run.decode()) is not None:
+        return Checked(run.claim.job_id, run.claim.task, error=unfit.error)
+    enter(run)
+    flow, error, came = driver.recorder(run, _DryRecorder), "", None
+    assert isinstance(flow, _DryRecorder)
+    try:
+        came = await driver.run(flow, run.args[1:], run.kwargs)
+    except Exception as raised:  # noqa: BLE001  whatever the flow raises is a finding
+        error = "" if gives_up(raised) or verdict_in(raised) else describe(raised)
+    if isinstance(came, Left) and came.outcome.ended is Ended.SNOOZE:
+        raise StoreUnavailable(came.outcome.error)
+    return flow.findings(app, error)
+
+
+class _DryRecorder(Recorder):
+    """Stops each branch before it does or begins anything."""
+
+    def __init__(self, run: Run, journal: Journal, waiter: Waiter) -> None:
+        super().__init__(run, journal, waiter)
+        self._next: list[StepRow] = []
+        self._new: set[str] = set()
+
+    async def ask(self, kind: StepKind, name: str, key: str) -> tuple[StepRow, bool]:
+        row, new = await super().ask(kind, name, key)
+        if new:
+            self._new.add(row.label)
+        return row, new
+
+    async def before(self, rows: Sequence[StepRow]) -> None:
+        self._next += rows
+        await self.waiter.park(())
+
+    async def save(self, row: StepRow, delay_us: int | None = None, writing: Writing = Writing.SAVE) -> StepRow:  # noqa: ARG002  nothing is written
+        return self.journal.keep(row)
+
+    def findings(self, app: App, error: str) -> Checked:
+        rows = self.journal.rows
+        unasked = [row for key, row in rows.items() if key in self.journal.unasked]
+        goes_on = tuple(row.label for row in self._next)
+        skips = any(row.state is not StepState.OPEN for row in unasked)
+        return Checked(
+            self.run.claim.job_id,
+            self.run.claim.task,
+            goes_on,
+            waits=tuple(row.label for row in self.waiter.awaited or ()),
+            unasked=tuple(row.label for row in unasked),
+            inserted=tuple(label for label in goes_on if skips and label in self._new),
+            unknown=tuple(sorted({row.undo for row in rows.values() if row.undo and row.undo not in app.tasks})),
+            error=error,
+        )
+
+
+class _Nobody:
+    """The host of a run that is only looked at (`relet.work.run_host.RunHost`)."""
+
+    worker = "check"
+
+    def __init__(self, now: int) -> None:
+        self._now = now
+
+    def now(self) -> int:
+        return self._now
+
+    def note(self, note: Note) -> None:
+        """Nothing is kept,"""
+
+    def awaits(self, key: ClaimKey, job_ids: tuple[bytes, ...]) -> None:
+        """and no slot is lent."""
+
+    def lease_left_us(self, session_id: bytes) -> int:  # noqa: ARG002  there is no session
+        return FOREVER_US
+
+    def begin_effects(self, session_id: bytes) -> NoReturn:  # noqa: ARG002  there is no session
+        raise UsageError("A check writes nothing.")

@@ -1,0 +1,129 @@
+"""One run of a flow: read its records, run its function, and say what the run has come to."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, cast
+
+from relet.app import App
+from relet.app.awaited import whole
+from relet.app.flow import AsyncFlow, Flow, completed
+from relet.app.task import AnyTask
+from relet.clock import MS, Rng, jitter
+from relet.context.context import RunLink
+from relet.job.outcome import Ended, Left, Outcome
+from relet.job.raised import causes
+from relet.job.steps import FOREVER_US, StepKind, StepRow
+from relet.store.connections.within import RUNNING
+from relet.store.port.step_records import Writing
+from relet.work.flows.branches import LoopWaiter
+from relet.work.flows.journal import Journal
+from relet.work.flows.recorder import OUTAGES, Recorder, store_away
+from relet.work.flows.undo import Undo
+from relet.work.flows.verbs import Verbs
+from relet.work.flows.waiting import ThreadWaiter
+from relet.work.flows.work import Workshop
+from relet.work.run import Run
+
+NAMED = 5
+"""Rows that are named in one message."""
+
+
+class Driver:
+    """Runs the jobs of one flow task."""
+
+    def __init__(self, task: object, *, alone: bool) -> None:
+        """`alone`: under test, where nothing else happens while a flow runs."""
+        self._task = cast("AnyTask", task)
+        self._app = cast("App", self._task.app)
+        self._undoes = self._task.spec.flow == "undo"
+        self._alone = alone
+        self._workshop = Workshop(self._app)
+        self._rng = Rng(0) if alone else jitter()
+
+    @property
+    def fn(self) -> Callable[..., Any]:
+        """What a run calls in the place of the task's function. A flow that leaves returns `Left`: hooks see no error."""
+
+        async def run_flow(*args: Any, **kwargs: Any) -> Any:
+            return await self.run(self.recorder(cast("Run", RUNNING.get())), args[1:], kwargs)
+
+        def run_plain_flow(*args: Any, **kwargs: Any) -> Any:
+            return completed(run_flow(*args, **kwargs))
+
+        return run_flow if self._task.is_async else run_plain_flow
+
+    def recorder(self, run: Run, kind: type[Recorder] = Recorder) -> Recorder:
+        """For one run, in its own thread."""
+        journal = Journal(run, self._app)
+        waiter = LoopWaiter(run, self._app, journal, alone=self._alone) if self._task.is_async else ThreadWaiter()
+        return kind(run, journal, waiter)
+
+    async def run(self, flow: Recorder, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """What the function returns or raises, or `Left`."""
+        try:
+            if flow.run.claim.epoch > 1 or self._undoes:
+                await flow.waiter.blocking(flow.journal.load)
+        except OUTAGES as error:
+            return Left(store_away(error))
+        try:
+            value = await flow.waiter.drive(self._body(flow, args, kwargs))
+        except Exception as error:
+            _ended_with(flow, error)
+            raise
+        finally:
+            flow.run.show_as(None)
+        if flow.waiter.awaited is not None:
+            return Left(flow.waiter.halted or _waiting(flow, flow.waiter.awaited))
+        _returned(flow)
+        return value
+
+    def _body(self, flow: Recorder, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Callable[[], Any]:
+        verbs, run, task = Verbs(flow, self._workshop, self._rng), flow.run, self._task
+        if self._undoes:
+            return Undo(verbs).run if task.is_async else lambda: completed(Undo(verbs).run())
+        kind = AsyncFlow if task.is_async else Flow
+        run.show_as(context := kind(run.facts, cast("RunLink", flow.between), verbs, run.claim.created_at))
+        fn = task.fn if task.is_async else whole(task.fn)
+        return lambda: fn(context, *args, **kwargs)
+
+
+def _returned(flow: Recorder) -> None:
+    flow.between.passed(new=True)
+    if unasked := [row.label for key, row in flow.journal.rows.items() if key in flow.journal.unasked]:
+        flow.run.warn(
+            f"This flow has ended without asking for these of its records: {_some(unasked)}. Its code has changed, or decides "
+            "by something that is not recorded (the clock, chance, a read outside of a step)."
+        )
+
+
+def _ended_with(flow: Recorder, error: Exception) -> None:
+    """Mark what it dies of, for a retry to open again. What it has caught stays as it is."""
+    flow.between.passed(new=True)
+    if flow.failures and flow.run.is_final(error):
+        behind = {id(each) for each in causes(error)}
+        for row in (row for raised, rows in flow.failures if id(raised) in behind for row in rows):
+            flow.journal.tell(row, Writing.BLAME)
+
+
+def _waiting(flow: Recorder, rows: Sequence[StepRow]) -> Outcome:
+    """It is due at the earliest time of its branches, or just after its deadline."""
+    run, now = flow.run, flow.journal.now()
+    dues = [now + FOREVER_US, *(row.due_at for row in rows if row.due_at is not None)]
+    if run.deadline_us is not None:
+        dues.append(run.claim.created_at + run.deadline_us + MS)
+    return Outcome(
+        Ended.WAIT, error=f"waits for {_some([_awaited(row) for row in rows])}", delay_us=max(0, min(dues) - now)
+    )
+
+
+def _awaited(row: StepRow) -> str:
+    if row.kind is StepKind.SLEEP:
+        return f"the end of {row.label}"
+    if row.kind is StepKind.WAIT:
+        return f"event {row.name}"
+    return f"job {row.label}" if row.child_id else f"the next try of {row.label}"
+
+
+def _some(names: Sequence[str]) -> str:
+    return ", ".join(names[:NAMED]) + (f" and {len(names) - NAMED:,} more" if len(names) > NAMED else "")

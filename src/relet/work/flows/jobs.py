@@ -1,0 +1,79 @@
+"""`flow.run` and `flow.run_all`: child jobs, enqueued in one transaction with their rows."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import nullcontext
+from typing import Any
+
+from msgspec.structs import replace
+
+from relet.app import App
+from relet.app.new_jobs import jobs_of
+from relet.app.task import Call
+from relet.clock import SECOND
+from relet.errors import Refused, UniqueConflict, UsageError
+from relet.job.job import NewBatch, NewJob
+from relet.job.steps import StepKind, StepRow, StepState
+from relet.job.textsafe import storable
+from relet.work.flows.recorder import Recorder
+
+MOST_WAIT_US = 60 * SECOND
+"""Between two tries to enqueue into a closed queue, or under a unique key that is taken."""
+
+
+async def run_jobs(flow: Recorder, app: App, asked: Sequence[tuple[StepRow, Call[Any]]]) -> list[StepRow]:
+    """Enqueue those that have no job yet, and wait until all have ended."""
+    new = [(row, call) for row, call in asked if row.state is StepState.OPEN and row.child_id is None]
+    if new:
+        await _enqueue(flow, app, [replace(row, kind=StepKind.RUN) for row, _ in new], [call for _, call in new])
+    return await flow.wait([row for row, _ in asked])
+
+
+async def _enqueue(flow: Recorder, app: App, rows: list[StepRow], calls: Sequence[Call[Any]]) -> None:
+    """A refusal is no failure: the first row says what it was, and the flow asks again."""
+    while True:
+        if rows[0].due_at is not None:
+            await flow.wait(rows[:1])
+        await flow.before(rows)
+        try:
+            return await _write(flow, app, rows, calls)
+        except Refused as error:
+            held = isinstance(error, UniqueConflict) and f"unique key {error.key!r} is held by job {error.holder}"
+            why, tries = storable(held or str(error)), rows[0].tries
+            refused = replace(rows[0], tries=tries + 1, error_kind=type(error).__name__, error=why)
+        rows[0] = await flow.save(refused, min(MOST_WAIT_US, SECOND << min(tries, 10)))
+
+
+async def _write(flow: Recorder, app: App, rows: Sequence[StepRow], calls: Sequence[Call[Any]]) -> None:
+    batch = NewBatch(app.ids.job(), f"{flow.run.claim.task}: {rows[0].name}")
+    jobs = [_child(job, batch, flow.run.claim.job_id) for job in jobs_of(calls, app.ids.jobs(len(calls)))]
+    _refuse_same_key(jobs)
+    fresh: dict[str, Any] = {
+        "batch_id": batch.id,
+        "due_at": None,
+        "tries": 0,
+        "error_kind": "",
+        "error": "",
+        "stack": "",
+    }
+    records = [flow.journal.record(replace(row, child_id=job.id, **fresh)) for row, job in zip(rows, jobs, strict=True)]
+    with app.tracing.sending(jobs) if app.tracing else nullcontext(jobs) as traced:
+        await flow.save_apart(records, traced, [batch])
+
+
+def _child(job: NewJob, batch: NewBatch, flow_id: bytes) -> NewJob:
+    """A flow waits only for jobs that it made: no holder of a unique key stands for this one."""
+    options = replace(job.options, batch=batch.id.hex(), flow=flow_id.hex())
+    return replace(job, options=options, on_conflict="raise", rerun=False)
+
+
+def _refuse_same_key(jobs: Sequence[NewJob]) -> None:
+    keys = Counter((job.task, job.options.unique) for job in jobs if job.options.unique is not None)
+    for (task, key), count in keys.most_common(1):
+        if count > 1:
+            raise UsageError(
+                f"run_all: {count} calls of {task} have the unique key {key!r}, so they can never be enqueued together. "
+                "Run them one after the other."
+            )

@@ -1,0 +1,178 @@
+"""The records of one run of a flow: those that it found, those that it has asked for, and the way of new ones to the store."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from concurrent.futures import Future
+
+from msgspec.structs import replace
+
+from relet.app import App
+from relet.errors import UsageError
+from relet.job.job import NewBatch, NewJob
+from relet.job.steps import StepKey, StepKind, StepRow, StepState
+from relet.store.port.flows import FlowRow
+from relet.store.port.step_records import Recorded, StepRecord, Writing
+from relet.work.run import Run
+
+MOST_RECORDS = 10_000
+MOST_CHARS = 16_000_000
+"""Of all results of a round: they are read each time the flow comes back."""
+
+_CALLS = (StepKind.STEP, StepKind.RUN)
+
+
+class Journal:
+    """Used by the flow's thread or event loop; answers arrive from any thread."""
+
+    def __init__(self, run: Run, app: App) -> None:
+        self.rows: dict[StepKey, StepRow] = {}
+        self.unasked: set[StepKey] = set()
+        """Rows that were found, and that this run has not come to."""
+        self.flow: FlowRow | None = None
+        self.round = 1
+        self.trying = 0
+        """Tries of steps that are under way."""
+        self._run = run
+        self._app = app
+        self._seq = self._chars = 0
+        self._known = self._warned = self._needs_undo = False
+        self._has_undo = run.known.spec.flow == "undo"
+        self._steady = app.clock.steady
+        self._shift = run.claim.claimed_at - self._steady()
+        self._sent: dict[StepKey, Future[Recorded | None]] = {}
+        run.on_recorded, run.on_wake = self._answered, self._stop_waiting
+
+    def now(self) -> int:
+        """The store's time, or a little before it."""
+        return self._steady() + self._shift
+
+    # ── reading: these block ──────────────────────────────────────────────────────────────────────────────────────
+
+    def load(self) -> None:
+        """Read what earlier runs of this round have recorded."""
+        with self._app.shared.use() as store:
+            flow = self.flow = store.insights.flow(self._run.claim.job_id)
+            if flow is None:
+                return
+            rows = [row for row in store.insights.steps(flow.job_id) if row.round == flow.round]
+        self.round, self._known = flow.round, True
+        self._has_undo = self._has_undo or flow.undo_id is not None
+        self._needs_undo = any(row.undo for row in rows)
+        for row in rows:
+            self.keep(replace(row, doubt=1) if row.under_way else row)
+        self.unasked = set(self.rows)
+        self._seq = rows[-1].seq if rows else 0
+        self._warned = self._exceeds(10)
+
+    def read(self, keys: Sequence[StepKey]) -> list[StepRow]:
+        """These rows as they stand in the store now."""
+        with self._app.shared.use() as store:
+            return store.insights.steps_named(self._run.claim.job_id, self.round, keys)
+
+    # ── asking ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def ask(self, kind: StepKind, name: str, key: str) -> tuple[StepRow, bool]:
+        """The row of this name and key, and whether it is new. Raises UsageError."""
+        row = self.rows.get((name, key))
+        if row is None:
+            self._check_size()
+            self._seq += 1
+            row = StepRow(self._run.claim.job_id, self.round, name, key, self._seq, kind, started_at=self.now())
+            return self.keep(row), True
+        if (name, key) not in self.unasked:
+            raise UsageError(
+                f"This flow asks for {row.label!r} a second time, and would get the record of the first. Say which one it "
+                "is with key=… (in a loop, the id of the item), or hand flow.under(…) to a helper."
+            )
+        if row.kind is not kind and not (kind in _CALLS and row.kind in _CALLS):
+            raise UsageError(
+                f"{row.label!r} is recorded as a {row.kind}, and is a {kind} now. Give it another name or key."
+            )
+        self.unasked.remove((name, key))
+        return row, False
+
+    def keep(self, row: StepRow) -> StepRow:
+        """This is how the row stands now."""
+        self.rows[row.name, row.key] = row
+        self._chars += len(row.value or "")
+        return row
+
+    def _exceeds(self, share: int) -> bool:
+        return len(self.rows) >= MOST_RECORDS // share or self._chars >= MOST_CHARS // share
+
+    def _check_size(self) -> None:
+        if not self._exceeds(1 if self._warned else 10):
+            return
+        size = (
+            f"This flow has {len(self.rows):,} records with {self._chars / 1e6:.1f} MB of results; the limits are "
+            f"{MOST_RECORDS:,} and {MOST_CHARS / 1e6:.0f} MB."
+        )
+        if self._exceeds(1):
+            raise UsageError(f"{size} Run parts of it as flows of their own (flow.run), or enqueue a successor.")
+        self._warned = True
+        self._run.warn(size)
+
+    # ── writing ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def record(
+        self, row: StepRow, writing: Writing = Writing.SAVE, delay_us: int | None = None, *, own: int = 0
+    ) -> StepRecord:
+        """The record that writes this row. `own`: how many of the tries under way are of this row."""
+        claim = self._run.claim
+        ahead = row.state is not StepState.OPEN or row.kind not in _CALLS or row.child_id is not None
+        # Beside another step it proves nothing: that one may be what takes workers down.
+        resets = ahead and writing is Writing.SAVE and self.trying <= own and any(claim.counters[:3])
+        wants_undo = not self._has_undo and (self._needs_undo or row.undo is not None or row.child_id is not None)
+        undo_id = self._app.ids.job() if wants_undo else None
+        return StepRecord(claim.epoch, row, writing, delay_us, not self._known, resets, undo_id)
+
+    def tell(self, row: StepRow, writing: Writing) -> None:
+        """Hand a record to the next turn, and do not wait for it."""
+        self._run.note(self.record(row, writing))
+
+    def send(self, record: StepRecord) -> Future[Recorded | None]:
+        """Hand a record to the next turn. Its answer is None if the turn was refused for what was in it."""
+        answer: Future[Recorded | None] = Future()
+        answer.set_running_or_notify_cancel()
+        if self.passes(record, written=False):
+            self._sent[record.row.name, record.row.key] = answer
+            self._run.note(record)
+            self._stop_waiting()
+        else:
+            answer.set_result(Recorded())
+        return answer
+
+    def write(
+        self, records: Sequence[StepRecord], jobs: Sequence[NewJob] = (), batches: Sequence[NewBatch] = ()
+    ) -> list[Recorded]:
+        """Write records in a transaction of their own, with these jobs. Blocks; raises what an enqueue raises."""
+        if not self.passes(records[0], written=False):
+            return [Recorded()] * len(records)
+        with self._app.shared.use() as store:
+            return store.record_steps(self._run.session_id, records, jobs, batches)
+
+    def written(self, record: StepRecord, answers: Sequence[Recorded]) -> bool:
+        """Take in the answers to one write, of which this was the first record. False: the claim does not stand."""
+        rows = [self.keep(answer.row) for answer in answers if answer.row is not None]
+        if not rows:
+            return False
+        self._known, self._has_undo = True, self._has_undo or record.undo_id is not None
+        self._shift = max(self._shift, answers[0].now - self._steady())
+        if record.resets:
+            self._run.made_progress()
+        return self.passes(record, written=True)
+
+    def passes(self, record: StepRecord, *, written: bool) -> bool:
+        """False: a test kills the worker here."""
+        return self._run.at_record is None or self._run.at_record(record.row, written)
+
+    def _answered(self, key: StepKey, answer: Recorded | None) -> None:
+        if (sent := self._sent.pop(key, None)) is not None:
+            sent.set_result(answer)
+
+    def _stop_waiting(self) -> None:
+        """A run that was told to end waits for no answer. Its records still go before its settle."""
+        if self._run.stop is not None:
+            for key in tuple(self._sent):
+                self._answered(key, Recorded())

@@ -1,0 +1,145 @@
+"""What all verbs of a flow share: may it go on, which row is asked for, and writing that row."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NoReturn
+from uuid import UUID
+
+from relet.clock import SECOND
+from relet.errors import JobCancelled, JobFailed, OutcomeUnknown, ReletError, StepFailed, UsageError
+from relet.job.job import NewBatch, NewJob
+from relet.job.outcome import Cancel, Ended, Outcome
+from relet.job.steps import StepKind, StepRow, StepState
+from relet.job.textsafe import describe
+from relet.store.connections.within import RUNNING
+from relet.store.port.step_records import Recorded, StepRecord, Writing
+from relet.work.calls import AWAY
+from relet.work.flows.between import BetweenSteps
+from relet.work.flows.journal import Journal
+from relet.work.flows.waiting import Waiter
+from relet.work.run import Run
+
+OUTAGES = (*AWAY, OutcomeUnknown)
+LOST = Outcome(Ended.RELEASE, error="the worker lost its lease")
+
+
+def store_away(error: BaseException) -> Outcome:
+    """No fault of the flow's, and none for its code to catch: it comes back, and reads what was written."""
+    return Outcome(Ended.SNOOZE, error=describe(error), delay_us=SECOND)
+
+
+class Recorder:
+    """One for each run of a flow."""
+
+    def __init__(self, run: Run, journal: Journal, waiter: Waiter) -> None:
+        self.run = run
+        self.journal = journal
+        self.waiter = waiter
+        self.between = BetweenSteps(run, journal)
+        self.failures: list[tuple[BaseException, Sequence[StepRow]]] = []
+        """What verbs have raised, and the failed rows behind each."""
+
+    def may_go_on(self) -> bool:
+        """False: this run begins nothing more, and hands nothing more to its code."""
+        waiter = self.waiter
+        if waiter.halted is None and self.run.stop is not None:
+            waiter.halted = self.run.over()
+        return waiter.halted is None and not waiter.over
+
+    def may_begin(self) -> bool:
+        """The same before an effect: the lease stands, and the worker is not about to go."""
+        if self.may_go_on():
+            self.waiter.halted = self.run.over() or (None if self.run.lease_left_us() > 0 else LOST)
+        return self.may_go_on()
+
+    async def go_on(self) -> None:
+        """Return only if the run may."""
+        if not self.may_go_on():
+            await self.waiter.halt()
+
+    async def ask(self, kind: StepKind, name: str, key: str) -> tuple[StepRow, bool]:
+        """The row of a verb, and whether it is new."""
+        await self.go_on()
+        row, new = self.journal.ask(kind, name, key)
+        self.between.passed(new=new)
+        return row, new
+
+    def verb(self) -> Waiter:
+        """To go around a verb. Raises UsageError within a step."""
+        if RUNNING.get(self.run) is not self.run:
+            raise UsageError(
+                "A step has called a verb of its flow. Call verbs from the flow itself, or from a helper that is no step."
+            )
+        return self.waiter
+
+    async def before(self, rows: Sequence[StepRow]) -> None:  # noqa: ARG002  `flows check` stops here
+        """The work of these rows is about to be done."""
+        await self.go_on()
+
+    async def wait(self, rows: Sequence[StepRow]) -> list[StepRow]:
+        """Until these rows are answered, or one is due; returns them as they stand then."""
+        while True:
+            await self.go_on()
+            rows, now = [self.journal.rows[row.name, row.key] for row in rows], self.journal.now()
+            waiting = [row for row in rows if row.state is StepState.OPEN]
+            if not waiting or any(row.due_at is not None and row.due_at <= now for row in waiting):
+                return rows
+            await self.waiter.park(waiting)
+
+    # ── writing: where that fails the run is halted, and the caller finds out by `go_on` ──────────────────────────
+
+    async def save(self, row: StepRow, delay_us: int | None = None, writing: Writing = Writing.SAVE) -> StepRow:
+        """Write a row with the worker's next turn; returns it as it stands."""
+        record = self.journal.record(row, writing, delay_us)
+        answer = await self.waiter.result(self.journal.send(record))
+        if answer is None:  # alone, so that a record which the store refuses fails no flow but its own
+            await self.save_apart([record])
+        else:
+            self.written(record, [answer])
+        return self.journal.rows[row.name, row.key]
+
+    async def save_apart(
+        self, records: Sequence[StepRecord], jobs: Sequence[NewJob] = (), batches: Sequence[NewBatch] = ()
+    ) -> None:
+        """Write records in a transaction of their own, with these jobs."""
+        try:
+            self.written(records[0], await self.waiter.blocking(lambda: self.journal.write(records, jobs, batches)))
+        except OUTAGES as error:
+            self.halt(store_away(error))
+
+    def written(self, record: StepRecord, answers: Sequence[Recorded]) -> None:
+        """The store has answered."""
+        if not self.journal.written(record, answers):
+            self.halt(LOST)
+        elif answers[0].cancel is not None:
+            self.halt(Outcome(Ended.CANCEL, error=answers[0].cancel))
+
+    def halt(self, outcome: Outcome) -> None:
+        """The run comes to this, unless it was halted before."""
+        self.waiter.halted = self.waiter.halted or outcome
+
+    def fail(self, rows: Sequence[StepRow]) -> NoReturn:
+        """Raise what the first of these failed rows stands for."""
+        error = _error_of(rows[0], len(rows) - 1)
+        self.failures.append((error, rows))
+        raise error
+
+
+def _error_of(row: StepRow, others: int) -> ReletError:
+    if row.child_id is None:
+        if row.error_kind == Cancel.__name__:
+            return Cancel(row.error)
+        message = f"Step {row.label} failed after {row.tries} {'try' if row.tries == 1 else 'tries'}: {row.error}"
+        return StepFailed(
+            message, step=row.label, kind=row.error_kind, error=row.error, stack=row.stack, tries=row.tries
+        )
+    job_id = UUID(bytes=row.child_id)
+    job, more = f"Job {job_id} of {row.label}", f" ({others:,} more did not succeed)" if others else ""
+    if row.error_kind == JobCancelled.__name__:
+        return JobCancelled(
+            f"{job} was cancelled{more}{row.error and ': '}{row.error}", job_id=job_id, reason=row.error
+        )
+    return JobFailed(
+        f"{job} is dead{more}: {row.error}", job_id=job_id, error=row.error, stack=row.stack, attempts=row.tries
+    )

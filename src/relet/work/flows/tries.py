@@ -1,0 +1,217 @@
+"""One try of a step. It is a run within the flow's run: same context, transaction, outcomes and retry policy as a job's."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextvars import copy_context
+from threading import Lock, Thread
+from typing import Any
+from uuid import UUID, uuid5
+
+from msgspec.structs import replace
+
+from relet.clock import SECOND, Rng
+from relet.context import Context
+from relet.context.run_info import Facts
+from relet.errors import UsageError, Verdict
+from relet.job.job import Counters
+from relet.job.outcome import Ended, Outcome
+from relet.job.settlement import Policy, Settle, SettleAnswer
+from relet.job.steps import StepRow, StepState
+from relet.store.connections.apart import ended
+from relet.store.connections.asker import loop_runs_here
+from relet.store.connections.within import RUNNING
+from relet.store.port.records import Note
+from relet.store.port.step_records import Recorded, StepRecord
+from relet.store.port.store import Effects
+from relet.work.flows.journal import Journal
+from relet.work.flows.work import StepWork
+from relet.work.libraries import leave_thread
+from relet.work.run import Run, RunStop
+
+TIMED_OUT = RunStop(Ended.TIMEOUT, "ran into its timeout")
+
+
+def idempotency_key(row: StepRow) -> str:
+    """The same in each try of a step, and another one for every other step and round."""
+    return str(uuid5(UUID(bytes=row.job_id), json.dumps([row.round, row.name, row.key])))
+
+
+class StepTry(Run):
+    """The lease, the log and the word to stop are those of its flow."""
+
+    error_kind = ""
+    has_returned = False
+    recorded: tuple[StepRecord, Recorded] | None = None
+    """Its record, if that went with its own transaction."""
+
+    def __init__(self, flow: Run, journal: Journal, work: StepWork, row: StepRow, rng: Rng) -> None:
+        # With options, the policy is asked for (`_policy`) and not taken from the task.
+        claim = flow.claim._replace(task=work.known.task.name, counters=Counters(row.tries), options="{}")
+        super().__init__(claim, work.known, flow.session_id, flow.host, flow.executor)
+        self.row = row
+        self.timeout_s = None if work.timeout_us is None else work.timeout_us / SECOND
+        self._flow = flow
+        self._journal = journal
+        self._work = work
+        self._rng = rng
+        self._decided = Lock()
+        """Taken once: by its own end, or by whoever abandons it."""
+
+    # ── running it ────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def call(self) -> Outcome:
+        """Run a plain function in this thread, and end its transaction."""
+        token = RUNNING.set(self)
+        try:
+            outcome = self.returned(self._begin())
+        except Exception as error:  # noqa: BLE001  whatever a step raises is its outcome
+            outcome = self._failed(error)
+        except BaseException:
+            self.undo()
+            raise
+        finally:
+            RUNNING.reset(token)
+        return self._end(outcome)
+
+    def call_in_thread(self, before: Callable[[], None] | None = None) -> Future[Outcome]:
+        """The same in a thread of its own, which can be abandoned."""
+        outcome: Future[Outcome] = Future()
+        outcome.set_running_or_notify_cancel()
+
+        def serve() -> None:
+            try:
+                if before is not None:
+                    before()
+                outcome.set_result(self.call())
+            except BaseException as error:  # noqa: BLE001  it is the flow's
+                outcome.set_exception(error)
+            finally:
+                leave_thread()
+
+        Thread(target=copy_context().run, args=(serve,), name="relet-step", daemon=True).start()
+        return outcome
+
+    async def call_on_loop(self) -> Outcome:
+        """Run an async function within its timeout, and end its transaction."""
+        token, limit = RUNNING.set(self), asyncio.timeout(self.timeout_s)
+        try:
+            async with limit:
+                value = await self._begin()
+            outcome = self.returned(value)
+        except Exception as error:  # noqa: BLE001  whatever a step raises is its outcome
+            self.stop = TIMED_OUT if limit.expired() else None
+            outcome = self._failed(error)
+        except BaseException:
+            if self.effects is not None:
+                await ended(self.undo)
+            raise
+        finally:
+            RUNNING.reset(token)
+        return outcome if self.effects is None else await ended(lambda: self._end(outcome))
+
+    def abandon(self, stop: RunStop) -> Outcome | None:
+        """Its thread goes on, but commits nothing. None: too late, it is ending just now."""
+        if not self._decided.acquire(blocking=False):
+            return None
+        self.stop = stop
+        if self.brought is not None:
+            self.brought.cancel()
+        if self.effects is not None:  # its thread may be at the connection, and hold it for long
+            Thread(target=self.undo, name="relet-undo", daemon=True).start()
+        return self.over()
+
+    def done(self, result: str | None) -> StepRow:
+        """Its row when it has returned this."""
+        return replace(self.row, state=StepState.DONE, value=result)
+
+    def returned(self, value: Any) -> Outcome:
+        self.has_returned = not isinstance(value, Verdict)
+        return super().returned(value)
+
+    def _begin(self) -> Any:
+        fn, call = self._work.fn, self._work.call
+        if call is None:
+            return fn()
+        return (
+            fn(self.context, *call.args, **call.kwargs) if self.known.takes_context else fn(*call.args, **call.kwargs)
+        )
+
+    def _failed(self, error: Exception) -> Outcome:
+        self.error_kind = type(error).__name__
+        return self.raised(error)
+
+    def _end(self, outcome: Outcome) -> Outcome:
+        if self._decided.acquire(blocking=False):
+            return self.conclude(outcome, self._rng)[0]
+        self.undo()
+        return outcome
+
+    def _commit(self, effects: Effects, settle: Settle) -> SettleAnswer:
+        """With its record in the place of a settle: the flow's claim stands on."""
+        record, answer = self._journal.record(self.done(settle.result), own=1), Recorded()
+        try:
+            if self._journal.passes(record, written=False):
+                (answer,) = effects.store.record_steps(self.session_id, [record])
+        finally:
+            if answer.row is None:
+                effects.roll_back()
+        if answer.row is not None:
+            effects.commit()
+        self.recorded = record, answer
+        return SettleAnswer.FENCED if answer.row is None else SettleAnswer.ACCEPTED
+
+    def _policy(self) -> Policy:
+        return self._work.policy
+
+    # ── what its context asks ─────────────────────────────────────────────────────────────────────────────────────
+
+    def _known_facts(self) -> Facts:
+        return replace(self._flow.facts, task=self.claim.task, attempt=self.row.tries + 1)
+
+    def _new_context(self) -> Context:
+        return _StepContext(self.facts, self, lambda: self._work.idempotency_key or idempotency_key(self.row))
+
+    def note(self, note: Note) -> None:
+        self._flow.note(note)
+
+    def asked(self) -> str | None:
+        """A step with an undo may end although its flow is cancelled: half of it could not be undone."""
+        stop = self.stop or self._flow.stop
+        return None if stop is None or (stop.ended is Ended.CANCEL and self.row.undo) else stop.reason
+
+    def stopping(self) -> str | None:
+        return super().stopping() or self._flow.stopping()
+
+    def lost(self) -> bool:
+        return self._flow.lost()
+
+    def on_lost(self, callback: Callable[[], object]) -> None:
+        self._flow.on_lost(callback)
+
+    def wait_for(self, job_id: bytes) -> None:
+        self._flow.wait_for(job_id)
+
+    def wait_no_more(self, job_id: bytes) -> None:
+        self._flow.wait_no_more(job_id)
+
+    def begin_effects(self) -> Effects:
+        if self.effects is None and self.known.is_async and loop_runs_here():
+            raise UsageError(
+                "In an async step, write `async with ctx.transaction()`: `with` would block the event loop, which a step "
+                "beside this one needs to end its own transaction."
+            )
+        return super().begin_effects()
+
+
+class _StepContext(Context):
+    def __init__(self, facts: Facts, line: StepTry, key: Callable[[], str]) -> None:
+        super().__init__(facts, line)
+        self._key = key
+
+    @property
+    def idempotency_key(self) -> str:
+        return self._key()

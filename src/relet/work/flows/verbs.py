@@ -1,0 +1,123 @@
+"""The verbs of a flow, once for plain and async flows. Each asks for its row, brings it to its end, and answers from it."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any
+
+from msgspec.structs import replace
+
+from relet.app.task import AnyTask, Call
+from relet.clock import Rng
+from relet.errors import PayloadError
+from relet.job.codec import STAYS
+from relet.job.duration import Duration
+from relet.job.envelope import readable
+from relet.job.moment import from_at, span_or_at
+from relet.job.retry import Retry
+from relet.job.steps import StepKind, StepRow, StepState, checked_name
+from relet.job.textsafe import storable
+from relet.store.port.step_records import Writing
+from relet.work.flows.jobs import run_jobs
+from relet.work.flows.recorder import Recorder
+from relet.work.flows.steps import perform
+from relet.work.flows.work import StepWork, Workshop, name_of
+
+_OPEN, _DONE, _FAILED = StepState.OPEN, StepState.DONE, StepState.FAILED
+
+
+class Verbs:
+    """See `relet.app.flow.Flow` for what each promises."""
+
+    def __init__(self, flow: Recorder, workshop: Workshop, rng: Rng) -> None:
+        self.flow = flow
+        self.workshop = workshop
+        self._rng = rng
+
+    async def step(
+        self, what: object, name: str | None, key: str, undo: AnyTask | None, retry: Retry | int | None
+    ) -> Any:
+        name, work = self.workshop.step(what, name, retry)
+        row = await self.perform(work, name, key, undo)
+        if row.state is _FAILED:
+            self.flow.fail([row])
+        return work.known.codec.decode_result(row.value or "null")
+
+    async def perform(self, work: StepWork, name: str, key: str, undo: AnyTask | None = None) -> StepRow:
+        """The row of a step, done or failed."""
+        with self.flow.verb():
+            row, _ = await self.flow.ask(StepKind.STEP, name, key)
+            if row.state is not _OPEN:
+                return row
+            if row.child_id is not None:  # it was a `run` before a deploy
+                return (await self.flow.wait([row]))[0]
+            return await perform(self.flow, replace(row, **self.workshop.undo(undo, work.call)), work, self._rng)
+
+    async def run(self, calls: list[tuple[str, Call[Any]]], name: str | None, undo: AnyTask | None) -> list[Any]:
+        rows = await self.run_jobs(calls, name, undo)
+        if failed := [row for row in rows if row.state is _FAILED]:
+            self.flow.fail(failed)
+        return [call.task.codec.decode_result(row.value or "null") for row, (_, call) in zip(rows, calls, strict=True)]
+
+    async def run_jobs(
+        self, calls: list[tuple[str, Call[Any]]], name: str | None, undo: AnyTask | None = None
+    ) -> list[StepRow]:
+        """The rows of child jobs, done or failed."""
+        with self.flow.verb():
+            asked: list[tuple[StepRow, Call[Any]]] = []
+            for key, call in calls:
+                row, _ = await self.flow.ask(StepKind.RUN, name_of(self.workshop.call(call).task.fn, name), key)
+                asked.append((replace(row, **self.workshop.undo(undo, call)) if row.state is _OPEN else row, call))
+            return await run_jobs(self.flow, self.workshop.app, asked)
+
+    async def sleep(self, until: datetime | Duration, key: str) -> None:
+        with self.flow.verb():
+            row, new = await self.flow.ask(StepKind.SLEEP, "sleep", key)
+            await self._ended(await self._opened(row, until, "sleep") if new else row)
+
+    async def wait_for(self, event: str, hint: Any, timeout: datetime | Duration | None, key: str) -> Any:
+        codec, schema = self.workshop.event(hint)
+        with self.flow.verb():
+            row, new = await self.flow.ask(StepKind.WAIT, checked_name(event, "The name of an event"), key)
+            if new:
+                row = await self._opened(replace(row, args=schema), timeout, "timeout")
+            while (row := await self._ended(row)).value is not None:
+                readable(row.value, f"The value of event {event!r}")  # a missing key is no fault of the sender
+                try:
+                    return codec.decode_result(row.value)
+                except PayloadError as error:
+                    flaw = str(error).replace("the result of task 'wait_for'", f"The value of event {event!r}")
+                if row.args != schema:  # the code has changed, and the flow may have acted on this value
+                    raise PayloadError(flaw)
+                row = await self._refuse(row, flaw.replace(STAYS, "The flow waits for another one."))
+            return None
+
+    async def now(self, key: str) -> datetime:
+        with self.flow.verb():
+            row, new = await self.flow.ask(StepKind.NOW, "now", key)
+            if new:
+                row = await self.flow.save(replace(row, state=_DONE))
+                await self.flow.go_on()
+            return from_at(row.ended_at or row.started_at)
+
+    async def _opened(self, row: StepRow, until: datetime | Duration | None, name: str) -> StepRow:
+        delay_us, due_at = (None, None) if until is None else span_or_at(until, name=name)
+        await self.flow.before([row])
+        return await (
+            self.flow.save(row, delay_us) if due_at is None else self.flow.save(replace(row, due_at=max(1, due_at)))
+        )
+
+    async def _ended(self, row: StepRow) -> StepRow:
+        """The row of a sleep or a wait when it is answered, or its time is up."""
+        (row,) = await self.flow.wait([row])
+        if row.state is _OPEN:
+            row = await self.flow.save(replace(row, state=_DONE))
+            await self.flow.go_on()
+        return row
+
+    async def _refuse(self, row: StepRow, flaw: str) -> StepRow:
+        self.flow.run.warn(flaw)
+        again = replace(row, state=_OPEN, value=None, ended_at=None, tries=row.tries + 1)
+        return await self.flow.save(
+            replace(again, error_kind="PayloadError", error=storable(flaw)), None, Writing.REFUSE
+        )

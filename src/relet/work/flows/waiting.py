@@ -1,0 +1,113 @@
+"""The one thing in which plain and async flows differ: how they wait."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Coroutine, Sequence
+from concurrent.futures import Future, wait
+from threading import get_ident
+from typing import Any, NoReturn, TypeVar
+
+from relet.app.awaited import whole
+from relet.errors import UsageError
+from relet.job.outcome import Outcome
+from relet.job.steps import StepRow
+from relet.work.flows.tries import TIMED_OUT, StepTry
+
+T = TypeVar("T")
+
+
+class Leaving(BaseException):
+    """Unwinds a plain flow that leaves its worker. To catch it changes nothing: every later verb raises it again."""
+
+
+class Waiter(ABC):
+    """Runs the function of a flow until it ends or has to wait. As a context manager it goes around each verb."""
+
+    def __init__(self) -> None:
+        self.halted: Outcome | None = None
+        """What the run comes to, whatever its function does from now on. Nothing more begins."""
+        self.awaited: Sequence[StepRow] | None = None
+        """What it has left for. None: it has not left."""
+        self.over = False
+        """Its function has ended, or is being unwound."""
+        self._thread = get_ident()
+
+    def __enter__(self) -> None:
+        if get_ident() != self._thread:
+            raise UsageError(
+                "A verb of a flow was called from another thread. For steps side by side, write the flow `async def` and use "
+                "asyncio.gather, or use flow.run_all."
+            )
+
+    def __exit__(self, *_error: object) -> None:
+        return None
+
+    async def halt(self, outcome: Outcome | None = None) -> NoReturn:
+        """This branch goes no further, and no other begins anything."""
+        self.halted = self.halted or outcome
+        while True:
+            await self.park(())
+
+    @abstractmethod
+    async def drive(self, body: Callable[[], Any]) -> Any:
+        """Run the flow's function. What that returns or raises counts only if the flow has not left."""
+
+    @abstractmethod
+    async def park(self, rows: Sequence[StepRow]) -> None:
+        """Wait for these open rows: returns when one may be answered or due, unless the flow leaves meanwhile."""
+
+    @abstractmethod
+    async def result(self, future: Future[T]) -> T:
+        """Wait for another thread."""
+
+    @abstractmethod
+    async def blocking(self, verb: Callable[[], T]) -> T:
+        """Call the store."""
+
+    @abstractmethod
+    async def call(self, step: StepTry) -> Outcome:
+        """Run one try of a step."""
+
+    @abstractmethod
+    async def to_its_end(self, work: Coroutine[Any, Any, T]) -> T:
+        """Do this also if its branch is cancelled meanwhile."""
+
+
+class ThreadWaiter(Waiter):
+    """A plain flow has one branch, and leaves at its first wait. Nothing here suspends."""
+
+    async def drive(self, body: Callable[[], Any]) -> Any:
+        try:
+            return body()
+        except BaseException:
+            if self.awaited is None:
+                raise
+        finally:
+            self.over = True
+
+    async def park(self, rows: Sequence[StepRow]) -> None:
+        if not self.over:
+            self.awaited, self.over = rows, True
+        raise Leaving
+
+    async def result(self, future: Future[T]) -> T:
+        return future.result()
+
+    async def blocking(self, verb: Callable[[], T]) -> T:
+        return verb()
+
+    async def call(self, step: StepTry) -> Outcome:
+        if step.known.is_async:
+            return whole(step.call_on_loop)()
+        if step.timeout_s is None:
+            return step.call()
+        outcome = step.call_in_thread()
+        try:
+            wait([outcome], step.timeout_s)
+        finally:
+            late = None if outcome.done() else step.abandon(TIMED_OUT)
+        return late or outcome.result()
+
+    async def to_its_end(self, work: Coroutine[Any, Any, T]) -> T:
+        return await work

@@ -1,0 +1,81 @@
+"""A kill and a cancel at every boundary."""
+
+import asyncio
+
+import pytest
+
+from relet import App, AsyncFlow, Context, Flow, Job
+from relet.testing import Harness
+from tests.flows.conftest import one_engine
+from tests.flows.looking import row
+from tests.flows.shop import Shop
+from tests.store.beds import Bed
+
+
+@pytest.mark.parametrize("bed", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
+@pytest.mark.parametrize("kind", [pytest.param("plain", marks=pytest.mark.slow), "awaited"])
+def test_a_whole_flow_comes_to_the_same_end(app: App, t: Harness, bed: Bed, kind: str):
+    shop = Shop(app)
+    charge, refund, book = (app.tasks[name] for name in ("charge", "refund", "book"))
+
+    @app.task
+    async def abook(ctx: Context, n: int) -> int:
+        async with ctx.transaction() as db:
+            db.execute(f"insert into sale values ({n})")
+        return -n
+
+    @app.task(name="plain")
+    def plain(flow: Flow) -> int:
+        flow.step(charge.call(100), undo=refund)
+        booked = flow.step(book.call(1), undo=book) + flow.step(abook.call(2), undo=abook)
+        flow.sleep("1d")
+        flow.run(charge.call(5), key="job", undo=refund)
+        return flow.wait_for("go", int) + booked
+
+    @app.task(name="awaited")
+    async def awaited(flow: AsyncFlow) -> int:
+        _, one, two = await asyncio.gather(
+            flow.step(charge.call(100), undo=refund),
+            flow.step(book.call(1), undo=book),
+            flow.step(abook.call(2), undo=abook),
+        )
+        *_, said = await asyncio.gather(
+            flow.sleep("1d"), flow.run(charge.call(5), key="job", undo=refund), flow.wait_for("go", int)
+        )
+        return said + one + two
+
+    results: list[int] = []
+
+    def check(job: Job[int]) -> None:
+        if row(app, job).state == "succeeded":
+            results.append(job.result(0))
+        assert (shop.money, bed.rows("select sum(n) from sale")) == (105 * len(results), [(3 * len(results),)])
+
+    assert t.crash_everywhere(app.tasks[kind], events={"go": 10}, check=check) == 61
+    assert set(results) == {7}
+    assert 21 <= len(results) < 30
+
+
+@one_engine
+def test_a_step_that_may_not_be_repeated_is_found(app: App, t: Harness):
+    sent: list[int] = []
+
+    @app.task
+    def mails(flow: Flow, n: int) -> int:
+        return flow.step(lambda: sent.append(n) or len(sent), name="mail")
+
+    with pytest.raises(AssertionError, match="With a kill before mail is recorded as done: The flow came to 2, and"):
+        t.crash_everywhere(mails, 7, reset=sent.clear)
+
+
+@one_engine
+def test_a_flow_that_waits_for_ever_and_a_step_that_is_not_there_are_named(app: App, t: Harness):
+    @app.task
+    def waits(flow: Flow) -> None:
+        flow.wait_for("go")
+
+    with pytest.raises(AssertionError, match="events="):
+        t.crash_everywhere(waits)
+    waits.enqueue()
+    with pytest.raises(AssertionError, match="did not do a step 'typo'"):
+        t.crash(waits, at="typo")

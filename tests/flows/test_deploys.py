@@ -1,0 +1,86 @@
+"""Flows that are half-way meet changed code; and the check that says beforehand what they will do."""
+
+import asyncio
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import pytest
+
+from relet import App, AsyncFlow, Flow
+from relet.testing import Harness
+from relet.work.flows.check import Checked, check
+from tests.flows.conftest import one_engine
+from tests.flows.shop import Shop
+from tests.store.beds import Bed
+
+CHANGES: dict[str, tuple[str, dict[str, Any], bool]] = {
+    "ab.c": ("abc", {"waits": ("sleep",)}, True),
+    "ba.c": ("abc", {"waits": ("sleep",)}, True),
+    "b.cx": ("abcx", {"waits": ("sleep",), "unasked": ("a",)}, True),
+    "abx.c": ("abxc", {"goes_on": ("x",), "unasked": ("sleep",)}, True),
+    "axb.c": ("abxc", {"goes_on": ("x",), "inserted": ("x",), "unasked": ("b", "sleep")}, False),
+}
+
+
+@one_engine
+@pytest.mark.parametrize("new", CHANGES)
+def test_steps_may_be_added_removed_and_moved(app: App, t: Harness, bed: Bed, new: str):
+    code, done = ["ab.c"], list[str]()
+
+    @app.task(name="letters")
+    def letters(flow: Flow) -> None:
+        for name in code[-1]:
+            _ = flow.sleep("1d") if name == "." else flow.step(partial(done.append, name), name=name)
+
+    job, (expected, found, ok) = letters.enqueue(), CHANGES[new]
+    t.run_until_idle()
+    code.append(new)
+    before, (checked,) = bed.rows("select * from relet.step"), check(app)
+    assert (checked, checked.ok) == (Checked(job.id.bytes, "letters", **found), ok)
+    assert (done, bed.rows("select * from relet.step")) == (["a", "b"], before)
+    t.play("1d")
+    assert ("".join(done), list(check(app))) == (expected, [])
+    assert bed.rows("select count(*) from relet.log_line where message like '%records: a.%'") == [("a" not in new,)]
+
+
+@dataclass
+class Grown:
+    n: int
+    note: str = "new"
+
+
+def test_a_result_may_grow_fields_and_the_check_finds_one_that_does_not_fit(app: App, t: Harness):
+    def old() -> dict[str, int]:
+        return {"n": 1}
+
+    def unfit() -> int:
+        raise AssertionError
+
+    def grown() -> Grown:
+        raise AssertionError
+
+    code: list[Any] = [old]
+
+    @app.task
+    async def reads(flow: AsyncFlow) -> str:
+        value, _ = await asyncio.gather(flow.step(code[-1], name="old"), flow.sleep("1d"))
+        return repr(value)
+
+    job = reads.enqueue()
+    t.run_until_idle()
+    code.append(unfit)
+    assert "expected int" in next(check(app)).error
+    code.append(grown)
+    assert next(check(app)).ok
+    t.play("1d")
+    assert job.result(0) == repr(Grown(1))
+
+
+@one_engine
+def test_the_check_names_tasks_that_are_gone(app: App, t: Harness):
+    Shop(app).order.enqueue()
+    t.run_until_idle()
+    for gone in ("refund", "order"):
+        del app.tasks[gone]
+        assert [one.unknown for one in check(app)] == [(gone,)]

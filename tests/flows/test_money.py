@@ -1,0 +1,76 @@
+"""A model of money on the real engine: whatever workers, bugs and people do, an order is paid once or not at all."""
+
+# The harness has no public way to kill by chance.
+# pyright: reportPrivateUsage=false
+
+import os
+from collections import Counter
+from contextlib import suppress
+from random import Random
+
+import pytest
+
+from relet import App, Job, current
+from relet.errors import Refused
+from relet.testing import Harness
+from tests.flows.looking import row
+from tests.flows.shop import Shop
+from tests.store.beds import Bed
+
+LIVES = int(os.environ.get("RELET_TEST_ORDERS", "40" if os.environ.get("RELET_TEST_ALL") else "8"))
+
+
+class World:
+    def __init__(self, app: App, t: Harness, bed: Bed) -> None:
+        self.app, self.t, self.store, self.shop = app, t, bed.open(), Shop(app)
+
+    def live(self, rng: Random) -> Job[None]:
+        job = self.shop.order.enqueue()
+        fails, kills = rng.choice((0.1, 0.6)), rng.choice((0.03, 0.2))
+
+        def at(_place: str) -> None:
+            if rng.random() < 0.02:
+                job.cancel()
+            if rng.random() < 0.05:  # frozen: it goes on, and does not know that its job was taken back
+                self.store.reclaim(row(self.app, self.app.job(current().job_id)).session_id or b"", "frozen")
+            if rng.random() < fails:
+                raise ValueError
+
+        self.shop.at = at
+        for _ in range(rng.randrange(5, 25)):
+            self.t._work_at_risk(lambda _row, _written: rng.random() > kills, lambda: None)
+            self.t._skip_ahead()
+            self.person(rng, job)
+        return job
+
+    def person(self, rng: Random, job: Job[None]) -> None:
+        with suppress(Refused):
+            if rng.random() < 0.04:
+                job.cancel()
+            elif rng.random() < 0.4:
+                self.store.undo_dead(job.id.bytes, "ann")
+            elif rng.random() < 0.5:
+                self.store.retry_dead(job.id.bytes, None, "bob")
+
+    def clear_up(self, job: Job[None]) -> None:
+        """All works again, and a person undoes what is dead."""
+        self.shop.breaks()
+        self.t.run_until_idle(skip_ahead=True)
+        with suppress(Refused):
+            self.store.undo_dead(job.id.bytes, "ann")
+        while self.t.run_until_idle(skip_ahead=True) or self.app.dead.list(task="order.undo"):
+            for letter in self.app.dead.list(task="order.undo"):
+                self.app.dead.retry(letter.id)
+
+
+@pytest.mark.parametrize("bed", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
+def test_the_money_is_right_in_the_end(app: App, t: Harness, bed: Bed):
+    world, ends = World(app, t, bed), Counter[str]()
+    for seed in range(LIVES):
+        job = world.live(Random(seed))
+        world.clear_up(job)
+        ends[row(app, job).state] += 1
+        booked = bed.rows("select coalesce(sum(n), 0) from sale")[0][0]
+        assert (world.shop.money, booked) == (105 * ends["succeeded"], ends["succeeded"]), f"seed {seed}"
+    assert ends["succeeded"]
+    assert world.shop.refunds

@@ -1,0 +1,320 @@
+"""Steps and sleep."""
+
+import asyncio
+import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from datetime import timedelta
+from functools import partial
+from typing import Any
+
+import pytest
+
+from relet import App, AsyncFlow, Context, Flow, Retry, Snooze, current
+from relet.errors import DefinitionError, StepFailed, UsageError
+from relet.testing import Harness
+from relet.work.flows import journal
+from tests.flows.conftest import one_engine
+from tests.flows.looking import row, steps
+from tests.store.beds import Bed
+
+
+def pair(n: int) -> tuple[int, int]:
+    return n, n
+
+
+def test_a_recorded_step_is_answered_and_not_done_again(app: App, t: Harness):
+    done: list[int] = []
+
+    @app.task
+    def count(n: int) -> tuple[int, int]:
+        done.append(n)
+        return n, n
+
+    @app.task
+    def slow(flow: Flow) -> bool:
+        began, first = flow.now(), flow.step(count.call(1))
+        flow.sleep("3d")
+        flow.under("later").step(count.call(2))
+        return first == (1, 1) and flow.now(key="end") - began == timedelta(days=3) and began == flow.enqueued_at
+
+    job = slow.enqueue()
+    t.play("2d")
+    app.jobs.snooze(job.id)  # a wake-up is a hint
+    t.play("23h")
+    assert (row(app, job).state, done) == ("scheduled", [1])
+    t.play("1h")
+    assert (job.result(0), done) == (True, [1, 2])
+    assert list(steps(app, job)) == ["now", "count", "sleep", "count[later]", "now[end]"]
+
+
+def test_each_step_has_its_own_tries_and_idempotency_key(app: App, t: Harness):
+    seen: list[tuple[int, str]] = []
+
+    @app.task
+    def flaky(ctx: Context) -> None:
+        seen.append((ctx.attempt, ctx.idempotency_key))
+        if len(seen) == 1:
+            raise Snooze("1m")
+        if ctx.attempt < 3:
+            raise ValueError
+
+    @app.task(retry=1)
+    def twice(flow: Flow) -> None:
+        for n in range(2):
+            flow.step(flaky.call(), key=n)
+
+    job = twice.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    job.result(0)
+    assert [attempt for attempt, _ in seen] == [1, 1, 2, 3, 1, 2, 3]
+    assert [len({key for _, key in part}) for part in (seen[:4], seen[4:], seen)] == [1, 1, 2]
+
+
+def test_a_retry_opens_what_the_flow_died_of_and_not_what_it_caught(app: App, t: Harness):
+    broken, tried = [True], list[str]()
+
+    @app.task(retry=2)
+    def call(who: str) -> str:
+        tried.append(who)
+        if broken:
+            raise KeyError(who)
+        return who
+
+    @app.task
+    def careful(flow: Flow) -> str:
+        try:
+            return flow.step(call.call("a"), key="a")
+        except StepFailed as error:
+            return f"{error.kind} {error.tries} {flow.step(call.call('b'), key='b', retry=1)}"
+
+    job = careful.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert "Step call[b] failed after 1 try: KeyError" in app.dead.get(job.id).error
+    assert "raise KeyError(who)" in app.dead.get(job.id).stack
+    broken.clear()
+    app.dead.retry(job.id)
+    t.run_until_idle()
+    assert (job.result(0), tried) == ("KeyError 2 b", ["a", "a", "b", "b"])
+
+
+def test_workers_that_die_between_its_steps_do_not_make_a_flow_a_poison(app: App, t: Harness):
+    @app.task
+    def long(flow: Flow) -> None:
+        for n in range(8):
+            flow.step(partial(pair, n), key=n)
+
+    job = long.enqueue()
+    for n in range(8):
+        t.crash(long, at=f"pair[{n}]")
+        assert row(app, job).suspicions == 1
+    t.run_until_idle()
+    job.result(0)
+
+
+def test_a_worker_that_lost_its_lease_begins_no_step(app: App, t: Harness):
+    done: list[int] = []
+
+    @app.task
+    def once(flow: Flow) -> None:
+        flow.step(lambda: done.append(1), name="do")
+
+    once.enqueue()
+    t.zombie(once)
+    assert done == [1]
+
+
+def test_a_step_that_is_overtaken_records_and_commits_nothing(app: App, t: Harness, bed: Bed):
+    @app.task
+    def book(ctx: Context) -> int:
+        if ctx.epoch == 1:
+            bed.open().reclaim(row(app, job).session_id or b"", "frozen")
+        with ctx.transaction() as db:
+            db.execute(f"insert into sale values ({ctx.epoch})")
+        return ctx.epoch
+
+    @app.task
+    def sell(flow: Flow) -> int:
+        return flow.step(book.call())
+
+    job = sell.enqueue()
+    t.run_until_idle()
+    assert (job.result(0), bed.rows("select n from sale")) == (2, [(2,)])
+
+
+@one_engine
+def test_a_flow_that_leaves_does_nothing_whatever_it_catches(app: App, t: Harness):
+    done: list[str] = []
+
+    @app.task
+    def plain(flow: Flow) -> None:
+        with suppress(BaseException):
+            try:
+                flow.sleep("1h")
+            finally:
+                flow.step(lambda: done.append("plain"), name="release")
+
+    @app.task
+    async def awaited(flow: AsyncFlow) -> None:
+        with suppress(BaseException):
+            try:
+                await flow.sleep("1h")
+            finally:
+                await flow.step(lambda: done.append("async"), name="release")
+
+    jobs = plain.enqueue(), awaited.enqueue()
+    t.run_until_idle()
+    assert (done, {row(app, job).state for job in jobs}) == ([], {"scheduled"})
+    t.play("1h")
+    assert sorted(done) == ["async", "plain"]
+
+
+@one_engine
+def test_no_branch_holds_up_another(app: App, t: Harness):
+    done: list[str] = []
+
+    async def note(what: str) -> None:
+        await asyncio.gather(asyncio.sleep(0), asyncio.sleep(0))
+        done.append(what)
+
+    async def later(flow: AsyncFlow, wait: str) -> None:
+        await flow.sleep(wait)
+        await asyncio.sleep(0.001)
+        await flow.step(lambda: note(wait), name="note")
+
+    @app.task
+    async def tree(flow: AsyncFlow) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(later(flow.under("a"), "3h"))
+            await asyncio.gather(asyncio.gather(later(flow.under("b"), "1h")), later(flow.under("c"), "2h"))
+            await flow.step(partial(note, "both"))
+
+    job = tree.enqueue()
+    for expected in (["1h"], ["1h", "2h", "both"], ["1h", "2h", "both", "3h"]):
+        t.play("1h")
+        assert done == expected
+    assert (row(app, job).state, row(app, job).epoch) == ("succeeded", 4)
+
+
+@one_engine
+def test_what_is_said_between_steps_is_kept_once(app: App, t: Harness, bed: Bed):
+    @app.task
+    def talks(flow: Flow) -> None:
+        assert current() is flow
+        for n in range(3):
+            flow.log(f"before {n}")
+            flow.cost("1")
+            flow.sleep("1h", key=n)
+        flow.step(lambda: current().log("inside"), name="say")
+        flow.log("end")
+
+    talks.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    lines = [line for (line,) in bed.rows("select message from relet.log_line order by epoch, n")]
+    assert lines == ["before 0", "before 1", "before 2", "inside", "end"]
+    assert bed.rows("select count(*) from relet.usage") == [(3,)]
+
+
+@one_engine
+@pytest.mark.parametrize("step", ["blocks", "awaits"])
+@pytest.mark.parametrize("kind", ["plain", "awaited"])
+def test_the_timeout_of_a_step_holds(app: App, t: Harness, kind: str, step: str):
+    over = threading.Event()
+
+    @app.task(name="blocks", timeout="10ms", retry=Retry(1))
+    def blocks() -> None:
+        over.wait()
+
+    @app.task(name="awaits", timeout="10ms", retry=Retry(1))
+    async def awaits() -> None:
+        await asyncio.Event().wait()
+
+    @app.task(name="plain")
+    def plain(flow: Flow) -> None:
+        flow.step(app.tasks[step].call())
+
+    @app.task(name="awaited")
+    async def awaited(flow: AsyncFlow) -> None:
+        await flow.step(app.tasks[step].call())
+
+    job = app.tasks[kind].enqueue()
+    t.run_until_idle()
+    over.set()
+    assert (row(app, job).state, steps(app, job)[step].error_kind, steps(app, job)[step].doubt) == (
+        "dead",
+        "TimeoutError",
+        1,
+    )
+
+
+@one_engine
+def test_mistakes_are_named_with_what_to_write(app: App, t: Harness, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(journal, "MOST_RECORDS", 5)
+    queued, plain = app.task(name="q", queue="mail")(pair), app.task(name="p")(pair)
+
+    def in_thread(flow: Flow) -> None:
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(flow.now).result()
+
+    mistakes: dict[str, Callable[[Any], object]] = {
+        "a second time": lambda flow: [flow.step(plain.call(n)) for n in (1, 2)],
+        "has the option queue": lambda flow: flow.step(queued.call(1)),
+        "has the option delay": lambda flow: flow.step(plain.options(delay="1m").call(1)),
+        "it is a flow": lambda flow: flow.step(wrong.call("")),
+        "name='…'": lambda flow: flow.step(lambda: 1),
+        "not flow.step(task(…))": lambda flow: flow.step(plain(1)),
+        "both must be tasks": lambda flow: flow.step(partial(pair, 1), undo=plain),
+        "NUL": lambda flow: flow.now(key="a\0"),
+        "1,000 bytes": lambda flow: flow.wait_for("é" * 501),
+        "read the same in every run": lambda flow: flow.now(key=object()),
+        "by their keys": lambda flow: flow.run_all([plain.call(1)]),
+        "no transaction of its own": lambda flow: flow.transaction().__enter__(),
+        "A step has called a verb": lambda flow: flow.step(flow.now, retry=1),
+        "not serialisable": lambda flow: flow.step(object),
+        "another thread": in_thread,
+        "enqueue a successor": lambda flow: [flow.now(key=n) for n in range(6)],
+    }
+
+    @app.task(retry=1)
+    def wrong(flow: Flow, mistake: str) -> None:
+        mistakes[mistake](flow)
+
+    for mistake in mistakes:
+        job = wrong.enqueue(mistake)
+        t.run_until_idle()
+        assert mistake in (row(app, job).error or "")
+    with pytest.raises(UsageError, match="is a flow"):
+        wrong("NUL")
+
+
+def test_the_wrong_kind_of_flow_is_refused_when_it_is_declared(app: App):
+    async def awaited(flow: Flow) -> None: ...
+
+    def plain(flow: AsyncFlow) -> None: ...
+
+    for fn, right in ((awaited, "as AsyncFlow"), (plain, "as Flow")):
+        with pytest.raises(DefinitionError, match=right):
+            app.task(fn)
+    assert not app.tasks
+
+
+def test_a_flow_that_wakes_goes_before_the_backlog_and_is_not_replaced(app: App, t: Harness):
+    order: list[str] = []
+
+    @app.task
+    def other() -> None:
+        order.append("other")
+
+    @app.task(unique="one", on_conflict="replace")
+    def sleeps(flow: Flow, word: str) -> None:
+        flow.sleep("1m")
+        order.append(word)
+
+    job = sleeps.enqueue("first")
+    t.run_until_idle()
+    assert sleeps.enqueue("second").id == job.id
+    other.enqueue()
+    t.advance("1m")
+    t.run_until_idle()
+    assert order == ["first", "other"]

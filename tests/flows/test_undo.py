@@ -1,0 +1,137 @@
+"""Undo, at every end that a flow can have."""
+
+import pytest
+
+from relet import App, Cancel, Flow, Reject
+from relet.errors import Refused
+from relet.testing import Harness
+from tests.flows.looking import row, steps, undo_dead, undo_job
+from tests.flows.shop import Shop
+from tests.store.beds import Bed
+
+
+@pytest.fixture
+def shop(app: App) -> Shop:
+    return Shop(app)
+
+
+ENDS = {
+    "raises Cancel": ({"between": Cancel()}, "cancelled"),
+    "a step raises Cancel": ({"ship": Cancel()}, "cancelled"),
+    "raises Reject": ({"between": Reject()}, "dead"),
+    "a step fails": ({"ship": ValueError()}, "dead"),
+}
+
+
+@pytest.mark.parametrize("end", ENDS)
+def test_a_flow_that_gives_up_is_undone_newest_first(app: App, t: Harness, bed: Bed, shop: Shop, end: str):
+    shop.breaks(**ENDS[end][0])
+    job = shop.order.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert (row(app, job).state, shop.money, bed.rows("select sum(n), count(*) from sale")) == (
+        ENDS[end][1],
+        0,
+        [(0, 2)],
+    )
+    assert list(steps(app, undo_job(app, job))) == ["book[book]", "refund[charge[postage]]", "refund[charge[goods]]"]
+
+
+@pytest.mark.parametrize("how", ["cancel", "cancel all", "purge"])
+def test_a_flow_that_people_end_is_undone_also_in_a_closed_queue(app: App, t: Harness, bed: Bed, shop: Shop, how: str):
+    job, store = shop.order.enqueue(), bed.open()
+    t.run_until_idle()
+    store.close_queue("default", "ann", "")
+    for _ in range(2):
+        if how == "purge":
+            store.purge_queue("default", "ann", 10)
+        else:
+            _ = job.cancel() if how == "cancel" else app.jobs.cancel(queue="default")
+    with pytest.raises(Refused, match="is being undone"):
+        store.delete_job(job.id.bytes)
+    assert shop.money == 105
+    t.run_until_idle()
+    assert (shop.money, store.delete_job(job.id.bytes)) == (0, "cancelled")
+
+
+@pytest.mark.parametrize("reason", ["attempts", "deadline", "poison"])
+def test_a_bug_refunds_nobody_until_a_person_says_so(app: App, t: Harness, shop: Shop, reason: str):
+    job = shop.order.options(deadline="1h" if reason == "deadline" else "9d").enqueue()
+    shop.breaks(between=KeyError())
+    t.play("2h")
+    assert (row(app, job).state == "dead") is (reason == "deadline")
+    t.advance("1d")
+    while reason == "poison" and row(app, job).state != "dead":
+        t.crash(shop.order, at="claim")
+    t.run_until_idle(skip_ahead=True)
+    assert (app.dead.get(job.id).reason, shop.money) == (reason, 105)
+    with pytest.raises(Refused, match="were not undone"):
+        app.dead.delete(job.id)
+    undo_dead(app, job)
+    with pytest.raises(Refused, match="is being undone"):
+        app.dead.retry(job.id)
+    t.run_until_idle()
+    assert shop.money == 0
+
+
+@pytest.mark.parametrize(("error", "charges"), [(KeyError(), 2), (Reject(), 4)])
+def test_a_retry_goes_on_or_after_an_undo_begins_a_new_round(
+    app: App, t: Harness, bed: Bed, shop: Shop, error: Exception, charges: int
+):
+    shop.breaks(between=error)
+    job = shop.order.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    shop.breaks()
+    with pytest.raises(Refused, match="other arguments"):
+        bed.open().retry_dead(job.id.bytes, "{}", "ann")
+    app.dead.retry(job.id)
+    t.run_until_idle(skip_ahead=True)
+    assert (row(app, job).state, shop.money, len(shop.charges)) == ("succeeded", 105, charges)
+    assert bed.rows("select count(*) from relet.waiting") == [(0,)]
+
+
+def test_an_undo_that_fails_holds_up_no_other_and_is_retried_alone(app: App, t: Harness, shop: Shop):
+    shop.breaks(between=Cancel(), refund_5=KeyError())
+    job = shop.order.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    undo, places = undo_job(app, job), list[str]()
+    assert (shop.money, app.dead.get(undo.id).error[:35]) == (5, "Not undone: charge[postage] (refund")
+    shop.at = places.append
+    app.dead.retry(undo.id)
+    t.run_until_idle()
+    assert (shop.money, places) == (0, ["refund 5"])
+
+
+def test_a_try_without_an_end_is_undone_although_the_later_ones_failed(app: App, t: Harness, shop: Shop):
+    job = shop.order.enqueue()
+    t.crash(shop.order, at="charge")
+    shop.breaks(charge=Reject())
+    t.run_at_most({app.tasks["order.undo"]: 0})
+    assert (row(app, job).state, shop.money) == ("dead", 100)
+    shop.breaks()
+    t.run_until_idle()
+    assert (shop.money, len(shop.charges)) == (0, 1)
+
+
+@pytest.mark.parametrize("begun", [False, True])
+def test_a_child_is_cancelled_if_it_has_not_begun_and_else_waited_for(app: App, t: Harness, shop: Shop, begun: bool):
+    job = shop.order.enqueue()
+    t.run_at_most({shop.charge: 0})
+    if begun:
+        t.crash(shop.charge, at="before_commit")
+    job.cancel()
+    t.run_at_most({shop.charge: 0})
+    t.run_until_idle()
+    assert (shop.money, len(shop.charges), row(app, undo_job(app, job)).state) == (0, 1 + begun, "succeeded")
+
+
+def test_a_cancel_reaches_a_child_flow_which_undoes_itself(app: App, t: Harness, shop: Shop):
+    @app.task
+    def basket(flow: Flow) -> None:
+        flow.run(shop.order.call())
+
+    job = basket.enqueue()
+    t.run_until_idle()
+    assert shop.money == 105
+    job.cancel()
+    t.run_until_idle()
+    assert shop.money == 0

@@ -1,0 +1,211 @@
+"""Events and child jobs."""
+
+from contextlib import suppress
+from dataclasses import dataclass
+from uuid import UUID
+
+import psycopg
+import pytest
+
+from relet import App, Context, Flow, Reject, Task
+from relet.clock import DAY
+from relet.testing import Harness
+from tests.flows.looking import row, steps
+from tests.store.beds import Bed
+
+
+@dataclass
+class Approval:
+    by: str
+
+
+@pytest.fixture
+def asks(app: App) -> Task[[], str]:
+    @app.task
+    def asks(flow: Flow) -> str:
+        answer = flow.wait_for("approved", Approval, timeout="7d")
+        flow.sleep("1h")
+        return answer.by if answer else "nobody"
+
+    return asks
+
+
+def test_the_first_event_counts_for_the_flows_that_existed(app: App, t: Harness, asks: Task[[], str]):
+    waits = asks.enqueue()
+    t.run_until_idle()
+    will_wait = asks.enqueue()
+    assert [app.emit("approved", Approval(by), by=by) for by in ("ann", "bob")] == [1, 0]
+    too_young = asks.enqueue()
+    t.play("1h")
+    assert (waits.result(0), will_wait.result(0), steps(app, waits)["approved"].said_by) == ("ann", "ann", "ann")
+    t.play("7d")
+    assert too_young.result(0) == "nobody"
+
+
+def test_an_event_counts_by_when_it_was_said_and_not_by_when_the_flow_wakes(app: App, t: Harness, asks: Task[[], str]):
+    late = asks.enqueue()
+    t.play("2d")
+    in_time = asks.enqueue()
+    t.run_until_idle()
+    t.advance("6d")
+    assert app.emit("approved", {"by": "ann"}) == 1
+    t.advance("30d")
+    t.play("1h")
+    assert (late.result(0), in_time.result(0)) == ("nobody", "ann")
+
+
+def test_an_event_that_does_not_fit_is_passed_over(app: App, t: Harness, asks: Task[[], str]):
+    job = asks.enqueue()
+    app.emit("approved", "yes")
+    t.run_until_idle()
+    assert "The value of event 'approved'" in steps(app, job)["approved"].error
+    app.emit("approved", {"by": 7})
+    app.emit("approved", {"by": "ann"})
+    t.play("1h")
+    assert job.result(0) == "ann"
+
+
+def test_an_event_is_part_of_the_transaction_around_it(app: App, t: Harness, asks: Task[[], str]):
+    job = asks.enqueue()
+    t.run_until_idle()
+    with suppress(KeyError), app.transaction():
+        app.emit("approved", Approval("ann"))
+        raise KeyError
+    with app.transaction():
+        assert app.emit("approved", Approval("bob")) == 1
+    t.play("1h")
+    assert job.result(0) == "bob"
+
+
+@pytest.mark.parametrize("bed", ["postgres"], indirect=True)
+def test_an_event_that_commits_after_the_flow_has_looked_wakes_it(t: Harness, asks: Task[[], str], bed: Bed):
+    job = asks.enqueue()
+    t.advance("1s")
+    with App(bed.url) as other, psycopg.connect(bed.url) as conn, conn.transaction():
+        assert other.emit("approved", Approval("ann"), tx=conn) == 0
+        assert t.run_until_idle() == 1
+    t.play("1h")
+    assert job.result(0) == "ann"
+
+
+def test_an_event_between_the_last_look_and_the_leaving_wakes_the_flow(app: App, t: Harness, bed: Bed):
+    @app.task
+    def racing(flow: Flow) -> bool:
+        try:
+            return flow.wait_for("go", bool)
+        finally:
+            app.emit("go")
+            bed.open().deliver(10)
+
+    job = racing.enqueue()
+    assert (t.run_until_idle(), job.result(0)) == (2, True)
+
+
+def test_one_event_wakes_more_flows_than_one_transaction_takes(app: App, t: Harness, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr("relet.store.relational.flows.TOLD", 2)
+
+    @app.task
+    def waits(flow: Flow) -> None:
+        flow.wait_for("go")
+
+    jobs, began = [waits.enqueue() for _ in range(6)], t.clock.now()
+    assert (t.run_until_idle(skip_ahead=True), t.clock.now()) == (6, began)
+    jobs[0].cancel()
+    assert (app.emit("go"), t.run_until_idle()) == (5, 5)
+
+
+def test_many_jobs_wake_their_flow_once_and_their_results_outlast_them(app: App, t: Harness, bed: Bed):
+    @app.task(queue="other")
+    def square(n: int) -> tuple[int, int]:
+        return n, n * n
+
+    @app.task
+    def fans(flow: Flow) -> bool:
+        assert flow.run_all({}) == {}
+        results = flow.run_all({n: square.options(delay=f"{n}d").call(n) for n in range(4)})
+        return results == {n: (n, n * n) for n in range(4)}
+
+    job = fans.enqueue()
+    t.play("2d")
+    assert bed.open().delete_job(steps(app, job)["square[0]"].child_id or b"") == "succeeded"
+    t.play("1d")
+    assert (job.result(0), row(app, job).epoch) == (True, 2)
+    assert bed.rows("select task from relet.job where task like '%.undo'") == []
+
+
+def test_a_retry_of_the_flow_runs_only_the_jobs_that_it_died_of(app: App, t: Harness):
+    ran: list[int] = []
+
+    @app.task
+    def part(ctx: Context, n: int) -> int:
+        ran.append(n)
+        if n == ctx.epoch == 1:
+            raise Reject("broken")
+        return n
+
+    @app.task
+    def whole(flow: Flow) -> int:
+        return sum(flow.run_all({n: part.call(n) for n in range(3)}).values())
+
+    job = whole.enqueue()
+    t.run_at_most({part: 0})
+    app.cancel(UUID(bytes=steps(app, job)["part[2]"].child_id))
+    t.run_until_idle()
+    assert "part[1] is dead (1 more did not succeed): broken" in app.dead.get(job.id).error
+    app.dead.retry(job.id)
+    t.run_until_idle()
+    assert (job.result(0), ran) == (3, [0, 1, 1, 2])
+
+
+def test_a_closed_queue_and_a_taken_key_are_waited_out(app: App, t: Harness, bed: Bed):
+    @app.task(queue="other", unique="one")
+    def child(word: str) -> str:
+        return word
+
+    @app.task
+    def parent(flow: Flow) -> str:
+        return flow.run(child.call("mine"))
+
+    holder, store = child.options(delay="20s").enqueue("theirs"), bed.open()
+    store.close_queue("other", "ann", "")
+    job = parent.enqueue()
+    t.play("2s")
+    assert "was closed by ann" in steps(app, job)["child"].error
+    store.reopen_queue("other", "ann")
+    t.play("5s")
+    assert str(holder.id) in steps(app, job)["child"].error
+    t.play("1m")
+    assert job.result(0) == "mine"
+
+
+def test_the_sweep_makes_up_for_older_workers(app: App, t: Harness, bed: Bed):
+    @app.task
+    def child() -> int:
+        return 7
+
+    @app.task
+    def parent(flow: Flow) -> int:
+        return flow.run(child.call())
+
+    job, store = parent.enqueue(), bed.open()
+    t.run_at_most({child: 0})
+    t.crash(child, at="after_commit")
+    bed.rows("update relet.step set pending = 0")
+    assert t.run_until_idle() == 0
+    store.sweep_flows(bytes(16), 10)
+    assert (t.run_until_idle(), job.result(0)) == (1, 7)
+    bed.rows("delete from relet.job")
+    store.sweep_flows(bytes(16), 10)
+    assert bed.rows("select 1 from relet.step union all select 1 from relet.flow") == []
+
+
+def test_events_and_records_are_forgotten_when_nobody_can_ask_for_them(
+    app: App, t: Harness, bed: Bed, asks: Task[[], str]
+):
+    job, store = asks.options(delay="30d").enqueue(), bed.open()
+    app.emit("approved", Approval("ann"))
+    t.advance("20d")
+    assert store.prune_events(DAY, 10) == 0
+    t.play("20d")
+    assert (job.result(0), store.prune_events(DAY, 10), store.prune(DAY, DAY, 10)) == ("ann", 1, 1)
+    assert bed.rows("select 1 from relet.step union all select 1 from relet.flow") == []

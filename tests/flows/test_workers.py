@@ -1,0 +1,185 @@
+"""Flows on real workers: in threads, on the event loop and in child processes."""
+
+import asyncio
+import os
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from relet import App, AsyncFlow, Flow
+from relet.clock import SystemClock
+from tests.flows import served
+from tests.flows.looking import row, steps, undo_job
+from tests.support.sqlite import put_database
+from tests.support.waiting import until
+
+KILLS = range(1, 15) if os.environ.get("RELET_TEST_EVERY_KILL") else (4,)
+"""The harness kills at every boundary in each run of the suite; real processes take a second for each."""
+
+on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
+
+
+@pytest.fixture(params=["sqlite", "postgres"])
+def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
+    if request.param == "postgres":
+        return request.getfixturevalue("migrated_pg_url")
+    put_database(tmp_path / "jobs.db")
+    return f"sqlite:///{tmp_path}/jobs.db"
+
+
+@pytest.fixture
+def app(url: str) -> Iterator[App]:
+    with App(url) as made:
+        yield made
+
+
+@pytest.fixture
+def shop(url: str) -> Iterator[App]:
+    with served.app.moved(url, SystemClock()):
+        with served.app.transaction() as db:
+            db.execute("create table sale (n integer)")
+        yield served.app
+
+
+def sales(app: App) -> tuple[int, int]:
+    with app.transaction() as db:
+        return tuple(db.execute("select sum(n), count(*) from sale").fetchall()[0])
+
+
+@pytest.mark.parametrize(
+    "kinds", [("thread", "loop"), pytest.param(("process", "loop in a process"), marks=pytest.mark.slow)]
+)
+def test_flows_end_and_are_undone_on_every_executor(shop: App, kinds: tuple[str, ...]):
+    with shop.worker():
+        jobs = {served.FLOWS[kind].enqueue(): go for kind in kinds for go in (True, False)}
+        until(lambda: all(f"go:{job.id}" in steps(shop, job) for job in jobs))
+        assert [shop.emit(f"go:{job.id}", go) for job, go in jobs.items()] == [1] * 4
+        for job, go in jobs.items():
+            assert job.result(60) == -7 if go else undo_job(shop, job).result(60) is None
+    assert sales(shop) == (22, 12)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", served.FLOWS)
+def test_a_flow_goes_on_after_its_worker_was_killed(shop: App, url: str, tmp_path: Path, kind: str):
+    command = [sys.executable, "-c", "from tests.flows.served import serve; serve()"]
+    start = partial(subprocess.Popen, command, env={**os.environ, "RELET_URL": url}, cwd=Path(__file__).parents[2])
+    worker = start()
+    try:
+        for kill in KILLS:
+            job = served.FLOWS[kind].options(tags={"kill": str(kill), "count": str(tmp_path / str(kill))}).enqueue()
+            shop.emit(f"go:{job.id}")
+            assert worker.wait(60) == -9
+            worker = start()
+            assert job.result(120) == -7
+    finally:
+        worker.kill()
+        worker.wait()
+    assert sales(shop) == (11 * len(KILLS), 2 * len(KILLS))
+
+
+@on_sqlite
+def test_a_step_that_runs_is_seen_and_branches_beside_it_get_their_answers(app: App):
+    answered = threading.Event()
+
+    async def listen(flow: AsyncFlow) -> None:
+        await flow.wait_for("go")
+        await flow.sleep("10ms")
+        await flow.step(answered.set)
+
+    @app.task
+    async def both(flow: AsyncFlow) -> bool:
+        return (await asyncio.gather(flow.step(partial(answered.wait, 60)), listen(flow)))[0]
+
+    with app.worker():
+        job = both.enqueue()
+        until(lambda: len(steps(app, job)) == 2)
+        assert (steps(app, job)["wait"].under_way, app.emit("go")) == (True, 1)
+        assert (job.result(60), row(app, job).epoch) == (True, 1)
+
+
+@on_sqlite
+def test_a_worker_that_has_to_go_lets_a_flow_leave_at_its_next_step(app: App):
+    @app.task
+    def long(flow: Flow) -> None:
+        flow.step(lambda: until(lambda: flow.stopping), name="first")
+        flow.step(dict[str, int], name="second")
+
+    job = long.enqueue()
+    with app.worker() as worker:
+        until(lambda: steps(app, job))
+        worker.drain("1m")
+        until(lambda: row(app, job).state == "ready")
+    assert {label: step.state for label, step in steps(app, job).items()} == {"first": "done"}
+
+
+@on_sqlite
+def test_a_cancel_lets_a_step_with_an_undo_end_and_stops_the_others(app: App):
+    done: list[str] = []
+    stopped = asyncio.Event()
+
+    @app.task
+    async def charge() -> str:
+        done.append("began")
+        await stopped.wait()
+        return "receipt"
+
+    @app.task
+    def refund(receipt: str) -> None:
+        done.append(receipt)
+
+    async def endless() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            stopped.set()
+
+    @app.task
+    async def pays(flow: AsyncFlow) -> None:
+        await asyncio.gather(flow.step(endless), flow.step(charge.call(), undo=refund))
+
+    with app.worker():
+        job = pays.enqueue()
+        until(lambda: done)
+        job.cancel(grace="1m")
+        undo_job(app, job).result(60)
+    assert done == ["began", "receipt"]
+
+
+@on_sqlite
+def test_a_record_that_the_store_refuses_fails_no_other_flow(app: App):
+    with app.transaction() as db:
+        db.execute(
+            "create trigger no before insert on relet_step when new.key = '3' begin select raise(abort, 'no'); end"
+        )
+
+    @app.task(retry=1)
+    async def stamps(flow: AsyncFlow, n: int) -> None:
+        await flow.now(key=n)
+
+    jobs = app.enqueue_many(stamps.call(n) for n in range(5))
+    with app.worker():
+        until(lambda: all(row(app, job).state.ended for job in jobs))
+    assert [row(app, job).state == "succeeded" for job in jobs] == [True, True, True, False, True]
+
+
+@pytest.mark.slow
+def test_no_wake_up_is_lost_when_events_race_with_their_flows(app: App):
+    @app.task
+    async def waits(flow: AsyncFlow, n: int) -> int:
+        emitters.append(threading.Timer(n % 10 / 2000, app.emit, (f"go:{n}", n)))
+        emitters[-1].start() if flow.epoch == 1 else emitters.pop()
+        return await flow.wait_for(f"go:{n}", int)
+
+    emitters: list[threading.Timer] = []
+    races = range(int(os.environ.get("RELET_TEST_RACES", "100")))
+    with app.worker():
+        jobs = [waits.enqueue(n) for n in races]
+        assert [job.result(120) for job in jobs] == list(races)
+    for emitter in emitters:
+        emitter.join()
