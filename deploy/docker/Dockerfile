@@ -8,11 +8,16 @@ WORKDIR /build
 COPY pyproject.toml hatch_build.py README.md LICENSE ./
 COPY src src
 RUN python -m venv /opt/relet \
-    && /opt/relet/bin/pip install --no-cache-dir '.[postgres,web,uvloop]'
+    && /opt/relet/bin/pip install --no-cache-dir '.[postgres,web,uvloop,cluster]'
 
 FROM python:3.13-slim-bookworm
+# Debian packages to add. A node of a cluster needs: --build-arg PACKAGES=etcd-server
+ARG PACKAGES=""
+RUN if [ -n "$PACKAGES" ]; then \
+        apt-get update && apt-get install -y --no-install-recommends $PACKAGES && rm -rf /var/lib/apt/lists/*; \
+    fi
 RUN useradd --uid 10001 --user-group --create-home --home-dir /app relet \
-    && install -d -o relet -g relet -m 0700 /data /backup /run/relet
+    && install -d -o relet -g relet -m 0700 /data /backup /cluster /run/relet
 COPY --from=build /opt/relet /opt/relet
 ENV PATH=/opt/relet/bin:$PATH \
     PYTHONUNBUFFERED=1 \

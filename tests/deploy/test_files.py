@@ -35,7 +35,7 @@ def services() -> Iterator[tuple[str, dict[str, Any]]]:
     """Those that run our image."""
     for file in sorted(path.name for path in (DEPLOY / "docker").glob("compose*.yaml")):
         for name, service in compose(file)["services"].items():
-            if service["image"] == "relet":
+            if service["image"] in ("relet", "relet-cluster"):
                 yield f"{file} {name}", service
 
 

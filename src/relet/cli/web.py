@@ -42,7 +42,8 @@ def _port(text: str) -> int:
     return int(text)
 
 
-def run(args: Namespace, out: Output) -> int:
+def need_server() -> None:
+    """Raise Problem if the packages of the web server are not installed."""
     missing = [name for name in NEEDED if find_spec(name) is None]
     if missing:
         raise Problem(
@@ -51,6 +52,10 @@ def run(args: Namespace, out: Output) -> int:
             "Relet's base install has no web server; nothing was started.",
             "Next: pip install 'relet[web]'",
         )
+
+
+def run(args: Namespace, out: Output) -> int:
+    need_server()
     from relet.cli.target import app_or_store
     from relet.web.serve import place_of, serve
     from relet.work.signals import tell_where_it_hangs

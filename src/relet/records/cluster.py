@@ -32,7 +32,7 @@ class NodeInfo(Record, frozen=True):
     workers: int | None
     """Live workers on a node of a cluster."""
     jobs_last_minute: int | None
-    """Jobs that its workers have finished."""
+    """Jobs that its workers have finished, among the newest 100,000 of the store."""
     problem: Said
     """What is wrong with it; empty: nothing."""
 

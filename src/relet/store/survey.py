@@ -5,19 +5,23 @@ from __future__ import annotations
 import socket
 from urllib.parse import urlsplit
 
-from relet.store.open import need_psycopg
+from relet.store.open import is_cluster, need_psycopg
 from relet.store.port.nodes import NodeRow, Survey
 
 
 def has_nodes(url: str) -> bool:
     """Whether there is anybody to ask. A SQLite file is a single node: the machine that can open it."""
-    return urlsplit(url).scheme in ("postgresql", "postgres")
+    return is_cluster(url) or urlsplit(url).scheme in ("postgresql", "postgres")
 
 
 def survey(url: str) -> Survey:
     """Ask every node now. One that does not answer is reported as down. Raises SettingsError."""
     if not has_nodes(url):
         return Survey("sqlite", (NodeRow(1, socket.gethostname(), "leader"),))
+    if is_cluster(url):
+        from relet.store.cluster.survey import survey as of_cluster
+
+        return of_cluster(url)
     need_psycopg()
     from relet.store.postgres.survey import survey as of_postgres
 

@@ -82,6 +82,7 @@ _shtab_relet_budgets_commands() {
 _shtab_relet_cluster_commands() {
   local _commands=(
     compare:'Check that all three copies are equal; exit status 6 if not.'
+    demo:'Run three nodes here, kill the leader, and prove that nothing was lost.'
     health:'Which nodes answer and which leads; exit status 1 if none can write.'
     init:'Begin a cluster of three machines, on one of them; or restore one.'
     node:'Run this machine'"'"'s node: etcd, and its copy of the store.'
@@ -593,6 +594,21 @@ _shtab_relet_cluster_compare_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_cluster_compare_defaults_added=0
+
+_shtab_relet_cluster_demo_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  {-A,--app}"[run your own App\; it must not name a URL in its code]:MODULE:"
+  "--stay[run on at the end, to look at the dashboards, until Ctrl-C]"
+  "--keep[keep the nodes\' files there (cluster-demo)]:DIR:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "(*)::with -A\: task\=NAME, and the arguments of each job:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_cluster_demo_defaults_added=0
 
 _shtab_relet_cluster_health_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -2997,6 +3013,7 @@ _shtab_relet_cluster() {
       curcontext="${curcontext%:*:*}:_shtab_relet_cluster-$line[1]:"
       case $line[1] in
         compare) _arguments -C -s $_shtab_relet_cluster_compare_options ;;
+        demo) _arguments -C -s $_shtab_relet_cluster_demo_options ;;
         health) _arguments -C -s $_shtab_relet_cluster_health_options ;;
         init) _arguments -C -s $_shtab_relet_cluster_init_options ;;
         node) _arguments -C -s $_shtab_relet_cluster_node_options ;;

@@ -19,8 +19,8 @@ from relet.store.cluster.folder import NodeFolder
 
 VARIABLE = "RELET_ETCD"
 
-_TETHER = 'exec 3<&0; (read _ <&3; kill -9 0) >/dev/null 2>&1 & exec "$@" 3<&- </dev/null'
-"""Becomes etcd, beside a shell that kills their process group when the parent's end of stdin closes."""
+TETHER = 'exec 3<&0; (read _ <&3; kill -9 0) >/dev/null 2>&1 & exec "$@" 3<&- </dev/null'
+"""Becomes its arguments, beside a shell that kills their process group when the parent's end of stdin closes."""
 _INSTALL = f"Install etcd (apt install etcd-server, brew install etcd), or name the program in {VARIABLE}."
 
 
@@ -80,7 +80,7 @@ class EtcdProcess:
             "initial-cluster-state": "new" if new else "existing",
         }
         self._process = subprocess.Popen(
-            ["/bin/sh", "-c", _TETHER, "etcd", program.path, *(f"--{name}={value}" for name, value in flags.items())],
+            ["/bin/sh", "-c", TETHER, "etcd", program.path, *(f"--{name}={value}" for name, value in flags.items())],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

@@ -1,0 +1,194 @@
+"""The course of the demo: jobs to all nodes, the leader killed, more jobs, its return, and the proof."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections import Counter
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from itertools import cycle, islice
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from threading import Event
+from uuid import UUID
+
+import msgspec
+
+from relet.cli import cluster_health
+from relet.cli.cluster_demo.machines import Machines, three_machines
+from relet.cli.exits import Exit, Problem
+from relet.cli.lookup import find_app
+from relet.cli.output import Output
+from relet.cli.table import Style
+from relet.cli.web import need_server
+from relet.clock import SECOND, SystemClock
+from relet.errors import NotFound
+from relet.job.state import State
+from relet.records.jobs import JobInfo
+from relet.settings import Settings
+from relet.store.cluster.config import NODES
+from relet.store.cluster.etcd_process import find_etcd
+
+JOBS = 30
+"""Before the kill, and again after it."""
+PLAIN = Style(colour=False, glyphs=False)
+WORKLOAD = "relet.cli.cluster_demo.workload:app"
+
+
+class Proof(msgspec.Struct, frozen=True):
+    """Counted at the end, in each of the three copies."""
+
+    sent: int
+    succeeded: int
+    """In all copies."""
+    lost: int
+    """Acknowledged, and missing from some copy."""
+    run_again: int
+    run_by: dict[str, int]
+    copies_equal: bool
+
+    @property
+    def holds(self) -> bool:
+        return self.succeeded == self.sent and self.copies_equal
+
+    def lines(self) -> Iterator[str]:
+        yield f"sent          {self.sent}"
+        yield f"run           {self.succeeded} ({', '.join(f'{jobs} on {name}' for name, jobs in self.run_by.items())})"
+        yield f"run again     {self.run_again}"
+        yield f"lost          {self.lost}"
+        yield f"copies equal  {'yes' if self.copies_equal else 'no'}"
+        yield "The leader was killed, and nothing was lost." if self.holds else "The proof does not hold."
+
+
+def direct(args: Namespace, out: Output) -> int:
+    form = _form(args)
+    need_server()
+    find_etcd()
+    app = find_app(Settings.load({"app": args.app})).place if args.app else WORKLOAD
+    with _folder(args.keep) as folder:
+        out.say("== starting three nodes on this machine, each with etcd, a worker and a web server")
+        with three_machines(folder, app, lambda node, line: out.say(f"node{node} | {line}")) as machines:
+            proof = Director(machines, form, out).run()
+            out.record({**msgspec.structs.asdict(proof), "holds": proof.holds}, proof.lines)
+            out.flush()
+            if args.stay:
+                _stay(machines, out)
+    return Exit.OK if proof.holds else Exit.JOB_FAILED
+
+
+def _form(args: Namespace) -> dict[str, str]:
+    fields: list[str] = args.fields
+    if fields and not (args.app and all("=" in field for field in fields)):
+        example = "Next: relet cluster demo -A tasks task=greet name=Ada"
+        raise Problem(Exit.USAGE, "arguments are NAME=VALUE, and need -A", "Nothing was started.", example)
+    return dict(field.split("=", 1) for field in fields)
+
+
+@contextmanager
+def _folder(keep: str | None) -> Generator[Path]:
+    if keep is None:
+        with TemporaryDirectory(prefix="relet-cluster-") as scratch:
+            yield Path(scratch)
+        return
+    folder = Path(keep).absolute()
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise Problem(Exit.REFUSED, f"{folder} cannot be made: {error.strerror}", "Nothing was started.") from error
+    if any(folder.iterdir()):  # it may hold the only key of a real cluster
+        raise Problem(Exit.REFUSED, f"{folder} is not empty", "Nothing was changed.", "Next: --keep with a new folder")
+    yield folder
+
+
+def _stay(machines: Machines, out: Output) -> None:
+    out.say(f"== running until Ctrl-C; for commands: export RELET_URL='{machines.nodes.url(1)}'")
+    for node in NODES:
+        out.say(f"node {node}: {machines.dashboard(node)}")
+    with suppress(KeyboardInterrupt):
+        Event().wait()
+
+
+class Director:
+    """Does it, and says what it sees."""
+
+    def __init__(self, machines: Machines, form: Mapping[str, str], out: Output) -> None:
+        self._machines = machines
+        self._form = form
+        self._out = out
+        self._sent: dict[UUID, int] = {}
+        """Acknowledged jobs, with the node that took each."""
+        self._ended: set[UUID] = set()
+
+    def run(self) -> Proof:
+        machines = self._machines
+        self._show_health()
+        self._submit()
+        self._await_ends(JOBS // 2)
+        leader = self._kill_leader()
+        self._submit()
+        self._out.say(f"== jobs that node {leader} held run again when its lease has lapsed")
+        self._await_ends(2 * JOBS)
+        self._out.say(f"== starting node {leader} again: it catches up")
+        machines.start(leader)
+        self._show_health()
+        return self._proof()
+
+    def _kill_leader(self) -> int:
+        machines, clock = self._machines, SystemClock()
+        leader = machines.nodes.leader()
+        self._out.say(f"== kill -9 for all of node {leader}, the leader")
+        killed_at = clock.steady()
+        machines.kill(leader)
+        self._out.say(f"== node {machines.nodes.leader()} leads, {(clock.steady() - killed_at) / SECOND:.1f} s later")
+        self._show_health()
+        return leader
+
+    def _show_health(self) -> None:
+        for line in cluster_health.lines(self._machines.healthy(), msgspec.structs.replace(self._out, style=PLAIN)):
+            self._out.say(line)
+
+    def _submit(self) -> None:
+        running = self._machines.running
+        self._out.say(f"== {JOBS} jobs by POST /new-job, to nodes {', '.join(map(str, running))} in turn")
+        for node in islice(cycle(running), JOBS):
+            self._sent[self._machines.submit(node, self._form)] = node
+
+    def _await_ends(self, count: int) -> None:
+        while len(self._ended) < count:
+            self._machines.until("the next job to end", self._tell_ends)
+
+    def _tell_ends(self) -> bool:
+        """Whether there were any. A job that is not found is left to the proof."""
+        before = len(self._ended)
+        for number, (job_id, node) in enumerate(self._sent.items(), 1):
+            if job_id in self._ended:
+                continue
+            job = self._job(self._machines.running[0], job_id)
+            if job is None or job.state.ended:
+                self._ended.add(job_id)
+                self._out.say(f"job {number:2}: sent to node{node}, {_fate(job)}")
+        return len(self._ended) > before
+
+    def _job(self, node: int, job_id: UUID) -> JobInfo | None:
+        with suppress(NotFound):
+            return self._machines.apps[node].job(job_id).info()
+        return None
+
+    def _proof(self) -> Proof:
+        digests = self._machines.digests()
+        copies = [[self._job(node, job_id) for node in NODES] for job_id in self._sent]
+        done = [jobs[0] for jobs in copies if jobs[0] and all(job and job.state is State.SUCCEEDED for job in jobs)]
+        return Proof(
+            sent=len(self._sent),
+            succeeded=len(done),
+            lost=sum(None in jobs for jobs in copies),
+            run_again=sum(job.claims > 1 for job in done),
+            run_by=dict(sorted(Counter(job.worker or "" for job in done).items())),
+            copies_equal=len(set(digests.values())) == 1,
+        )
+
+
+def _fate(job: JobInfo | None) -> str:
+    if job is None:
+        return "not found"
+    return f"{job.state.value} on {job.worker}{f', at run {job.claims}' if job.claims > 1 else ''}"

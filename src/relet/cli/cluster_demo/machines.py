@@ -1,0 +1,182 @@
+"""Three machines played by processes on loopback. Each has a node, a worker and a web server."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections import deque
+from collections.abc import Callable, Generator, Mapping
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+from threading import Thread
+from typing import Any, TypeVar
+from urllib.parse import urlencode
+from uuid import UUID
+
+import msgspec
+
+from relet.app import App
+from relet.clock import MS, SystemClock, pause, secret
+from relet.errors import StoreError, StoreUnavailable, UsageError
+from relet.records.cluster import ClusterHealth
+from relet.settings import Settings
+from relet.store.cluster.config import NODES, Address
+from relet.store.cluster.etcd_process import TETHER
+from relet.store.cluster.local import PATIENCE_US, LocalCluster, free_addresses
+
+T = TypeVar("T")
+
+SETTINGS = {"RELET_LEASE": "12s", "RELET_HEARTBEAT": "2s", "RELET_SLOTS": "4"}
+"""A short lease, so that the jobs of a killed machine run again soon; few slots, so that no worker can take all jobs."""
+
+
+class Program:
+    """A command of Relet that never outlives this process."""
+
+    def __init__(self, words: list[str], env: Mapping[str, str], on_line: Callable[[str], None]) -> None:
+        self._name = words[0]
+        self._process = subprocess.Popen(
+            ["/bin/sh", "-c", TETHER, "relet", sys.executable, "-m", "relet", *words],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            env=env,
+            start_new_session=True,
+        )
+        self._last = deque[str](maxlen=4)
+        self._reader = Thread(target=self._read, args=(on_line,), daemon=True)
+        self._reader.start()
+
+    def _read(self, on_line: Callable[[str], None]) -> None:
+        for line in self._process.stdout or ():
+            self._last.append(line.decode(errors="replace").rstrip())
+            on_line(self._last[-1])
+
+    def check(self) -> None:
+        """Raise UsageError with its last lines if it has ended."""
+        if self._process.poll() is not None:
+            self._reader.join(1)
+            raise UsageError("\n".join([f"relet {self._name} has ended:", *self._last]))
+
+    def kill(self) -> None:
+        with self._process:
+            os.killpg(self._process.pid, signal.SIGKILL)  # the tether keeps the group alive until now
+            self._reader.join()
+
+
+class Machines:
+    """A running cluster, with an App for looking at each node's copy. The worker of node 2 is called `node2`."""
+
+    def __init__(self, nodes: LocalCluster, app: str, on_line: Callable[[int, str], None]) -> None:
+        self.nodes = nodes
+        self.apps = {node: App(settings=Settings.load({"url": nodes.url(node)}, env={})) for node in NODES}
+        self._app = app
+        self._on_line = on_line
+        self._ports = {node: Address.parse(free).port for node, free in zip(NODES, free_addresses(), strict=True)}
+        self._programs: dict[int, list[Program]] = {}
+
+    @property
+    def running(self) -> list[int]:
+        return sorted(self._programs)
+
+    def dashboard(self, node: int) -> str:
+        return f"http://127.0.0.1:{self._ports[node]}/admin/workers/nodes"
+
+    def start(self, *nodes: int) -> None:
+        """Returns when their copies have caught up, and their workers and web servers are ready."""
+        for node in nodes:
+            self.nodes.start(node)
+        self.nodes.wait(*nodes)
+        for node in nodes:
+            commands = (
+                ["worker", "--quiet", "--worker", f"node{node}"],
+                ["web", "--quiet", "--port", str(self._ports[node])],
+            )
+            env, on_line = self._environment(node), partial(self._on_line, node)
+            self._programs[node] = [Program(words, env, on_line) for words in commands]
+        for node in nodes:
+            self.until(f"the start of node {node}", partial(self._is_ready, node))
+
+    def _environment(self, node: int) -> dict[str, str]:
+        return {
+            **{name: value for name, value in os.environ.items() if not name.startswith("RELET_")},
+            **SETTINGS,
+            "RELET_URL": self.nodes.url(node),
+            "RELET_APP": self._app,
+            "RELET_LOCK_DIR": str(self.nodes.folder(node).path / "locks"),  # machines do not see each other's locks
+        }
+
+    def _is_ready(self, node: int) -> bool:
+        return f"node{node}" in self._request(node, "/health")[1].get("workers", ())
+
+    def kill(self, *nodes: int) -> None:
+        """SIGKILL for everything on these machines."""
+        self.nodes.kill(*nodes)
+        for node in nodes:
+            for program in self._programs.pop(node):
+                program.kill()
+
+    def submit(self, node: int, form: Mapping[str, object]) -> UUID:
+        """`POST /new-job`, repeated under one key until it is acknowledged. Raises UsageError if it is refused."""
+        headers = {"content-type": "application/x-www-form-urlencoded", "idempotency-key": secret(12)}
+
+        def post() -> UUID | None:
+            status, answer = self._request(node, "/new-job", urlencode(form), headers)
+            if 400 <= status < 500:
+                raise UsageError(answer["detail"])
+            return UUID(answer["job_id"]) if status == 201 else None
+
+        return self.until(f"an acknowledgement by node {node}", post)
+
+    def _request(
+        self, node: int, path: str, body: str | None = None, headers: Mapping[str, str] | None = None
+    ) -> tuple[int, Any]:
+        with closing(HTTPConnection("127.0.0.1", self._ports[node], timeout=40)) as connection:
+            connection.request("GET" if body is None else "POST", path, body, headers or {})
+            response = connection.getresponse()
+            return response.status, msgspec.json.decode(response.read())
+
+    def healthy(self) -> ClusterHealth:
+        """Waits until there is a leader, and nothing is wrong with any machine that runs."""
+
+        def look() -> ClusterHealth | None:
+            found = self.apps[self.running[0]].cluster_health()
+            sound = [node.number for node in found.nodes if not node.problem]
+            return found if found.is_healthy and sound == self.running else None
+
+        return self.until("a leader", look)
+
+    def digests(self) -> dict[int, str]:
+        """A hash of all tables of each of the three copies, taken at the same entry of the log."""
+        return self.until("three hashes", lambda: found if len(found := self.nodes.compare()) == len(NODES) else None)
+
+    def until(self, what: str, look: Callable[[], T | None]) -> T:
+        """What `look` finds, asked again through outages. Raises UsageError if a program ends, StoreUnavailable in the end."""
+        clock = SystemClock()
+        deadline = clock.steady() + PATIENCE_US
+        while clock.steady() < deadline:
+            for programs in self._programs.values():
+                for program in programs:
+                    program.check()
+            with suppress(StoreError, OSError, HTTPException):
+                if found := look():
+                    return found
+            pause(100 * MS)
+        raise StoreUnavailable(f"Gave up waiting for {what}. The log lines of the nodes say more.")
+
+    def close(self) -> None:
+        self.kill(*self.running)
+        for app in self.apps.values():
+            app.close()
+
+
+@contextmanager
+def three_machines(folder: Path, app: str, on_line: Callable[[int, str], None]) -> Generator[Machines]:
+    """A new cluster in `folder` that runs the App at `app`. `on_line` gets every log line with its node, from any thread."""
+    with LocalCluster(folder, on_line) as nodes, closing(Machines(nodes, app, on_line)) as machines:
+        machines.start(*NODES)
+        yield machines

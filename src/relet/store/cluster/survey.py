@@ -1,0 +1,113 @@
+"""The three nodes as they answer now, and what follows for the whole: whether it takes writes, and whether one may fail."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import closing, suppress
+from datetime import date
+
+from msgspec.structs import replace
+
+from relet.clock import MINUTE, SystemClock
+from relet.errors import SettingsError, StoreError
+from relet.job.moment import from_at
+from relet.store.cluster.certificates import visitor
+from relet.store.cluster.config import NODES, Cluster, locate
+from relet.store.cluster.open import open_link
+from relet.store.cluster.peers import NodeStatus, statuses
+from relet.store.cluster.store import host_prefix
+from relet.store.port.nodes import NodeRow, Survey
+
+MAJORITY = 2
+KEY_WARNING_DAYS = 60
+NEWEST_JOBS = 100_000
+"""Jobs of the last minute are looked for among so many: no index orders them by their ends."""
+
+Statuses = Mapping[int, NodeStatus]
+Work = Mapping[int, tuple[int, int]]
+"""By node: its live workers, and the jobs that they have finished in the last minute."""
+
+
+def survey(url: str) -> Survey:
+    """Works on any machine that has `cluster.toml`. Raises SettingsError."""
+    cluster, now = locate(url), SystemClock().now()
+    found = statuses(cluster, visitor(cluster))
+    return judge(cluster, found, _work(cluster, found, now), from_at(now).date())
+
+
+def judge(cluster: Cluster, found: Statuses, work: Work, today: date) -> Survey:
+    """What the answers of these nodes come to."""
+    if len(found) < MAJORITY:  # a leader takes a second or two to notice that itself
+        found = {node: replace(one, is_leader=False) for node, one in found.items()}
+    problems = {node: _problem(found.get(node)) for node in NODES}
+    sound = [node for node in NODES if not problems[node]]
+    nodes = tuple(_row(cluster, node, found.get(node), problems[node], work) for node in NODES)
+    head = max((max(one.head, one.applied or 0) for one in found.values()), default=None)
+    advice = tuple(_advice(cluster, found, today))
+    obstacle = _obstacle(found, bool(sound))
+    return Survey("cluster", nodes, obstacle, int(len(sound) == len(NODES) and not obstacle), head, advice)
+
+
+def _problem(status: NodeStatus | None) -> str:
+    if status is None:
+        return "does not answer"
+    if status.obstacle:
+        return status.obstacle
+    if not status.has_majority:
+        return "sees no majority"
+    return "has no complete copy" if status.synced is None else ""
+
+
+def _obstacle(found: Statuses, some_node_writes: bool) -> str:
+    if len(found) < MAJORITY:
+        return "no majority"
+    if not any(one.is_leader for one in found.values()):
+        return "no leader"
+    return "" if some_node_writes else "no node takes writes"
+
+
+def _row(cluster: Cluster, node: int, status: NodeStatus | None, problem: str, work: Work) -> NodeRow:
+    address = str(cluster.addresses[node])
+    workers, jobs = work.get(node, (None, None))
+    if status is None:
+        return NodeRow(node, address, "down", jobs_last_minute=jobs, problem=problem)
+    return NodeRow(
+        node,
+        address,
+        "leader" if status.is_leader else "follower",
+        position=status.synced,
+        clock_offset_us=status.skew_us,
+        version=status.version,
+        workers=workers,
+        jobs_last_minute=jobs,
+        problem=problem,
+    )
+
+
+def _advice(cluster: Cluster, found: Statuses, today: date) -> Iterator[str]:
+    down = [node for node in NODES if node not in found]
+    if len(down) == 1:
+        yield f"Start node {down[0]} with relet up. If its disk is lost, first run: relet cluster replace {down[0]}"
+    elif down:
+        copy = cluster.folder(min(found)).copy if found else "FILE"
+        yield "Work goes on when two nodes run and reach each other: start them with relet up."
+        yield f"Only if two disks are lost, begin again from the third: relet cluster init --from {copy} ADDRESSES"
+    hashed = {(one.compared, one.digest) for one in found.values() if one.digest}
+    if len(hashed) > len({entry for entry, _ in hashed}):
+        yield "The copies differed when they were last compared. Compare them again: relet cluster compare"
+    if (cluster.config.expires - today).days <= KEY_WARNING_DAYS:
+        yield (
+            f"The key in {cluster.file.name} is valid until {cluster.config.expires}. "
+            "To get a new one, stop the nodes and begin again from a copy: relet cluster init --from FILE ADDRESSES"
+        )
+
+
+def _work(cluster: Cluster, found: Statuses, now: int) -> Work:
+    """From a copy on this machine whose node runs; empty if there is none."""
+    for node in found:
+        with suppress(SettingsError, StoreError):
+            with closing(open_link(cluster, cluster.folder(node), SystemClock())) as link, link.read() as tx:
+                rows = tx.all("work_by_host", since_at=now - MINUTE, limit=NEWEST_JOBS)
+            own = {one: [row for row in rows if row[0].startswith(host_prefix(one))] for one in NODES}
+            return {one: (sum(row[1] for row in own[one]), sum(row[2] for row in own[one])) for one in NODES}
+    return {}

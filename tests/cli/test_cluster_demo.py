@@ -1,0 +1,39 @@
+"""`relet cluster demo`, with real nodes."""
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.cli.conftest import Cli
+
+needs_etcd = pytest.mark.skipif(not shutil.which(os.environ.get("RELET_ETCD", "etcd")), reason="etcd is not installed")
+
+
+@pytest.mark.slow
+@needs_etcd
+def test_the_leader_is_killed_and_nothing_is_lost(cli: Cli):
+    ran = cli("cluster", "demo", "--json")
+
+    assert ran.status == 0, ran.err
+    assert [ran.json[name] for name in ("sent", "succeeded", "lost", "copies_equal")] == [60, 60, 0, True]
+    assert len(ran.json["run_by"]) > 1
+    assert [line[:6] for line in ran.err.splitlines() if line.endswith("may fail")] == ["3 of 3", "2 of 3", "3 of 3"]
+
+
+def test_without_etcd_it_says_how_to_get_it(cli: Cli, monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
+    monkeypatch.setenv("RELET_ETCD", str(tmp_path / "missing"))
+
+    ran = cli("cluster", "demo")
+
+    assert ran.status == 2
+    assert "apt install etcd-server" in ran.err
+
+
+@needs_etcd
+def test_it_overwrites_no_cluster(cli: Cli, tmp_path: Path):
+    (tmp_path / "cluster.toml").write_text("the only key")
+
+    assert cli("cluster", "demo", "--keep", ".").status == 4
+    assert (tmp_path / "cluster.toml").read_text() == "the only key"

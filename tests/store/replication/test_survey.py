@@ -1,0 +1,56 @@
+"""What the answers of three nodes come to."""
+
+from datetime import date, timedelta
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from relet.records.cluster import ClusterHealth
+from relet.store.cluster.config import Cluster, Config
+from relet.store.cluster.peers import NodeStatus
+from relet.store.cluster.survey import judge
+
+EXPIRES = date(2040, 1, 1)
+FOLLOWS = NodeStatus(has_majority=True, head=20, applied=20, synced=17)
+LEADS = replace(FOLLOWS, is_leader=True)
+ALONE = replace(FOLLOWS, has_majority=False)
+
+
+def health(*found: NodeStatus, days_left: int = 61) -> ClusterHealth:
+    cluster = Cluster(Path("/srv/cluster.toml"), Config("0a", ("a", "b", "c"), "data", EXPIRES, ""))
+    return ClusterHealth.of(judge(cluster, dict(enumerate(found, 1)), {}, EXPIRES - timedelta(days_left)))
+
+
+@pytest.mark.parametrize(
+    ("found", "is_healthy", "summary"),
+    [
+        ((FOLLOWS, LEADS, FOLLOWS), True, "3 of 3 nodes, b leads: any one may fail"),
+        ((LEADS, FOLLOWS), True, "2 of 3 nodes, a leads: no further one may fail"),
+        ((LEADS, FOLLOWS, replace(FOLLOWS, synced=None)), True, "3 of 3 nodes, a leads: none may fail"),
+        ((LEADS, FOLLOWS, ALONE), True, "3 of 3 nodes, a leads: none may fail"),
+        ((FOLLOWS, FOLLOWS, FOLLOWS), False, "3 of 3 nodes: no leader"),
+        ((replace(LEADS, obstacle="is full"), ALONE), False, "2 of 3 nodes, a leads: no node takes writes"),
+        ((LEADS,), False, "1 of 3 nodes: no majority"),
+        ((), False, "0 of 3 nodes: no majority"),
+    ],
+)
+def test_the_summary_says_what_may_still_fail(found: tuple[NodeStatus, ...], is_healthy: bool, summary: str):
+    said = health(*found)
+
+    assert (said.is_healthy, said.summary) == (is_healthy, summary)
+    assert (said.may_fail, said.has_leader) == ("any one" in summary, "leads" in summary)
+
+
+def test_lag_is_counted_from_the_last_entry_that_any_node_knows():
+    assert [node.lag for node in health(replace(LEADS, head=25, synced=25), FOLLOWS).nodes] == [0, 8, None]
+
+
+def test_advice_names_the_next_command():
+    hashed = replace(FOLLOWS, compared=9, digest="x")
+
+    assert health(LEADS, hashed, replace(hashed, compared=5, digest="y")).advice == ()
+    assert "relet cluster compare" in health(LEADS, hashed, replace(hashed, digest="y")).advice[0]
+    assert "relet cluster replace 3" in health(LEADS, FOLLOWS).advice[0]
+    assert "init --from /srv/data/0a-1/copy.db" in health(ALONE).advice[1]
+    assert "valid until 2040-01-01" in health(LEADS, FOLLOWS, FOLLOWS, days_left=60).advice[0]
