@@ -1,5 +1,8 @@
 """Measured figures in the pages: written between marks by whoever measured them, never by hand."""
 
+import os
+import platform
+import time
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent.parent
@@ -15,3 +18,9 @@ def between_marks(page: Path, text: str, mark: str = "figures") -> None:
     if not (found and closed):
         raise ValueError(f"{page} has no marks {begin} and {end}")
     page.write_text(f"{before}{begin}\n{text}\n{end}{after}")
+
+
+def this_machine() -> str:
+    """When and where something was measured, and how busy the machine was meanwhile."""
+    machine = f"{platform.system()} {platform.machine()}, {os.cpu_count()} cores"
+    return f"{time.strftime('%Y-%m-%d')}, {machine}, load average {os.getloadavg()[1]:.1f}"

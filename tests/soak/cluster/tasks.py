@@ -1,0 +1,58 @@
+"""The task, and as a program the producer of one machine. Their ledgers are outside of the machine, and survive it."""
+
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from uuid import UUID
+
+from relet import App, Context
+from relet.errors import StoreError
+
+app = App()
+
+WITH_EFFECT = 4
+"""One job in so many also writes a row in a transaction of its own."""
+
+
+@app.task(name="work", retry=100)
+def work(ctx: Context, number: int) -> None:
+    note(Path("../runs"), number)
+    time.sleep(number % 7 / 20)
+    if number % WITH_EFFECT == 0:
+        with ctx.transaction() as db:
+            db.execute("create table if not exists effect (id integer primary key, number integer)")
+            db.execute("insert into effect (number) values (?)", (number,))
+
+
+def note(ledger: Path, *words: object) -> None:
+    with ledger.open("a") as file:
+        file.write(" ".join(map(str, words)) + "\n")
+
+
+def lines(ledger: Path) -> list[list[str]]:
+    return [line.split() for line in ledger.read_text().split("\n")[:-1]] if ledger.exists() else []
+
+
+def produce(machine: str) -> None:
+    """Enqueue what is ordered, each job until it is acknowledged and never after that."""
+    ordered, acknowledged = Path(f"../ordered{machine}"), Path(f"../acknowledged{machine}")
+    while True:
+        for number, job_id in lines(ordered)[len(lines(acknowledged)) :]:
+            began = time.monotonic()
+            while not _enqueue(int(number), UUID(job_id)):
+                time.sleep(0.1)
+            note(acknowledged, number, job_id, began, time.monotonic())
+            time.sleep(0.08)
+        time.sleep(0.2)
+
+
+def _enqueue(number: int, job_id: UUID) -> bool:
+    with suppress(StoreError):
+        app.enqueue_by_name("work", {"number": number}, job_id=job_id)
+        return True
+    return False
+
+
+if __name__ == "__main__":
+    produce(sys.argv[1])

@@ -1,0 +1,115 @@
+"""One run: every fault once, in an order, at moments and on machines that the seed chooses; then the verdict."""
+
+import shutil
+import time
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+from typing import Any
+from uuid import UUID
+
+from relet.clock import Ids
+from relet.operations.cluster import health_at
+from tests.soak.cluster.faults import FAULTS, power_cut
+from tests.soak.cluster.machines import ADDRESSES, Machine, read
+from tests.soak.cluster.tasks import WITH_EFFECT, lines, note
+from tests.support.waiting import until
+
+PATIENCE = 240.0
+
+
+class Trial:
+    def __init__(self, machines: list[Machine], place: Path, seed: int, say: Callable[[str], None]) -> None:
+        self._machines, self._place, self._chance, self._say = machines, place, Random(seed), say
+        self._file = machines[0].home / "cluster.toml"
+        self._ends: set[tuple[bytes, bytes, int]] = set()
+        """Every end of a job that any copy has shown at any look: job, session, claim."""
+        self._pauses: dict[str, float] = {}
+
+    def run(self, jobs: int) -> dict[str, Any]:
+        assert self._machines[0].relet("cluster", "init", *ADDRESSES)
+        for machine in self._machines[1:]:
+            shutil.copy(self._file, machine.home)
+        for machine in self._machines:
+            machine.boot()
+        for index, fault in enumerate(self._chance.sample(FAULTS, len(FAULTS))):
+            self._strike(fault, range(jobs * index // len(FAULTS), jobs * (index + 1) // len(FAULTS)))
+        self._whole()
+        with suppress(AssertionError):  # the verdict says what is missing
+            until(lambda: self._look() >= jobs, PATIENCE, 1)
+        return self._verdict()
+
+    def _whole(self) -> Machine:
+        """Wait until any one may fail and each has a worker; returns the leader."""
+
+        def leader() -> Machine | None:
+            found = health_at(f"cluster:///{self._file}")
+            whole = found.is_healthy and found.may_fail and all(node.workers for node in found.nodes)
+            return self._machines[ADDRESSES.index(found.leader)] if whole else None
+
+        return until(leader, PATIENCE, 0.5)
+
+    def _strike(self, fault: Any, numbers: range) -> None:
+        leader, ids = self._whole(), Ids()
+        victim = self._chance.choice([leader] * 3 + self._machines)
+        others = [one for one in self._machines if one is not victim]
+        before, seconds = self._chance.uniform(1, 3), self._chance.uniform(2, 14)  # some outlast a lease
+        for number in numbers:
+            note(self._place / f"ordered{number % 3 + 1}", number, UUID(bytes=ids.job()))
+        time.sleep(before)
+        self._look()
+        self._say(f"{fault.__name__}: node {victim.number}{', the leader' * (victim is leader)}, {seconds:.0f} s")
+        began = time.monotonic()
+        with fault(victim, others):
+            if fault is not power_cut:
+                time.sleep(seconds)
+                self._await_acknowledgements(others)  # two have to go on without the third
+                self._pauses[fault.__name__] = round(self._longest_call(others, began), 1)
+        self._await_acknowledgements(self._machines)
+
+    def _ledger(self, name: str, machines: list[Machine]) -> list[list[str]]:
+        return [line for one in machines for line in lines(self._place / f"{name}{one.number}")]
+
+    def _await_acknowledgements(self, machines: list[Machine]) -> None:
+        ordered = len(self._ledger("ordered", machines))
+        until(lambda: len(self._ledger("acknowledged", machines)) == ordered, PATIENCE, 0.3)
+
+    def _longest_call(self, machines: list[Machine], since: float) -> float:
+        calls = [(float(began), float(ended)) for *_, began, ended in self._ledger("acknowledged", machines)]
+        return max((ended - began for began, ended in calls if ended > since), default=0)
+
+    def _look(self) -> int:
+        """Remember the ends that the copies show; returns the fewest that one has."""
+        found = [read(one.copy, "select job_id, session_id, epoch from relet_finished") for one in self._machines]
+        self._ends.update(*found)
+        return min(map(len, found))
+
+    def _repairs(self) -> int:
+        """A node replaces a copy that has gone wrong, which would hide it. Three are taken in any case: by who joins."""
+        return sum((one.home / "log").read_text().count("has taken the copy") for one in self._machines) - 3
+
+    def _verdict(self) -> dict[str, Any]:
+        compared = self._machines[0].relet("cluster", "compare")
+        jobs = {UUID(job_id).bytes: int(number) for number, job_id, *_ in self._ledger("acknowledged", self._machines)}
+        runs = Counter(int(number) for (number,) in lines(self._place / "runs"))
+        lost = set(jobs.values()) - set(runs)
+        twice = {jobs[job_id] for job_id, ends in Counter(end[0] for end in self._ends).items() if ends > 1}
+        for machine in self._machines:
+            done = {
+                job_id
+                for (job_id,) in read(machine.copy, "select job_id from relet_finished where outcome = 'succeeded'")
+            }
+            effects = Counter(number for (number,) in read(machine.copy, "select number from effect"))
+            lost |= {n for job_id, n in jobs.items() if job_id not in done or (n % WITH_EFFECT == 0 and not effects[n])}
+            twice |= {number for number, rows in effects.items() if rows > 1}
+        return {
+            "jobs": len(jobs),
+            "runs_again": runs.total() - len(runs),
+            "entries_dropped_by_power_cuts": sum(int(count) for (count,) in lines(self._place / "forgotten")),
+            "lost": len(lost),
+            "settled_twice": len(twice),
+            "copies_equal": bool(compared and compared["is_equal"]) and not self._repairs(),
+            "pauses": self._pauses,
+        }
