@@ -5,6 +5,7 @@
 #   make orchestrator   three routines, their operator, and a proof (about 10 s)   ARGS="--url postgresql://…"
 #   make charts   charts drawn over HTTP, a worker killed in the middle, and a proof (about 15 s)   ARGS as above
 #   make agency   leads get a site, a mail and a delivery, a worker is killed, and a proof (about 20 s)   ARGS="--stay" to look around
+#   make cluster  an order workflow on three nodes, two kills, and a proof (needs etcd; about a minute)   ARGS="--stay"
 #   make test     the whole test suite           TEST_JOBS=0 for one process, ARGS="-k lease" to choose
 #   make check    lint, format, types, layers, size limits
 #   make bench    figures of this machine        ARGS is handed on
@@ -24,11 +25,11 @@ RUNTIME  := $(VENV)/.installed-runtime
 COMPLETE := $(VENV)/.installed-complete
 UV       := $(shell command -v uv 2>/dev/null)
 
-.PHONY: demo orders orchestrator charts agency test check bench bench-peers soak help
+.PHONY: demo orders orchestrator charts agency cluster test check bench bench-peers soak help
 .DEFAULT_GOAL := help
 
 help:
-	@sed -n '3,12s/^#  *//p' Makefile
+	@sed -n '3,/^$$/s/^#  *//p' Makefile
 
 demo: $(RUNTIME)
 	$(BIN)/relet demo $(ARGS)
@@ -45,6 +46,9 @@ charts: $(COMPLETE)
 
 agency: $(COMPLETE)
 	$(BIN)/python -m examples.agency $(ARGS)
+
+cluster: $(COMPLETE)
+	$(BIN)/python -m examples.cluster $(ARGS)
 
 test: $(COMPLETE)
 	$(BIN)/python -m pytest -n $(TEST_JOBS) --dist worksteal $(ARGS)

@@ -1,0 +1,106 @@
+"""`make cluster`: orders go to three nodes in turn while the leader, and later a whole node, is killed."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from examples.cluster import proof
+from examples.cluster.tasks import PRICES, create_tables
+from examples.patience import insist
+from relet.cli.cluster_demo.machines import Machines, three_machines
+from relet.errors import ReletError
+
+ORDERS = 60
+BEGAN = time.monotonic()
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m examples.cluster", description=__doc__)
+    parser.add_argument(
+        "--stay", action="store_true", help="run on at the end, to look at the dashboards, until Ctrl-C"
+    )
+    parser.add_argument("--logs", action="store_true", help="show the log lines of all nodes")
+    args = parser.parse_args()
+
+    def log(node: int, line: str) -> None:
+        if args.logs:
+            say(f"node{node} | {line}")
+
+    say("starting three nodes")
+    with (
+        TemporaryDirectory(prefix="relet-") as folder,
+        three_machines(Path(folder), "examples.cluster.tasks", log) as machines,
+    ):
+        for node in machines.running:
+            say(f"dashboard of node {node}: {machines.dashboard(node)}")
+        insist(lambda: create_tables(machines.apps[1]))
+        trade(machines)
+        holds = prove(machines)
+        if args.stay:
+            with suppress(KeyboardInterrupt):
+                threading.Event().wait()
+    return 0 if holds else 1
+
+
+def trade(machines: Machines) -> None:
+    say(machines.healthy().summary)
+    place(machines, range(20))
+    leader = machines.nodes.leader()
+    say(f"kill -9 for the leading etcd, on node {leader}; its node starts it again")
+    machines.nodes.kill_etcd(leader)
+    place(machines, range(20, 40))
+    say(machines.healthy().summary)
+
+    victim = machines.nodes.leader()
+    say(f"kill -9 for all of node {victim}: etcd, node, worker and web server")
+    machines.kill(victim)
+    place(machines, range(40, ORDERS))
+    say(machines.healthy().summary)
+
+    say("its orders go on elsewhere when its lease has lapsed")
+    copy = machines.nodes.folder(machines.running[0]).copy
+    machines.until("the last shipment", lambda: not proof.read(copy, ORDERS).missing)
+    say(f"all orders are shipped; starting node {victim} again")
+    machines.start(victim)
+    say(machines.healthy().summary)
+
+
+def place(machines: Machines, numbers: range) -> None:
+    nodes, items = machines.running, list(PRICES)
+    for number in numbers:
+        machines.submit(
+            nodes[number % len(nodes)], {"task": "order", "number": number, "item": items[number % len(items)]}
+        )
+    say(f"{numbers.stop} orders placed, these on nodes {', '.join(map(str, nodes))}")
+
+
+def prove(machines: Machines) -> bool:
+    digests = machines.digests()
+    books = {node: proof.read(machines.nodes.folder(node).copy, ORDERS) for node in digests}
+    print("\ncopy  ", *(f"{name:>8}" for name in proof.Books._fields), " hash of all tables")
+    for node, counted in books.items():
+        print(f"node {node}", *(f"{count:8}" for count in counted), f" {digests[node]}")
+    holds = len(set(digests.values())) == 1 and not any(one.missing or one.twice for one in books.values())
+    print(
+        "\nEvery step happened once, and the copies are equal." if holds else "\nThe proof does not hold.", flush=True
+    )
+    return holds
+
+
+def say(text: str) -> None:
+    print(f"{time.monotonic() - BEGAN:5.1f} s  {text}", flush=True)
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except ReletError as error:
+        sys.exit(str(error))
+    except KeyboardInterrupt:
+        sys.exit(130)

@@ -1,0 +1,58 @@
+"""The app: an order is reserved, paid and shipped. Nothing here knows that it runs on a cluster."""
+
+from __future__ import annotations
+
+import time
+
+from relet import App, Context, Flow
+
+app = App()
+
+TABLES = ("reservation", "payment", "shipment")
+PRICES = {"lamp": 3900, "chair": 8900, "desk": 24900}
+SERVICE_SECONDS = 0.3
+"""Stands for the call to a warehouse, a bank or a carrier."""
+
+
+@app.task(name="order")
+def order(flow: Flow, number: int, item: str) -> str:
+    """Steps that are recorded do not run again, on whichever node the flow goes on."""
+    cents = flow.step(reserve.call(number, item))
+    flow.step(pay.call(number, cents))
+    return flow.step(ship.call(number))
+
+
+@app.task
+def reserve(ctx: Context, number: int, item: str) -> int:
+    book(ctx, "reservation", number, item)
+    return PRICES[item]
+
+
+@app.task
+def pay(ctx: Context, number: int, cents: int) -> None:
+    book(ctx, "payment", number, f"{cents} cents")
+
+
+@app.task
+def ship(ctx: Context, number: int) -> str:
+    parcel = f"parcel-{number}"
+    book(ctx, "shipment", number, parcel)
+    return parcel
+
+
+def book(ctx: Context, table: str, number: int, detail: str) -> None:
+    """The row and the record of its step are one commit, which is on two nodes before the flow goes on."""
+    time.sleep(SERVICE_SECONDS)
+    with ctx.transaction() as db:
+        db.execute(
+            f"insert into {table} (number, detail, worker) values (?, ?, ?)", (number, detail, ctx.lease.worker_id)
+        )
+
+
+def create_tables(on: App) -> None:
+    """A replicated table needs a primary key. It is not the order's number, so that a step that happened twice would show."""
+    with on.transaction() as db:
+        for table in TABLES:
+            db.execute(
+                f"create table if not exists {table} (id integer primary key, number integer, detail text, worker text)"
+            )

@@ -1,0 +1,41 @@
+"""The order workflow on three nodes."""
+
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from examples.cluster import proof
+from examples.cluster.tasks import create_tables
+from relet import App
+from tests.cli.test_cluster_demo import needs_etcd
+from tests.support.pages import ROOT
+
+
+@pytest.mark.slow
+@needs_etcd
+def test_every_step_happens_once_in_each_copy():
+    done = subprocess.run(
+        [sys.executable, "-m", "examples.cluster", "--logs"],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=900,
+        check=False,
+    )
+
+    assert done.returncode == 0, done.stdout + done.stderr
+    rows = [line.split()[2:7] for line in done.stdout.splitlines() if line.startswith("node ")]
+    assert rows == [["60", "60", "60", "0", "0"]] * 3
+
+
+def test_the_proof_notices_a_step_that_is_missing_or_doubled(tmp_path: Path):
+    with closing(App(f"sqlite:///{tmp_path}/shop.db")) as app:
+        create_tables(app)
+        with app.transaction() as db:
+            db.execute("insert into reservation (number, worker) values (0, 'node1')")
+            db.execute("insert into payment (number, worker) values (0, 'node1'), (0, 'node2')")
+
+    assert proof.read(tmp_path / "shop.db", orders=1) == proof.Books(1, 2, 0, missing=1, twice=1, moved=1)
