@@ -248,6 +248,7 @@ def test_python_workers_and_remote_ones_keep_to_their_own_tasks_and_sessions(sit
         parent.result(20)
         site.post(f"/turns/{site.app.workers.list()[0].id}", 409)
     assert left.info().claims == 0
+    assert "a remote worker for resize" in next(site.servers).get(f"{API}/jobs/{left.id}/why").text
     assert "executor='remote'" in site.post("/turns", 400, worker="w", tasks=["measure"])["detail"]
     (got,) = site.take(session := site.open("draw"))
     site.done(session, got, result=got["parents"][0]["result"])

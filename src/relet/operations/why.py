@@ -23,4 +23,5 @@ def why(call: Call, given: OneJob) -> WhyJob:
     task = None if call.visitor.via == "cli" else call.app.tasks.get(row.task)  # a command loads no code for that
     if task is not None and standing.max_attempts is None:
         standing = replace(standing, max_attempts=task.spec.retry.max)
+    standing = replace(standing, remote=task is not None and task.spec.executor == "remote")
     return WhyJob(UUID(bytes=row.id), row.state, explain(standing))

@@ -88,6 +88,8 @@ class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
     order: OrderPlace | None = None
     fire: Fired | None = None
     """What made it, if a schedule did."""
+    remote: bool = False
+    """Its task is known to be run over HTTP."""
 
     @property
     def id(self) -> UUID:
@@ -355,7 +357,7 @@ def _remarks(job: JobSituation) -> Iterator[str]:
 
 # ── words ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 def _start(job: JobSituation) -> str:
-    return f"relet worker -q {quote(job.queue)}"
+    return f"a remote worker for {_word(job.task)}" if job.remote else f"relet worker -q {quote(job.queue)}"
 
 
 def _ago(job: JobSituation, at: int | None) -> str:
