@@ -14,7 +14,7 @@ import pydantic
 import pytest
 from starlette.testclient import TestClient
 
-from relet import App, Breaker, Context, Retry
+from relet import App, Breaker, Context, Flow, Retry
 from relet.clock import SECOND, ManualClock
 from relet.errors import DefinitionError
 from relet.events import silent
@@ -362,3 +362,16 @@ def test_encrypted_jobs_arrive_plain_and_a_server_without_the_key_spoils_none(si
         assert "secret" not in str(
             [site.bed.rows(f"select * from relet.{one}") for one in ("job", "finished", "log_line")]
         )
+
+
+def test_a_flow_waits_for_a_remote_job_and_cannot_be_one(site: Site):
+    def publish(flow: Flow) -> str:
+        return flow.run(site.resize.call("a"))
+
+    with pytest.raises(DefinitionError, match=r"flow\.run"):
+        site.app.task(name="remote", executor="remote")(publish)
+    job, session = site.app.task(name="publish")(publish).enqueue(), site.open()
+    with site.app.worker(poll="50ms"):
+        site.done(session, site.take(session, wait=30)[0], result="small")
+        until(lambda: site.advance(1) or job.state == "succeeded", pause=0.25)
+    assert job.result(1) == "small"

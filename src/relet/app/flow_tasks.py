@@ -25,6 +25,8 @@ def as_flow(task: AnyTask, context: type) -> list[AnyTask]:
         raise DefinitionError(
             f"task {task.name!r} is {kind}: annotate its first parameter as {right}, not {context.__name__}."
         )
+    if task.spec.executor == "remote":
+        raise DefinitionError(f"task {task.name!r}: a flow runs in Python. It can call remote tasks with flow.run(…).")
     task.spec = replace(task.spec, flow="flow")
     name, fn = task_name(task.name + UNDO_SUFFIX), _undo_function(task)
     spec = TaskSpec(queue=task.spec.queue, executor=task.spec.executor, flow="undo")

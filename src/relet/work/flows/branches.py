@@ -33,6 +33,12 @@ _FLOW: ContextVar[LoopWaiter | None] = ContextVar("relet_flow", default=None)
 """The flow whose own code this is. Tasks that a step starts are no branches."""
 
 
+def onlooker() -> None:
+    """The current task only waits for other branches, as helper tasks of libraries do: it keeps no flow on its worker."""
+    if (flow := _FLOW.get()) is not None:
+        flow.onlookers.add(asyncio.current_task())
+
+
 class _Factory:
     """The task factory of a loop on which flows run, before the one that it had."""
 
@@ -61,6 +67,7 @@ class LoopWaiter(Waiter):
         self._live: set[Branch] = set()
         self._parked: dict[Branch | None, tuple[asyncio.Future[None], Sequence[StepRow]]] = {}
         self._shielded: set[Branch] = set()
+        self.onlookers: set[Branch | None] = set()
         self._verbs = 0
         """Verbs that have begun and not ended, parked or at work."""
         self._news = asyncio.Event()
@@ -153,7 +160,7 @@ class LoopWaiter(Waiter):
             while parent is not None and parent not in inner:
                 inner.add(parent)
                 parent = self._parents.get(parent)
-        return self._live.difference(inner, self._parked)
+        return self._live.difference(inner, self._parked, self.onlookers)
 
     def _patience(self) -> float:
         now = self._journal.now()

@@ -1,0 +1,239 @@
+"""Durable agents: within an async flow, each model request and tool call of a pydantic-ai agent is a step.
+
+    agent = Agent("openai:gpt-5", name="support", capabilities=[ReletDurability()])
+
+    @app.task
+    async def answer(flow: AsyncFlow, question: str) -> str:
+        return (await agent.run(question)).output
+
+A step is found by its place in the agent's run, not by its prompt: new instructions in a deploy repeat no tool call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter
+from collections.abc import Awaitable, Callable, Hashable, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime
+from hashlib import blake2b
+from typing import Any, ClassVar, cast
+from weakref import WeakKeyDictionary
+
+from pydantic_ai import AgentRunResult, RunContext, exceptions
+from pydantic_ai import durable_exec as durable
+from pydantic_ai.agent import EventStreamHandler
+from pydantic_ai.capabilities import WrapRunHandler
+from pydantic_ai.messages import ModelResponse
+from pydantic_ai.models import Model, ModelRequestContext
+from pydantic_core import to_jsonable_python
+
+from relet.app.flow import AsyncFlow, Flow
+from relet.context.context import Context, current
+from relet.errors import StepFailed, UsageError
+from relet.job.outage import OUTAGE_ATTEMPTS
+from relet.job.retry import Retry
+from relet.work.flows.branches import onlooker
+
+__all__ = ["ReletDurability"]
+
+_USUAL = Retry(outage=OUTAGE_ATTEMPTS)
+_ESCAPED = "$escaped"
+"""Holds a result as JSON text if there is a NUL in it, as in text from a PDF: no payload may have one."""
+_PERMANENT = (*durable.NON_RETRYABLE_ERRORS, exceptions.ModelRequestRejectedError)
+
+
+class ReletDurability(durable.BaseDurabilityCapability[Any]):
+    """The capability that makes an agent durable in flows. In any job it reports tokens to `ctx.llm`; elsewhere it does nothing.
+
+    `model_retry` and `tool_retry` are the policies of the steps, by default those of a task. The other arguments are those of
+    every durability capability of pydantic-ai.
+    """
+
+    engine_spec: ClassVar = durable.DurabilityEngineSpec(
+        engine_name="Relet",
+        durable_unit_noun="step",
+        durable_container_noun="flow",
+        codec=durable.JSON_CODEC,
+        serialization_failure=lambda error: exceptions.UserError(f"The result of a step must be JSON: {error}"),
+        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+    )
+
+    def __init__(
+        self,
+        *,
+        model_retry: Retry | int = _USUAL,
+        tool_retry: Retry | int = _USUAL,
+        models: Mapping[str, Model] | None = None,
+        event_stream_handler: EventStreamHandler[Any] | None = None,
+        name: str | None = None,
+    ) -> None:
+        super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
+        model, tool = _policy(model_retry), _policy(tool_retry)
+        self._policies = durable.RoleBasedOperationConfig(model=model, event=tool, capability=tool, tool=tool)
+        self._numbering = _Numbering()
+
+    @property
+    def in_durable_context(self) -> bool:
+        return _flow() is not None
+
+    def get_durable_operation_backend(self) -> durable.DurableOperationBackend[Retry]:
+        return _Steps(self.name, self.default_model_id, self._policies, self._numbering)
+
+    def get_default_run_id(self) -> str | None:
+        flow = _flow()
+        return None if flow is None else f"{flow.job_id}:{self.name}:{self._numbering.of_run(flow, self.name)}"
+
+    def get_default_conversation_id(self, run_id: str) -> str | None:
+        flow = _flow()
+        return None if flow is None else durable.conversation_id_from_run_id(f"{flow.job_id}:{run_id}")
+
+    async def get_run_start_time(self, run_id: str) -> datetime | None:
+        flow = _flow()
+        return None if flow is None else await flow.now(key=f"{self.name}/{run_id}")
+
+    async def wrap_run(self, ctx: RunContext[Any], *, handler: WrapRunHandler) -> AgentRunResult[Any]:
+        onlooker()  # this has a task of its own, which only waits for the end of the run
+        return await super().wrap_run(ctx, handler=handler)
+
+    async def after_model_request(
+        self,
+        ctx: RunContext[Any],  # noqa: ARG002  pydantic-ai calls it so
+        *,
+        request_context: ModelRequestContext,  # noqa: ARG002  as above
+        response: ModelResponse,
+    ) -> ModelResponse:
+        if _flow() is None:  # else its step has counted it, and this may be a replay
+            _count(response)
+        return response
+
+    def _run_scope(self, ctx: RunContext[Any]) -> Hashable:
+        """Two flows may give their runs the same id."""
+        context = _context()
+        return context and context.job_id, ctx.run_id
+
+
+class _Numbering:
+    """Counts what repeats within one run of a flow, so that a replay comes to the same numbers."""
+
+    def __init__(self) -> None:
+        self._counts = WeakKeyDictionary[AsyncFlow, Counter[Hashable]]()
+        self._branches = WeakKeyDictionary[AsyncFlow, str]()
+
+    def of(self, flow: AsyncFlow, what: Hashable) -> int:
+        """1 the first time."""
+        counts = self._counts.setdefault(flow, Counter())
+        counts[what] += 1
+        return counts[what]
+
+    def of_run(self, flow: AsyncFlow, agent: str) -> int:
+        """Only within one branch is the order of runs the same in every replay."""
+        task = asyncio.current_task()
+        branch = f"{id(task)} {task and task.get_name()}"
+        if self._branches.setdefault(flow, branch) != branch:
+            raise UsageError(
+                f"Agent {agent!r} runs in several branches of this flow, which a replay may start in another order. "
+                "Say which run is which: agent.run(…, run_id=str(item.id))."
+            )
+        return self.of(flow, agent)
+
+
+class _Steps(durable.JournalCallableOperationBackend[Retry]):
+    def __init__(
+        self, agent: str, model: str | None, policies: durable.DurableOperationConfig[Retry], numbering: _Numbering
+    ) -> None:
+        super().__init__(agent_name=agent, default_model_id=model, config=policies)
+        self._numbering = numbering
+
+    def execution_attempt(self) -> int:
+        context = _context()
+        return 1 if context is None else context.epoch + context.attempt - 1
+
+    async def execute(
+        self,
+        *,
+        operation_id: durable.DurableOperationId,
+        name: str,
+        body: Callable[[], Awaitable[object]],
+        cache_key: tuple[object, ...],
+        config: Retry,
+    ) -> object:
+        async def step() -> Any:
+            payload: Any = await body()
+            if isinstance(operation_id, durable.ModelRequestId | durable.ModelCompactMessagesId):
+                _count(durable.JSON_CODEC.load(ModelResponse, payload.get("response", payload)))
+            text = json.dumps(payload)
+            return {_ESCAPED: text} if "\\u0000" in text else payload
+
+        if (flow := _flow()) is None:
+            return await body()
+        place = _place(operation_id, cache_key).removeprefix(f"{flow.job_id}:")
+        key = f"{place}/{self._numbering.of(flow, (name, place))}"
+        try:
+            recorded: Any = await flow.step(step, name=name, key=key, retry=config)
+        except StepFailed as failed:
+            if (error := _revived(operation_id, failed)) is None:
+                raise
+            raise error from failed
+        return json.loads(recorded[_ESCAPED]) if recorded.__class__ is dict and _ESCAPED in recorded else recorded
+
+
+def _place(operation: durable.DurableOperationId, inputs: tuple[object, ...]) -> str:
+    """The run, the turn of the model, and the tool call. What these do not tell apart goes by its inputs, too."""
+    runs = [cast("RunContext[Any]", one) for one in inputs if isinstance(one, RunContext)]
+    parts = [part for run in runs for part in (str(run.run_id), str(run.run_step))]
+    details: list[object] = [run.tool_call_id for run in runs if run.tool_call_id]
+    if not runs or isinstance(operation, durable.CapabilityOperationId):
+        details += [one for one in inputs if not isinstance(one, RunContext)]
+    return "/".join([*parts, _digest(details)] if details else parts)
+
+
+def _digest(value: object) -> str:
+    plain = to_jsonable_python(value, bytes_mode="base64", fallback=lambda other: other.__class__.__name__)
+    timeless = json.loads(json.dumps(plain), object_hook=lambda fields: {**fields, "timestamp": None})
+    return blake2b(json.dumps(timeless, sort_keys=True).encode(), digest_size=8).hexdigest()
+
+
+def _revived(operation: durable.DurableOperationId, failed: StepFailed) -> Exception | None:
+    """The error as pydantic-ai's own handlers expect it, such as a fallback to another model. Only class and text were kept."""
+    kind = getattr(exceptions, failed.kind, Exception)
+    if isinstance(operation, durable.ModelRequestId) and issubclass(kind, exceptions.ModelAPIError):
+        plain = next(one for one in kind.__mro__ if one.__init__ is exceptions.ModelAPIError.__init__)
+        return plain(operation.model_name, failed.error)
+    return exceptions.UserError(failed.error) if kind is exceptions.UserError else None
+
+
+def _count(response: ModelResponse) -> None:
+    if (context := _context()) is not None:
+        usage = response.usage
+        context.llm(
+            response.model_name or "unknown",
+            provider=response.provider_name or "",
+            input_tokens=max(usage.input_tokens, usage.cache_read_tokens + usage.cache_write_tokens),
+            output_tokens=usage.output_tokens,
+            cache_read_tokens=usage.cache_read_tokens,
+            cache_write_tokens=usage.cache_write_tokens,
+        )
+
+
+def _policy(given: Retry | int) -> Retry:
+    retry = Retry(given) if isinstance(given, int) else given
+    return replace(retry, give_up_on=(*retry.give_up_on, *_PERMANENT))
+
+
+def _context() -> Context | None:
+    with suppress(UsageError):
+        return current()
+    return None
+
+
+def _flow() -> AsyncFlow | None:
+    """The flow whose own code is running. Within a step there is none."""
+    context = _context()
+    if isinstance(context, Flow):
+        raise UsageError(
+            "A durable agent needs an async flow: write `async def` with AsyncFlow, and await agent.run(…)."
+        )
+    return context if isinstance(context, AsyncFlow) else None

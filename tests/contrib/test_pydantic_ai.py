@@ -1,0 +1,226 @@
+"""Agents of pydantic-ai in real flows: its own conformance suite, and kills at every step."""
+
+import asyncio
+import os
+from collections import Counter
+from decimal import Decimal
+
+import pytest
+
+if not os.environ.get("RELET_TEST_ALL"):
+    pytest.skip("importing pydantic-ai takes seconds; RELET_TEST_ALL=1 runs these", allow_module_level=True)
+
+from pydantic_ai import Agent, DeferredToolRequests, DeferredToolResults, RunContext
+from pydantic_ai.capabilities import ModelFallback
+from pydantic_ai.durable_exec.conformance import DurableEngineSuite, EngineRun
+from pydantic_ai.exceptions import ModelHTTPError
+from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
+from pydantic_ai.models.function import FunctionModel
+from pydantic_ai.models.test import TestModel
+from pydantic_ai.usage import RequestUsage
+
+from relet import App, AsyncFlow, Flow, Snooze, current
+from relet.contrib.pydantic_ai import ReletDurability
+from relet.testing import Harness
+from tests.flows.conftest import *  # noqa: F403  the harness on both engines
+from tests.flows.conftest import one_engine
+from tests.store.beds import Bed
+
+
+class Engine:
+    """Runs an agent in a flow that never ends, so that each further run of it is a recovery."""
+
+    name = "Relet"
+    durability = ReletDurability
+
+    def __init__(self, app: App, t: Harness, bed: Bed) -> None:
+        self.app, self.t, self.bed = app, t, bed
+
+    async def run(self, agent, prompt: str) -> EngineRun:
+        @self.app.task(name="conform")
+        async def conform(flow: AsyncFlow) -> None:
+            try:
+                self.output = (await agent.run(prompt)).output
+            except Exception as error:
+                self.output = error
+            raise Snooze("1d")
+
+        await conform.aenqueue()
+        return await self.recover(EngineRun("", ""))
+
+    async def recover(self, run: EngineRun, *, after: int | None = None) -> EngineRun:
+        if after is not None:
+            self.bed.rows(f"delete from relet.step where seq > {after}")
+        self.output = None
+        while self.output is None:
+            self.t.advance("1d")
+            assert await asyncio.to_thread(self.t.run_until_idle)
+        rows = self.bed.rows("select name, state from relet.step order by seq")
+        done, failed = ([name for name, state in rows if state == wanted] for wanted in ("done", "failed"))
+        return EngineRun("conform", self.output, done, failed=failed)
+
+
+@one_engine
+class TestConformance(DurableEngineSuite):
+    @pytest.fixture
+    def anyio_backend(self) -> str:
+        return "asyncio"
+
+    @pytest.fixture
+    def engine(self, app: App, t: Harness, bed: Bed) -> Engine:
+        return Engine(app, t, bed)
+
+
+def refunder(seen: Counter[str], *, failures: int = 0, approval: bool = False, **options) -> Agent:
+    """Its model asks for two refunds at once, and then reports their results."""
+
+    async def model(messages, info) -> ModelResponse:
+        seen["model"] += 1
+        if len(messages) > 1 and seen["model"] <= 1 + failures:
+            raise ModelHTTPError(503, "m")
+        calls = [ToolCallPart("refund", {"order": order}) for order in (1, 2)]
+        parts = calls if len(messages) == 1 else [TextPart(" ".join(one.content for one in messages[-1].parts))]
+        return ModelResponse(parts, usage=RequestUsage(input_tokens=100, output_tokens=10))
+
+    options.setdefault("capabilities", [ReletDurability()])
+    agent = Agent(FunctionModel(model, model_name="m"), name="support", **options)
+
+    @agent.tool(requires_approval=approval)
+    def refund(ctx: RunContext, order: int) -> str:
+        seen[current().idempotency_key] += 1
+        return f"{ctx.deps or ''}{order}"
+
+    return agent
+
+
+def asking(app: App, agent: Agent):
+    @app.task(name="ask")
+    async def ask(flow: AsyncFlow) -> str:
+        return (await agent.run(f"a prompt that changes: {flow.epoch}")).output
+
+    return ask
+
+
+def tokens(job) -> Decimal:
+    return sum(one.amount for one in job.usage if one.kind == "input_tokens")
+
+
+def test_a_kill_anywhere_repeats_only_the_step_under_way(app: App, t: Harness):
+    seen = Counter[str]()
+
+    def check(job) -> None:
+        if job.state == "succeeded":
+            assert job.result() == "1 2"
+            assert seen.pop("model") <= 3
+            assert len(seen) == 2, "a repeated tool call has the same idempotency key"
+
+    assert t.crash_everywhere(asking(app, refunder(seen)), reset=seen.clear, check=check) > 8
+
+
+def test_an_outage_of_the_model_is_waited_out_and_tokens_count_once(app: App, t: Harness):
+    seen = Counter[str]()
+    job = asking(app, refunder(seen, failures=4)).enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert (job.result(), tokens(job), sorted(seen.values())) == ("1 2", 200, [1, 1, 6])
+    assert job.logs == []
+
+
+@one_engine
+def test_a_dead_agent_goes_on_where_it_was_when_it_is_retried(app: App, t: Harness):
+    seen = Counter[str]()
+    job = asking(app, refunder(seen, failures=1, capabilities=[ReletDurability(model_retry=1)])).enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert (job.state, "503" in job.info().error) == ("dead", True)
+    app.dead.retry(job.id)
+    t.run_until_idle()
+    assert (job.result(), sorted(seen.values())) == ("1 2", [1, 1, 3])
+
+
+@one_engine
+def test_a_failed_model_step_leads_to_the_fallback(app: App, t: Harness):
+    spare = TestModel(custom_output_text="spare")
+    capabilities = [ModelFallback(spare), ReletDurability(model_retry=1, models={"spare": spare})]
+    job = asking(app, refunder(Counter(), failures=9, capabilities=capabilities)).enqueue()
+    t.run_until_idle()
+    assert job.result(0) == "spare"
+
+
+@one_engine
+def test_an_approval_is_awaited_between_two_runs(app: App, t: Harness):
+    agent = refunder(seen := Counter[str](), approval=True, output_type=[str, DeferredToolRequests])
+
+    @app.task(name="ask")
+    async def ask(flow: AsyncFlow) -> str:
+        first = await agent.run("refund")
+        yes = await flow.wait_for("approved", bool)
+        results = DeferredToolResults(approvals={call.tool_call_id: yes for call in first.output.approvals})
+        return (await agent.run(message_history=first.all_messages(), deferred_tool_results=results)).output
+
+    job = ask.enqueue()
+    t.run_until_idle()
+    assert seen == {"model": 1}
+    app.emit("approved", True)
+    t.run_until_idle()
+    assert (job.result(0), seen["model"]) == ("1 2", 2)
+
+
+@one_engine
+def test_runs_side_by_side_need_ids_and_keep_their_own_results(app: App, t: Harness):
+    agent = refunder(seen := Counter[str]())
+
+    @app.task(name="ask")
+    async def ask(flow: AsyncFlow, named: bool) -> list[str]:
+        users = "ab" if flow.epoch == 1 else "ba"
+        runs = await asyncio.gather(*(agent.run("same", deps=one, run_id=one if named else None) for one in users))
+        await flow.sleep("1h")
+        return [run.output for run in runs]
+
+    job = ask.enqueue(True)
+    t.run_until_idle(skip_ahead=True)
+    assert (job.result(0), seen["model"]) == (["b1 b2", "a1 a2"], 4)
+    job = ask.enqueue(False)
+    t.run_until_idle(skip_ahead=True)
+    assert "run_id=" in job.info().error
+
+
+@one_engine
+def test_a_plain_task_counts_tokens_and_a_plain_flow_is_refused(app: App, t: Harness):
+    agent = refunder(Counter())
+
+    @app.task(name="task")
+    async def task() -> None:
+        await agent.run("a")
+
+    @app.task(name="plain", retry=1)
+    def plain(flow: Flow) -> None:
+        asyncio.run(agent.run("a"))
+
+    counted, refused = task.enqueue(), plain.enqueue()
+    t.run_until_idle()
+    assert tokens(counted) == 200
+    assert "AsyncFlow" in refused.info().error
+
+
+def test_a_real_worker_streams_and_replays(shared_url: str):
+    agent = Agent(TestModel(), name="streams", capabilities=[ReletDurability()])
+    calls: list[int] = []
+
+    @agent.tool_plain
+    async def page() -> str:
+        calls.append(1)
+        return "a\0b"
+
+    with App(shared_url) as app:
+
+        @app.task(name="ask")
+        async def ask(flow: AsyncFlow) -> str:
+            async with agent.run_stream("a") as stream:
+                output = await stream.get_output()
+            await flow.sleep(1.5)
+            return output
+
+        with app.worker():
+            job = ask.enqueue()
+            assert "page" in job.result(60)
+        assert calls == [1]
+        assert [one.kind for one in job.usage].count("output_tokens") == 2
