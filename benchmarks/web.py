@@ -32,6 +32,7 @@ PAGES = (
         "/queues/default",
     ),
     *("/dead", "/workers", "/routines", "/limits", "/audit"),
+    *("?range=7d", "/tasks", "/customers", "/bulk", "/costs"),
 )
 """Of the dashboard."""
 ASKED = ("/api/v1/status", "/api/v1/jobs?limit=50", "/admin/workers", "/api/v1/queues", "/livez", "/metrics")

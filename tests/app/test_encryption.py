@@ -13,6 +13,7 @@ from starlette.testclient import TestClient
 from relet import App, Breaker, Context
 from relet.cli import main
 from relet.errors import PayloadError, Refused, SettingsError
+from relet.operations import bulk_actions
 from relet.settings import Settings
 from relet.web.site import make_site
 from tests.support.receiver import Receiver, status
@@ -175,3 +176,35 @@ def test_wrong_keys_open_no_store_and_are_not_repeated(keys: str):
     with pytest.raises(SettingsError) as raised:
         made("sqlite:///:memory:", keys).open()
     assert OLD[:20] not in str(raised.value)
+
+
+@both_engines
+def test_lists_exports_holds_and_bulk_actions_keep_values_from_viewers_and_dumps(
+    app: App, url: str, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(bulk_actions, "AT_ONCE_US", 0)
+    app.tasks["greet"].enqueue(WORD)
+    with client(app, "operator") as web:  # its background steps decrypt as the request did
+        web.post("/api/v1/customers/hold", json={"value": WORD, "field": "args.name"})
+        action = web.post("/api/v1/bulk", json={"verb": "cancel", "text": WORD, "note": WORD}).json()["id"]
+        until(lambda: app.bulk.get(action).state == "done")
+        web.post(f"/api/v1/bulk/{action}/undo")
+        until(lambda: app.bulk.get(action).state == "undone")
+    assert [(job.state, job.args["name"]) for job in app.jobs.list()] == [("ready", WORD), ("cancelled", WORD)]
+    with client(app, "viewer") as web:
+        for path in (
+            "",
+            "/jobs",
+            "/customers",
+            "/bulk",
+            f"/bulk/{action}",
+            "/export/jobs.csv",
+            "/export/customers.csv",
+        ):
+            page = web.get(f"/admin/workers{path}?field=name")
+            assert (page.status_code, WORD in page.text) == (200, False), path
+        assert [
+            len(web.get("/api/v1/jobs", params=query).json()["jobs"])
+            for query in ({"args": f"name={WORD}"}, {"text": WORD})
+        ] == [2, 0]
+    assert [row for row in dump(url) if WORD in row] == []

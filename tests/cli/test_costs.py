@@ -21,7 +21,7 @@ def consume(shop: Shop) -> None:
 
 
 def test_costs_are_listed_by_names_and_times(cli: Cli, shop: Shop) -> None:
-    assert "nothing was consumed" in cli("costs").err
+    assert "no costs yet" in cli("costs").err
     consume(shop)
 
     assert [line.split() for line in cli("costs").out.splitlines()] == [

@@ -120,7 +120,7 @@ def test_an_app_that_is_named_is_looked_at(cli: Cli, shop: Shop, tmp_path: Path)
     )
     found = {one["check"]: one for one in cli("doctor", "--json").json["findings"]}
     assert found["app"]["found"].startswith("tasks:app")
-    assert found["timeouts"]["found"] == "1 task may run for ever: tasks.b"
+    assert found["timeouts"]["found"] == "1 task has no timeout: tasks.b"
     (tmp_path / "relet.toml").write_text('app = "other"')
     ran = cli("doctor", "--json")
     assert ran.status == 6
@@ -237,7 +237,7 @@ def test_webhooks_that_nobody_sends_to_or_that_are_disabled_are_told_of(shop: Sh
     for name in ("alerts", "gone"):
         shop.store.put_webhook(webhook_of(name, "https://example.com/hook", ["job.dead"]), secret_of(bytes(24)), "ann")
     shop.store.disable_webhook("gone", "relet", "its receiver answered 410")
-    disabled = ("warning", "webhook gone hears of nothing: it is disabled, its receiver answered 410")
+    disabled = ("warning", "webhook gone is disabled: its receiver answered 410")
     assert told() == [disabled, ("bad", "no worker sends messages to 1 webhook")]
     shop.open_session("other/webhooks", queues=("webhooks",))
     assert told() == [disabled]

@@ -35,7 +35,7 @@ def test_what_is_not_healthy_says_why_by_its_exit_status_too(cli: Cli, shop: Sho
     ran(shop, 1, 9)
     found = cli("health")
     assert found.status == 6
-    assert "not healthy: 1 of its queues and workers is not healthy" in found.out
+    assert "not healthy: 1 queue has a problem" in found.out
     assert "9 of 10 runs have failed in 5m" in found.out
     assert cli("health", "--json").json["healthy"] is False
 

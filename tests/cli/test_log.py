@@ -104,7 +104,7 @@ def test_what_overlap_asks_for_is_no_warning(logger: logging.Logger) -> None:
     facts = {"schedule": "tick", "count": 3, "reason": "the run before it had not ended"}
     (line,) = written(logger, "pretty", ("schedule.passed", facts))
     assert "INFO" in line
-    assert "schedule tick was due and is passed over: the run before it had not ended" in line
+    assert "schedule tick was due and is skipped: the run before it had not ended" in line
 
 
 def test_a_fact_that_is_missing_does_not_stop_whoever_logs(logger: logging.Logger) -> None:

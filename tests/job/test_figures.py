@@ -1,5 +1,7 @@
 """What is counted of runs."""
 
+from collections.abc import Sequence
+
 import pytest
 
 from relet.clock import MS, SECOND
@@ -51,6 +53,37 @@ def test_what_took_longer_than_all_bounds_counts_as_the_last() -> None:
     assert times(BOUNDS_US[-1] * 5).quantile(0.5) == BOUNDS_US[-1]
 
 
+@pytest.mark.parametrize(
+    "seconds",
+    [
+        range(300, 600),
+        range(571),
+        range(140),
+        [540] * 100,
+        [40],
+        range(3_600, 7_200, 10),
+        [*range(310, 409), 1_700],
+        [*range(300, 600), 1_900],
+    ],
+    ids=[
+        "5 to 10 min",
+        "a backlog",
+        "a short one",
+        "all alike",
+        "one",
+        "hours",
+        "an outlier",
+        "one in the next bucket",
+    ],
+)
+def test_with_the_longest_time_a_quantile_is_close_and_never_above_it(seconds: Sequence[int]) -> None:
+    counted = times(*(one * SECOND for one in seconds))
+    found = Times(counted.total_us, counted.buckets, max(seconds) * SECOND)
+    for part in (0.5, 0.95):
+        assert found.quantile(part) == pytest.approx(seconds[int(part * len(seconds))] * SECOND, rel=0.1)
+    assert (found.quantile(1) or 0) <= found.max_us
+
+
 def test_of_nothing_there_is_no_quantile() -> None:
     assert times().quantile(0.95) is None
     assert times().mean_us is None
@@ -67,6 +100,6 @@ def test_dead_and_failed_runs_are_errors_and_snoozed_ones_are_not() -> None:
 
 def test_figures_are_added_number_by_number() -> None:
     rows = [[n] * len(COLUMNS) for n in (1, 2)]
-    assert Figure.sum(rows).counts == (3,) * len(COLUMNS)
+    assert Figure.sum(rows).counts == (3,) * (len(COLUMNS) - 2) + (2, 2), "but for the longest times"
     assert Figure.sum([]) == Figure()
     assert COLUMNS[RUN_US] == "run_us"

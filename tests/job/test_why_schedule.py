@@ -129,8 +129,8 @@ def test_what_it_depends_on_is_named_with_its_state() -> None:
 @pytest.mark.parametrize(
     ("overlap", "said"),
     [
-        ("skip", "; due times that come before it ends are passed over (overlap: skip)"),
-        ("queue", "; one due time waits behind it, further ones are passed over (overlap: queue)"),
+        ("skip", "; due times that come before it ends are skipped (overlap: skip)"),
+        ("queue", "; one due time waits behind it, further ones are skipped (overlap: queue)"),
         ("allow", ""),
     ],
 )
@@ -156,7 +156,7 @@ def test_a_continuous_one_runs_and_does_not_fail_to_end() -> None:
 def test_its_queue_may_be_closed_paused_or_full() -> None:
     closed = replace(IDLE, queue_closed=Closed(NOW - MINUTE, "bob", "moving"))
     assert explain_schedule(closed)[0] == (
-        "Queue data was closed by bob 1m ago (moving): due times are passed over until it is open. "
+        "Queue data was closed by bob 1m ago (moving): due times are skipped until it is open. "
         "Open it: relet queues resume data"
     )
     paused = replace(IDLE, queue_paused=HOLD)
@@ -173,7 +173,7 @@ def test_a_zone_that_is_not_known_here_is_named() -> None:
 def test_a_due_time_that_was_passed_over_is_told() -> None:
     passed = LastFiring(NOW - MINUTE, None, "its queue was closed", None)
     assert explain_schedule(replace(IDLE, last=passed))[-1] == (
-        "Its last due time, 2023-11-14 22:12:20 UTC, was passed over: its queue was closed. "
+        "Its last due time, 2023-11-14 22:12:20 UTC, was skipped: its queue was closed. "
         "See what became of the others: relet routines history fetch"
     )
     assert explain_schedule(replace(IDLE, last=passed._replace(job_id=ID.bytes))) == [NEXT]

@@ -375,3 +375,10 @@ def test_a_flow_waits_for_a_remote_job_and_cannot_be_one(site: Site):
         site.done(session, site.take(session, wait=30)[0], result="small")
         until(lambda: site.advance(1) or job.state == "succeeded", pause=0.25)
     assert job.result(1) == "small"
+
+
+def test_a_job_of_a_paused_customer_is_not_delivered(site: Site):
+    site.app.customers.hold("a.png", field="args.path")
+    held, free = site.resize.enqueue("a.png"), site.resize.enqueue("b.png")
+    assert len(site.take(site.open())) == 1
+    assert (held.info().state, free.info().state) == ("scheduled", "running")

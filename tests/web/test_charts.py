@@ -1,16 +1,16 @@
 """Charts as paths of an SVG."""
 
-from relet.web.pages.charts import Box, between, spark
+from relet.web.pages.bars import Series, chart
+from relet.web.pages.charts import Box, nice, spark
 
 BOX = Box(0, 0, 20, 10)
 
 
-def test_a_line_is_drawn_only_where_there_is_something_of_it():
-    nothing = between([4, 4, 4], [4, 4, 4], BOX, 4)
-    assert nothing.line == ""
-    some = between([0, 4, 4], [0, 2, 4], BOX, 4)
-    assert some.line == "M0.0 10.0 L10.0 0.0 M10.0 0.0 L20.0 0.0"
-    assert some.area == "M0.0 10.0 L10.0 0.0 L20.0 0.0 L20.0 0.0 L10.0 5.0 L0.0 10.0 Z"
+def test_columns_are_stacked_from_the_ground_and_empty_steps_are_left_out():
+    series = [Series("dead", "dead", [0, 1]), Series("good", "succeeded", [0, 3])]
+    (column,) = chart("Runs", range(0, 120_000_000, 60_000_000), series, nice, str).columns
+    assert (column.x, column.at, column.until) == (50, "1970-01-01T00:01:00Z", "1970-01-01T00:02:00Z")
+    assert (column.parts, column.values) == ([("dead", 139.5, 36.5), ("succeeded", 30, 109.5)], ["1", "3"])
 
 
 def test_a_spark_is_drawn_all_along():

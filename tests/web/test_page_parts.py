@@ -11,7 +11,10 @@ from relet.web.pages.charts import SPARK, nice, spark
 WORD = st.text("abcxyz019_-.@", min_size=1, max_size=12)
 
 
-@given(st.dictionaries(st.sampled_from(FIELDS), WORD | st.just("two words")), st.lists(WORD, max_size=3))
+@given(
+    st.dictionaries(st.sampled_from(FIELDS), WORD | st.sampled_from(["two words", 'a "b" c', '"', "a\tb"])),
+    st.lists(WORD, max_size=3),
+)
 def test_what_is_asked_is_read_as_it_is_written(fields: dict[str, str], text: list[str]):
     asked = Asked(fields, " ".join(text))
     assert Asked.read(str(asked)) == asked

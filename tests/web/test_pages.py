@@ -30,7 +30,7 @@ from tests.web.conftest import ROOT
 pytestmark = pytest.mark.by_turns(2)
 
 BASE, API = "/admin/workers", "/api/v1"
-ELSEWHERE = ("routine", "limit", "delivery", "batch")
+ELSEWHERE = ("routine", "limit", "delivery", "batch", "worker", "action")
 """Pages of what workers write down; the page of a schedule is the same as that of a routine."""
 BROWSER = {"sec-fetch-site": "same-origin", "origin": ROOT}
 Token = Callable[..., Made]
@@ -216,10 +216,10 @@ def test_a_form_does_what_the_endpoint_does_and_is_written_down(open_site: TestC
     page = do(open_site, "queues.pause", f"{BASE}/queues/email", name="email", reason="a storm")
     assert page.url.path == f"{BASE}/queues/email"
     assert "a storm" in page.text
-    assert "Done: pause email." in page.text
+    assert "Queue email paused." in page.text
     assert app.queues["email"].status().paused_at is not None
     assert audits(app) == ["queues.pause"]
-    assert "Done: pause" not in open_site.get(f"{BASE}/queues/email").text
+    assert "Queue email paused." not in open_site.get(f"{BASE}/queues/email").text
 
 
 def test_what_was_done_is_seen_at_once_by_another_process_of_the_site(open_site: TestClient, app: App):
@@ -284,7 +284,7 @@ def test_many_are_asked_back_with_their_number_and_done_when_sure(open_site: Tes
     assert app.dead.get(dead) is not None
     assert "dead.retry-matching" not in audits(app)
     done = do(open_site, "dead.retry-matching", f"{BASE}/dead", queue="email", sure="yes", note_for_audit="fixed")
-    assert "Done: retry, 1 job." in done.text
+    assert "1 job retried." in done.text
     assert app.job(dead).info().state == "ready"
     with app.shared.use() as store:
         row = store.audits()[0]
@@ -314,7 +314,7 @@ def test_selected_jobs_are_changed_and_no_others(open_site: TestClient, app: App
 def test_jobs_that_have_ended_are_run_again_together(open_site: TestClient, app: App, dead: str):
     done = app.jobs.list(state="succeeded")[0]
     page = do(open_site, "jobs.run-again-matching", ids=[str(done.id), dead], sure="yes")
-    assert "Done: run, 2 jobs." in page.text
+    assert "2 jobs enqueued again." in page.text
     assert [job.args for job in app.jobs.list(state="ready")] == [app.dead.get(dead).args, done.args]
     assert "Run 1 job" in do(open_site, "jobs.run-again-matching", state="succeeded").text
 
@@ -336,7 +336,7 @@ def test_a_job_shows_its_trace_and_what_webhooks_were_told(open_site: TestClient
         store.tell_news(Ids().jobs, 10)
     page = open_site.get(f"{BASE}/jobs/{UUID(bytes=job.id)}").text
     assert f'title="{trace}"' in page
-    assert "what was told of it" in page
+    assert "<h2>Webhooks" in page
     assert "job.succeeded" in page
 
 
@@ -352,7 +352,7 @@ def test_a_form_for_selected_jobs_that_selects_none_does_nothing(open_site: Test
 def test_all_jobs_are_meant_if_a_page_without_a_query_says_so(open_site: TestClient, app: App):
     app.enqueue_by_name("mail.send", {"to": "ann"})
     app.enqueue_by_name("mail.send", {"to": "bob"})
-    field = re.search(r'name="(matching:[^"]+)" value="([^"]+)"', open_site.get(f"{BASE}/jobs").text)
+    field = re.search(r'name="(matching:all)" value="([^"]+)"', open_site.get(f"{BASE}/jobs").text)
     assert field is not None
     ticked = {field[1]: field[2], "chosen": "yes", "everything": "yes"}
     assert "Cancel 2 jobs" in do(open_site, "jobs.cancel-matching", **ticked).text
@@ -382,12 +382,12 @@ def test_causes_are_retried_as_one(open_site: TestClient, app: App):
 
 def test_a_muted_cause_is_on_a_page_of_its_own(open_site: TestClient, app: App, dead: str):
     (key,) = re.findall(r'name="causes" value="([^"]+)"', open_site.get(f"{BASE}/dead").text)
-    assert "Done: mute, 1 cause; 1 dead letter resolved." in do(open_site, "dead.mute", causes=[key], note="known").text
+    assert "1 cause muted; 1 dead letter resolved." in do(open_site, "dead.mute", causes=[key], note="known").text
     assert 'name="causes"' not in open_site.get(f"{BASE}/dead").text
     page = open_site.get(f"{BASE}/dead/muted").text
     assert "no mailbox bad" in page
     assert "known" in page
-    assert "Done: unmute, 1 cause." in do(open_site, "dead.unmute", causes=[key]).text
+    assert "1 cause unmuted." in do(open_site, "dead.unmute", causes=[key]).text
     assert "No cause is muted" in open_site.get(f"{BASE}/dead/muted").text
 
 

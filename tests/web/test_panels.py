@@ -36,7 +36,7 @@ def test_a_panel_whose_query_fails_says_so_and_the_others_stand(at_file: App, tm
     connection.close()
     page = overview_of(at_file)
     assert page.count(SORRY) == 3  # health, key figures and charts are made of what was counted by minutes
-    assert "No job runs at this moment." in page
+    assert "No job is running." in page
     assert 'href="/admin/workers/queues/email"' in page
 
 
@@ -46,4 +46,4 @@ def test_what_takes_the_store_too_long_is_cut_off_alone(at_file: App, monkeypatc
     monkeypatch.setattr(pages, "PANEL_US", 0)
     page = overview_of(at_file)
     assert "The store took longer than 0 s for it" in page
-    assert "No job runs at this moment." in page
+    assert "No job is running." in page

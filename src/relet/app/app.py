@@ -22,6 +22,7 @@ from relet.app.limits import SharedLimits
 from relet.app.lines import OrderLines
 from relet.app.mocks import answered_by
 from relet.app.on_dead import DeadHooks, H
+from relet.app.operated import Operated
 from relet.app.options import TaskOptions, check_names
 from relet.app.other_queues import AppAdvice
 from relet.app.queues import Queue, Queues
@@ -64,7 +65,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class App(Emits, DeclaresModules, AppAdvice):
+class App(Emits, DeclaresModules, AppAdvice, Operated):
     """Tasks, and the store where their jobs are kept.
 
         app = App("sqlite:///jobs.db")                 # or postgresql://…, sqlite+stdlib:///…

@@ -130,6 +130,10 @@ class Dead:
         NotFound."""
         return do(self._app, causes.mute, by, causes=[cause], note=note).jobs
 
+    def note(self, cause: str, note: str, *, by: str = "") -> None:
+        """Write the note of a cause, which is shown with it, also when it comes back. Raises NotFound."""
+        do(self._app, causes.note, by, cause=cause, note=note)
+
     def unmute(self, cause: str, *, by: str = "") -> bool:
         """Let later ones wait for somebody again; what was resolved stays so. False: it was not muted."""
         return bool(changed(self._app, causes.unmute, by, causes=[cause]))

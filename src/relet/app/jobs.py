@@ -22,6 +22,7 @@ from relet.operations.bulk import Changes
 from relet.operations.operation import Operation
 from relet.operations.python import changed, do, each, listed
 from relet.records.jobs import Change, JobInfo
+from relet.records.shown import compact
 
 T = TypeVar("T")
 
@@ -41,6 +42,20 @@ class JobQuery(TypedDict, total=False):
     until: datetime | Duration
     stuck: Duration
     """Running for longer than this, or held by a worker that is gone."""
+    tenant: str
+    customer: str
+    """Its tenant, or else an argument such as `customer` or `account_id`."""
+    args: Mapping[str, object]
+    """Values of arguments by their path: `{"user.id": 42}`."""
+    text: str
+    error: str
+    causes: Sequence[str]
+    resolved: bool
+    ended_since: datetime | Duration
+    ended_until: datetime | Duration
+    slower: Duration
+    waited: Duration
+    failed: bool
 
 
 class Jobs:
@@ -64,7 +79,7 @@ class Jobs:
         return self._found(query)
 
     def _found(self, query: JobQuery, before: UUID | None = None, limit: int | None = None) -> Iterator[JobInfo]:
-        return listed(self._app, jobs.ls, lambda page: page.jobs, before, limit, **_said(query))
+        return listed(self._app, jobs.ls, lambda page: page.jobs, before, limit, **conditions(query))
 
     def counts(self) -> dict[State, int]:
         """Jobs per state. Counting stops at 100,000: that figure means "or more"."""
@@ -93,7 +108,7 @@ class Jobs:
         named, reason = _chosen(which, reason, query, everything=all)
         how = {"reason": storable(reason), "grace": grace}
         if named is None:
-            found = do(self._app, jobs.cancel_many, by, **_said(query), **how, all=all, dry_run=dry_run)
+            found = do(self._app, jobs.cancel_many, by, **conditions(query), **how, all=all, dry_run=dry_run)
             return found.matched if dry_run else found.done
         live = self._live(named)
         if dry_run:
@@ -131,7 +146,7 @@ class Jobs:
 
     def _many(self, act: Operation[Changes], by: str, query: JobQuery, dry_run: bool, **given: Any) -> int:
         refuse_slips("app.jobs", query)
-        found = do(self._app, act, by, **_said(query), **given, dry_run=dry_run)
+        found = do(self._app, act, by, **conditions(query), **given, dry_run=dry_run)
         return found.matched if dry_run else found.done
 
     def _live(self, ids: Sequence[UUID]) -> Sequence[str]:
@@ -225,11 +240,13 @@ def _is_id(text: str) -> bool:
         return False
 
 
-def _said(query: JobQuery) -> dict[str, Any]:
+def conditions(query: JobQuery) -> dict[str, Any]:
     """As operations take it."""
     check_names("app.jobs", JobQuery, query)
     said: dict[str, Any] = {**query}
     state = said.get("state")
+    if (args := query.get("args")) is not None:
+        said["args"] = [f"{path}={compact(value)}" for path, value in args.items()]
     return said | {"task": task_name_of(query.get("task")), "state": None if state is None else _state(state)}
 
 

@@ -35,7 +35,7 @@ def run(args: Namespace, out: Output) -> int:
     names = {name: getattr(args, name) for name in ("task", "queue", "model", "tenant")}
     with host(args, out) as at:
         found = at.do(costs.add_up, by=by, since=args.since, until=args.until, **names).costs
-    out.records("costs", found, _columns(by), "nothing was consumed, as far as jobs have said")
+    out.records("costs", found, _columns(by), "no costs yet: record them with ctx.cost(), ctx.llm() or ctx.usage()")
     return Exit.OK
 
 

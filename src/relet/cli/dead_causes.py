@@ -27,7 +27,10 @@ def configure(verbs: Verbs) -> None:
     unmute = verbs.add("unmute", "let later ones wait for somebody again").runs(run_unmute)
     for verb in (mute, unmute):
         verb.add_argument("causes", nargs="+", metavar="CAUSE", help="its name in `relet dead causes`")
-    for verb in (causes, muted, mute, unmute):
+    note = verbs.add("note", "write the note of a cause; it is still there when the cause comes back").runs(run_note)
+    note.add_argument("cause", metavar="CAUSE", help="its name in `relet dead causes`")
+    note.add_argument("note", help='the text; "" removes it')
+    for verb in (causes, muted, mute, unmute, note):
         add_store_flags(verb)
         add_output_flags(verb)
 
@@ -43,8 +46,17 @@ def run_causes(args: Namespace, out: Output) -> int:
         Column("last", lambda cause: ago(cause.last_at, now), right=True),
         Column("task", lambda cause: cause.task, flexible=True),
         Column("error", lambda cause: cause.line, flexible=True),
+        Column("came back", lambda cause: ago(cause.returned_at, now), right=True, spare=True),
+        Column("note", lambda cause: cause.note, flexible=True, spare=True),
     ]
-    out.records("causes", found, columns, "no dead letter waits for somebody")
+    out.records("causes", found, columns, "nothing to review")
+    return Exit.OK
+
+
+def run_note(args: Namespace, out: Output) -> int:
+    with host(args, out) as at:
+        found = at.do(causes.note, cause=args.cause, note=args.note)
+    out.record(found, lambda: [f"note of cause {found.cause} {'saved' if found.note else 'removed'}"])
     return Exit.OK
 
 

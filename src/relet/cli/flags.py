@@ -9,7 +9,10 @@ from typing import Any
 from relet.cli.parser import Arguments, Parser, add_change_flags, add_output_flags, add_store_flags
 from relet.job.state import State
 
-JOB_FILTERS = ("state", "task", "queue", "worker", "since", "until", "stuck")
+JOB_FILTERS = (
+    *("state", "task", "queue", "worker", "since", "until", "stuck", "tenant", "customer", "args", "text", "causes"),
+    *("error", "resolved", "ended_since", "ended_until", "slower", "waited", "failed"),
+)
 """The flags that choose jobs. They are named like the fields that operations take."""
 
 DEAD_FILTERS = ("task", "queue", "reason", "error", "since", "until")
@@ -31,6 +34,18 @@ def add_job_filter(group: Arguments) -> None:
         metavar="FOR",
         help="only jobs that have run for longer than FOR (10m), or whose worker is gone",
     )
+    group.add_argument("--tenant", help="only jobs of this tenant")
+    group.add_argument("--customer", help="only jobs of this tenant, or with it in an argument such as customer")
+    group.add_argument("--arg", dest="args", action="append", metavar="PATH=VALUE", help="only jobs with this argument")
+    group.add_argument("--text", help="only jobs with this text in their task, arguments or errors")
+    group.add_argument("--cause", dest="causes", action="append", metavar="CAUSE", help="only dead jobs of this cause")
+    group.add_argument("--error", metavar="TEXT", help="only jobs with this text in their last error")
+    group.add_argument("--resolved", action="store_true", help="only dead jobs that are resolved")
+    group.add_argument("--ended-since", metavar="WHEN", help="only jobs that ended since then")
+    group.add_argument("--ended-until", metavar="WHEN", help="only jobs that ended before then")
+    group.add_argument("--slower", metavar="DURATION", help="only jobs whose last attempt took at least so long")
+    group.add_argument("--waited", metavar="DURATION", help="only jobs that started at least so long after the enqueue")
+    group.add_argument("--failed", action="store_true", help="only jobs that are dead or have a failed attempt")
 
 
 def add_dead_filter(group: Arguments) -> None:

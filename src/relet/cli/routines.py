@@ -170,7 +170,7 @@ def _facts(one: RoutineStatus, now: int) -> list[tuple[str, object]]:
 
 
 def _became(firing: FiringInfo) -> str:
-    return firing.outcome or "has not ended" if firing.job_id else "passed over"
+    return firing.outcome or "has not ended" if firing.job_id else "skipped"
 
 
 def _line(firing: FiringInfo) -> str:

@@ -66,4 +66,8 @@ def check_timeouts(tasks: Mapping[str, Any]) -> Findings:
     endless = sorted(name for name, task in tasks.items() if task.spec.timeout_us is None)
     if endless:
         names = ", ".join(endless[:NAMED]) + (f" and {len(endless) - NAMED} more" if len(endless) > NAMED else "")
-        yield note("timeouts", f"{plural(len(endless), 'task')} may run for ever: {names}", '@app.task(timeout="5m")')
+        yield note(
+            "timeouts",
+            f"{plural(len(endless), 'task has', 'tasks have')} no timeout: {names}",
+            '@app.task(timeout="5m")',
+        )

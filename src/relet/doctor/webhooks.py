@@ -28,11 +28,11 @@ def check_webhooks(patient: Patient) -> Findings:
 
 
 def _disabled(row: WebhookRow) -> Finding:
-    said = f"webhook {row.definition.name} hears of nothing: it is disabled, {row.disable_reason}"
-    return warning("webhooks", said, f"mend the receiver; then relet webhooks enable {quote(row.definition.name)}")
+    said = f"webhook {row.definition.name} is disabled: {row.disable_reason}"
+    return warning("webhooks", said, f"fix the receiver; then relet webhooks enable {quote(row.definition.name)}")
 
 
 def _failing(row: WebhookRow, now: int) -> Finding:
     since = format_us(now - (row.failing_since or now))
-    said = f"webhook {row.definition.name} has not answered well for {since}: {row.error}"
+    said = f"webhook {row.definition.name} has been failing for {since}: {row.error}"
     return warning("webhooks", said, f"relet webhooks deliveries {quote(row.definition.name)}")

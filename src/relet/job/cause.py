@@ -58,6 +58,27 @@ class Cause(msgspec.Struct):
     """All of them, newest first."""
 
 
+class CauseHistory(msgspec.Struct, frozen=True):
+    """What is remembered of a cause, also when its dead letters are gone."""
+
+    key: str
+    first_at: int
+    last_at: int
+    returned_at: int | None = None
+    """When it last came back."""
+    note: str = ""
+    noted_by: str = ""
+
+
+def continued(known: CauseHistory | None, cause: Cause, *, complete: bool) -> CauseHistory:
+    """The history with the unresolved failures of now. A cause has come back if none of the failures that were seen before is
+    among them, which can be told only if they are `complete`."""
+    if known is None:
+        return CauseHistory(cause.key, cause.first_at, cause.last_at)
+    returned_at = cause.first_at if complete and cause.first_at > known.last_at else known.returned_at
+    return msgspec.structs.replace(known, last_at=max(known.last_at, cause.last_at), returned_at=returned_at)
+
+
 def grouped(failures: Iterable[tuple[bytes, str, str, int]]) -> list[Cause]:
     """(job, task, error, when), the newest first, by cause; those with the most jobs first."""
     found: dict[str, Cause] = {}

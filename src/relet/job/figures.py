@@ -8,6 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
+from itertools import pairwise
 
 import msgspec
 
@@ -58,10 +59,13 @@ COLUMNS = (
     *(f"wait_{n}" for n in range(BUCKETS)),
     *(f"run_{n}" for n in range(BUCKETS)),
     "excused",
+    *("wait_max_us", "run_max_us"),
 )
 """What each number is, in order; the columns of the table."""
-EXCUSES = len(COLUMNS) - 1
+EXCUSES = COLUMNS.index("excused")
 """Place of those errors that are excused."""
+WAIT_MAX, RUN_MAX = EXCUSES + 1, EXCUSES + 2
+"""Places of the longest times. They come last, and are the only numbers that are not added."""
 
 _PLACES = {came: place for place, came in enumerate(Came)}
 _TO = {
@@ -92,6 +96,8 @@ class Times(msgspec.Struct, frozen=True):
 
     total_us: int
     buckets: tuple[int, ...]
+    max_us: int = 0
+    """The longest of them. 0, or too little, where workers of an older version have counted."""
 
     @property
     def count(self) -> int:
@@ -104,15 +110,31 @@ class Times(msgspec.Struct, frozen=True):
         return self.total_us // self.count if self.count else None
 
     def quantile(self, q: float) -> int | None:
-        """So long at most took this part of them, 0.95 for 95 %: as if those of a bucket lay evenly in it. None: there were none.
+        """An estimate of the time within which this part of them ended, 0.95 for p95. None: there were none.
 
-        What took longer than the last bound counts as if it had taken so long."""
-        rank, before, low = q * self.count, 0, 0
-        for found, high in zip(self.buckets, BOUNDS_US, strict=False):
+        It lies in the right bucket, and is never more than the longest time that was seen."""
+        rank, before = q * self.count, 0
+        for place, found in enumerate(self.buckets):
             if found and before + found >= rank:
+                low, high = self._extent(place)
                 return round(low + (high - low) * max(0.0, rank - before) / found)
-            before, low = before + found, high
-        return low if self.count else None
+            before += found
+        return None
+
+    def _extent(self, place: int) -> tuple[float, float]:
+        """Between which times those of a bucket are taken to lie evenly. No bucket reaches beyond the longest time, and the
+        one that leaves the most doubt about the sum is centred on the mean that the others leave for it."""
+        edges = (0, *BOUNDS_US, max(BOUNDS_US[-1], self.max_us))
+        if not self.max_us or any(self.buckets[bucket(self.max_us) + 1 :]):
+            return edges[place], edges[place + 1]
+        spans = [(n, low, min(high, self.max_us)) for n, (low, high) in zip(self.buckets, pairwise(edges), strict=True)]
+        found, low, high = spans.pop(place)
+        if any(n * (end - start) > found * (high - low) for n, start, end in spans):
+            return low, high
+        others = sum(n * (start + end) / 2 for n, start, end in spans)
+        mean = min(high, max(low, (self.total_us - others) / found))
+        reach = min(mean - low, high - mean)
+        return mean - reach, mean + reach
 
 
 class Figure(msgspec.Struct, frozen=True):
@@ -147,15 +169,15 @@ class Figure(msgspec.Struct, frozen=True):
     @property
     def wait(self) -> Times:
         """How long their jobs were ready before they were claimed."""
-        return Times(self.counts[WAIT_US], self.counts[WAIT:RUN])
+        return Times(self.counts[WAIT_US], self.counts[WAIT:RUN], self.counts[WAIT_MAX])
 
     @property
     def run(self) -> Times:
         """How long they took."""
-        return Times(self.counts[RUN_US], self.counts[RUN:EXCUSES])
+        return Times(self.counts[RUN_US], self.counts[RUN:EXCUSES], self.counts[RUN_MAX])
 
     @classmethod
     def sum(cls, rows: Iterable[Sequence[int]]) -> Figure:
         """All of these together."""
-        added = tuple(map(sum, zip(*rows, strict=True)))
-        return cls(added) if added else cls()
+        columns = list(zip(*rows, strict=True))
+        return cls((*map(sum, columns[:WAIT_MAX]), *map(max, columns[WAIT_MAX:]))) if columns else cls()

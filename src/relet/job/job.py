@@ -107,6 +107,8 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     """The limits that it must pass before it is ready: name, key, and the units that it weighs there."""
     fair: str | None = None
     """The tenant whose share of its queue it takes."""
+    admitted: tuple[str, ...] = ()
+    """The tickets of the throttles that have let it pass: see `relet.job.customer`."""
     trace: str | None = None
     """What whoever enqueued it has left for the tracing of its runs."""
     notify: str | None = None

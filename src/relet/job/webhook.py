@@ -35,6 +35,8 @@ EVENTS: Mapping[str, str] = {
     "job.dead": "A job is in the dead letters.",
     "job.cancelled": "A job was cancelled, or skipped because of what it came after.",
     "job.recovered": "A job was taken back from a worker that had died.",
+    "cause.new": "A job is dead from a cause that was not seen before.",
+    "cause.returned": "A job is dead from a cause that had been resolved.",
     "queue.paused": "A queue was paused.",
     "queue.resumed": "A pause of a queue has ended.",
     "schedule.disabled": "A schedule or routine was disabled, by a person or by its failures.",

@@ -42,7 +42,7 @@ def need_a_choice(given: Input, query: type[Input]) -> None:
         raise UsageError(
             f"{empty[0]} is empty, so nothing was done: it would mean all of them. Leave it out, or say which."
         )
-    said = [name for name in (*conditions, "all") if getattr(given, name) not in (None, False, "any")]
+    said = [name for name in (*conditions, "all") if getattr(given, name) not in (None, False, "any", [])]
     ids = getattr(given, "ids", None)
     if ids is not None and said not in ([], ["resolved"]):
         raise UsageError(

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Annotated
 
 import msgspec
 
+from relet.clock import HOUR
 from relet.errors import NotFound
-from relet.job.cause import grouped
+from relet.job.cause import Cause, continued, grouped
+from relet.operations.matching import shows
 from relet.operations.operation import Call, Input, Name, Note, act, query
 from relet.records.dead import CauseInfo, MutedCause
 from relet.records.record import Record
+from relet.records.shown import Said
+from relet.records.words import when
 
 MOST_FAILURES = 10_000
 
@@ -20,6 +25,10 @@ class ListCauses(Input):
 
     task: Name | None = None
     queue: Name | None = None
+    error: Name | None = None
+    """Part of the beginning of the error; not case-sensitive."""
+    since: str | float | None = None
+    """Dead then or later: a time, or how long ago."""
     limit: Annotated[int, msgspec.Meta(ge=1, le=MOST_FAILURES)] = 200
     """How many causes are listed."""
 
@@ -66,9 +75,45 @@ class MuteOut(Record, frozen=True):
 def ls(call: Call, given: ListCauses) -> CauseList:
     """List why jobs are dead: the newest 10,000 dead letters that are not resolved, by task and first line of the error."""
     failures = call.store.insights.failures(given.task or "", given.queue or "", MOST_FAILURES)
-    causes = grouped(failures)
-    shown = [CauseInfo.of(cause) for cause in causes[: given.limit]]
-    return CauseList(shown, len(causes), len(failures), len(failures) < MOST_FAILURES)
+    now, whole = call.store.now(), len(failures) < MOST_FAILURES
+    since = when(given.since, now, name="since") or 0
+    wanted = [one for one in failures if one[3] >= since and (given.error is None or shows(one[2], given.error))]
+    causes = grouped(wanted)
+    known = call.store.insights.cause_histories([cause.key for cause in causes[: given.limit]])
+    complete = whole and not given.queue and len(wanted) == len(failures)
+    hours_ago = {job_id: max(0, now - at) // HOUR for job_id, _, _, at in wanted}
+
+    def record(cause: Cause) -> CauseInfo:
+        counts = Counter(map(hours_ago.__getitem__, cause.jobs))
+        found = CauseInfo.of(cause, continued(known.get(cause.key), cause, complete=complete))
+        return msgspec.structs.replace(found, trend=tuple(counts[hour] for hour in reversed(range(24))))
+
+    return CauseList(list(map(record, causes[: given.limit])), len(causes), len(wanted), whole)
+
+
+class NoteCause(Input):
+    """A note for a cause."""
+
+    cause: Name
+    note: Annotated[str, msgspec.Meta(max_length=2_000)] = ""
+    """Empty: the note is removed."""
+
+
+class CauseNote(Record, frozen=True):
+    """The note that a cause has now."""
+
+    cause: str
+    note: Said
+
+
+@act("dead.note", "/dead/causes/{cause}/note")
+def note(call: Call, given: NoteCause) -> CauseNote:
+    """Write the note of a cause. It stays when its dead letters are gone, for the day that the cause comes back."""
+    call.store.track_causes()
+    if not call.store.note_cause(given.cause, given.note, call.by):
+        raise NotFound(f"There is no cause {given.cause!r}. Nothing was changed.")
+    call.trace.done = 1
+    return CauseNote(given.cause, given.note)
 
 
 @query("dead.muted", "/dead/muted")

@@ -8,34 +8,19 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from relet.errors import NotFound
-from relet.job.duration import to_us
 from relet.job.ids import as_uuid, id_text
 from relet.job.moment import from_at_or_none
 from relet.job.state import State
 from relet.job.steps import UNDO_SUFFIX
 from relet.operations import bulk
 from relet.operations.bulk import Changes
-from relet.operations.operation import Call, Id, Ids, Input, Name
+from relet.operations.matching import JobQuery, Matcher, matcher_of
+from relet.operations.operation import Call, Id, Ids, Input
 from relet.records.jobs import Change
-from relet.records.words import when
-from relet.store.port.rows import JobFilter, JobRow
+from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
 PAGE = 500
-
-
-class JobQuery(Input):
-    """Which jobs: all given conditions hold."""
-
-    state: State | None = None
-    task: Name | None = None
-    queue: Name | None = None
-    worker: Name | None = None
-    since: str | float | None = None
-    """Enqueued then or later: a duration before now ("2h"), or an ISO 8601 time."""
-    until: str | float | None = None
-    stuck: str | float | None = None
-    """Running for longer than this, or held by a worker that is gone."""
 
 
 class OneJob(Input):
@@ -146,17 +131,18 @@ def chosen(call: Call, given: ManyJobs, fitting: Fitting) -> Iterator[Found]:
     """Those that are named, or all that match. Raises UsageError if nothing is asked for."""
     bulk.need_a_choice(given, JobQuery)
     if given.ids is None:
-        return _walk(call, filter_of(call.store, given), fitting.states)
+        return _walk(call, matcher_of(lambda: call.store, given), fitting.states)
     named = dict.fromkeys([as_uuid(text).bytes for text in given.ids])  # all are read before the first is changed
     return (Found(job_id, call.store.insights.job(job_id)) for job_id in named)
 
 
-def _walk(call: Call, wanted: JobFilter, fitting: Sequence[State]) -> Iterator[Found]:
+def _walk(call: Call, matcher: Matcher, fitting: Sequence[State]) -> Iterator[Found]:
     """All that match in one of these states, page by page. A job may have moved on to a later one of them."""
+    wanted = matcher.wanted
     for state in fitting if wanted.state is None else [wanted.state] if wanted.state in fitting else []:
         before: bytes | None = None
         while page := call.store.insights.jobs(replace(wanted, state=state, before=before, limit=PAGE)):
-            yield from (Found(row.id, row) for row in page)
+            yield from (Found(row.id, row) for row in page if matcher.fits(row))
             before = page[-1].id
 
 
@@ -166,20 +152,6 @@ def job_of(store: Store, text: str) -> JobRow:
     if row is None:
         raise NotFound(f"There is no job {text}. It may have been removed by retention.")
     return row
-
-
-def filter_of(store: Store, given: JobQuery) -> JobFilter:
-    """What the store is asked for. Raises UsageError."""
-    now = store.now() if given.since is not None or given.until is not None else 0
-    return JobFilter(
-        state=given.state,
-        task=given.task,
-        queue=given.queue,
-        worker=given.worker,
-        created_after=when(given.since, now, name="since"),
-        created_before=when(given.until, now, name="until"),
-        stuck_us=None if given.stuck is None else to_us(given.stuck, name="stuck"),
-    )
 
 
 def _standing(row: JobRow) -> dict[str, Any]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime
+from itertools import islice
 from typing import Any
 from uuid import UUID
 
@@ -20,15 +21,14 @@ from relet.job.state import State
 from relet.operations.bulk import Changes
 from relet.operations.choice import (
     Fitting,
-    JobQuery,
     ManyJobs,
     OneJob,
     change_each,
     change_many,
     change_one,
-    filter_of,
     job_of,
 )
+from relet.operations.matching import PAGE, JobQuery, Matcher, matcher_of
 from relet.operations.operation import Call, Id, Ids, Input, Name, Note, PageSize, act, query
 from relet.records.jobs import AttemptInfo, BondInfo, Change, EnqueuedJob, JobInfo, LogEntry, UsageEntry
 from relet.records.record import Record
@@ -74,14 +74,27 @@ class JobPage(Record, frozen=True):
 @query("jobs.list", "/jobs")
 def ls(call: Call, given: ListJobs) -> JobPage:
     """List jobs, newest first."""
-    wanted = replace(filter_of(call.store, given), before=id_or_none(given.before), limit=given.limit)
-    found, after = found_within(call, wanted)
+    matcher = matcher_of(lambda: call.store, given)
+    wanted = replace(matcher.wanted, before=id_or_none(given.before), limit=given.limit)
+    found, after = _sifted(call, matcher, wanted) if matcher.tests else found_within(call, wanted)
     back_to = None if after is None or len(found) == given.limit else call.store.insights.job(after)
     return JobPage(
         jobs=[JobInfo.of(row) for row in found],
         back_to=None if back_to is None else from_at(back_to.created_at),
         next=None if after is None else UUID(bytes=after),
     )
+
+
+def _sifted(call: Call, matcher: Matcher, wanted: JobFilter) -> tuple[list[JobRow], bytes | None]:
+    """As `found_within`, where each job has to be looked into."""
+    until, after, found = call.app.clock.steady() + AT_MOST_US, wanted.before, list[JobRow]()
+    while True:
+        rows, after = found_within(call, replace(wanted, before=after, limit=wanted.limit if after is None else PAGE))
+        found += islice(filter(matcher.fits, rows), wanted.limit - len(found))
+        if len(found) == wanted.limit:
+            return found, found[-1].id
+        if after is None or call.app.clock.steady() > until:
+            return found, after
 
 
 def found_within(call: Call, wanted: JobFilter) -> tuple[list[JobRow], bytes | None]:

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from relet.records.keys import EncryptionKey, KeyReport
     from relet.records.limits import KeyInfo, LimitInfo
     from relet.records.lines import LineInfo
+    from relet.records.operating import BulkAction, BulkJob, BulkPreview, CustomerInfo, HoldInfo, SavedView, TaskStats
     from relet.records.queues import QueueInfo, ShareInfo
     from relet.records.schedules import Backfill, FiringInfo, RoutineStatus, ScheduleStatus
     from relet.records.webhooks import Delivery, DeliveryTry, WebhookInfo
@@ -49,6 +50,7 @@ _HOMES = {
         "UsageEntry",
         "WhyJob",
     ),
+    "operating": ("BulkAction", "BulkJob", "BulkPreview", "CustomerInfo", "HoldInfo", "SavedView", "TaskStats"),
     "queues": ("QueueInfo", "ShareInfo"),
     "schedules": ("Backfill", "FiringInfo", "RoutineStatus", "ScheduleStatus"),
 }
@@ -62,9 +64,13 @@ __all__ = [
     "BreakerStatus",
     "BudgetInfo",
     "BudgetUse",
+    "BulkAction",
+    "BulkJob",
+    "BulkPreview",
     "CauseInfo",
     "Change",
     "Cost",
+    "CustomerInfo",
     "DeadJob",
     "DeadStats",
     "Delivery",
@@ -72,6 +78,7 @@ __all__ = [
     "EncryptionKey",
     "EnqueuedJob",
     "FiringInfo",
+    "HoldInfo",
     "JobInfo",
     "KeyInfo",
     "KeyReport",
@@ -81,8 +88,10 @@ __all__ = [
     "MutedCause",
     "QueueInfo",
     "RoutineStatus",
+    "SavedView",
     "ScheduleStatus",
     "ShareInfo",
+    "TaskStats",
     "TokenInfo",
     "UsageEntry",
     "WebhookInfo",

@@ -8,7 +8,7 @@ from uuid import UUID
 
 from msgspec import field
 
-from relet.job.cause import Cause
+from relet.job.cause import Cause, CauseHistory
 from relet.job.moment import from_at, from_at_or_none
 from relet.records.record import Record, data_of
 from relet.records.shown import Data, Said
@@ -90,12 +90,22 @@ class CauseInfo(Record, frozen=True):
     """The id of the newest one."""
     first_at: datetime
     last_at: datetime
+    first_seen_at: datetime | None = None
+    """When it was first seen, counting dead letters that have been dealt with."""
+    returned_at: datetime | None = None
+    """When it came back after all its dead letters had been resolved, retried or deleted."""
+    note: Said = ""
+    noted_by: Said = ""
+    trend: tuple[int, ...] = ()
+    """How many of them failed in each of the last 24 hours, the oldest first."""
 
     @classmethod
-    def of(cls, cause: Cause) -> CauseInfo:
+    def of(cls, cause: Cause, history: CauseHistory | None = None) -> CauseInfo:
         """The record of a cause."""
+        known = history or CauseHistory(cause.key, cause.first_at, cause.last_at)
         times = from_at(cause.first_at), from_at(cause.last_at)
-        return cls(cause.key, cause.task, cause.line, len(cause.jobs), UUID(bytes=cause.jobs[0]), *times)
+        past = from_at(known.first_at), from_at_or_none(known.returned_at), known.note, known.noted_by
+        return cls(cause.key, cause.task, cause.line, len(cause.jobs), UUID(bytes=cause.jobs[0]), *times, *past)
 
 
 class MutedCause(Record, frozen=True):

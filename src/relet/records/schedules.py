@@ -134,9 +134,9 @@ class FiringInfo(Record, frozen=True):
 
     due_at: datetime
     job_id: UUID | None
-    """None: it was passed over, and `cause` says why."""
+    """None: it was skipped, and `cause` says why."""
     cause: Said
-    """ "due", who triggered it, or why it was passed over."""
+    """ "due", who triggered it, or why it was skipped."""
     fired_at: datetime
     ended_at: datetime | None
     outcome: str | None

@@ -11,6 +11,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.clock import MS, SECOND
+from relet.job.customer import Holds
 from relet.job.envelope import NEED
 from relet.job.job import Claim, ClaimKey
 from relet.job.outcome import Ended, Outcome
@@ -202,11 +203,12 @@ class RemoteTurn:
         return []
 
     def _deliver(self, claims: Sequence[Claim]) -> list[RemoteJob]:
-        """Jobs that have expired, were cancelled, or whose arguments do not fit end here."""
+        """Jobs that have expired, were cancelled, or whose arguments do not fit end here; those on hold are put off."""
         jobs: list[RemoteJob] = []
         refused: list[Settle] = []
+        holds = Holds(self._store.insights.holds() if claims else ())
         for run in map(self._run, claims):
-            if isinstance(made := run.delivery(), RemoteJob):
+            if isinstance(made := holds.outcome(run.claim) or run.delivery(), RemoteJob):
                 self._runs[run.key] = run
                 jobs.append(made)
             else:

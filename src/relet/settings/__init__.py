@@ -80,6 +80,7 @@ class Settings(msgspec.Struct, frozen=True):
     decrypt_role: str
     mock: str
     """ "0", "1" or "always"."""
+    release: str
     trace_url: str
     log_format: str
     log_level: str

@@ -359,6 +359,14 @@ TABLE: tuple[Setting, ...] = (
         "always",
     ),
     Setting(
+        "release",
+        kinds.TEXT,
+        "",
+        "The version of your application. Charts mark when the first worker of each release started.",
+        "2.14.0",
+        default_words="none",
+    ),
+    Setting(
         "trace_url",
         kinds.ADDRESS,
         "",

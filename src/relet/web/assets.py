@@ -13,6 +13,7 @@ from relet.web.problem import Problem
 
 KINDS = {
     "relet.css": "text/css; charset=utf-8",
+    "charts.css": "text/css; charset=utf-8",
     "relet.js": "text/javascript; charset=utf-8",
     "keys.js": "text/javascript; charset=utf-8",
     "relet.svg": "image/svg+xml",

@@ -74,6 +74,21 @@ class Desk:
 
         return await asyncio.shield(asyncio.wrap_future(self.recent.get(key, begin)))
 
+    def keep_at(self, work: Callable[[Store], bool]) -> None:
+        """Do this again and again in the background, behind the requests that wait, until it says False or fails."""
+        threads = self._threads
+
+        def once() -> None:
+            with suppress(StoreError):
+                if self._with_store(work):
+                    again()
+
+        def again() -> None:
+            with suppress(RuntimeError):  # the desk is closed
+                threads.submit(once)
+
+        again()
+
     def close(self) -> None:
         """Let go of the connections, once what is being done has ended. The next request opens others. A desk that nobody closes,
         as in an application that is mounted in another one, lets go of them when it is forgotten."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from hashlib import sha256
 
 import msgspec
@@ -11,6 +12,7 @@ import msgspec
 from relet.clock import SECOND
 from relet.errors import OutcomeUnknown, StoreError
 from relet.job.redact import Redactor
+from relet.operations.bulk_steps import step_any
 from relet.operations.operation import AnyOperation, Call, Input
 from relet.operations.perform import check
 from relet.operations.perform import perform as done_by
@@ -56,6 +58,8 @@ async def perform(
             return _once(store, operation, visitor, given, key, job_id, run) if key else (operation.status, run(job_id))
         finally:
             desk.recent.forget()
+            if operation.noun in ("bulk", "customers"):  # in an incident there may be no worker to go on with it
+                desk.keep_at(partial(step_any, ids=desk.app.ids))
 
     if operation.changes:
         return await desk.run(work, ACT_PATIENCE_US, late=OutcomeUnknown)

@@ -2,25 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import datetime
 from functools import cache, partial
 from typing import Any, cast
 from uuid import UUID
 
-from jinja2 import Environment, PackageLoader, StrictUndefined
+from jinja2 import Environment, PackageLoader, StrictUndefined, pass_context
 from jinja2.runtime import Context
 from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
+from relet.errors import UsageError
+from relet.job.localtime import zone_of
 from relet.records.record import Record
 from relet.records.shown import shown
 from relet.web import assets
-from relet.web.words import FILTERS
+from relet.web.words import FILTERS, TIMES
 
 THEME_COOKIE = "relet_theme"
 DENSITY_COOKIE = "relet_density"
 
+ZONE_COOKIE = "relet_zone"
 THEMES = ("light", "dark")
 DENSITIES = ("comfortable", "compact")
 
@@ -63,19 +66,40 @@ def _trouble(name: str, context: Context) -> Iterator[str]:
 
 def surroundings(request: Request) -> Mapping[str, Any]:
     """What every template knows: where the site stands, and how this browser wants it to look."""
-    theme, density = looks(request)
+    theme, density, zone = looks(request)
     return {
         "root": request.scope.get("root_path", ""),
         "theme": theme,
         "density": density,
+        "zone": zone,
         "version": assets.version(),
     }
 
 
-def looks(request: Request) -> tuple[str, str]:
-    """The theme and the density that this browser wants."""
+def looks(request: Request) -> tuple[str, str, str]:
+    """The theme, the density and the time zone that this browser wants."""
     theme, density = request.cookies.get(THEME_COOKIE), request.cookies.get(DENSITY_COOKIE)
-    return theme if theme in THEMES else "", density if density in DENSITIES else ""
+    return theme if theme in THEMES else "", density if density in DENSITIES else "", zone_name(request)
+
+
+def zone_name(request: Request) -> str:
+    """The time zone in which this browser reads and types times."""
+    name = request.cookies.get(ZONE_COOKIE, "UTC")
+    try:
+        zone_of(name)
+    except UsageError:
+        return "UTC"
+    return name
+
+
+def _in_zone(say: Callable[..., str]) -> Callable[..., str]:
+    """A filter that is given the time zone of the page, unless it is told another."""
+
+    @pass_context
+    def said(context: Context, *values: Any, zone: str = "") -> str:
+        return say(*values, zone=zone_of(zone or context.get("zone", "UTC")))
+
+    return said
 
 
 @cache
@@ -89,5 +113,5 @@ def templates() -> Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    made.filters.update(FILTERS)
+    made.filters.update(FILTERS | {name: _in_zone(say) for name, say in TIMES.items()})
     return made

@@ -54,9 +54,8 @@ def routes(auth: Auth) -> list[Route]:
     ]
 
 
-def to_sign_in(request: Request) -> RedirectResponse:
-    """Send a browser to the sign-in, and from there back to where it wanted to go."""
-    back = request.url.path.removeprefix(request.scope.get("root_path", ""))
+def to_sign_in(request: Request, back: str) -> RedirectResponse:
+    """Send a browser to the sign-in, and from there to `back`, an address below the root."""
     return RedirectResponse(f"{request.scope.get('root_path', '')}/sign-in?to={quote(back)}", 303)
 
 

@@ -28,6 +28,7 @@ from relet.remote.operations import TURNS
 from relet.web import classic, cluster, inbound, metrics, signing
 from relet.web.api import problem_response, routes
 from relet.web.auth import Auth, Identify
+from relet.web.compress import Compress
 from relet.web.desk import Desk
 from relet.web.door import TOLD, Door
 from relet.web.openapi import describe
@@ -80,7 +81,7 @@ def make_site(
     def within(headers: Headers) -> AbstractContextManager[None]:
         return nullcontext() if app.tracing is None else app.tracing.received(headers)
 
-    return Site(Door(inner, hosts=hosts, within=within), desk, auth, probes)
+    return Site(Door(Compress(inner), hosts=hosts, within=within), desk, auth, probes)
 
 
 def _routes(desk: Desk, auth: Auth, probes: Probes) -> list[BaseRoute]:

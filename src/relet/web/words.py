@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
+from datetime import UTC, datetime, tzinfo
 from decimal import Decimal
 from typing import Any, cast
 from urllib.parse import quote, urlsplit
 
 from relet.clock import DAY, HOUR, MINUTE, SECOND
+from relet.job.customer import NAMES
 from relet.job.duration import format_us
+from relet.job.localtime import zone_of
 from relet.job.moment import from_at
 from relet.job.money import money_text
 from relet.job.priority import priority_name
@@ -134,24 +136,70 @@ def _rough(us: int) -> str:
     return f"{us // long}{unit}"
 
 
-def absolute(text: str | None) -> str:
-    """A time in full, in UTC."""
-    return "" if text is None else datetime.fromisoformat(text).astimezone(UTC).strftime("%Y-%m-%d %H:%M:%S.%f UTC")
+def absolute(text: str | None, zone: tzinfo = UTC) -> str:
+    """A time to the second, with its zone."""
+    return "" if text is None else clock_time(text, "%Y-%m-%d %H:%M:%S %Z", zone)
 
 
-def clock_time(text: str) -> str:
-    """A time of the day, in UTC."""
-    return datetime.fromisoformat(text).astimezone(UTC).strftime("%H:%M:%S")
+def clock_time(text: str, form: str = "%H:%M:%S", zone: tzinfo = UTC) -> str:
+    """A time of the day. The header of each page names the zone."""
+    at = datetime.fromisoformat(text)
+    return (at.astimezone(zone) if 1 < at.year < 9999 else at).strftime(form)
 
 
-def time_up(part: float | None, since: str | None, now: str) -> str:
-    """For how much of the time something was there, and from when on that counts, in UTC."""
-    return words.uptime(part, since, words.at_of(now), UTC)
+def time_up(part: float | None, since: str | None, now: str, zone: tzinfo = UTC) -> str:
+    """For how much of the time something was there, and from when on that counts."""
+    return words.uptime(part, since, words.at_of(now), zone)
 
 
-def since(text: str, now: str) -> str:
-    """A time in the past, in UTC."""
-    return words.since_when(text, words.at_of(now), UTC)
+def since(text: str, now: str, zone: tzinfo = UTC) -> str:
+    """A time in the past."""
+    return words.since_when(text, words.at_of(now), zone)
+
+
+def zoned(text: str, zone: str) -> str:
+    """A time that was typed without an offset, as one of this zone. Anything else stays as it is."""
+    try:
+        at = datetime.fromisoformat(text)
+    except ValueError:
+        return text
+    return text if at.tzinfo or "-" not in text else at.replace(tzinfo=zone_of(zone)).isoformat()
+
+
+def estimate(us: float) -> str:
+    """A quantile, with no more digits than its histogram knows: "9m", not "9m13s"."""
+    return span(round(us / MINUTE) * MINUTE if us >= 2 * MINUTE else float(f"{us:.2g}"))
+
+
+def arguments(args: Any) -> str:
+    """The arguments of a job on one line, its customer first: "acme · order_id 4711"."""
+    if not isinstance(args, dict):
+        return line(str(args), 100)
+    given = sorted(cast("dict[str, Any]", args).items(), key=lambda item: item[0] not in NAMES)
+    parts = (
+        f"{'' if name in NAMES[::2] else name} {line(compact(value), 40)}".strip()
+        for name, value in given[:8]
+        if value not in ("", None)
+    )
+    return line(" · ".join(parts), 100)
+
+
+def quoted(value: str) -> str:
+    """A value as the search bar reads it."""
+    plain = value.split() == [value] and not value.startswith('"')
+    return value if plain else '"' + value.replace('"', '""') + '"'
+
+
+def dead_reason(letter: Mapping[str, Any]) -> str:
+    """Why a job was given up."""
+    attempts = letter["failed_attempts"]
+    return {
+        "attempts": "its only attempt failed" if attempts == 1 else f"all {attempts} attempts failed",
+        "permanent": "the error is not retried",
+        "rejected": "rejected by the task",
+        "poison": "it crashed its process",
+        "deadline": "its deadline passed",
+    }.get(letter["reason"]) or letter["reason"]
 
 
 def moment(at: int) -> str:
@@ -211,6 +259,13 @@ def segment(text: str) -> str:
     return quote(text, safe="")
 
 
+TIMES: dict[str, Callable[..., str]] = {
+    "absolute": absolute,
+    "clock_time": clock_time,
+    "time_up": time_up,
+    "since": since,
+}
+"""The filters that need the time zone of the page."""
 FILTERS: dict[str, Callable[..., Any]] = {
     "glyph": glyph,
     "tone": tone,
@@ -221,8 +276,10 @@ FILTERS: dict[str, Callable[..., Any]] = {
     "amount": amount,
     "between": between,
     "ago": ago,
-    "absolute": absolute,
-    "clock_time": clock_time,
+    "estimate": estimate,
+    "arguments": arguments,
+    "quoted": quoted,
+    "dead_reason": dead_reason,
     "moment": moment,
     "pretty": pretty,
     "compact": compact,
@@ -234,7 +291,5 @@ FILTERS: dict[str, Callable[..., Any]] = {
     "size": words.size,
     "plural": words.plural,
     "percent": words.percent,
-    "time_up": time_up,
-    "since": since,
     "priority": priority_name,
 }

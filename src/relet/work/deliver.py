@@ -191,7 +191,7 @@ def _data(store: Store, row: DeliveryRow) -> dict[str, Any]:
     if job is not None:
         _leave_to_others(job.args, job.result, job.error)
     found: dict[str, Any] = {"id": row.job_id.hex()} if job is None else shown(JobInfo.of(job))
-    return found | {"claim": row.epoch}
+    return found | {"claim": row.epoch} | _details(row.details)
 
 
 def _details(text: str | None) -> dict[str, Any]:

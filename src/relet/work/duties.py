@@ -31,6 +31,7 @@ from relet.maintain.continuous import TellPasses, Trim
 from relet.maintain.fire import FireSchedules
 from relet.maintain.flows import Deliver, SweepFlows
 from relet.maintain.measure import Measure, Show
+from relet.maintain.operating import AdvanceBulk, LearnHolds, MarkRelease, PruneOperating, TrackCauses, WakeHeld
 from relet.maintain.seat import Sit
 from relet.maintain.tell import PruneDeliveries, TellWebhooks
 from relet.settings import Settings
@@ -76,10 +77,13 @@ def duties(house: WorkerParts) -> list[Chore]:
         Neighbours(house.locks.free, house.locks.dead, house.locks.forget, house.causes, work, emit),
         _reclaim(house),
         *common_duties(settings, house.clock, work, house.send, emit, flows=house.runner.known.has_flows),
+        LearnHolds(house.runner.holds),
         TellPasses(house.runner.untold, house.runner.told),
         _measure(house, settings.health_rules),
         Show(lambda: house.keeper.session_id, house.beat),
     ]
+    if settings.release:
+        found.append(MarkRelease(settings.release))
     if settings.seat:
         found.append(_sit(house))
     return found
@@ -100,6 +104,10 @@ def common_duties(
         Mend(work, emit),
         SweepLines(),
         Hush(),
+        TrackCauses(),
+        WakeHeld(),
+        AdvanceBulk(Ids(clock)),
+        PruneOperating(settings.keep_finished_us),
         Prune(settings.keep_finished_us, settings.keep_dead_us),
         PruneDoors(settings.keep_audit_us, id_at),
         TellBudgets(emit),

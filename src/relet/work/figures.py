@@ -15,8 +15,10 @@ from relet.job.figures import (
     EXCUSED,
     EXCUSES,
     RUN,
+    RUN_MAX,
     RUN_US,
     WAIT,
+    WAIT_MAX,
     WAIT_US,
     Came,
     bucket,
@@ -78,8 +80,8 @@ class RunFigures:
             told[place] += len(runs) if written else 0
         took = [ran[3] for ran in runs if ran[3] >= 0]
         if took:
-            _add(row, RUN_US, RUN, took)
-            _add(row, WAIT_US, WAIT, [ran[2] for ran in runs if ran[2] >= 0 and ran[3] >= 0])
+            _add(row, RUN_US, RUN, RUN_MAX, took)
+            _add(row, WAIT_US, WAIT, WAIT_MAX, [ran[2] for ran in runs if ran[2] >= 0 and ran[3] >= 0])
         self._untold.add((queue, task))
 
     def count(self, event: str, times: int = 1) -> None:
@@ -108,7 +110,12 @@ class RunFigures:
         with self._lock:
             for key, since in news.rows.items():
                 told = self._told[key] = [before + more for before, more in zip(self._told[key], since, strict=True)]
-                if self._rows[key] == told:
+                row = self._rows[key]
+                for place in (WAIT_MAX, RUN_MAX):  # a maximum is of the runs that the store has yet to hear of
+                    told[place] = 0
+                    if row[place] == since[place]:
+                        row[place] = 0
+                if row == told:
                     self._untold.discard(key)
             self._events_told.update(news.events)
 
@@ -124,9 +131,10 @@ class RunFigures:
         return sum(row[0] for row in rows), failed
 
 
-def _add(row: list[int], total: int, first: int, times: list[int]) -> None:
-    """These times to a sum and a histogram. Of many, each bound is looked up once, in their order."""
+def _add(row: list[int], total: int, first: int, longest: int, times: list[int]) -> None:
+    """These times to a sum, a maximum and a histogram. Of many, each bound is looked up once, in their order."""
     row[total] += sum(times)
+    row[longest] = max(row[longest], max(times, default=0))
     if len(times) <= FEW:
         for us in times:
             row[first + bucket(us)] += 1

@@ -15,6 +15,7 @@ from uuid import UUID
 from relet.clock import SECOND, Clock, Rng, ticks
 from relet.errors import UsageError
 from relet.events import Emitter
+from relet.job.customer import Holds
 from relet.job.job import SOLO_SUSPICIONS, Claim, ClaimKey
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Ran, Settle, SettleAnswer
@@ -74,7 +75,7 @@ class Runner:
         """For the clerk: what runs have come to that breakers guard."""
         self.breakers = WorkerBreakers()
         """The clerk's."""
-        self.figures = RunFigures()
+        self.figures, self.holds = RunFigures(), Holds()
         self.ledger = Ledger(emit)
         self.watched: dict[ClaimKey, Watched] = {}
         self.continuous: dict[ClaimKey, Run] = {}
@@ -132,6 +133,9 @@ class Runner:
             executor = self._executor_for(claim, known)
             run = Run(claim, known, session_id, self, executor)
             self.runs[run.key] = run
+            if self.holds.known and (held := self.holds.outcome(claim)):
+                self.end(run, held)
+                continue
             if self._leaving is not None:
                 run.leave(self._leaving)
             sorted_runs.setdefault(executor, []).append(run)

@@ -136,8 +136,7 @@ class Worker(Scoped):
             self._lifespans.end()
             self._loop.close()
             return
-        self._began = True
-        self._started_at = self._clock.steady()
+        self._began, self._started_at = True, self._clock.steady()
         self._watch.start()
         self._clerk.start()
         self._keeper.start()
@@ -324,6 +323,7 @@ class Worker(Scoped):
     # ── what the threads tell each other ──────────────────────────────────────────────────────────────────────────
     def _prepare(self, store: Store) -> None:
         tell_declared(declare(store, self._app, self.settings), self._emit)
+        self._runner.holds.update(store.insights.holds())  # before the first claim
 
     def _opened(self, session_id: bytes) -> None:
         self._runner.open(session_id)

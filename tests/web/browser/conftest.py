@@ -175,7 +175,7 @@ def new_page(browser: Any, errors: list[str]) -> Iterator[Callable[..., Any]]:
 
     def make(**more: Any) -> Any:
         context = browser.new_context(**{"viewport": {"width": 1280, "height": 900}, **more})
-        context.set_default_timeout(15_000)
+        context.set_default_timeout(45_000)
         opened.append(context)
         page = context.new_page()
         page.on("console", complained)

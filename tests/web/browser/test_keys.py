@@ -39,9 +39,9 @@ def test_the_palette_finds_pages_queues_tasks_jobs_and_acts(
     choose("task mail", "mail.send", "/jobs?q=task:mail.send")
     choose(held, held, f"/jobs/{held}")
     choose("pause crm", "Pause", "/limits")
-    page.wait_for_selector('.said:has-text("Done: pause crm.")')
+    page.wait_for_selector('.said:has-text("Limit crm paused.")')
     page.click("text=Undo")
-    page.wait_for_selector('.said:has-text("Done: resume crm.")')
+    page.wait_for_selector('.said:has-text("Limit crm resumed.")')
     keys.press("Control+k")
     page.evaluate(f"{axe};0")
     assert page.evaluate("axe.run(document.querySelector('#palette'))")["violations"] == []
@@ -62,7 +62,7 @@ def test_a_range_of_rows_and_all_that_match_are_selected_by_keys(new_page: NewPa
     page.keyboard.press("c")
     page.wait_for_selector('h2:has-text("Cancel 6 jobs?")')
     page.keyboard.press("Enter")
-    page.wait_for_selector('.said:has-text("Done: cancel, 6 jobs.")')
+    page.wait_for_selector('.said:has-text("6 jobs cancelled.")')
     assert {str(app.job(one).info().state) for one in ids} == {"cancelled"}
 
 
@@ -73,7 +73,7 @@ def test_what_can_be_done_with_a_row_is_chosen_from_a_list(new_page: NewPage, se
     page.keyboard.press("j")
     page.keyboard.press(".")
     offered = page.locator("#found li .text").all_inner_texts()
-    assert offered == ["Snooze", "Set priority", "Cancel", "Delete"]
+    assert offered == ["Snooze", "Set priority", "Cancel", "Retry: 1", "Delete"]
     page.keyboard.type("cancel")
     page.keyboard.press("Enter")
     page.wait_for_selector('h2:has-text("Cancel 1 job?")')

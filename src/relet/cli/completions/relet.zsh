@@ -8,9 +8,11 @@ _shtab_relet_commands() {
     batches:'List batches, and show how far one is.'
     breakers:'List circuit breakers, and open, close and reset them.'
     budgets:'List, set, lift and forget what may be spent in a day.'
+    bulk:'Change all jobs that match, with a preview, progress and an undo.'
     cluster:'Keep the store on three machines, and see how they are.'
     completion:'Print the completion script of a shell.'
     costs:'What jobs have consumed, by task, model, tenant and day.'
+    customers:'Jobs and costs by customer; pause, throttle and resume one.'
     dead:'List, show, retry, resolve and remove dead letters.'
     demo:'Kill a worker while it works, and prove that nothing was lost.'
     doctor:'Check the store, the host and the jobs, and say what to do.'
@@ -32,11 +34,13 @@ _shtab_relet_commands() {
     scale-hint:'How many workers are needed, for whoever starts them.'
     schedules:'Add, change, list and delete schedules at run time, and steer them.'
     status:'How it stands: jobs, queues, workers, and what needs a person.'
+    tasks:'Runs, failures, wait time and duration of each task, the slowest first.'
     tokens:'List, make and revoke tokens of the HTTP API.'
     top:'Watch it live.'
     up:'Run workers and the web server, and restart what ends.'
     uptime:'For how much of the time each queue had a worker that could work, and the error budget.'
     version:'Print the version.'
+    views:'List, save and delete the saved views of the dashboard.'
     web:'Serve the HTTP API and the dashboard.'
     webhooks:'Tell others of what happens: add, test, rotate and disable webhooks, send again.'
     why:'Why a routine, a schedule or a job does not run, or when it will.'
@@ -79,6 +83,18 @@ _shtab_relet_budgets_commands() {
   _describe 'relet budgets commands' _commands
 }
 
+_shtab_relet_bulk_commands() {
+  local _commands=(
+    list:'List bulk actions, newest first.'
+    ls:'List bulk actions, newest first.'
+    show:'The progress of one, and why jobs were left as they were.'
+    start:'Change all jobs that match; if it is interrupted, workers go on with it.'
+    stop:'Stop one; what it has changed stays so.'
+    undo:'Undo one; cancelled jobs come back as copies.'
+  )
+  _describe 'relet bulk commands' _commands
+}
+
 _shtab_relet_cluster_commands() {
   local _commands=(
     compare:'Check that all three copies are equal; exit status 6 if not.'
@@ -91,6 +107,18 @@ _shtab_relet_cluster_commands() {
   _describe 'relet cluster commands' _commands
 }
 
+_shtab_relet_customers_commands() {
+  local _commands=(
+    holds:'The customers that are paused or throttled.'
+    list:'Waiting, running and dead jobs and costs of each customer.'
+    ls:'Waiting, running and dead jobs and costs of each customer.'
+    pause:'Start none of a customer'"'"'s jobs; running ones go on.'
+    resume:'End the pause or the throttle.'
+    throttle:'Start a customer'"'"'s jobs at a rate.'
+  )
+  _describe 'relet customers commands' _commands
+}
+
 _shtab_relet_dead_commands() {
   local _commands=(
     causes:'Why they are dead: the newest 10,000, grouped by task and error.'
@@ -98,6 +126,7 @@ _shtab_relet_dead_commands() {
     ls:'List dead letters, newest first.'
     mute:'Resolve dead letters of a cause, now and whenever they come.'
     muted:'Causes that are muted.'
+    note:'Write the note of a cause; it is still there when the cause comes back.'
     resolve:'Mark as resolved, with who and when.'
     retry:'Run them again, with fresh counters.'
     rm:'Remove them and their jobs, for good.'
@@ -254,6 +283,16 @@ _shtab_relet_up_commands() {
     systemd:'Print the unit with which systemd runs all this.'
   )
   _describe 'relet up commands' _commands
+}
+
+_shtab_relet_views_commands() {
+  local _commands=(
+    list:'List saved views.'
+    ls:'List saved views.'
+    rm:'Delete a saved view.'
+    save:'Save a query under a name, or replace it.'
+  )
+  _describe 'relet views commands' _commands
 }
 
 _shtab_relet_webhooks_commands() {
@@ -576,6 +615,124 @@ _shtab_relet_budgets_show_options=(
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_budgets_show_defaults_added=0
 
+_shtab_relet_bulk_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_bulk_defaults_added=0
+
+_shtab_relet_bulk_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--limit[how many (20)]:limit:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_bulk_list_defaults_added=0
+
+_shtab_relet_bulk_ls_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--limit[how many (20)]:limit:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_bulk_ls_defaults_added=0
+
+_shtab_relet_bulk_show_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":its id in \`relet bulk ls\`:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_bulk_show_defaults_added=0
+
+_shtab_relet_bulk_start_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--due[for snooze\: \"2h\" from now on, an ISO 8601 time, or now]:WHEN:"
+  "--priority[for prioritize\: low, normal, high, critical, or a number]:priority:"
+  "--note[why]:note:"
+  "--state[only jobs in this state]:state:(waiting scheduled ready running succeeded cancelled dead)"
+  "--task[only jobs of this task, by its whole name]:task:"
+  "--queue[only jobs of this queue]:queue:"
+  "--worker[only jobs that this worker runs or ended]:NAME:"
+  "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[enqueued before that]:WHEN:"
+  "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
+  "--tenant[only jobs of this tenant]:tenant:"
+  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "*--arg[only jobs with this argument]:PATH=VALUE:"
+  "--text[only jobs with this text in their task, arguments or errors]:text:"
+  "*--cause[only dead jobs of this cause]:CAUSE:"
+  "--error[only jobs with this text in their last error]:TEXT:"
+  "--resolved[only dead jobs that are resolved]"
+  "--ended-since[only jobs that ended since then]:WHEN:"
+  "--ended-until[only jobs that ended before then]:WHEN:"
+  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
+  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--failed[only jobs that are dead or have a failed attempt]"
+  "--all[all of them]"
+  "--dry-run[show what would be changed, and change nothing]"
+  "--yes[do not ask]"
+  "--no-input[never ask\: refuse what would need an answer]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":what to do:(cancel snooze prioritize retry resolve reopen again delete)"
+  "(*)::job ids, or their first digits\; or give a filter\::"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_bulk_start_defaults_added=0
+
+_shtab_relet_bulk_stop_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":its id in \`relet bulk ls\`:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_bulk_stop_defaults_added=0
+
+_shtab_relet_bulk_undo_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":its id in \`relet bulk ls\`:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_bulk_undo_defaults_added=0
+
 _shtab_relet_cluster_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
 )
@@ -695,6 +852,108 @@ _shtab_relet_costs_options=(
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_costs_defaults_added=0
 
+_shtab_relet_customers_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_customers_defaults_added=0
+
+_shtab_relet_customers_holds_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_customers_holds_defaults_added=0
+
+_shtab_relet_customers_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--since[dead letters and costs since then (24h)]:WHEN:"
+  "--limit[how many (50)]:limit:"
+  "--field[customer (the default), tenant, or an argument\: args.shop]:field:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_customers_list_defaults_added=0
+
+_shtab_relet_customers_ls_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--since[dead letters and costs since then (24h)]:WHEN:"
+  "--limit[how many (50)]:limit:"
+  "--field[customer (the default), tenant, or an argument\: args.shop]:field:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_customers_ls_defaults_added=0
+
+_shtab_relet_customers_pause_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--until[resume by itself\: \"2h\" from now on, or an ISO 8601 time]:WHEN:"
+  "--reason[why]:reason:"
+  "--field[customer (the default), tenant, or an argument\: args.shop]:field:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":as in \`relet customers ls\`:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_customers_pause_defaults_added=0
+
+_shtab_relet_customers_resume_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--field[customer (the default), tenant, or an argument\: args.shop]:field:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":as in \`relet customers ls\`:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_customers_resume_defaults_added=0
+
+_shtab_relet_customers_throttle_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--rate[such as \"10\/min\"]:rate:"
+  "--until[resume by itself\: \"2h\" from now on, or an ISO 8601 time]:WHEN:"
+  "--reason[why]:reason:"
+  "--field[customer (the default), tenant, or an argument\: args.shop]:field:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":as in \`relet customers ls\`:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_customers_throttle_defaults_added=0
+
 _shtab_relet_dead_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
 )
@@ -792,6 +1051,21 @@ _shtab_relet_dead_muted_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_dead_muted_defaults_added=0
+
+_shtab_relet_dead_note_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":its name in \`relet dead causes\`:"
+  ":the text\; \"\" removes it:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_dead_note_defaults_added=0
 
 _shtab_relet_dead_resolve_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -1036,6 +1310,18 @@ _shtab_relet_jobs_again_options=(
   "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
   "--until[enqueued before that]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
+  "--tenant[only jobs of this tenant]:tenant:"
+  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "*--arg[only jobs with this argument]:PATH=VALUE:"
+  "--text[only jobs with this text in their task, arguments or errors]:text:"
+  "*--cause[only dead jobs of this cause]:CAUSE:"
+  "--error[only jobs with this text in their last error]:TEXT:"
+  "--resolved[only dead jobs that are resolved]"
+  "--ended-since[only jobs that ended since then]:WHEN:"
+  "--ended-until[only jobs that ended before then]:WHEN:"
+  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
+  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
   "--yes[do not ask]"
@@ -1061,6 +1347,18 @@ _shtab_relet_jobs_cancel_options=(
   "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
   "--until[enqueued before that]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
+  "--tenant[only jobs of this tenant]:tenant:"
+  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "*--arg[only jobs with this argument]:PATH=VALUE:"
+  "--text[only jobs with this text in their task, arguments or errors]:text:"
+  "*--cause[only dead jobs of this cause]:CAUSE:"
+  "--error[only jobs with this text in their last error]:TEXT:"
+  "--resolved[only dead jobs that are resolved]"
+  "--ended-since[only jobs that ended since then]:WHEN:"
+  "--ended-until[only jobs that ended before then]:WHEN:"
+  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
+  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
   "--yes[do not ask]"
@@ -1088,6 +1386,18 @@ _shtab_relet_jobs_list_options=(
   "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
   "--until[enqueued before that]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
+  "--tenant[only jobs of this tenant]:tenant:"
+  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "*--arg[only jobs with this argument]:PATH=VALUE:"
+  "--text[only jobs with this text in their task, arguments or errors]:text:"
+  "*--cause[only dead jobs of this cause]:CAUSE:"
+  "--error[only jobs with this text in their last error]:TEXT:"
+  "--resolved[only dead jobs that are resolved]"
+  "--ended-since[only jobs that ended since then]:WHEN:"
+  "--ended-until[only jobs that ended before then]:WHEN:"
+  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
+  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--failed[only jobs that are dead or have a failed attempt]"
   "--limit[how many (50)]:limit:"
   "--before[only jobs older than this one\: the next page]:ID:"
   "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
@@ -1110,6 +1420,18 @@ _shtab_relet_jobs_ls_options=(
   "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
   "--until[enqueued before that]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
+  "--tenant[only jobs of this tenant]:tenant:"
+  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "*--arg[only jobs with this argument]:PATH=VALUE:"
+  "--text[only jobs with this text in their task, arguments or errors]:text:"
+  "*--cause[only dead jobs of this cause]:CAUSE:"
+  "--error[only jobs with this text in their last error]:TEXT:"
+  "--resolved[only dead jobs that are resolved]"
+  "--ended-since[only jobs that ended since then]:WHEN:"
+  "--ended-until[only jobs that ended before then]:WHEN:"
+  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
+  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--failed[only jobs that are dead or have a failed attempt]"
   "--limit[how many (50)]:limit:"
   "--before[only jobs older than this one\: the next page]:ID:"
   "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
@@ -1132,6 +1454,18 @@ _shtab_relet_jobs_prioritize_options=(
   "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
   "--until[enqueued before that]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
+  "--tenant[only jobs of this tenant]:tenant:"
+  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "*--arg[only jobs with this argument]:PATH=VALUE:"
+  "--text[only jobs with this text in their task, arguments or errors]:text:"
+  "*--cause[only dead jobs of this cause]:CAUSE:"
+  "--error[only jobs with this text in their last error]:TEXT:"
+  "--resolved[only dead jobs that are resolved]"
+  "--ended-since[only jobs that ended since then]:WHEN:"
+  "--ended-until[only jobs that ended before then]:WHEN:"
+  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
+  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
   "--yes[do not ask]"
@@ -1158,6 +1492,18 @@ _shtab_relet_jobs_release_options=(
   "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
   "--until[enqueued before that]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
+  "--tenant[only jobs of this tenant]:tenant:"
+  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "*--arg[only jobs with this argument]:PATH=VALUE:"
+  "--text[only jobs with this text in their task, arguments or errors]:text:"
+  "*--cause[only dead jobs of this cause]:CAUSE:"
+  "--error[only jobs with this text in their last error]:TEXT:"
+  "--resolved[only dead jobs that are resolved]"
+  "--ended-since[only jobs that ended since then]:WHEN:"
+  "--ended-until[only jobs that ended before then]:WHEN:"
+  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
+  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
   "--yes[do not ask]"
@@ -1183,6 +1529,18 @@ _shtab_relet_jobs_retry_options=(
   "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
   "--until[enqueued before that]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
+  "--tenant[only jobs of this tenant]:tenant:"
+  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "*--arg[only jobs with this argument]:PATH=VALUE:"
+  "--text[only jobs with this text in their task, arguments or errors]:text:"
+  "*--cause[only dead jobs of this cause]:CAUSE:"
+  "--error[only jobs with this text in their last error]:TEXT:"
+  "--resolved[only dead jobs that are resolved]"
+  "--ended-since[only jobs that ended since then]:WHEN:"
+  "--ended-until[only jobs that ended before then]:WHEN:"
+  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
+  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
   "--yes[do not ask]"
@@ -1208,6 +1566,18 @@ _shtab_relet_jobs_rm_options=(
   "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
   "--until[enqueued before that]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
+  "--tenant[only jobs of this tenant]:tenant:"
+  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "*--arg[only jobs with this argument]:PATH=VALUE:"
+  "--text[only jobs with this text in their task, arguments or errors]:text:"
+  "*--cause[only dead jobs of this cause]:CAUSE:"
+  "--error[only jobs with this text in their last error]:TEXT:"
+  "--resolved[only dead jobs that are resolved]"
+  "--ended-since[only jobs that ended since then]:WHEN:"
+  "--ended-until[only jobs that ended before then]:WHEN:"
+  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
+  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
   "--yes[do not ask]"
@@ -1248,6 +1618,18 @@ _shtab_relet_jobs_snooze_options=(
   "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
   "--until[enqueued before that]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
+  "--tenant[only jobs of this tenant]:tenant:"
+  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "*--arg[only jobs with this argument]:PATH=VALUE:"
+  "--text[only jobs with this text in their task, arguments or errors]:text:"
+  "*--cause[only dead jobs of this cause]:CAUSE:"
+  "--error[only jobs with this text in their last error]:TEXT:"
+  "--resolved[only dead jobs that are resolved]"
+  "--ended-since[only jobs that ended since then]:WHEN:"
+  "--ended-until[only jobs that ended before then]:WHEN:"
+  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
+  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
   "--yes[do not ask]"
@@ -2237,6 +2619,21 @@ _shtab_relet_status_options=(
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_status_defaults_added=0
 
+_shtab_relet_tasks_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--since[\"24h\" ago (the default), or an ISO 8601 time]:WHEN:"
+  "--queue[only runs in this queue]:queue:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_tasks_defaults_added=0
+
 _shtab_relet_tokens_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
 )
@@ -2518,6 +2915,68 @@ _shtab_relet_version_options=(
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_version_defaults_added=0
 
+_shtab_relet_views_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_views_defaults_added=0
+
+_shtab_relet_views_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_views_list_defaults_added=0
+
+_shtab_relet_views_ls_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_views_ls_defaults_added=0
+
+_shtab_relet_views_rm_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":the name of the view:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_views_rm_defaults_added=0
+
+_shtab_relet_views_save_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":the name of the view:"
+  ":as in the search bar\: \"state\:dead customer\:acme\":"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_views_save_defaults_added=0
+
 _shtab_relet_web_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--host[address to listen on (127.0.0.1\: this host alone)]:host:"
@@ -2542,7 +3001,7 @@ _shtab_relet_webhooks_defaults_added=0
 
 _shtab_relet_webhooks_add_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "*"{-e,--event}"[job.succeeded, job.failed, job.dead, job.cancelled, job.recovered, queue.paused, queue.resumed, schedule.disabled, breaker.opened, breaker.closed, health.changed, or \*]:events:"
+  "*"{-e,--event}"[job.succeeded, job.failed, job.dead, job.cancelled, job.recovered, cause.new, cause.returned, queue.paused, queue.resumed, schedule.disabled, breaker.opened, breaker.closed, health.changed, or \*]:events:"
   "--name[by default the name of the host]:name:"
   "*--queue[only of jobs of this queue]:queues:"
   "*--task[only of jobs of this task]:tasks:"
@@ -2762,6 +3221,7 @@ _shtab_relet_worker_options=(
   "--keys[Encrypt what jobs carry with the first of these keys, and decrypt with any\; or module\:function, which returns them. (none\: nothing is encrypted)]:KEY:"
   "--decrypt-role[The least role that sees encrypted values on the dashboard and over HTTP. (operator)]:viewer|operator|admin|nobody:"
   "--mock[1\: calls that the app declares by app.mock go to their stand-ins, and not to the outside world. always\: also with a store that others share. (0)]:0|1|always:"
+  "--release[The version of your application. Charts mark when the first worker of each release started. (none)]:TEXT:"
   "--trace-url[Where traces are shown, with \{trace\} in the place of the id\: pages of jobs link there. (none)]:ADDRESS:"
   "--log-format[Log lines for people (pretty) or for programs (json). (pretty)]:pretty|json:"
   "--patience[how long to wait for a store that does not answer at start (30s)]:DURATION:"
@@ -2875,9 +3335,11 @@ _shtab_relet() {
         batches) _shtab_relet_batches ;;
         breakers) _shtab_relet_breakers ;;
         budgets) _shtab_relet_budgets ;;
+        bulk) _shtab_relet_bulk ;;
         cluster) _shtab_relet_cluster ;;
         completion) _arguments -C -s $_shtab_relet_completion_options ;;
         costs) _arguments -C -s $_shtab_relet_costs_options ;;
+        customers) _shtab_relet_customers ;;
         dead) _shtab_relet_dead ;;
         demo) _arguments -C -s $_shtab_relet_demo_options ;;
         doctor) _arguments -C -s $_shtab_relet_doctor_options ;;
@@ -2899,11 +3361,13 @@ _shtab_relet() {
         scale-hint) _arguments -C -s $_shtab_relet_scale_hint_options ;;
         schedules) _shtab_relet_schedules ;;
         status) _arguments -C -s $_shtab_relet_status_options ;;
+        tasks) _arguments -C -s $_shtab_relet_tasks_options ;;
         tokens) _shtab_relet_tokens ;;
         top) _arguments -C -s $_shtab_relet_top_options ;;
         up) _shtab_relet_up ;;
         uptime) _arguments -C -s $_shtab_relet_uptime_options ;;
         version) _arguments -C -s $_shtab_relet_version_options ;;
+        views) _shtab_relet_views ;;
         web) _arguments -C -s $_shtab_relet_web_options ;;
         webhooks) _shtab_relet_webhooks ;;
         why) _arguments -C -s $_shtab_relet_why_options ;;
@@ -2994,6 +3458,34 @@ _shtab_relet_budgets() {
   esac
 }
 
+_shtab_relet_bulk() {
+  local context state line curcontext="$curcontext" one_or_more='(*)' remainder='(-)*:' default='*::: :->bulk'
+
+  # Add default positional/remainder specs only if none exist, and only once per session
+  if (( ! _shtab_relet_bulk_defaults_added )); then
+    if (( ${_shtab_relet_bulk_options[(I)${(q)one_or_more}*]} +          ${_shtab_relet_bulk_options[(I)${(q)remainder}*]} +          ${_shtab_relet_bulk_options[(I)${(q)default}]} == 0 )); then
+      _shtab_relet_bulk_options+=(': :_shtab_relet_bulk_commands' '*::: :->bulk')
+    fi
+    _shtab_relet_bulk_defaults_added=1
+  fi
+  _arguments -C -s $_shtab_relet_bulk_options
+
+  case $state in
+    bulk)
+      words=($line[1] "${words[@]}")
+      (( CURRENT += 1 ))
+      curcontext="${curcontext%:*:*}:_shtab_relet_bulk-$line[1]:"
+      case $line[1] in
+        list) _arguments -C -s $_shtab_relet_bulk_list_options ;;
+        ls) _arguments -C -s $_shtab_relet_bulk_ls_options ;;
+        show) _arguments -C -s $_shtab_relet_bulk_show_options ;;
+        start) _arguments -C -s $_shtab_relet_bulk_start_options ;;
+        stop) _arguments -C -s $_shtab_relet_bulk_stop_options ;;
+        undo) _arguments -C -s $_shtab_relet_bulk_undo_options ;;
+      esac
+  esac
+}
+
 _shtab_relet_cluster() {
   local context state line curcontext="$curcontext" one_or_more='(*)' remainder='(-)*:' default='*::: :->cluster'
 
@@ -3022,6 +3514,34 @@ _shtab_relet_cluster() {
   esac
 }
 
+_shtab_relet_customers() {
+  local context state line curcontext="$curcontext" one_or_more='(*)' remainder='(-)*:' default='*::: :->customers'
+
+  # Add default positional/remainder specs only if none exist, and only once per session
+  if (( ! _shtab_relet_customers_defaults_added )); then
+    if (( ${_shtab_relet_customers_options[(I)${(q)one_or_more}*]} +          ${_shtab_relet_customers_options[(I)${(q)remainder}*]} +          ${_shtab_relet_customers_options[(I)${(q)default}]} == 0 )); then
+      _shtab_relet_customers_options+=(': :_shtab_relet_customers_commands' '*::: :->customers')
+    fi
+    _shtab_relet_customers_defaults_added=1
+  fi
+  _arguments -C -s $_shtab_relet_customers_options
+
+  case $state in
+    customers)
+      words=($line[1] "${words[@]}")
+      (( CURRENT += 1 ))
+      curcontext="${curcontext%:*:*}:_shtab_relet_customers-$line[1]:"
+      case $line[1] in
+        holds) _arguments -C -s $_shtab_relet_customers_holds_options ;;
+        list) _arguments -C -s $_shtab_relet_customers_list_options ;;
+        ls) _arguments -C -s $_shtab_relet_customers_ls_options ;;
+        pause) _arguments -C -s $_shtab_relet_customers_pause_options ;;
+        resume) _arguments -C -s $_shtab_relet_customers_resume_options ;;
+        throttle) _arguments -C -s $_shtab_relet_customers_throttle_options ;;
+      esac
+  esac
+}
+
 _shtab_relet_dead() {
   local context state line curcontext="$curcontext" one_or_more='(*)' remainder='(-)*:' default='*::: :->dead'
 
@@ -3045,6 +3565,7 @@ _shtab_relet_dead() {
         ls) _arguments -C -s $_shtab_relet_dead_ls_options ;;
         mute) _arguments -C -s $_shtab_relet_dead_mute_options ;;
         muted) _arguments -C -s $_shtab_relet_dead_muted_options ;;
+        note) _arguments -C -s $_shtab_relet_dead_note_options ;;
         resolve) _arguments -C -s $_shtab_relet_dead_resolve_options ;;
         retry) _arguments -C -s $_shtab_relet_dead_retry_options ;;
         rm) _arguments -C -s $_shtab_relet_dead_rm_options ;;
@@ -3375,6 +3896,32 @@ _shtab_relet_up() {
         status) _arguments -C -s $_shtab_relet_up_status_options ;;
         stop) _arguments -C -s $_shtab_relet_up_stop_options ;;
         systemd) _arguments -C -s $_shtab_relet_up_systemd_options ;;
+      esac
+  esac
+}
+
+_shtab_relet_views() {
+  local context state line curcontext="$curcontext" one_or_more='(*)' remainder='(-)*:' default='*::: :->views'
+
+  # Add default positional/remainder specs only if none exist, and only once per session
+  if (( ! _shtab_relet_views_defaults_added )); then
+    if (( ${_shtab_relet_views_options[(I)${(q)one_or_more}*]} +          ${_shtab_relet_views_options[(I)${(q)remainder}*]} +          ${_shtab_relet_views_options[(I)${(q)default}]} == 0 )); then
+      _shtab_relet_views_options+=(': :_shtab_relet_views_commands' '*::: :->views')
+    fi
+    _shtab_relet_views_defaults_added=1
+  fi
+  _arguments -C -s $_shtab_relet_views_options
+
+  case $state in
+    views)
+      words=($line[1] "${words[@]}")
+      (( CURRENT += 1 ))
+      curcontext="${curcontext%:*:*}:_shtab_relet_views-$line[1]:"
+      case $line[1] in
+        list) _arguments -C -s $_shtab_relet_views_list_options ;;
+        ls) _arguments -C -s $_shtab_relet_views_ls_options ;;
+        rm) _arguments -C -s $_shtab_relet_views_rm_options ;;
+        save) _arguments -C -s $_shtab_relet_views_save_options ;;
       esac
   esac
 }

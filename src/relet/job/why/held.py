@@ -8,6 +8,7 @@ from shlex import quote
 import msgspec
 
 from relet.job.breaker import AUTOMATIC, BreakerFacts, BreakerRule, BreakerState
+from relet.job.customer import HOLD
 from relet.job.duration import format_us
 from relet.job.textsafe import one_line
 from relet.job.why.words import because, wall
@@ -39,8 +40,13 @@ def held_by(breakers: Iterable[Tripped], now: int) -> Iterator[str]:
 
 
 def let_go_by(name: str, not_closed: Iterable[Tripped]) -> Iterator[str]:
-    """That the breaker around a call which has put a job off (empty: none has) is closed meanwhile."""
-    if name and name not in [breaker.name for breaker in not_closed]:
+    """That the breaker around a call which has put a job off (empty: none has) is closed meanwhile; or that a hold has."""
+    if name.startswith(HOLD):
+        yield (
+            "Its customer is paused or throttled: it runs when the customer is resumed, or the rate admits it. "
+            "See who is: relet customers holds"
+        )
+    elif name and name not in [breaker.name for breaker in not_closed]:
         yield (
             f"Breaker {one_line(name)}, which put it off, is closed: the next sweep of a live worker makes it due within a "
             f"second. See it: relet breakers show {quote(name)}"

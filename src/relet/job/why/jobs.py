@@ -12,6 +12,7 @@ from uuid import UUID
 
 import msgspec
 
+from relet.job.customer import HOLD
 from relet.job.duration import format_us
 from relet.job.envelope import NEED
 from relet.job.job import SOLO_SUSPICIONS, Fired
@@ -115,7 +116,7 @@ def _explained(job: JobSituation) -> list[str]:
     if job.state is State.SCHEDULED:
         return [
             *_given_up(job),
-            _due(job),
+            *([] if job.put_off_by.startswith(HOLD) else [_due(job)]),
             *_paused(job),
             *held_by(job.breakers, job.now),
             *let_go_by(job.put_off_by, job.breakers),

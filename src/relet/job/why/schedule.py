@@ -155,7 +155,7 @@ def _closed(it: ScheduleSituation) -> Iterator[str]:
     if it.queue_closed is not None:
         yield (
             f"Queue {one_line(it.schedule.queue)} was closed by {one_line(it.queue_closed.by or 'somebody')} "
-            f"{_ago(it, it.queue_closed.at)}{because(it.queue_closed.reason)}: due times are passed over until it is open. "
+            f"{_ago(it, it.queue_closed.at)}{because(it.queue_closed.reason)}: due times are skipped until it is open. "
             f"Open it: relet queues resume {quote(it.schedule.queue)}"
         )
 
@@ -181,8 +181,8 @@ def _meanwhile(it: ScheduleSituation) -> str:
     if it.making_up == len(it.live):
         return "; these make up for due times in the past, and one that is due now waits behind them"
     if schedule.overlap == "queue":
-        return "; one due time waits behind it, further ones are passed over (overlap: queue)"
-    return "; due times that come before it ends are passed over (overlap: skip)"
+        return "; one due time waits behind it, further ones are skipped (overlap: queue)"
+    return "; due times that come before it ends are skipped (overlap: skip)"
 
 
 # ── who could run it ────────────────────────────────────────────────────────────────────────────────────────────────
@@ -268,7 +268,7 @@ def _rule(schedule: Schedule) -> str:
 def _passed(it: ScheduleSituation) -> Iterator[str]:
     if it.last is not None and it.last.job_id is None:
         yield (
-            f"Its last due time, {wall(it.last.due_at)}, was passed over: {one_line(it.last.cause)}. "
+            f"Its last due time, {wall(it.last.due_at)}, was skipped: {one_line(it.last.cause)}. "
             f"See what became of the others: {it.command('history')}"
         )
 

@@ -15,8 +15,9 @@ from relet.job.settlement import Settle
 from relet.store.engine.keyring import keyring_of
 from relet.store.engine.secret_columns import READ_MEMBERS, TABLES, Column
 
-_ALWAYS_DECRYPTED = frozenset(("claim_lane", "session_claim", "once_row"))
-"""Whoever may claim a job needs its arguments, and a repeated request gets the answer that it was given."""
+_ALWAYS_DECRYPTED = frozenset(("claim_lane", "session_claim", "once_row", "bulk_rows", "bulk_lease"))
+"""Whoever may claim a job needs its arguments, and a repeated request gets the answer that it was given. The verb of a bulk
+action is for all to see; its record hides the rest."""
 
 
 class Cipher:
@@ -56,6 +57,10 @@ class Cipher:
         """New jobs as they are to be written: only a worker with the key claims them."""
         stored = [(job, self.arguments(job.args, job.options)) for job in jobs]
         return [replace(job, args=args, needs=needs_for(args, job.needs)) for job, args in stored]
+
+    def has_term(self, stored: str, term: str) -> bool:
+        """Whether encrypted arguments have this searchable one."""
+        return any(one in stored for one in self.keys.hashes(term))
 
     def results(self, settles: Sequence[Settle]) -> list[Settle]:
         """Successes, for the statements that take their results by place."""

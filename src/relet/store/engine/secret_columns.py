@@ -85,6 +85,8 @@ TABLES = (
         Column("error", "step_write step_refuse"),
         Column("stack", "step_write"),
     ),
+    Table("bulk_action", "id", Column("request", "bulk_new")),
+    Table("hold", "name", Column("value", "hold_put")),
     Table("muted", "cause", Column("line", "muted_keep")),
     Table("breaker", "name", Column("error", "breaker_write")),
     Table("delivery", "id", Column("body", "delivery_body"), _DETAILS),

@@ -84,6 +84,7 @@ def _conditions(wanted: JobFilter) -> dict[str, Any]:
         "created_after": ANY_TIME if wanted.created_after is None else wanted.created_after,
         "created_before": ANY_TIME if wanted.created_before is None else wanted.created_before,
         "stuck_us": wanted.stuck_us if wanted.stuck_us is not None else -1,
+        "resolved": -1 if wanted.resolved is None else int(wanted.resolved),
         "job_id": LAST_ID,
         "before": wanted.before or LAST_ID,
         "least": wanted.least or FIRST_ID,

@@ -105,7 +105,7 @@ def _row(came: str, excused: int, n: int) -> list[int]:
 
 def _add(rows: _Rows, key: tuple[str, str], more: Sequence[int]) -> None:
     had = rows.get(key)
-    rows[key] = list(more) if had is None else [one + other for one, other in zip(had, more, strict=True)]
+    rows[key] = list(more if had is None else Figure.sum((had, more)).counts)
 
 
 def _added(rows: Mapping[tuple[str, str], Sequence[int]]) -> list[dict[str, object]]:

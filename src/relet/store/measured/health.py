@@ -45,8 +45,8 @@ class HealthVerbs:
                 for subject, standing in judged.items()
                 if (change := _write(tx, subject, before.get(subject), standing, now)) is not None
             ]
-            rest = [row.standing for subject, row in before.items() if subject not in {*judged, *gone, ALL}]
-            ill = sum(not standing.healthy for standing in (*rest, *judged.values()))
+            rest = {subject: row.standing for subject, row in before.items() if subject not in {*judged, *gone, ALL}}
+            ill = [subject for subject, standing in (rest | judged).items() if not standing.healthy]
             overall = HealthState(not ill, bool(ill), _unwell(ill))
             whole = _write(tx, ALL, before.get(ALL), overall, now, always=True)
             return changes if whole is None else [*changes, whole]
@@ -105,8 +105,11 @@ def _worker(row: SessionRow, rows: Mapping[str, HealthRow]) -> WorkerHealth:
     return WorkerHealth(row.worker, found, row.held, row.slots, HealthTally(row.done, row.failed))
 
 
-def _unwell(count: int) -> str:
-    return "" if not count else f"{count} of its queues and workers {'is' if count == 1 else 'are'} not healthy"
+def _unwell(subjects: list[str]) -> str:
+    queues = sum(subject.startswith(QUEUE) for subject in subjects)
+    counts = (("queue", queues), ("worker", len(subjects) - queues))
+    named = " and ".join(f"{count} {noun}{'s' * (count > 1)}" for noun, count in counts if count)
+    return f"{named} {'has a problem' if len(subjects) == 1 else 'have problems'}" if subjects else ""
 
 
 def _gap(tx: Tx, look: Glance) -> None:

@@ -19,6 +19,10 @@ class Encryption(Protocol):
     decrypted: int
     """How many values have been decrypted."""
 
+    def has_term(self, stored: str, term: str) -> bool:
+        """Whether encrypted arguments have this searchable one: `user.id=42`."""
+        ...
+
 
 class Scanned(NamedTuple):
     """A page of stored values."""

@@ -13,6 +13,7 @@ from relet.store.port.cost_rows import BudgetRow, CostFilter, CostRow, UseRow
 from relet.store.port.dependency_rows import BatchRow, EdgeRow, ParentRow
 from relet.store.port.flows import FlowInsights
 from relet.store.port.metrics import MetricsInsights
+from relet.store.port.operating import OperatingInsights
 from relet.store.port.order import OrderInsights
 from relet.store.port.page import Found
 from relet.store.port.records import JobUsage, LogLine
@@ -37,7 +38,7 @@ from relet.store.port.rows import (
 from relet.store.port.webhooks import WebhookInsights
 
 
-class Insights(FlowInsights, OrderInsights, MetricsInsights, WebhookInsights, Protocol):
+class Insights(FlowInsights, OrderInsights, OperatingInsights, MetricsInsights, WebhookInsights, Protocol):
     """Reading, for people: bounded, by keyset, never in the way of a worker."""
 
     def within(self, us: int) -> AbstractContextManager[None]:

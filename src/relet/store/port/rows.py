@@ -359,6 +359,8 @@ class JobFilter(msgspec.Struct, frozen=True):
     created_before: int | None = None
     stuck_us: int | None = None
     """Running for longer than this, or held by a session that is not live."""
+    resolved: bool | None = None
+    """Of dead jobs: only those whose dead letter is resolved, or is not."""
     before: bytes | None = None
     least: bytes | None = None
     """No older ones: so that a page that finds little does not look at all there are. See `Insights.window`."""

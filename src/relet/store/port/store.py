@@ -23,6 +23,7 @@ from relet.store.port.insights import Insights
 from relet.store.port.leadership import LeadershipPort
 from relet.store.port.limits import LimitPort
 from relet.store.port.metrics import MetricsPort
+from relet.store.port.operating import OperatingPort
 from relet.store.port.order import OrderPort
 from relet.store.port.records import (
     Beat,
@@ -132,6 +133,7 @@ class Store(
     LeadershipPort,
     WebhookPort,
     AccessPort,
+    OperatingPort,
     MetricsPort,
     Protocol,
 ):

@@ -25,6 +25,7 @@ from relet.store.measured.health import HealthReading
 from relet.store.measured.outages import OutageReading
 from relet.store.measured.workers import session_row, session_rows
 from relet.store.port.rows import SessionRow
+from relet.store.relational.operating import OperatingReading
 from relet.store.relational.webhooks import WebhookReading
 from relet.store.schedules.reading import ScheduleReading
 from relet.store.schedules.why_facts import schedule_situation_of
@@ -35,6 +36,7 @@ class RelationalInsights(
     DeadReading,
     FlowReading,
     MutedReading,
+    OperatingReading,
     QueueReading,
     DependencyReading,
     ScheduleReading,

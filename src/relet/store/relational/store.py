@@ -42,6 +42,7 @@ from relet.store.relational.encryption import EncryptionVerbs
 from relet.store.relational.flows import FlowVerbs
 from relet.store.relational.insights import RelationalInsights
 from relet.store.relational.leadership import LeadershipVerbs
+from relet.store.relational.operating import OperatingVerbs
 from relet.store.relational.webhooks import WebhookVerbs
 from relet.store.schedules.continuous import ContinuousVerbs
 from relet.store.schedules.schedules import ScheduleVerbs
@@ -61,6 +62,7 @@ class RelationalStore(
     EncryptionVerbs,
     ScheduleVerbs,
     ShareVerbs,
+    OperatingVerbs,
     BreakerVerbs,
     BudgetVerbs,
     WebhookVerbs,

@@ -13,7 +13,7 @@ from relet.clock import Clock
 from relet.errors import Refused
 from relet.job.job import NewJob, Options
 from relet.job.textsafe import clip, storable
-from relet.job.webhook import GIVE_UP_US, LIMIT, QUEUE, TASK, Format, Secret, Webhook, breaker_of, rotated
+from relet.job.webhook import ALL, GIVE_UP_US, LIMIT, QUEUE, TASK, Format, Secret, Webhook, breaker_of, rotated
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link, Row, Tx
 from relet.store.engine.options import options_of
@@ -219,6 +219,16 @@ class WebhookReading:
     def delivery_attempts(self, delivery_id: bytes) -> list[TryRow]:
         with self._link.read() as tx:
             return [TryRow(*row) for row in tx.all("delivery_attempts", id=delivery_id)]
+
+
+def hearers(tx: Tx, event: str, queue: str, task: str) -> list[str]:
+    """The active webhooks that subscribe to this event of such a job."""
+    active = [row.definition for row in map(_row, tx.all("webhook_rows", webhook="")) if row.active]
+    return [
+        one.name
+        for one in active
+        if {ALL, event} & {*one.events} and queue in (one.queues or (queue,)) and task in (one.tasks or (task,))
+    ]
 
 
 def _values(webhook: Webhook) -> dict[str, Any]:

@@ -68,7 +68,8 @@ with page(id) as materialized (
     union all
     select id from (
         select j.id
-        from (select job_id, session_id from relet.dead where job_id < :before and job_id >= :least order by job_id desc) p
+        from (select job_id, session_id from relet.dead
+              where job_id < :before and job_id >= :least and (:resolved = -1 or resolved = :resolved) order by job_id desc) p
         join relet.job j on j.id = p.job_id
         where :state = 'dead'
           and (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue)

@@ -1,3 +1,46 @@
+-- Operating: the longest times of a figure, bulk actions, holds, causes, saved views, releases.
+
+-- 0: not known, as in the rows of older workers.
+alter table relet.figure add column wait_max_us bigint not null default 0;
+alter table relet.figure add column run_max_us bigint not null default 0;
+
+-- One change to many jobs. `request` and `position` are JSON; `token` and `leased_until` are of whoever does its next step.
+create table relet.bulk_action (
+    id uuid not null primary key,
+    request text not null, state text not null, position text not null,
+    created_by text not null, created_at bigint not null, ended_at bigint,
+    token uuid, leased_until bigint not null default 0
+);
+create index bulk_action_open on relet.bulk_action (id) where ended_at is null;
+
+-- A job that it has selected. `was`, JSON, is what an undo needs.
+create table relet.bulk_item (
+    action_id uuid not null, job_id uuid not null,
+    outcome text collate "C" not null, was text not null, why text not null,
+    primary key (action_id, job_id)
+);
+create index bulk_item_outcome on relet.bulk_item (action_id, outcome, job_id);
+
+-- A customer that is paused, or throttled to `rate`. Its jobs stand in `scheduled`, with `name` as their `breaker`.
+create table relet.hold (
+    name text collate "C" not null primary key,
+    field text not null, value text not null, rate text not null, reason text not null,
+    created_by text not null, created_at bigint not null, until_at bigint, next_at bigint not null
+);
+
+-- What is remembered of a cause when its dead letters are gone.
+create table relet.cause (
+    cause text collate "C" not null primary key,
+    first_at bigint not null, last_at bigint not null, returned_at bigint,
+    note text not null default '', noted_by text not null default ''
+);
+
+create table relet.saved_view (name text collate "C" not null primary key, query text not null, saved_by text not null);
+
+-- When the first worker of each release of the application started.
+create table relet.deployment (name text collate "C" not null primary key, at bigint not null);
+
+
 -- Durable flows.
 
 -- A job that has records. Events count for it from `since_at` on. `released`: it is dead, and its undo job was let go.

@@ -10,15 +10,16 @@ ASKED = ("who", "act", "subject", "before")
 
 def gather(look: Look) -> Facts:
     """What is asked."""
-    return {"asked": _asked(look)}
+    return {"asked": conditions(look)}
 
 
-def _asked(look: Look) -> dict[str, str]:
+def conditions(look: Look) -> dict[str, str]:
+    """The filter of the page."""
     return {name: look.query[name] for name in ASKED if look.asked(name)}
 
 
 def _rows(look: Look) -> Facts:
-    found = look.read("audit.list", **_asked(look), limit=PAGE)
+    found = look.read("audit.list", **conditions(look), limit=PAGE)
     return {"rows": found.audit, "next": found.next}
 
 
@@ -35,5 +36,6 @@ PAGES = (
         gather,
         panels={"rows": _rows, "tokens": _tokens},
         key="a",
+        group="Set up",
     ),
 )

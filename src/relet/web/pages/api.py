@@ -87,4 +87,4 @@ def _kind(schema: Mapping[str, Any]) -> str:
     return words.get(kind, kind)
 
 
-PAGES = (Page("api", "/api", "HTTP API", "status.whoami", gather, key="i"),)
+PAGES = (Page("api", "/api", "HTTP API", "status.whoami", gather, key="i", group="Set up"),)

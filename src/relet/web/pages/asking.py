@@ -3,16 +3,32 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
-FIELDS = ("state", "queue", "task", "worker", "since", "until", "stuck")
+from relet.job.nearest import nearest
+from relet.job.state import State
+from relet.operations.matching import JobQuery
+from relet.records.shown import compact
+from relet.web.words import quoted, zoned
+
+FIELDS = (*(name for name in JobQuery.__struct_fields__ if name not in ("args", "text", "causes")), "cause")
 """What can be said with a colon; the same words as in the API."""
 
 ARGS = "args."
 """So begins what an argument is asked to be, with the way to it: `args.user.id:42`."""
 
-_PART = re.compile(r'([\w.]+):(?:"([^"]*)"|(\S+))|"([^"]*)"|(\S+)')
+_TIMES = ("since", "until", "ended_since", "ended_until")
+_STATES = {
+    **dict.fromkeys(("failed", "failure", "error", "discarded"), "dead"),
+    **dict.fromkeys(("queued", "pending", "available", "enqueued"), "ready"),
+    **dict.fromkeys(("done", "completed", "success", "finished"), "succeeded"),
+    **dict.fromkeys(("active", "started", "executing"), "running"),
+    **dict.fromkeys(("retrying", "delayed"), "scheduled"),
+}
+"""What other job systems call our states."""
+_PART = re.compile(r'([\w.]+):(?:"((?:[^"]|"")*)"|(\S+))|"([^"]*)"|(\S+)')
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,25 +41,41 @@ class Asked:
     args: Mapping[str, str] = field(default_factory=dict[str, str])
     """What arguments are to be, by the way to them."""
 
-    @property
-    def searches(self) -> bool:
-        """Whether jobs have to be looked into."""
-        return bool(self.text or self.args)
-
     @classmethod
     def read(cls, line: str) -> Asked:
         """From what was typed. A field said twice counts as said last; an unknown one is text."""
         fields: dict[str, str] = {}
         args: dict[str, str] = {}
         text: list[str] = []
-        for name, quoted, bare, phrase, word in _PART.findall(line):
+        for name, within, bare, phrase, word in _PART.findall(line):
+            value = within.replace('""', '"') or bare
             if name in FIELDS:
-                fields[name] = quoted or bare
+                fields[name] = value
             elif name.startswith(ARGS) and name != ARGS:
-                args[name.removeprefix(ARGS)] = quoted or bare
+                args[name.removeprefix(ARGS)] = value
             else:
-                text.append(f"{name}:{quoted or bare}" if name else phrase or word)
+                text.append(f"{name}:{value}" if name else phrase or word)
         return cls(fields, " ".join(text), args)
+
+    @classmethod
+    def of(cls, given: Mapping[str, Any]) -> Asked:
+        """From the conditions that an operation takes, to be shown."""
+        fields = {name: compact(given[name]) for name in FIELDS if name in given and name != "internal"}
+        causes = {"cause": ",".join(given["causes"])} if "causes" in given else {}
+        return cls(
+            fields | causes, given.get("text", ""), dict(one.partition("=")[::2] for one in given.get("args", ()))
+        )
+
+    def conditions(self, zone: str) -> dict[str, Any]:
+        """As operations take it. Times without an offset are of this zone."""
+        found: dict[str, Any] = {
+            name: zoned(said, zone) if name in _TIMES else said for name, said in self.fields.items()
+        }
+        if "cause" in found:
+            found["causes"] = found.pop("cause").split(",")
+        if self.args:
+            found["args"] = [f"{path}={value}" for path, value in self.args.items()]
+        return found | ({"text": self.text} if self.text else {})
 
     def with_field(self, name: str, value: str | None) -> Asked:
         """The same, but for one field; None takes it away."""
@@ -53,9 +85,27 @@ class Asked:
     def __str__(self) -> str:
         """As it is typed."""
         named = {**self.fields, **{ARGS + way: value for way, value in self.args.items()}}
-        said = [f"{name}:{_quoted(value)}" for name, value in named.items()]
-        return " ".join([*said, self.text] if self.text else said)
+        said = [f"{name}:{quoted(value)}" for name, value in named.items()]
+        text = self.text if Asked.read(self.text) == Asked(text=self.text) else f'"{self.text}"'
+        return " ".join([*said, text] if text else said)
 
 
-def _quoted(value: str) -> str:
-    return f'"{value}"' if " " in value or not value else value
+def hints(line: str, names: Mapping[str, Collection[str]]) -> Iterator[tuple[str, str]]:
+    """What looks like a slip in a query, and the query that was probably meant, if any. `names`: the known values of fields."""
+    for part in _PART.finditer(line):
+        name, value = part[1], part[2] or part[3] or ""
+        if name and (found := _slip(name, value, names)):
+            yield found[0], found[1] and f"{line[: part.start()]}{found[1]}{line[part.end() :]}"
+
+
+def _slip(name: str, value: str, names: Mapping[str, Collection[str]]) -> tuple[str, str] | None:
+    if name == "state" and value not in (states := [state.value for state in State]):
+        meant = _STATES.get(value.lower()) or nearest(value, states)
+        return f"There is no state “{value}”. The states are {', '.join(states)}.", f"state:{meant}" if meant else ""
+    if name in names and value not in names[name]:
+        meant = next((one for one in names[name] if one.endswith(f".{value}")), None) or nearest(value, names[name])
+        return (f"No {name} “{value}” is known.", f"{name}:{quoted(meant)}") if meant else None
+    if name in FIELDS or name.startswith(ARGS) or name[0].isdigit() or value.startswith("//"):
+        return None
+    meant = "state" if name == "status" else nearest(name, FIELDS, 1) or ARGS + name.removeprefix("arg.")
+    return f"There is no field “{name}”, so this was searched for as text.", f"{meant}:{quoted(value)}"

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from typing import NamedTuple
-from uuid import UUID
 
 from msgspec.structs import asdict
 
 from relet.operations.batches import BatchPage, MemberPage, ShownBatch
 from relet.records.jobs import BatchInfo, JobInfo
 from relet.web.pages.page import Facts, Look, Page
+from relet.web.pages.timeline import lane_of, timeline
 
 PAGE = 50
 MEMBERS = 30
@@ -68,16 +68,14 @@ def _members(look: Look) -> Facts:
     asked = {"state": _state(look), "after": look.asked("after")}
     given = {name: value for name, value in asked.items() if value}
     found: MemberPage = look.read("batches.members", id=look.places["id"], **given, limit=MEMBERS)
-    return {"jobs": _jobs(look, found.jobs) if look.may("jobs.list") else [], "next": found.next}
-
-
-def _jobs(look: Look, ids: list[UUID]) -> list[JobInfo]:
-    rows = (look.call.store.insights.job(one.bytes) for one in ids)
-    return [JobInfo.of(row) for row in rows if row is not None]
+    insights = look.call.store.insights
+    rows = [row for one in found.jobs if look.may("jobs.list") and (row := insights.job(one.bytes))]
+    picture = timeline([lane_of(insights, row) for row in rows], look.call.store.now())
+    return {"jobs": list(map(JobInfo.of, rows)), "timeline": picture, "next": found.next}
 
 
 PAGES = (
-    Page("batches", "/batches", "Batches", "batches.list", gather, panels={"list": _batches}, key="b"),
+    Page("batches", "/batches", "Batches", "batches.list", gather, panels={"list": _batches}, key="b", group="Work"),
     Page(
         "batch",
         "/batches/{id}",

@@ -2,28 +2,39 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from decimal import Decimal
 from typing import NamedTuple
 
-from relet.job.money import money_text
+from relet.clock import DAY
+from relet.job.money import is_money, money_text
 from relet.records.costs import BudgetInfo, Cost
-from relet.web.pages.charts import Spark, spark
+from relet.records.record import Record
+from relet.records.shown import Said
+from relet.records.words import at_of
+from relet.web.pages.bars import Chart, Series, chart
+from relet.web.pages.charts import Spark, nice, spark
 from relet.web.pages.page import Facts, Look, Page
+from relet.web.pages.ranges import RANGES, Range
 
-SINCE = ("24h", "7d", "30d")
+SINCE = {
+    "24h": RANGES["24h"],
+    **{f"{count}d": Range(f"{count}d", DAY, count, "day (UTC)", "%b %d") for count in (7, 30)},
+}
 MOST = 20
 """So many rows of each table."""
 
 
-class Row(NamedTuple):
-    """What was consumed of one unit, by something that has a name."""
+TONES = ("running", "ready", "cancelled", "retrying", "waiting")
+"""The colours of models; the last one is for all that are left."""
 
-    name: str
-    unit: str
-    amount: str
-    percent: int
-    """Of all of the unit."""
+
+class CostLine(Record, frozen=True):
+    """What something that has a name has consumed, by unit."""
+
+    name: Said
+    amounts: list[str]
 
 
 class Total(NamedTuple):
@@ -55,7 +66,7 @@ def _since(look: Look) -> str:
 
 def days(look: Look) -> list[Cost]:
     """Sums by day; of one day, by hour."""
-    return _sums(look, _step(look))
+    return sums(look, _step(look))
 
 
 def _amounts(look: Look) -> dict[str, Decimal]:
@@ -71,24 +82,41 @@ def _totals(look: Look) -> Facts:
 
 
 def _tables(look: Look) -> Facts:
-    totals = _amounts(look)
-    tables = [(name, _rows(_sums(look, name), name, totals)) for name in ("task", "model", "tenant")]
-    return {"tables": [*tables, (_step(look), _by_time(look.once(days), _step(look), totals))]}
+    units = _units(look.once(days))
+    return {"units": units, "tables": [(by, _lines(sums(look, by), by, units)) for by in ("model", "task", "tenant")]}
+
+
+def _charts(look: Look) -> Facts:
+    costs, period = sums(look, _step(look), "model"), SINCE[_since(look)]
+    return {
+        "charts": [
+            _chart([one for one in costs if one.unit == unit], period, look.call.store.now())
+            for unit in _units(costs)[:1]
+        ]
+    }
+
+
+def _chart(costs: Sequence[Cost], period: Range, now: int) -> Chart:
+    """Of one unit, stacked by model. The store sums by the days of UTC."""
+    starts, unit = period.starts(now), costs[0].unit
+    models = defaultdict[str, list[float]](lambda: [0.0] * len(starts))
+    for one in costs:
+        values = models[one.model or "no model"]
+        if one.at and at_of(one.at) in starts:
+            values[starts.index(at_of(one.at))] += float(one.amount)
+    ranked = sorted(models.items(), key=lambda one: -sum(one[1]))
+    if len(ranked) > len(TONES):
+        rest = zip(*(values for _, values in ranked[len(TONES) - 1 :]), strict=True)
+        ranked[len(TONES) - 1 :] = [("others", [sum(step) for step in rest])]
+    series = [Series(name, tone, values) for (name, values), tone in zip(ranked, TONES, strict=False)]
+    found = chart(
+        f"Cost per {period.per}", starts, series, nice, lambda value: money_text(Decimal(f"{value:.6f}"), unit)
+    )
+    return found._replace(form=period.form, zone="UTC" if period.step_us == DAY else "")
 
 
 def _step(look: Look) -> str:
     return "hour" if _since(look) == "24h" else "day"
-
-
-def _by_time(costs: Sequence[Cost], step: str, totals: dict[str, Decimal]) -> list[Row]:
-    """The latest first."""
-    ordered = sorted(costs, key=lambda one: (_time(one, step), one.unit), reverse=True)
-    named = ((_time(one, step), one) for one in ordered)
-    return [_row(name, one, totals[one.unit]) for name, one in named][:MOST]
-
-
-def _time(cost: Cost, step: str) -> str:
-    return "" if cost.at is None else cost.at.strftime("%Y-%m-%d %Hh" if step == "hour" else "%Y-%m-%d")
 
 
 def _budgets(look: Look) -> Facts:
@@ -96,33 +124,30 @@ def _budgets(look: Look) -> Facts:
     return {"budgets": [_spent(budget) for budget in found]}
 
 
-def _sums(look: Look, by: str) -> list[Cost]:
-    return look.read("costs.sum", by=[by], since=_since(look)).costs
+def sums(look: Look, *by: str) -> list[Cost]:
+    """Of the time that is chosen."""
+    return look.read("costs.sum", by=list(by), since=_since(look)).costs
 
 
 def _units(costs: Sequence[Cost]) -> list[str]:
-    return sorted({one.unit for one in costs})
+    return sorted({one.unit for one in costs}, key=lambda unit: (not is_money(unit), unit))
 
 
 def _line(costs: Sequence[Cost], unit: str) -> Spark | None:
     return spark([float(one.amount) for one in costs if one.unit == unit])
 
 
-def _rows(costs: Sequence[Cost], by: str, totals: dict[str, Decimal]) -> list[Row]:
-    """Those with the most first, unit by unit."""
-    ordered = sorted(costs, key=lambda one: (one.unit, -one.amount))
-    return [_row(_name(one, by), one, totals[one.unit]) for one in ordered if one.unit in totals and _name(one, by)][
-        :MOST
+def _lines(costs: Sequence[Cost], by: str, units: Sequence[str]) -> list[CostLine]:
+    """One for each name, the dearest first."""
+    named = defaultdict[str, dict[str, Decimal]](dict)
+    for one in costs:
+        named[getattr(one, by) or ""][one.unit] = one.amount
+    named.pop("", None)
+    ranked = sorted(named.items(), key=lambda one: [-one[1].get(unit, 0) for unit in units])[:MOST]
+    return [
+        CostLine(name, [money_text(of[unit], unit).removesuffix(f" {unit}") if unit in of else "" for unit in units])
+        for name, of in ranked
     ]
-
-
-def _row(name: str, cost: Cost, total: Decimal) -> Row:
-    amount, unit = cost.amount, cost.unit
-    return Row(name, unit, money_text(amount, unit), round(100 * amount / total) if total else 0)
-
-
-def _name(cost: Cost, by: str) -> str:
-    return getattr(cost, by) or ""
 
 
 def _spent(budget: BudgetInfo) -> Spent:
@@ -137,7 +162,8 @@ PAGES = (
         "Costs",
         "costs.sum",
         gather,
-        panels={"totals": _totals, "budgets": _budgets, "tables": _tables},
+        panels={"totals": _totals, "charts": _charts, "budgets": _budgets, "tables": _tables},
         key="c",
+        group="Set up",
     ),
 )

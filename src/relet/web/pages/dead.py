@@ -2,61 +2,106 @@
 
 from __future__ import annotations
 
+import re
+from collections import Counter, defaultdict
 from uuid import UUID
 
 import msgspec
 
+from relet.job.cause import cause_key
+from relet.job.customer import CUSTOMER, field_value
 from relet.job.redact import Redactor
-from relet.operations.causes import CauseList
+from relet.operations.causes import MOST_FAILURES, CauseList
 from relet.operations.dead import DeadPage
+from relet.operations.matching import JobQuery, matcher_of
+from relet.records.record import Record
+from relet.records.shown import Said
+from relet.store.port.page import LONGEST_PAGE
 from relet.web.pages.page import Facts, Look, Page
+from relet.web.words import zoned
 
 PAGE = 50
 PLACED = 25
 """Of so many causes it is said where in the code they come from."""
 
-VIEWS = ("causes", "open", "resolved")
+CAUSES = 100
+NAMED = 12
+"""So many customers of a cause are named."""
 
 _REDACTOR = Redactor()
+
+
+class Affected(Record, frozen=True):
+    """A customer that has dead letters of a cause."""
+
+    customer: Said
+    jobs: int
+
+
+def _filter(look: Look) -> dict[str, str]:
+    said = {name: look.query[name] for name in ("task", "queue", "error", "since") if look.asked(name)}
+    return said | ({"since": zoned(said["since"], look.query.get("zone", "UTC"))} if "since" in said else {})
+
+
+def conditions(look: Look) -> Facts:
+    """The filter of the page, as `dead.list` takes it."""
+    return _filter(look) | ({"causes": [look.query["cause"]]} if look.asked("cause") else {})
 
 
 def gather(look: Look) -> Facts:
     """Its facts: causes, or letters one by one."""
     cause, asked = look.asked("cause"), look.query.get("view")
-    view = "open" if cause else asked if asked in VIEWS else "causes"
-    facts: Facts = {"view": view, "cause": cause, "again": "before" in look.query}
-    return facts | (_causes(look) if view == "causes" else _letters(look, view == "resolved", cause))
+    view = "resolved" if asked == "resolved" else "open" if cause or asked == "open" else "causes"
+    matching = {"ended_since" if name == "since" else name: value for name, value in conditions(look).items()}
+    matching["resolved"] = "true" if view == "resolved" else "false"
+    facts: Facts = {
+        "view": view,
+        "cause": cause,
+        "again": "before" in look.query,
+        "filter": _filter(look),
+        "matching": matching,
+    }
+    facts |= _causes(look, cause, matching) if view == "causes" or (cause and view == "open") else {"causes": []}
+    return facts if view == "causes" else facts | _letters(look, view == "resolved")
 
 
-def _causes(look: Look) -> Facts:
-    found: CauseList = look.read("dead.causes")
-    places = {one.key: place_of(look, one.newest) for one in found.causes[:PLACED]}
-    return {**msgspec.structs.asdict(found), "places": places}
+def _causes(look: Look, only: str | None, matching: Facts) -> Facts:
+    found: CauseList = look.read("dead.causes", **_filter(look), limit=MOST_FAILURES if only else CAUSES)
+    causes = [one for one in found.causes if only in (None, one.key)]
+    places = {one.key: place_of(look, one.newest) for one in causes[:PLACED]}
+    return {**msgspec.structs.asdict(found), "causes": causes, "places": places, "affected": _affected(look, matching)}
 
 
-def _letters(look: Look, resolved: bool, cause: str | None) -> Facts:
-    asked: Facts = {"causes": [cause]} if cause else {"resolved": resolved}
-    if before := look.asked("before"):
-        asked["before"] = before
-    found: DeadPage = look.read("dead.list", **asked, limit=PAGE)
-    known: CauseList | None = look.read("dead.causes") if cause else None
-    about = None if known is None else next((one for one in known.causes if one.key == cause), None)
-    return {"letters": found.dead, "total": found.total, "next": found.next, "about": about}
+def _affected(look: Look, matching: Facts) -> dict[str, list[Affected]]:
+    """By cause, among the newest thousand dead letters; those with the most first."""
+    store, found = look.call.store, defaultdict[str, Counter[str]](Counter)
+    matcher = matcher_of(lambda: store, msgspec.convert(matching, JobQuery, strict=False))
+    for row in filter(matcher.fits, store.insights.jobs(msgspec.structs.replace(matcher.wanted, limit=LONGEST_PAGE))):
+        if customer := field_value(CUSTOMER, row.args, row.options):
+            found[cause_key(row.task, row.error or "")][customer] += 1
+    return {key: [Affected(*one) for one in counts.most_common(NAMED)] for key, counts in found.items()}
+
+
+def _letters(look: Look, resolved: bool) -> Facts:
+    found: DeadPage = look.read(
+        "dead.list", **conditions(look), resolved=resolved, before=look.asked("before"), limit=PAGE
+    )
+    return {"letters": found.dead, "total": found.total, "next": found.next}
 
 
 def place_of(look: Look, job_id: UUID) -> str:
     """Where in the code the error of a dead letter was raised: the last line of its stack that names a place."""
     row = look.call.store.insights.dead_letter(job_id.bytes)
     lines = [] if row is None else [line.strip() for line in row.stack.splitlines() if line.strip().startswith("File ")]
-    return _REDACTOR.text(lines[-1]) if lines else ""
+    return _REDACTOR.text(re.sub(r'^File ".*?([^/]*/?[^/]*)", line (\d+),', r"\1:\2", lines[-1][:500])) if lines else ""
 
 
 def gather_muted(look: Look) -> Facts:
     """Causes that wait for nobody."""
-    return {"view": "muted", "muted": look.read("dead.muted").muted}
+    return {"view": "muted", "filter": {}, "muted": look.read("dead.muted").muted}
 
 
 PAGES = (
-    Page("dead", "/dead", "Dead letters", "dead.list", gather, key="d", live=("list",)),
+    Page("dead", "/dead", "Dead letters", "dead.list", gather, key="d", group="Work", live=("list",)),
     Page("muted", "/dead/muted", "Muted causes", "dead.muted", gather_muted, under="dead", live=("list",)),
 )

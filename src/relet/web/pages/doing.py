@@ -18,6 +18,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from relet.errors import ReletError
+from relet.operations import bulk_actions
 from relet.operations.every import BY_NAME
 from relet.operations.operation import AnyOperation, Input
 from relet.operations.perform import check, taken
@@ -25,12 +26,16 @@ from relet.operations.visitor import Visitor
 from relet.records.words import plural
 from relet.web.api import lists_of
 from relet.web.auth import CSRF_FIELD
+from relet.web.pages.asking import Asked
 from relet.web.pages.edited import changes_of, json_object
-from relet.web.pages.frame import Frame, back_to
+from relet.web.pages.frame import Frame, back_to, inside
 from relet.web.pages.page import ROOT, Look
+from relet.web.pages.results import label, past, result
 from relet.web.pages.undoing import Undo, undo_of
 from relet.web.perform import perform
 from relet.web.problem import Problem
+from relet.web.render import zone_name
+from relet.web.words import zoned
 
 ASKED_BACK = frozenset(
     ("jobs.cancel", "jobs.delete", "dead.delete", "workers.drain", "workers.stop", "queues.drain", "queues.unlimit")
@@ -45,6 +50,8 @@ ASKED_BACK = frozenset(
         "lines.release",
         "budgets.forget",
         "tokens.revoke",
+        "views.delete",
+        "bulk.stop",
         "breakers.open",
     )
 )
@@ -78,12 +85,12 @@ class Form:
     @property
     def verb(self) -> str:
         """What is done, in one word."""
-        return self.operation.name.partition(".")[2].partition("-")[0]
+        return str(self.fields.get("verb") or self.operation.name.partition(".")[2].partition("-")[0])
 
     @property
     def tries(self) -> bool:
         """Whether the operation can say what it would do."""
-        return "dry_run" in self.operation.takes.__struct_fields__
+        return self.operation is bulk_actions.start or "dry_run" in self.operation.takes.__struct_fields__
 
     @property
     def asks_back(self) -> bool:
@@ -105,7 +112,7 @@ class Doing:
         """Do what the form says, or ask back. Raises Problem."""
         data = await request.form(max_fields=2_000)
         self._frame.auth.check_change(request, visitor, str(data.get(CSRF_FIELD, "")))
-        form = _form(request.path_params["name"], data)
+        form = _form(request.path_params["name"], data, zone_name(request))
         check(form.operation, visitor)
         if "chosen" in data and "everything" not in data and not form.fields.keys() & CHOSEN:
             return back_to(request, form.back, "Nothing was selected, so nothing was done.")
@@ -129,79 +136,62 @@ class Doing:
         return await self._frame.look(visitor, undo)
 
     async def _ask(self, request: Request, visitor: Visitor, form: Form) -> Response:
-        many = await self._how_many(visitor, form) if form.tries else None
-        if many == 0:
-            return back_to(request, form.back, f"Nothing matches, so nothing was done ({form.verb}).")
-        return self._frame.page(
+        found = await self._preview(visitor, form) if form.tries else None
+        if found and not (found["matched"] or found.get("more")):
+            return back_to(request, form.back, f"There is no job to {form.verb} among these, so nothing was done.")
+        known = form.operation.takes.__struct_fields__
+        return self._frame.aside(
             request,
             visitor,
             "confirm.html",
-            title=f"{form.verb.capitalize()}?",
-            section="",
-            live=(),
-            badges={},
-            now="",
+            title="Confirm",
             form=form,
-            many=many,
-            typed=many is not None and many > TYPED_ABOVE,
-            takes_reason="reason" in form.operation.takes.__struct_fields__,
+            found=found,
+            label=label(form.verb, found),
+            matching=str(Asked.of(form.fields)),
+            typed=found is not None and _very_many(found),
+            reason=next((name for name in ("reason", "note") if name in known), "note_for_audit"),
         )
 
-    async def _how_many(self, visitor: Visitor, form: Form) -> int:
-        _, body = await perform(self._frame.desk, form.operation, visitor, form.given(dry_run=True))
-        answer = msgspec.json.decode(body)
-        return int(answer.get("matched", answer.get("purged", len(answer.get("jobs", ())))))
+    async def _preview(self, visitor: Visitor, form: Form) -> dict[str, Any]:
+        bulk = form.operation is bulk_actions.start
+        operation, given = (bulk_actions.preview, form.given()) if bulk else (form.operation, form.given(dry_run=True))
+        answer = msgspec.json.decode((await perform(self._frame.desk, operation, visitor, given))[1])
+        return {"matched": answer.get("purged", len(answer.get("jobs", ()))), **answer}
 
     async def _check_typed(self, visitor: Visitor, form: Form) -> None:
-        if form.typed == form.verb:
-            return
-        many = await self._how_many(visitor, form)
-        if many > TYPED_ABOVE:
-            raise Problem(
-                "not-confirmed",
-                400,
-                f"{many:,} match. Go back and type {form.verb!r} to {form.verb} them. Nothing was done.",
-            )
+        if form.typed != form.verb and _very_many(found := await self._preview(visitor, form)):
+            said = f"{found['matched']:,} match. Go back and type {form.verb!r} to {form.verb} them. Nothing was done."
+            raise Problem("not-confirmed", 400, said)
 
     def _tell(
         self, request: Request, visitor: Visitor, form: Form, answer: dict[str, Any], undo: Undo | None
     ) -> Response:
+        if form.operation.noun == "bulk":
+            return _tell_of_bulk(request, form, answer)
         if answer.get("refused") or answer.get("more") or "token" in answer or answer.get("secret"):
-            return self._frame.page(
-                request,
-                visitor,
-                "done.html",
-                title="Done",
-                section="",
-                live=(),
-                badges={},
-                now="",
-                form=form,
-                answer=answer,
-            )
+            return self._frame.aside(request, visitor, "done.html", title="Done", form=form, answer=answer)
         if form.operation.name in ("jobs.enqueue", "jobs.run-again"):
-            said = (
-                "Enqueued." if answer["created"] else "No new job: this one has the unique key, and stands for yours."
-            )
+            said = "Enqueued." if answer["created"] else "No new job: this one has the same unique key."
             return back_to(request, f"{ROOT}/jobs/{quote(answer['id'])}", said)
-        return back_to(request, form.back, _said(form, answer), None if answer.get("why") else undo)
+        said = result(form.operation, form.verb, form.fields, answer)
+        return back_to(request, form.back, said, None if answer.get("why") else undo)
 
 
-def _said(form: Form, answer: Mapping[str, Any]) -> str:
-    if "matched" in answer:
-        return f"Done: {form.verb}, {plural(answer['done'], 'job')}."
-    if "causes" in answer:
-        resolved = f"; {plural(answer['jobs'], 'dead letter')} resolved" if answer["jobs"] else ""
-        return f"Done: {form.verb}, {plural(answer['causes'], 'cause')}{resolved}."
-    if "purged" in answer:
-        return f"Done: {plural(answer['purged'], 'job')} of {answer['queue']} cancelled."
-    subject = str(next((form.fields[name] for name in form.operation.places if name in form.fields), ""))
-    if why := answer.get("why"):
-        return f"Not done: {why}."
-    return f"Done: {answer.get('did') or form.verb}{f' {subject}' if subject else ''}."
+def _very_many(found: Mapping[str, Any]) -> bool:
+    return found["matched"] > TYPED_ABOVE or bool(found.get("more"))
 
 
-def _form(name: str, data: FormData) -> Form:
+def _tell_of_bulk(request: Request, form: Form, action: Mapping[str, Any]) -> Response:
+    """One that went through at once is told in a sentence; any other on its own page."""
+    place = f"/bulk/{action['id']}"
+    if action["state"] != "done" or action["skipped"]:
+        return back_to(request, ROOT + place)
+    undo = Undo("bulk.undo", {"id": action["id"]}) if action["undoable"] else None
+    return back_to(request, form.back, f"{plural(action['done'], 'job')} {past(action['verb'])}.", undo, place)
+
+
+def _form(name: str, data: FormData, zone: str) -> Form:
     operation = BY_NAME.get(name)
     if operation is None or not operation.changes:
         raise Problem("not-found", 404, f"There is no act {name!r}. Nothing was done.")
@@ -217,15 +207,16 @@ def _form(name: str, data: FormData) -> Form:
             said = data.getlist(MATCHING + field)
             fields[field] = said if field in many else str(said[0])
     for field in ("args", "patch"):
-        if field in fields:
+        if field in fields and field not in many:
             fields[field] = json_object(fields[field], field)
+    fields |= {field: zoned(fields[field], zone) for field in ("due", "until") if field in fields}
     if "edited" in data:
         fields |= changes_of(str(data["edited"]), str(data.get("shown", "{}")), known)
     return Form(
         operation,
         fields,
-        back=str(data.get("back", ROOT)),
+        back=inside(str(data.get("back", ROOT))),
         sure=data.get("sure") == "yes",
         typed=str(data.get("typed", "")).strip().lower(),
-        reason=str(data.get("reason") or data.get("note_for_audit") or "")[:2_000],
+        reason=str(data.get("reason") or data.get("note") or data.get("note_for_audit") or "")[:2_000],
     )

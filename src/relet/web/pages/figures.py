@@ -1,15 +1,20 @@
-"""What was counted in the last hour, minute by minute, as figures and charts."""
+"""What was counted of runs, as figures and charts."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
 from relet.clock import MS, SECOND
-from relet.job.duration import format_us
 from relet.job.figures import MINUTE, Came, Figure
+from relet.job.moment import time_text
 from relet.store.port.store import Store
-from relet.web.pages.charts import Box, Spark, Tick, between, height, ladder, nice, spark
+from relet.web.pages.asking import Asked
+from relet.web.pages.bars import Chart, Series, across, chart
+from relet.web.pages.charts import Spark, ladder, nice, spark
+from relet.web.pages.ranges import Range
+from relet.web.words import estimate
 
 MINUTES = 60
 LATELY = 5
@@ -28,43 +33,7 @@ class Kpi(NamedTuple):
     spark: Spark | None = None
 
 
-class Line(NamedTuple):
-    """One line of a chart."""
-
-    word: str
-    tone: str
-    line: str
-    area: str
-
-
-class Mark(NamedTuple):
-    """A time below a chart."""
-
-    x: float
-    text: str
-    anchor: str
-
-
-class Chart(NamedTuple):
-    """Lines over the last hour."""
-
-    title: str
-    wide: int
-    """Of the picture; it is 200 high. What stands in a narrow place is drawn narrower, so that its letters are as large."""
-    says: str
-    """The same in words."""
-    lines: Sequence[Line]
-    ticks: Sequence[Tick]
-    marks: Sequence[Mark]
-    some: bool
-    """Whether anything was counted."""
-    nothing: str
-
-
 NOT_KNOWN = "-"
-
-WIDE = Box(46, 8, 640, 176)
-NARROW = Box(46, 8, 412, 176)
 
 RUNGS_US = (
     *(step * MS for step in (1, 2, 5, 10, 20, 50, 100, 200, 500)),
@@ -72,20 +41,16 @@ RUNGS_US = (
 )
 """How far apart the lines of a chart of durations may be."""
 
-_TIMES = ("1 h ago", "45 min", "30 min", "15 min", "now")
-_ENDS = (
-    ("succeeded", "succeeded", Came.SUCCEEDED),
-    ("failed, tried again", "retrying", Came.FAILED),
-    ("dead", "dead", Came.DEAD),
-)
+_QUANTILES = (("median", "ready", 0.5), ("p95", "pale", 0.95))
+_ENDS = (("dead", "dead", Came.DEAD), ("retried", "retrying", Came.FAILED), ("succeeded", "succeeded", Came.SUCCEEDED))
 """What is drawn one on the other: its word, its colour, and what is counted."""
 
 
-def last_hour(store: Store, now: int, queue: str = "") -> list[Figure]:
+def last_hour(store: Store, now: int) -> list[Figure]:
     """A figure for each minute, the oldest first. The minute that is not over is left out, unless nothing else was counted."""
     this = now // MINUTE * MINUTE
     begin = this - (MINUTES - 1) * MINUTE
-    known = {point.at: point.figure for point in store.insights.figure_points(begin, MINUTE, queue)}
+    known = {point.at: point.figure for point in store.insights.figure_points(begin, MINUTE)}
     minutes = [known.get(begin + n * MINUTE, Figure()) for n in range(MINUTES)]
     return minutes[:-1] if any(minute.processed for minute in minutes[:-1]) else minutes
 
@@ -104,16 +69,16 @@ def rate(minutes: Sequence[Figure]) -> Kpi:
     lately = ended[-LATELY:]
     value = sum(lately) / len(lately)
     shown = f"{value:,.1f}" if 0 < value < 100 else f"{value:,.0f}"
-    return Kpi("Runs a minute", shown, f"most in 1 h: {max(ended):,}", "/jobs", "succeeded", spark(ended))
+    return Kpi("Runs per minute", shown, f"peak in 1 h: {max(ended):,}", "/jobs", "succeeded", spark(ended))
 
 
 def wait(minutes: Sequence[Figure]) -> Kpi:
     """How long jobs were ready before they were claimed."""
     times = Figure.sum(minute.counts for minute in minutes[-LATELY:]).wait
     middle, high = times.quantile(0.5), times.quantile(0.95)
-    note = "nothing began lately" if middle is None else f"half of them: {format_us(middle)}"
+    note = "no job started lately" if middle is None else f"median {estimate(middle)}"
     drawn = spark([minute.wait.quantile(0.95) or 0 for minute in minutes])
-    return Kpi("Wait, 95 %", NOT_KNOWN if high is None else format_us(high), note, "/queues", "ready", drawn)
+    return Kpi("Wait time, p95", NOT_KNOWN if high is None else estimate(high), note, "/tasks?range=1h", "ready", drawn)
 
 
 def failures(minutes: Sequence[Figure]) -> Kpi:
@@ -122,57 +87,28 @@ def failures(minutes: Sequence[Figure]) -> Kpi:
     value = f"{100 * hour.failure_rate:.1f} %" if hour.processed else NOT_KNOWN
     note = f"{hour.errors:,} of {hour.processed:,} in 1 h"
     drawn = spark([minute.errors for minute in minutes])
-    return Kpi("Failed", value, note, "/jobs?q=state:dead", "dead", drawn)
+    return Kpi("Failed", value, note, "/jobs?q=failed:true+ended_since:1h", "retrying", drawn)
 
 
-def charts(minutes: Sequence[Figure]) -> list[Chart]:
-    """How many runs ended, and how long their jobs had waited."""
-    return [_throughput(minutes), _waits(minutes)]
-
-
-def _marks(box: Box) -> list[Mark]:
-    anchors = {0: "start", 4: "end"}
-    step = (box.right - box.left) / 4
-    return [Mark(box.left + step * n, text, anchors.get(n, "middle")) for n, text in enumerate(_TIMES)]
-
-
-def _throughput(minutes: Sequence[Figure]) -> Chart:
-    values = [[minute.of(came) for minute in minutes] for _, _, came in _ENDS]
-    totals = [sum(column) for column in zip(*values, strict=True)]
-    scale = nice(max(totals))
-    lower = [0.0] * len(minutes)
-    lines: list[Line] = []
-    for (word, tone, _), counts in zip(_ENDS, values, strict=True):
-        upper = [below + count for below, count in zip(lower, counts, strict=True)]
-        lines.append(Line(word, tone, *between(upper, lower, WIDE, scale[-1])))
-        lower = upper
-    return Chart(
-        "Runs a minute",
-        640,
-        f"Runs that ended in each minute of the last hour: {totals[-1]:,} at last, {max(totals):,} at most.",
-        lines,
-        [Tick(height(value, WIDE, scale[-1]), f"{value:g}") for value in scale],
-        _marks(WIDE),
-        any(totals),
-        "No run has ended in the last hour.",
+def charts(store: Store, period: Range, *, queue: str = "", task: str = "", durations: bool = False) -> list[Chart]:
+    """How many runs ended, and how long their jobs had waited, or took."""
+    starts = period.starts(store.now())
+    known = {point.at: point.figure for point in store.insights.figure_points(starts[0], starts.step, queue, task)}
+    steps = [known.get(at, Figure()) for at in starts]
+    ends = [Series(word, tone, [step.of(came) for step in steps]) for word, tone, came in _ENDS]
+    times = [step.run if durations else step.wait for step in steps]
+    quantiles = [Series(word, tone, [one.quantile(part) or 0 for one in times]) for word, tone, part in _QUANTILES]
+    found = (
+        chart(f"Runs per {period.per}", starts, ends, lambda most: nice(max(4, most)), "{:,.10g}".format),
+        chart(
+            "Duration" if durations else "Wait time",
+            starts,
+            quantiles,
+            partial(ladder, rungs=RUNGS_US),
+            estimate,
+            stacked=False,
+        ),
     )
-
-
-def _waits(minutes: Sequence[Figure]) -> Chart:
-    high, middle = ([minute.wait.quantile(part) or 0 for minute in minutes] for part in (0.95, 0.5))
-    scale = ladder(max(high), RUNGS_US)
-    floor = [0.0] * len(minutes)
-    lines = [
-        Line(word, tone, *between(values, floor, NARROW, scale[-1]))
-        for word, tone, values in (("95 %", "ready", high), ("half", "running", middle))
-    ]
-    return Chart(
-        "Wait before start",
-        412,
-        f"How long jobs were ready before they were claimed, by minutes: 95 % of them at most {format_us(high[-1])} at last.",
-        lines,
-        [Tick(height(value, NARROW, scale[-1]), format_us(round(value))) for value in scale],
-        _marks(NARROW),
-        any(high),
-        "No job has begun in the last hour.",
-    )
+    releases = [(across(at, starts), name, time_text(at)) for name, at in store.insights.releases(starts[0])]
+    q = str(Asked({name: value for name, value in (("queue", queue), ("task", task)) if value}))
+    return [one._replace(form=period.form, q=q, releases=releases) for one in found]

@@ -23,11 +23,11 @@ from relet.store.port.rows import DeadFilter
 from relet.store.port.store import Store
 from relet.web.auth import COOKIE, Auth
 from relet.web.desk import Desk
-from relet.web.pages.page import ROOT, Facts, Look, Page
+from relet.web.pages.page import GROUPS, ROOT, Facts, Look, Page
 from relet.web.pages.undoing import Undo, takes_back
 from relet.web.paths import cookie_path, places_of
 from relet.web.problem import Problem, problem_of
-from relet.web.render import looks, page
+from relet.web.render import looks, page, zone_name
 from relet.web.signing import to_sign_in
 from relet.web.words import CAP, store_name
 
@@ -36,6 +36,7 @@ MOST_SAID = 600
 MOST_TOLD = 3_500
 """What a browser keeps of a cookie is not much more."""
 
+TITLES = {403: "Not allowed", 404: "Not found", 409: "Not possible now", 503: "Not available now"}
 T = TypeVar("T")
 
 _NONE: Mapping[str, str] = {}
@@ -59,28 +60,51 @@ class Frame:
     def __init__(self, desk: Desk, auth: Auth, pages: Sequence[Page]) -> None:
         self.desk = desk
         self.auth = auth
-        self._navigation = [one for one in pages if one.key]
+        self._navigation = [one for group in GROUPS for one in pages if one.key and one.group == group]
 
     def handler(self, shown: Shown) -> Callable[[Request], Awaitable[Response]]:
         """A handler that lets people in, and tells what went wrong as a page."""
 
         async def handle(request: Request) -> Response:
+            visitor = None
             try:
                 visitor = await self.auth.visitor(request)
-                return to_sign_in(request) if visitor is None else await shown(request, visitor)
+                return (
+                    to_sign_in(request, await _came_from(request)) if visitor is None else await shown(request, visitor)
+                )
             except (Problem, ReletError) as error:
                 problem = problem_of(error)
                 assert problem is not None, "these kinds of error are problems"
-                return told(request, problem)
+                return told(request, problem) if visitor is None else await self._refused(request, visitor, problem)
 
         return handle
+
+    async def _refused(self, request: Request, visitor: Visitor, problem: Problem) -> Response:
+        """What went wrong, with the menu and a way back. A form with a wrong value is shown again, as it was filled in."""
+        again = request.method == "POST" and problem.status in (400, 422)
+        response = self.aside(
+            request,
+            visitor,
+            "refused.html",
+            problem.status,
+            title=TITLES.get(problem.status, "That did not work"),
+            detail=_REDACTOR.text(problem.detail),
+            back=await _came_from(request) if request.method == "POST" else ROOT,
+            sent=(await request.form()).multi_items() if again else [],
+        )
+        response.headers.update(problem.headers)
+        return response
+
+    def aside(self, request: Request, visitor: Visitor, template: str, status: int = 200, /, **facts: Any) -> Response:
+        """A page between two others, which needs nothing of the store: a question, a result, an error."""
+        return self.page(request, visitor, template, status, section="", live=(), badges={}, now="", **facts)
 
     async def show(self, request: Request, visitor: Visitor, one: Page) -> Response:
         """One page."""
         flash = FLASH_COOKIE in request.cookies
         if flash:
             self.desk.recent.forget()  # they did something, perhaps by another process of this site
-        facts = await self.facts(visitor, one, places_of(request.path_params), dict(request.query_params))
+        facts = await self.facts(visitor, one, places_of(request.path_params), query_of(request))
         way = visitor, origin(request), here(request), looks(request)
         if facts.way == way and not flash:
             return HTMLResponse(facts.drawn)
@@ -96,9 +120,11 @@ class Frame:
 
         def work(store: Store) -> Gathered:
             look = Look(Call(self.desk.app, store, visitor, b""), query, places)
-            around = {"now": time_text(store.now()), "badges": badges(look), "store": store_name(store.url)}
+            around = {"badges": badges(look), "store": store_name(store.url)}
             with self._decrypting(look, one.name):
-                return Gathered(**around, **one.facts(look))
+                facts = one.facts(look)
+            now = time_text(store.now())  # last, so that nothing that was read lies in the future
+            return Gathered(**around, **facts, now=now)
 
         asked = one.name, frozenset(places.items()), frozenset(query.items()), visitor.role, tuple(visitor.scopes)
         return await self.desk.shared((asked, self.desk.decrypting.sharing(visitor)), work)
@@ -151,9 +177,30 @@ def told(request: Request, problem: Problem) -> Response:
     """What went wrong, as a page that needs nothing of the store."""
     problem = problem.told_to(request.scope)
     base, detail = request.scope.get("root_path", "") + ROOT, _REDACTOR.text(problem.detail)
-    response = page(request, "problem.html", problem.status, base=base, problem=problem, detail=detail)
+    response = page(request, "problem.html", problem.status, base=base, titles=TITLES, problem=problem, detail=detail)
     response.headers.update(problem.headers)
     return response
+
+
+async def _came_from(request: Request) -> str:
+    """The page that a request is for; of a form, the page that it stood on."""
+    if request.method != "POST":
+        return here(request)
+    try:
+        return inside(str((await request.form(max_fields=2_000)).get("back", ROOT)))
+    except (Problem, RuntimeError):  # it is too large, or could not be read before
+        return ROOT
+
+
+def inside(place: str) -> str:
+    """This address, if it is one of this site; else the overview."""
+    ours = place.startswith("/") and not place.startswith("//") and "\\" not in place and place.isprintable()
+    return place if ours else ROOT
+
+
+def query_of(request: Request) -> dict[str, str]:
+    """What a page is asked, with the time zone in which times in it are meant."""
+    return {**request.query_params, "zone": zone_name(request)}
 
 
 def is_page(request: Request) -> bool:
@@ -176,14 +223,14 @@ def badges(look: Look) -> Facts:
     return found
 
 
-def back_to(request: Request, place: str, said: str = "", undo: Undo | None = None) -> Response:
-    """Send the browser to a page of ours, where it is told what was done, and offered what would undo it."""
-    ours = place.startswith("/") and not place.startswith("//") and "\\" not in place
-    response = RedirectResponse(request.scope.get("root_path", "") + (place if ours else ROOT), 303)
+def back_to(request: Request, place: str, said: str = "", undo: Undo | None = None, more: str = "") -> Response:
+    """Send the browser to a page of ours, where it is told what was done, and offered what would undo it. `more`: the
+    page with the details, below the dashboard."""
+    response = RedirectResponse(request.scope.get("root_path", "") + inside(place), 303)
     if said:
-        told = quote(msgspec.json.encode((said[:MOST_SAID], undo)))
+        told = quote(msgspec.json.encode((said[:MOST_SAID], undo, more)))
         if len(told) > MOST_TOLD:
-            told = quote(msgspec.json.encode((said[:MOST_SAID], None)))
+            told = quote(msgspec.json.encode((said[:MOST_SAID], None, more)))
         response.set_cookie(FLASH_COOKIE, told, path=cookie_path(request), httponly=True, samesite="lax", max_age=60)
     return response
 
@@ -191,10 +238,12 @@ def back_to(request: Request, place: str, said: str = "", undo: Undo | None = No
 def _flash(request: Request) -> Facts:
     """What was done a moment ago, and what would undo it."""
     try:
-        said, undo = msgspec.json.decode(unquote(request.cookies.get(FLASH_COOKIE, "")), type=tuple[str, Undo | None])
+        said, undo, more = msgspec.json.decode(
+            unquote(request.cookies.get(FLASH_COOKIE, "")), type=tuple[str, Undo | None, str]
+        )
     except (msgspec.MsgspecError, UnicodeDecodeError):
-        said, undo = "", None
-    return {"said": said, "undo": undo if undo is not None and takes_back(undo.name) else None}
+        said, undo, more = "", None, ""
+    return {"said": said, "details": more, "undo": undo if undo is not None and takes_back(undo.name) else None}
 
 
 def origin(request: Request) -> str:

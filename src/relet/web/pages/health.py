@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from relet.operations.status import status_of
 from relet.records.status import Finding
 from relet.web.pages.page import Facts, Look, Page
+from relet.web.pages.problems import problems
+from relet.web.pages.queues import slots_for
+from relet.web.words import CAP
 
 LEVELS = {"bad": "dead", "warning": "retrying", "note": "waiting", "ok": "succeeded"}
 """What is worst comes first. How each looks: as jobs that stand so."""
@@ -13,8 +17,11 @@ def gather(look: Look) -> Facts:
     """All of it."""
     found: list[Finding] = look.read("health.doctor").findings if look.may("health.doctor") else []
     worst_first = [finding for level in LEVELS for finding in found if finding.level == level]
+    status, health = status_of(look.call.store, CAP), look.read("health.show")
     return {
-        "health": look.read("health.show"),
+        "health": health,
+        "problems": problems(look, status, health),
+        "unserved": {one.name for one in status.queues if one.ready and not slots_for(status.workers, one.name)},
         "uptime": look.read("health.uptime"),
         "findings": worst_first,
         "looks": LEVELS,

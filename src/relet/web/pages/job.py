@@ -16,6 +16,7 @@ import msgspec
 from msgspec.structs import asdict
 
 from relet.errors import NotFound
+from relet.job.cause import cause_key
 from relet.job.money import spent_text
 from relet.operations.jobs import ShownJob
 from relet.records.jobs import AttemptInfo, JobInfo, UsageEntry
@@ -24,6 +25,7 @@ from relet.records.shown import Said, shown
 from relet.store.engine.options import options_of
 from relet.web.pages.leases import Bar, bar
 from relet.web.pages.page import Facts, Look, Page
+from relet.web.pages.timeline import lane_of, relatives, timeline
 from relet.web.words import line, seconds
 
 STACKS = 3
@@ -54,6 +56,7 @@ def gather(look: Look) -> Facts:
         "attempts_in_all": len(attempts),
         "stacks": STACKS,
         "letter": _letter(look, job),
+        "cause": cause_key(job.task, job.error or ""),
         "bar": _bar(look, job),
         "editable": json.dumps(args, ensure_ascii=False, indent=2) if isinstance(args, dict) else None,
         "copies": copies(job, args),
@@ -72,6 +75,12 @@ def _trace(look: Look, job_id: str) -> tuple[str, str]:
     if len(parts) < 4:
         return "", ""
     return parts[1], look.call.app.settings.trace_url.replace("{trace}", quote_url(parts[1], safe=""))
+
+
+def _timeline(look: Look) -> Facts:
+    insights, job_id = look.call.store.insights, UUID(look.places["id"]).bytes
+    lanes = [lane_of(insights, row) for row in relatives(insights, job_id)]
+    return {"timeline": timeline(lanes, look.call.store.now())}
 
 
 def _messages(look: Look) -> Facts:
@@ -104,7 +113,7 @@ def life(job: JobInfo, attempts: list[AttemptInfo]) -> list[Moment]:
         found += _of_attempt(attempt)
     if job.state == "running" and job.started_at:
         found.append(
-            Moment(at=job.started_at, state="running", what=f"Claimed by {job.worker}", more=_claim(job.claims))
+            Moment(at=job.started_at, state="running", what=f"Started on {job.worker}", more=_claim(job.claims))
         )
     if job.state == "scheduled" and job.run_at:
         found.append(Moment(at=job.run_at, state="scheduled", what="Due", more=""))
@@ -120,7 +129,7 @@ def _of_attempt(attempt: AttemptInfo) -> list[Moment]:
     state = "succeeded" if good else "lost" if outcome == "lost" else "retrying"
     what = "Succeeded" if good else f"Ended: {outcome}"
     took = seconds(attempt.seconds)
-    began = f"Claimed by {attempt.worker or 'a worker that is forgotten'}"
+    began = f"Started on {attempt.worker or 'an unknown worker'}"
     ended = " · ".join(filter(None, (f"after {took}", line(attempt.error))))
     return [
         Moment(at=attempt.started_at, state="running", what=began, more=_claim(attempt.claim)),
@@ -129,7 +138,7 @@ def _of_attempt(attempt: AttemptInfo) -> list[Moment]:
 
 
 def _claim(number: int) -> str:
-    return f"claim {number}: whoever held it before can write no more" if number > 1 else f"claim {number}"
+    return f"attempt {number}"
 
 
 def _letter(look: Look, job: JobInfo) -> Any:
@@ -173,7 +182,7 @@ PAGES = (
         "Job",
         "jobs.show",
         gather,
-        panels={"why": _why, "messages": _messages},
+        panels={"why": _why, "timeline": _timeline, "messages": _messages},
         under="jobs",
         live=("facts", "life", "logs", "attempts"),
     ),

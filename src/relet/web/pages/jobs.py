@@ -2,19 +2,32 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
+from inspect import Signature
 from typing import Any, TypedDict
 
 from msgspec.structs import asdict
 
+from relet.errors import UsageError
 from relet.job.state import State
-from relet.operations.search import SearchPage
-from relet.web.pages.asking import Asked
+from relet.operations.bulk_verbs import VERBS
+from relet.operations.perform import Unfit
+from relet.store.port.rows import DeadFilter
+from relet.web.pages.asking import FIELDS, Asked, hints
 from relet.web.pages.page import Facts, Look, Page
 from relet.web.words import CAP
 
 PAGE = 50
 
+_WAITING = ("snooze", "prioritize", "cancel")
+_VERBS = {
+    "": (*_WAITING, "retry", "delete"),
+    "running": ("cancel",),
+    "dead": ("retry", "resolve", "delete"),
+    **dict.fromkeys(("succeeded", "cancelled"), ("again", "delete")),
+}
+"""The bulk actions that are offered for the jobs of a state."""
 ENDED_NOTE = f"of the newest {CAP:,} that ended"
 
 
@@ -31,69 +44,78 @@ class Chip(TypedDict):
     chosen: bool
 
 
+def typed(look: Look) -> str:
+    """The query. Fields may stand in the address, too, as in the API: `/jobs?state=dead`."""
+    beside = Asked({name: look.query[name] for name in FIELDS if look.asked(name)})
+    return f"{beside} {look.query.get('q', '')}".strip()
+
+
+def conditions(look: Look) -> dict[str, Any]:
+    """The query as operations take it. Deliveries of webhooks are listed only where they are asked for."""
+    found = Asked.read(typed(look)).conditions(look.query.get("zone", "UTC"))
+    return found if found.keys() & {"queue", "task", "worker", "causes"} else {"internal": "false", **found}
+
+
 def gather(look: Look) -> Facts:
     """Its facts."""
-    asked = Asked.read(look.query.get("q", ""))
-    before = look.asked("before")
+    asked, found = Asked.read(typed(look)), _listed(look)
+    state = "dead" if asked.fields.keys() & {"cause", "resolved"} else asked.fields.get("state", "")
+    verbs = ("reopen", "retry", "delete") if asked.fields.get("resolved") == "true" else _VERBS.get(state, _WAITING)
+    timed = "ended_since" if state in ("dead", "succeeded", "cancelled") or "ended_since" in asked.fields else "since"
     return {
+        **found,
         "q": str(asked),
         "asked": asked,
-        "acts": [name for name in acts_for(asked.fields.get("state")) if look.may(name)],
-        "again": before is not None,
-        "tasks": look.read("tasks.list").tasks if look.may("jobs.enqueue") and look.may("tasks.list") else [],
-        **(_searched(look, asked, before) if asked.searches else _listed(look, asked, before)),
+        "state": state,
+        "timed": timed,
+        "matching": conditions(look),
+        "hints": list(hints(typed(look), {} if found["jobs"] else _names(look))),
+        "verbs": [verb for verb in verbs if look.may("bulk.start") and look.may(VERBS[verb].scope)],
+        "again": look.asked("before") is not None,
+        "views": look.read("views.list").views if look.may("views.list") else [],
+        "tasks": _tasks(look) if look.may("jobs.enqueue") and look.may("tasks.list") else [],
     }
 
 
+def _listed(look: Look) -> Facts:
+    try:
+        return {
+            **asdict(look.read("jobs.list", **conditions(look), before=look.asked("before"), limit=PAGE)),
+            "wrong": "",
+        }
+    except UsageError as error:
+        wrong = f"{error.field}: {error.detail}." if isinstance(error, Unfit) else str(error)
+        return {"jobs": [], "next": None, "back_to": None, "wrong": wrong}
+
+
+def _names(look: Look) -> dict[str, set[str]]:
+    insights = look.call.store.insights
+    ran = insights.figure_sums()
+    queues = {one.queue for one in ran} | {one.name for one in insights.queues(1)}
+    return {"task": {one.task for one in ran} | {*look.call.app.tasks}, "queue": queues}
+
+
+def _tasks(look: Look) -> list[tuple[str, str, str]]:
+    """Each task with its signature, and its required arguments to be filled in."""
+    signatures = sorted((name, task.codec.signature) for name, task in look.call.app.tasks.items())
+    return [(name, str(signature), _blank(signature)) for name, signature in signatures]
+
+
+def _blank(signature: Signature) -> str:
+    named = (one for one in signature.parameters.values() if one.kind not in (one.VAR_KEYWORD, one.VAR_POSITIONAL))
+    return json.dumps({one.name: None for one in named if one.default is one.empty}, ensure_ascii=False)
+
+
 def _states(look: Look) -> Facts:
-    return {"chips": _chips(look, Asked.read(look.query.get("q", "")))}
-
-
-def acts_for(state: str | None) -> tuple[str, ...]:
-    """What can be done with jobs of this state, the likeliest first."""
-    if state == "dead":
-        return ("dead.retry-matching", "dead.resolve-matching", "dead.delete-matching")
-    if state in ("succeeded", "cancelled"):
-        return ("jobs.run-again-matching", "jobs.delete-matching")
-    if state == "running":
-        return ("jobs.cancel-matching",)
-    waiting = ("jobs.cancel-matching", "jobs.snooze-matching", "jobs.prioritize-matching")
-    return waiting if state else (*waiting, "jobs.delete-matching")
-
-
-def _listed(look: Look, asked: Asked, before: str | None) -> Facts:
-    found = look.read("jobs.list", **asked.fields, **_behind(before), limit=PAGE)
-    return {**asdict(found), "search": None, "matching": _matching(asked)}
-
-
-def _searched(look: Look, asked: Asked, before: str | None) -> Facts:
-    found: SearchPage = look.read("jobs.search", **asked.fields, **_behind(before), **_sought(asked))
-    return {"jobs": found.jobs, "next": found.next, "back_to": found.back_to, "search": found, "matching": None}
-
-
-def _sought(asked: Asked) -> dict[str, Any]:
-    found: dict[str, Any] = {"text": asked.text} if asked.text else {}
-    return found | ({"args": [f"{way}={value}" for way, value in asked.args.items()]} if asked.args else {})
-
-
-def _behind(before: str | None) -> dict[str, str]:
-    return {} if before is None else {"before": before}
-
-
-def _matching(asked: Asked) -> Mapping[str, str] | None:
-    """What "all that match" says to an act. None: acts cannot be asked for that."""
-    fields = dict(asked.fields)
-    if fields.get("state") == "dead":
-        del fields["state"]
-        return None if {"worker", "stuck"} & fields.keys() else fields
-    return fields
+    return {"chips": _chips(look, Asked.read(typed(look)))}
 
 
 def _chips(look: Look, asked: Asked) -> list[Chip]:
     """All states, with counts where these are known without looking at each job."""
     counts: Mapping[State, int] = {}
-    if not asked.searches and not asked.fields.keys() - {"state"}:
-        counts = look.call.store.insights.counts(CAP)
+    asked, insights = asked.with_field("resolved", None), look.call.store.insights
+    if not str(asked.with_field("state", None)):
+        counts = insights.counts(CAP) | {State.DEAD: insights.dead_count(DeadFilter(resolved=False), CAP)}
     ended = counts.get(State.SUCCEEDED, 0) + counts.get(State.CANCELLED, 0)
     chosen = asked.fields.get("state", "")
     every = Chip(state="", count=None, note="", q=str(asked.with_field("state", None)), chosen=not chosen)
@@ -106,9 +128,13 @@ def _chip(asked: Asked, state: State, count: int | None, chosen: str, *, cut: bo
         state=state.value,
         count=count,
         note=note,
-        q=str(asked.with_field("state", state.value)),
+        q=str(asked.with_field("state", state.value).with_field("resolved", "false" if state is State.DEAD else None)),
         chosen=chosen == state.value,
     )
 
 
-PAGES = (Page("jobs", "/jobs", "Jobs", "jobs.list", gather, panels={"chips": _states}, key="j", live=("rows",)),)
+PAGES = (
+    Page(
+        "jobs", "/jobs", "Jobs", "jobs.list", gather, panels={"chips": _states}, key="j", group="Work", live=("rows",)
+    ),
+)

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 from uuid import UUID
 
+from relet.job import webhook
 from relet.job.state import State
 from relet.records.jobs import JobInfo
 from relet.records.record import Record
@@ -19,7 +20,7 @@ NEWEST = 20
 AMONG = 10_000
 """So many of the newest jobs are looked at."""
 STATES = (State.SUCCEEDED, State.DEAD, State.CANCELLED, State.RUNNING, State.SCHEDULED)
-SHOWN = 9
+SHOWN = 7
 ENDED_WITHIN_US = 3_600_000_000
 
 
@@ -39,8 +40,8 @@ def latest(look: Look) -> list[Event]:
     insights = look.call.store.insights
     least = insights.window(None, AMONG)
     wanted = [JobFilter(state=state, least=least, limit=NEWEST) for state in STATES]
-    jobs = [JobInfo.of(row) for one in wanted for row in insights.jobs(one)]
-    workers = [WorkerInfo.of(row) for row in insights.sessions(ENDED_WITHIN_US)]
+    jobs = [JobInfo.of(row) for one in wanted for row in insights.jobs(one) if row.task != webhook.TASK]
+    workers = [WorkerInfo.of(row) for row in insights.sessions(ENDED_WITHIN_US) if not row.sends_only]
     found = [*_of_jobs(jobs), *_of_workers(workers)]
     return sorted(found, key=lambda event: event.at, reverse=True)[:SHOWN]
 
@@ -52,7 +53,7 @@ def _of_jobs(jobs: Sequence[JobInfo]) -> Iterator[Event]:
             took = between(job.started_at, job.ended_at)
             yield _of_job(job, at, job.state, " · ".join(filter(None, (f"in {took}" if took else "", why))))
         elif job.state is State.RUNNING:
-            yield _of_job(job, at, job.state, f"on {job.worker} · claim {job.claims}")
+            yield _of_job(job, at, job.state, f"on {job.worker} · attempt {job.claims}")
         elif job.attempts and job.state is State.SCHEDULED:
             yield _of_job(job, at, "retrying", f"attempt {job.attempts + 1} · {why}")
 
@@ -63,9 +64,9 @@ def _of_job(job: JobInfo, at: datetime, state: str, what: str) -> Event:
 
 def _of_workers(workers: Sequence[WorkerInfo]) -> Iterator[Event]:
     for worker in workers:
-        yield _of_worker(worker, "began", worker.started_at, "live", "worker began", worker.name)
+        yield _of_worker(worker, "began", worker.started_at, "live", "worker started", worker.name)
         if worker.state == "lapsed":
-            said = f"{worker.name} renews no more; it held {worker.held}"
+            said = f"{worker.name} stopped renewing its lease; jobs held: {worker.held}"
             yield _of_worker(worker, "lost", worker.renewed_at, "lost", "lease lost", said)
         if worker.ended_at:
             said = " · ".join(filter(None, (worker.name, worker.end_cause)))

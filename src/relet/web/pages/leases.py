@@ -7,8 +7,11 @@ from typing import TypedDict
 from uuid import UUID
 
 from relet.clock import SECOND
+from relet.job.ids import id_text
+from relet.records.jobs import JobInfo
 from relet.records.words import at_of
 from relet.records.workers import LeaseInfo, WorkerInfo
+from relet.web.pages.page import Look
 
 MISSED_BELOW = 0.5
 """Renewals come after a third of the lease at the latest. With less than this left, one has not come."""
@@ -36,3 +39,9 @@ def bar(lease: LeaseInfo, length: float, now: int) -> Bar:
     left = 0.0 if lease.expired else max(0.0, (at_of(lease.locked_until) - now) / SECOND)
     part = min(1.0, left / length) if length else 0.0
     return Bar(lease=lease, percent=round(100 * part), seconds=left, missed=part < MISSED_BELOW)
+
+
+def jobs_of(look: Look, leases: Sequence[LeaseInfo]) -> dict[str, JobInfo]:
+    """The jobs that are held, by id: for their arguments."""
+    rows = (look.call.store.insights.job(one.job_id.bytes) for one in leases if look.may("jobs.list"))
+    return {id_text(row.id): JobInfo.of(row) for row in rows if row}

@@ -25,6 +25,6 @@ def _one(look: Look) -> Facts:
 
 
 PAGES = (
-    Page("lines", "/lines", "Lines", "lines.list", panels={"stuck": _blocked, "list": _every}, key="k"),
+    Page("lines", "/lines", "Lines", "lines.list", panels={"stuck": _blocked, "list": _every}, key="k", group="Work"),
     Page("line", "/lines/{key}", "Line", "lines.show", _one, under="lines", live=("rows",)),
 )

@@ -26,11 +26,11 @@ from relet.web.pages.page import ROOT, Facts, Page
 from relet.web.paths import places_of
 from relet.web.probes import Probes
 from relet.web.problem import Problem, problem_of, too_many, unauthorized
-from relet.web.render import drawn, drawn_block, surroundings
+from relet.web.render import drawn, drawn_block, surroundings, zone_name
 
 EVERY_S = 1.0
 LASTS_US = MINUTE
-"""Then the browser asks again, and it is looked anew whether whoever listens may still come in."""
+"""Then the browser asks again."""
 MOST = 64
 """So many browsers are told at once; further ones see pages that stand still."""
 
@@ -73,7 +73,7 @@ class Live:
         check(BY_NAME[one.needs], visitor)
         if self._listening >= MOST:
             raise too_many(30, f"{MOST} browsers are told what changes already. This page stands still.")
-        stream = self._stream(request, visitor, one, places, query)
+        stream = self._stream(request, visitor, one, places, {**query, "zone": zone_name(request)})
         headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
         return StreamingResponse(stream, media_type="text/event-stream", headers=headers)
 
@@ -103,10 +103,20 @@ class Live:
         try:
             yield b"retry: 300\n\n"
             async for event in self._events(source, one, around):
+                if not await self._admitted(request, visitor):
+                    return  # the browser asks again, and is refused
                 yield event
         finally:
             source.listeners -= 1
             self._listening -= 1
+
+    async def _admitted(self, request: Request, visitor: Visitor) -> bool:
+        """Whether they still have the same rights: a revoked token sees nothing new."""
+        try:
+            now = await self._frame.auth.visitor(request)
+        except (Problem, ReletError):
+            return False
+        return now is not None and (now.role, now.scopes) == (visitor.role, visitor.scopes)
 
     async def _events(self, source: Source, one: Page, around: Mapping[str, Any]) -> AsyncGenerator[bytes]:
         sent: dict[str, str] = {}
@@ -119,7 +129,7 @@ class Live:
             drawn = draw(one, {**around, **source.facts})
             news = {name: html for name, html in drawn.items() if sent.get(name) != html}
             sent.update(news)
-            yield _event("patch", news) if news else b": nothing new\n\n"
+            yield _event("patch", news)  # also without news: the browser takes silence for a lost server
 
     async def _more(self, source: Source) -> bool:
         """Wait for news. False: there will be none, or the server is about to stop."""

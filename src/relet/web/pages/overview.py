@@ -19,15 +19,15 @@ from relet.store.port.store import Store
 from relet.web.pages.charts import spark
 from relet.web.pages.figures import Kpi, charts, depths, failures, last_hour, rate, wait
 from relet.web.pages.latest import latest
-from relet.web.pages.leases import bars
+from relet.web.pages.leases import bars, jobs_of
 from relet.web.pages.page import Facts, Look, Page
+from relet.web.pages.problems import problems
 from relet.web.pages.queues import table
+from relet.web.pages.ranges import range_of
 from relet.web.words import CAP
 from relet.web.words import count as capped
 
-LEASES = 12
-ILL = 3
-"""So many queues that are not healthy are named."""
+LEASES = 8
 
 
 def status(look: Look) -> Status:
@@ -49,14 +49,7 @@ def _health(look: Look) -> Facts:
     standing = look.once(status)
     rules = look.call.app.settings.health_rules
     health = health_of(look.call.store, rules, cap=0)  # jobs are counted by the status
-    ill = [queue for queue in health.queues if not queue.healthy]
-    return {
-        "problems": standing.problems,
-        "sentence": sentence(standing),
-        "health": health,
-        "ill": ill,
-        "shown": ILL,
-    }
+    return {"problems": problems(look, standing, health), "sentence": sentence(standing), "health": health}
 
 
 def _kpis(look: Look) -> Facts:
@@ -64,13 +57,17 @@ def _kpis(look: Look) -> Facts:
 
 
 def _charts(look: Look) -> Facts:
-    return {"charts": charts(look.once(minutes))}
+    return {"charts": charts(look.call.store, range_of(look))}
 
 
 def _leases(look: Look) -> Facts:
     leases, now = look.read("leases.list", limit=LEASES).leases, look.call.store.now()
     known = look.once(workers)
-    return {"bars": bars(leases, known, now), "held": sum(worker.held for worker in known)}
+    return {
+        "bars": bars(leases, known, now),
+        "running": jobs_of(look, leases),
+        "held": sum(worker.held for worker in known),
+    }
 
 
 def _feed(look: Look) -> Facts:
@@ -112,7 +109,8 @@ def kpis(store: Store, status: Status, minutes: Sequence[Figure], spent: Kpi | N
         Kpi("Ready", capped(counts["ready"]), waits, "/jobs?q=state:ready", "ready", of["ready"]),
         wait(minutes),
         failures(minutes),
-        spent or Kpi("Dead letters", capped(dead), "not resolved", "/dead", "dead", of["dead"]),
+        Kpi("Dead letters", capped(dead), "not resolved", "/dead", "dead" if dead else "waiting", of["dead"]),
+        *([spent] if spent else []),
     ]
 
 
@@ -138,6 +136,7 @@ PAGES = (
         "",
         "Overview",
         "status.show",
+        lambda look: {"period": range_of(look).name},
         panels={
             "health": _health,
             "kpis": _kpis,
@@ -147,5 +146,6 @@ PAGES = (
             "queues": _queues,
         },
         key="o",
+        group="",
     ),
 )

@@ -22,6 +22,7 @@ PANEL_US = 1_500 * MS
 """How long the store may take for the facts of one panel."""
 MOST_SAID = 300
 
+GROUPS = ("", "Work", "Run", "Set up")
 ROOT = "/admin/workers"
 """Where the dashboard stands below the root of the site."""
 
@@ -79,6 +80,8 @@ class Page:
     """Blocks of its template that are live, with what they alone need: one that fails says so, and the others stand."""
     key: str = ""
     """With `g` before it, this key goes there. Without one, it is not in the navigation."""
+    group: str = "Run"
+    """Its heading in the navigation: one of `GROUPS`."""
     under: str = ""
     """The page of the navigation that it belongs to."""
     live: tuple[str, ...] = ()

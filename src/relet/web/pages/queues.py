@@ -15,8 +15,9 @@ from relet.records.queues import QueueInfo
 from relet.records.workers import WorkerInfo
 from relet.store.limits.queues import plain_queue
 from relet.web.pages.asking import Asked
-from relet.web.pages.figures import charts, last_hour
+from relet.web.pages.figures import charts
 from relet.web.pages.page import Facts, Look, Page
+from relet.web.pages.ranges import range_of
 from relet.web.words import CAP
 
 JOBS = 15
@@ -65,6 +66,7 @@ def gather_one(look: Look) -> Facts:
     name, workers = look.places["name"], _workers(look)
     return {
         "queue": QueueInfo.of(look.call.store.insights.queue(name, CAP)),
+        "period": range_of(look).name,
         "asked": str(Asked({"queue": name})),
         "slots": {name: slots_for(workers, name)},
         "workers": [worker for worker in workers if worker.serves(name)],
@@ -72,8 +74,7 @@ def gather_one(look: Look) -> Facts:
 
 
 def _charts(look: Look) -> Facts:
-    store = look.call.store
-    return {"charts": charts(last_hour(store, store.now(), look.places["name"]))}
+    return {"charts": charts(look.call.store, range_of(look), queue=look.places["name"])}
 
 
 def _jobs(look: Look) -> Facts:

@@ -8,6 +8,8 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
+from relet.errors import UsageError
+from relet.job.localtime import zone_of
 from relet.operations.visitor import Visitor
 from relet.web import assets
 from relet.web.auth import Auth
@@ -16,8 +18,12 @@ from relet.web.pages import (
     access,
     api,
     batches,
+    bulk,
+    compare,
     costs,
+    customers,
     dead,
+    exports,
     health,
     job,
     jobs,
@@ -28,6 +34,7 @@ from relet.web.pages import (
     places,
     queues,
     routines,
+    tasks,
     webhooks,
     whole,
     workers,
@@ -39,18 +46,22 @@ from relet.web.pages.page import ROOT, Page
 from relet.web.paths import cookie_path
 from relet.web.probes import Probes
 from relet.web.problem import Problem
-from relet.web.render import DENSITIES, DENSITY_COOKIE, THEME_COOKIE, THEMES
+from relet.web.render import DENSITIES, DENSITY_COOKIE, THEME_COOKIE, THEMES, ZONE_COOKIE
 
 ALL: tuple[Page, ...] = (
     *overview.PAGES,
     *jobs.PAGES,
     *job.PAGES,
+    *compare.PAGES,
+    *tasks.PAGES,
+    *customers.PAGES,
     *batches.PAGES,
     *lines.PAGES,
     *queues.PAGES,
     *workers.PAGES,
     *routines.PAGES,
     *dead.PAGES,
+    *bulk.PAGES,
     *limits.PAGES,
     *health.PAGES,
     *nodes.PAGES,
@@ -80,6 +91,8 @@ def routes(desk: Desk, auth: Auth, probes: Probes) -> list[Route]:
         Route(f"{ROOT}/events", Live(frame, ALL, probes).answer),
         Route(f"{ROOT}/do/{{name}}", frame.handler(Doing(frame).answer), methods=["POST"]),
         *(Route(f"{ROOT}{path}", frame.handler(partial(whole.answer, frame, text))) for path, text in whole.TEXTS),
+        Route(f"{ROOT}/dead/export", frame.handler(partial(exports.letters, frame))),
+        Route(f"{ROOT}/export/{{name}}.csv", frame.handler(partial(exports.table, frame))),
         *(Route(ROOT + one.path, frame.handler(partial(_shown, frame, one))) for one in ALL),
         Route(f"{ROOT}/{{rest:path}}", frame.handler(nowhere)),
     ]
@@ -97,4 +110,10 @@ async def looks(request: Request) -> Response:
         if name in form:
             value = str(form[name]) if form[name] in known else ""
             response.set_cookie(cookie, value, path=cookie_path(request), samesite="lax", max_age=31_536_000)
+    if "zone" in form:
+        try:
+            zone_of(zone := str(form["zone"]).strip())
+        except UsageError as error:
+            return back_to(request, str(form.get("back", ROOT)), str(error))
+        response.set_cookie(ZONE_COOKIE, zone, path=cookie_path(request), samesite="lax", max_age=31_536_000)
     return response

@@ -10,7 +10,7 @@ from relet.records.schedules import FiringInfo, RoutineStatus
 from relet.records.shown import shown
 from relet.web.pages.page import Facts, Look, Page
 
-STRIP = 24
+STRIP = 28
 """So many of the last due times are drawn."""
 HISTORY = 50
 Named = Sequence[RoutineStatus]
@@ -41,7 +41,14 @@ def state_of(firing: FiringInfo) -> str:
     """What became of a due time, as a state."""
     if firing.job_id is None:
         return "waiting"
-    return firing.outcome or "running"
+    return firing.outcome or "ready"
+
+
+def _zone(look: Look, name: str) -> str:
+    """The time zone of its cron rule; empty: it has none."""
+    row = look.call.store.insights.schedule(name)
+    rule = None if row is None else row.definition.rule
+    return rule.tz if rule is not None and rule.cron else ""
 
 
 def _one(noun: str) -> Any:
@@ -51,6 +58,7 @@ def _one(noun: str) -> Any:
         history: FiringPage = look.read(f"{noun}.history", name=name, limit=HISTORY, **before)
         return {
             "noun": noun,
+            "own_zone": _zone(look, name),
             "one": look.read(f"{noun}.show", name=name),
             "firings": [(state_of(firing), firing) for firing in history.firings],
             "next": shown(history.next),
@@ -68,6 +76,7 @@ PAGES = (
         "routines.list",
         panels={"routines": _all("routines"), "schedules": _all("schedules")},
         key="s",
+        group="Work",
     ),
     Page(
         "routine", "/routines/{name}", "Routine", "routines.show", _one("routines"), under="routines", live=("facts",)

@@ -76,6 +76,15 @@ def _resolved(look: Look, fields: Fields) -> Undo | None:
     return Undo("dead.resolve", {"id": str(was.id), "resolved": "true", **said})
 
 
+def _hold(look: Look, fields: Fields) -> Undo | None:
+    """The hold that the customer had, or none."""
+    whose = {"field": str(fields.get("field", "customer")), "value": str(fields["value"])}
+    for was in shown(look.read("customers.holds").holds):
+        if whose.items() <= was.items():
+            return Undo("customers.hold", whose | {name: was[name] or "" for name in ("rate", "until", "reason")})
+    return Undo("customers.resume", whose)
+
+
 _DUE = ("routines", "schedules")
 
 _OPPOSITES: Mapping[str, str] = {
@@ -94,9 +103,11 @@ _INVERSES: Mapping[str, Inverse] = {
     "jobs.prioritize": _priority,
     "jobs.snooze": _due,
     "dead.resolve": _resolved,
+    "customers.hold": _hold,
+    "customers.resume": _hold,
     **{f"{noun}.resume": _again(noun, "pause", "pause_reason") for noun in _DUE},
     **{f"{noun}.enable": _again(noun, "disable", "disable_reason") for noun in _DUE},
 }
 """Acts whose undo depends on how things stood."""
 
-_OFFERED = frozenset((*_OPPOSITES, *_OPPOSITES.values(), *_INVERSES))
+_OFFERED = frozenset((*_OPPOSITES, *_OPPOSITES.values(), *_INVERSES, "bulk.undo"))

@@ -42,6 +42,7 @@ PAGES = (
         gather,
         panels={"list": _webhooks, "rows": _messages},
         key="h",
+        group="Set up",
     ),
     Page("delivery", "/deliveries/{id}", "Message", "webhooks.delivery", gather_one, under="webhooks", live=("facts",)),
 )

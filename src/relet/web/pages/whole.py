@@ -1,11 +1,9 @@
-"""Texts that are too long for their page, whole: arguments, results, stacks, and dead letters for export. Secrets stay hidden."""
+"""Texts that are too long for their page, whole: arguments, results, stacks. Secrets stay hidden."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
-import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -15,14 +13,9 @@ from relet.operations.choice import job_of
 from relet.operations.every import BY_NAME
 from relet.operations.perform import check
 from relet.operations.visitor import Visitor
-from relet.records.shown import shown
 from relet.web.pages.frame import Frame
 from relet.web.pages.page import Look
 from relet.web.paths import places_of
-
-MOST_EXPORTED = 10_000
-PAGE = 500
-FILTERS = ("task", "queue", "reason", "error", "resolved")
 
 _REDACTOR = Redactor()
 
@@ -57,25 +50,9 @@ def stack(look: Look) -> str:
     raise NotFound(f"There is no ended claim {look.places['claim']} of this job.")
 
 
-def letters(look: Look) -> str:
-    """Dead letters as JSON lines: those of a cause, or all that match."""
-    asked: dict[str, Any] = {name: look.query[name] for name in FILTERS if look.asked(name)}
-    if cause := look.asked("cause"):
-        asked["causes"] = [cause]
-    lines: list[str] = []
-    while len(lines) < MOST_EXPORTED:
-        page = look.read("dead.list", **asked, limit=PAGE, counted=False)
-        lines += [msgspec.json.encode(shown(letter)).decode() for letter in page.dead]
-        if page.next is None:
-            break
-        asked["before"] = str(page.next)
-    return "".join(f"{line}\n" for line in lines)
-
-
 TEXTS: tuple[tuple[str, tuple[str, Text]], ...] = (
     ("/jobs/{id}/args", ("jobs.show", arguments)),
     ("/jobs/{id}/result", ("jobs.show", result)),
     ("/jobs/{id}/attempts/{claim}", ("jobs.show", stack)),
-    ("/dead/export", ("dead.list", letters)),
 )
 """Their addresses, who may read them, and what they are."""

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from itertools import groupby
 
+from relet.errors import NotFound
+from relet.job import webhook
 from relet.records.workers import LeaseInfo, WorkerInfo
-from relet.web.pages.leases import bars
+from relet.web.pages.leases import bars, jobs_of
 from relet.web.pages.page import Facts, Look, Page
 
 LEASES = 100
@@ -19,11 +21,14 @@ def workers(look: Look) -> list[WorkerInfo]:
 
 
 def _hosts(look: Look) -> Facts:
-    known = look.once(workers)
+    every = look.once(workers)
+    own = {(worker.host, worker.pid) for worker in every if worker.queues != (webhook.QUEUE,)}
+    known = [worker for worker in every if worker.queues != (webhook.QUEUE,) or (worker.host, worker.pid) not in own]
     by_host = sorted(known, key=lambda worker: (worker.host, worker.state == "ended", worker.name))
     before = Counter((worker.host, worker.name) for worker in known if worker.state == "ended")
     return {
         "before": before,
+        "sending": {(worker.host, worker.pid) for worker in every if worker.queues == (webhook.QUEUE,)},
         "hosts": [(host, list(found)) for host, found in groupby(by_host, key=lambda worker: worker.host)],
         "lapsed": sum(worker.state == "lapsed" for worker in known),
     }
@@ -32,7 +37,26 @@ def _hosts(look: Look) -> Facts:
 def _leases(look: Look) -> Facts:
     leases: list[LeaseInfo] = look.read("leases.list", limit=LEASES).leases if look.may("leases.list") else []
     now = look.call.store.now()
-    return {"bars": bars(leases, look.once(workers), now), "more": len(leases) == LEASES}
+    return {
+        "bars": bars(leases, look.once(workers), now),
+        "running": jobs_of(look, leases),
+        "more": len(leases) == LEASES,
+    }
 
 
-PAGES = (Page("workers", "/workers", "Workers", "workers.list", panels={"hosts": _hosts, "leases": _leases}, key="w"),)
+def gather_one(look: Look) -> Facts:
+    """The processes of one name, the live or newest one first, and what they are running."""
+    name = look.places["name"]
+    found: list[WorkerInfo] = [one for one in look.read("workers.list", ended_within="30d").workers if one.name == name]
+    if not found:
+        raise NotFound(f"There is no worker {name!r}. It may have ended long ago.")
+    held: list[LeaseInfo] = look.read("leases.list", limit=1_000).leases if look.may("leases.list") else []
+    leases = [one for one in held if one.worker == name][:LEASES]
+    running = {"bars": bars(leases, found, look.call.store.now()), "running": jobs_of(look, leases)}
+    return {"worker": found[0], "others": found[1:11], **running}
+
+
+PAGES = (
+    Page("workers", "/workers", "Workers", "workers.list", panels={"hosts": _hosts, "leases": _leases}, key="w"),
+    Page("worker", "/workers/{name}", "Worker", "workers.list", gather_one, under="workers", live=("facts", "leases")),
+)

@@ -141,6 +141,12 @@
 
   // ── keys, and the list of them, which is made of what they do ──
   const help = one("#help");
+  function leave() {
+    const menu = one(".menu[open]");
+    if (menu) menu.open = false;
+    else one(".confirm:not(:has([data-copy])) #back")?.click(); // a new secret is shown only once
+    here()?.classList.remove("at");
+  }
   const keys = {
     "/": ["search jobs", () => one("#q").select()],
     "?": ["show these keys", () => explain()],
@@ -150,9 +156,9 @@
     x: ["select the row", () => select(false)],
     X: ["select all rows up to this one", () => select(true)],
     a: ["select all that match", () => one("[data-all]")?.click()],
-    p: ["let what is live stand still, or go on", () => one("#live")?.click()],
+    p: ["pause or resume live updates", () => one("#live")?.click()],
     t: ["light or dark", () => one("#theme").click()],
-    Escape: ["leave the row, or a field", () => here()?.classList.remove("at")],
+    Escape: ["leave a row, a field or a confirmation", leave],
   };
   const shown = { X: ["Shift", "x"], Escape: ["Esc"] };
   const needs = { j: "[data-rows]", k: "[data-rows]", x: "[data-pick]", X: "[data-pick]", a: "[data-all]", p: "#live" };
@@ -188,7 +194,7 @@
     }
     if (event.metaKey || event.ctrlKey || event.altKey || help.open || palette.open) return;
     const typing = event.target.matches?.("input:not([type=checkbox]), textarea, select");
-    if (typing) return event.key === "Escape" && event.target.blur();
+    if (typing) return event.key === "Escape" && (event.target.name === "typed" ? leave() : event.target.blur());
     if (going && event.timeStamp - going < 1200) {
       going = 0;
       const link = one(`.links a[data-key="${CSS.escape(event.key)}"]`);

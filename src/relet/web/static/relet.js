@@ -6,7 +6,7 @@
   const base = document.body.dataset.base;
 
   // ── patches: what the server has drawn anew is put in place, and what people are at is left alone ──
-  const typing = (node) => node instanceof Element && node.matches("input, textarea, select");
+  const typing = (node) => node instanceof Element && node.matches("input:not([type=hidden]), textarea, select");
   const selecting = (region) => {
     const chosen = getSelection();
     return chosen && !chosen.isCollapsed && region.contains(chosen.anchorNode);
@@ -101,7 +101,9 @@
   const light = one("#live");
   let stream = null;
   let paused = false;
-  let gone = 0;
+  let silent = 0;
+  let again = 0;
+  let failures = 0;
   function shine(state, word) {
     if (!light) return;
     light.dataset.state = state;
@@ -110,33 +112,62 @@
   function listen() {
     if (stream || paused || document.hidden || !document.body.dataset.events) return;
     stream = new EventSource(document.body.dataset.events);
-    stream.onopen = () => clearTimeout(gone);
-    stream.onerror = () => {
-      const word = stream.readyState === EventSource.CLOSED ? "Not live" : "Reconnecting";
-      clearTimeout(gone); // a stream ends once a minute; only one that stays away is told of
-      gone = setTimeout(() => shine("away", word), 1500);
-    };
+    stream.onerror = lost;
+    watch();
     stream.addEventListener("patch", (event) => {
-      clearTimeout(gone);
+      failures = 0;
+      watch();
       for (const [name, html] of Object.entries(JSON.parse(event.data))) put(name, html);
       shine("live", "Live");
     });
-    stream.addEventListener("trouble", (event) => shine("away", JSON.parse(event.data)));
+    stream.addEventListener("trouble", (event) => {
+      watch();
+      shine("away", JSON.parse(event.data));
+    });
   }
+
+  // The server speaks every second, or after ten if the store hangs. A broken network raises no error.
+  function watch() {
+    clearTimeout(silent);
+    silent = setTimeout(() => {
+      failures += 1;
+      lost();
+    }, 12_000);
+  }
+
+  // A stream ends once a minute, so the first failure says nothing.
+  function lost() {
+    const refused = stream?.readyState === EventSource.CLOSED;
+    deaf();
+    if (failures || refused) shine("away", "Not live");
+    again = setTimeout(listen, Math.min(15_000, 300 * 2 ** failures++));
+    if (refused) fetch(`${base}/places`, { redirect: "manual" }).then(signedOut, () => {});
+  }
+
+  function signedOut(answer) {
+    if (answer.type !== "opaqueredirect") return;
+    deaf();
+    shine("away", "Signed out");
+    one("#sign-in").hidden = false;
+  }
+
   function deaf() {
+    clearTimeout(silent);
+    clearTimeout(again);
     stream?.close();
     stream = null;
   }
+
   function pause() {
     if (!light) return;
     paused = !paused;
     if (paused) deaf();
     else listen();
-    shine(paused ? "paused" : "live", paused ? "Paused" : "Live");
+    shine("paused", paused ? "Paused" : "Connecting");
   }
   if (light) {
     light.hidden = false;
-    light.title = "Pause or go on (p)";
+    light.title = "Pause or resume live updates (p)";
     light.addEventListener("click", pause);
   }
   document.addEventListener("visibilitychange", () => (document.hidden ? deaf() : listen()));
@@ -156,7 +187,20 @@
     time.title += `\n${new Date(time.dateTime).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" })} here`;
   });
 
+  Object.assign(one("#local"), { value: Intl.DateTimeFormat().resolvedOptions().timeZone, hidden: false });
+
+  // ── the form for a new job follows its task ──
+  const task = one("select[name=task]");
+  const signature = () => all("[data-signature]").forEach((line) => (line.hidden = line.dataset.signature !== task.value));
+  task?.addEventListener("change", () => {
+    const { args } = task.form.elements;
+    if ([...task.options].some((option) => option.dataset.blank === args.value)) args.value = task.selectedOptions[0].dataset.blank;
+    signature();
+  });
+  signature();
+
   // ── how it looks ──
+  document.addEventListener("click", ({ target }) => all(".menu[open]").forEach((menu) => (menu.open = menu.contains(target))));
   one("[data-looks]")?.addEventListener("submit", (event) => {
     event.preventDefault();
     const button = event.submitter;

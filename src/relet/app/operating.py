@@ -1,0 +1,113 @@
+"""`app.bulk`, `app.customers` and `app.views`."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Unpack
+from uuid import UUID
+
+from relet.app.base import Steered, refuse_slips
+from relet.app.jobs import JobQuery, conditions
+from relet.job.duration import Duration
+from relet.job.priority import Priority
+from relet.operations import bulk_actions, customers, views
+from relet.operations.bulk_verbs import VerbName
+from relet.operations.python import do
+from relet.records.operating import BulkAction, BulkPreview, CustomerInfo, HoldInfo, SavedView
+
+
+class BulkActions:
+    """`app.bulk`: one change to all jobs that match, with progress and an undo."""
+
+    def __init__(self, app: Steered) -> None:
+        self._app = app
+
+    def preview(self, verb: VerbName, **query: Unpack[JobQuery]) -> BulkPreview:
+        """Count the jobs that `start` would change, with three examples."""
+        refuse_slips("app.bulk", query)
+        return do(self._app, bulk_actions.preview, verb=verb, due="now", priority=0, **conditions(query))
+
+    def start(
+        self,
+        verb: VerbName,
+        *,
+        due: datetime | Duration | None = None,
+        priority: Priority | None = None,
+        note: str = "",
+        by: str = "",
+        **query: Unpack[JobQuery],
+    ) -> BulkAction:
+        """Start an action; workers go on with what is not done within a second. Raises UsageError without a condition."""
+        refuse_slips("app.bulk", query)
+        return do(
+            self._app, bulk_actions.start, by, verb=verb, due=due, priority=priority, note=note, **conditions(query)
+        )
+
+    def get(self, action_id: UUID | str) -> BulkAction:
+        """Its progress. Raises NotFound."""
+        return do(self._app, bulk_actions.show, id=action_id)
+
+    def stop(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
+        """Stop it after its current step. Raises NotFound, and Refused if it is not running."""
+        return do(self._app, bulk_actions.stop, by, id=action_id)
+
+    def undo(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
+        """Undo it; cancelled jobs come back as copies. Raises NotFound, and Refused for a retry or a deletion."""
+        return do(self._app, bulk_actions.undo, by, id=action_id)
+
+    def list(self, limit: int = 20) -> list[BulkAction]:
+        """The newest actions."""
+        return do(self._app, bulk_actions.ls, limit=limit).actions
+
+
+class Customers:
+    """`app.customers`: jobs by customer. `field` is "customer", "tenant", or an argument such as "args.shop.id"."""
+
+    def __init__(self, app: Steered) -> None:
+        self._app = app
+
+    def hold(
+        self,
+        value: str,
+        *,
+        field: str = "customer",
+        rate: str | None = None,
+        until: datetime | Duration | None = None,
+        reason: str = "",
+        by: str = "",
+    ) -> HoldInfo:
+        """Pause a customer's jobs in all queues, or with `rate` ("10/min") throttle them. Running jobs go on."""
+        return do(self._app, customers.hold, by, value=value, field=field, rate=rate, until=until, reason=reason)
+
+    def resume(self, value: str, *, field: str = "customer", by: str = "") -> None:
+        """End its hold. Raises NotFound if it has none."""
+        do(self._app, customers.resume, by, value=value, field=field)
+
+    def holds(self) -> list[HoldInfo]:
+        """The customers that are paused or throttled."""
+        return do(self._app, customers.holds).holds
+
+    def list(
+        self, field: str = "customer", *, since: datetime | Duration = "24h", limit: int = 50
+    ) -> list[CustomerInfo]:
+        """Waiting, running and dead jobs and costs of each, among the newest 5,000 jobs of each state."""
+        return do(self._app, customers.ls, field=field, since=since, limit=limit).customers
+
+
+class Views:
+    """`app.views`: the saved views of the dashboard."""
+
+    def __init__(self, app: Steered) -> None:
+        self._app = app
+
+    def save(self, name: str, query: str, *, by: str = "") -> SavedView:
+        """Save a query of the search bar under a name, or replace it."""
+        return do(self._app, views.save, by, name=name, query=query)
+
+    def delete(self, name: str, *, by: str = "") -> None:
+        """Delete one. Raises NotFound."""
+        do(self._app, views.delete, by, name=name)
+
+    def list(self) -> list[SavedView]:
+        """All of them, by name."""
+        return do(self._app, views.ls).views

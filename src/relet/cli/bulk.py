@@ -1,0 +1,124 @@
+"""`relet bulk`: change all jobs that match, follow the progress, stop it, undo it."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from typing import get_args
+
+from relet.cli.acts import nothing_matches
+from relet.cli.confirm import MANY, confirm
+from relet.cli.exits import Exit
+from relet.cli.flags import JOB_FILTERS, add_choice, add_job_filter, said
+from relet.cli.host import CommandHost, host
+from relet.cli.named import job_named
+from relet.cli.output import Output
+from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, count
+from relet.cli.table import Column
+from relet.clock import SECOND, pause
+from relet.job.ids import id_text
+from relet.job.textsafe import clip
+from relet.operations import bulk_actions
+from relet.operations.bulk_steps import step
+from relet.operations.bulk_verbs import VERBS, VerbName
+from relet.records.operating import BulkAction
+from relet.records.shown import compact, shown
+from relet.records.words import ago, plural
+
+
+def configure(parser: Parser) -> None:
+    verbs = Verbs(parser)
+    ls = verbs.add("ls", "list bulk actions, newest first").runs(run_ls)
+    ls.add_argument("--limit", type=count, default=20, help="how many (20)")
+    start = verbs.add("start", "change all jobs that match; if it is interrupted, workers go on with it").runs(
+        run_start
+    )
+    start.add_argument("action", choices=get_args(VerbName), help="what to do")
+    start.add_argument("--due", metavar="WHEN", help='for snooze: "2h" from now on, an ISO 8601 time, or now')
+    start.add_argument("--priority", help="for prioritize: low, normal, high, critical, or a number")
+    start.add_argument("--note", default="", help="why")
+    add_choice(start, add_job_filter)
+    show = verbs.add("show", "the progress of one, and why jobs were left as they were").runs(run_show)
+    stop = verbs.add("stop", "stop one; what it has changed stays so").runs(run_stop)
+    undo = verbs.add("undo", "undo one; cancelled jobs come back as copies").runs(run_undo)
+    for verb in (show, stop, undo):
+        verb.add_argument("id", help="its id in `relet bulk ls`")
+    for verb in (ls, show, stop, undo):
+        add_store_flags(verb)
+        add_output_flags(verb)
+
+
+def run_ls(args: Namespace, out: Output) -> int:
+    with host(args, out) as at:
+        found, now = at.do(bulk_actions.ls, limit=args.limit).actions, at.store.now()
+    columns = [
+        Column("id", lambda one: one.id),
+        Column("age", lambda one: ago(one.created_at, now), right=True),
+        Column("progress", _progress),
+        Column("by", lambda one: one.created_by, flexible=True, spare=True),
+        Column("query", lambda one: compact(shown(one)["query"]), flexible=True),
+    ]
+    out.records("actions", found, columns, "no bulk actions yet")
+    return Exit.OK
+
+
+def run_start(args: Namespace, out: Output) -> int:
+    with host(args, out) as at:
+        ids = [id_text(job_named(at.store, text).id) for text in args.ids] or None
+        given = {"verb": args.action, "ids": ids, **said(args, (*JOB_FILTERS, "all", "due", "priority", "note"))}
+        found = at.do(bulk_actions.preview, **given)
+        if not (found.matched or found.more):
+            raise nothing_matches("job")
+        for job in found.examples:
+            out.say(f"for example {job.id} {job.task} {clip(compact(shown(job)['args']), 120)}")
+        what = f"{'at least ' if found.more else ''}{plural(found.matched, 'job')}"
+        if not confirm(args, out, args.action, what, MANY + 1 if found.more else found.matched):
+            out.record(found, lambda: [what])
+            return Exit.OK
+        return _finish(at, out, at.do(bulk_actions.start, **given, as_of=found.at.isoformat()))
+
+
+def run_show(args: Namespace, out: Output) -> int:
+    with host(args, out) as at:
+        _tell(at, out, at.do(bulk_actions.show, id=args.id))
+    return Exit.OK
+
+
+def run_stop(args: Namespace, out: Output) -> int:
+    with host(args, out) as at:
+        _tell(at, out, at.do(bulk_actions.stop, id=args.id))
+    return Exit.OK
+
+
+def run_undo(args: Namespace, out: Output) -> int:
+    with host(args, out) as at:
+        return _finish(at, out, at.do(bulk_actions.undo, id=args.id))
+
+
+def _finish(at: CommandHost, out: Output, action: BulkAction) -> int:
+    """Work on it until it has ended, with a line of progress each second."""
+    while action.ended_at is None:
+        out.say(f"{action.id} {_progress(action)}")
+        until = at.clock.steady() + SECOND
+        while at.clock.steady() < until and action.id.bytes in at.store.insights.open_bulk_actions():
+            if not step(at.store, action.id.bytes, at.ids):
+                pause(SECOND // 10)  # a worker is doing this step
+        action = at.do(bulk_actions.show, id=str(action.id))
+    _tell(at, out, action)
+    left = action.kept if action.state == "undone" else action.selected - action.done
+    return Exit.REFUSED if left else Exit.OK
+
+
+def _tell(at: CommandHost, out: Output, action: BulkAction) -> None:
+    out.record(action, lambda: [f"{action.id} {_progress(action)}"])
+    for outcome in ("skipped", "kept"):
+        for one in at.do(bulk_actions.jobs, id=str(action.id), outcome=outcome, limit=10).jobs:
+            out.say(f"{outcome} {one.id}: {shown(one)['why']}")
+    if action.undoable:
+        out.say(f"to undo it: relet bulk undo {action.id}")
+
+
+def _progress(action: BulkAction) -> str:
+    rest = (f", {number:,} {name}" for name in ("skipped", "undone", "kept") if (number := getattr(action, name)))
+    return (
+        f"{action.state}: {action.done:,} of {plural(action.selected, 'job')} {VERBS[action.verb].past}{''.join(rest)}"
+    )

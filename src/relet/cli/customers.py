@@ -1,0 +1,90 @@
+"""`relet customers`: jobs and costs by customer; pause, throttle and resume one."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections.abc import Sequence
+
+from relet.cli.exits import Exit
+from relet.cli.host import host
+from relet.cli.output import Output
+from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, count
+from relet.cli.table import Column
+from relet.job.money import spent_text
+from relet.operations import customers
+from relet.records.operating import HoldInfo
+from relet.records.words import clock
+
+
+def configure(parser: Parser) -> None:
+    verbs = Verbs(parser)
+    ls = verbs.add("ls", "waiting, running and dead jobs and costs of each customer").runs(run_ls)
+    ls.add_argument("--since", default="24h", metavar="WHEN", help="dead letters and costs since then (24h)")
+    ls.add_argument("--limit", type=count, default=50, help="how many (50)")
+    holds = verbs.add("holds", "the customers that are paused or throttled").runs(run_holds)
+    pause = verbs.add("pause", "start none of a customer's jobs; running ones go on").runs(run_hold)
+    throttle = verbs.add("throttle", "start a customer's jobs at a rate").runs(run_hold)
+    throttle.add_argument("--rate", required=True, help='such as "10/min"')
+    resume = verbs.add("resume", "end the pause or the throttle").runs(run_resume)
+    for verb in (pause, throttle):
+        verb.add_argument("--until", metavar="WHEN", help='resume by itself: "2h" from now on, or an ISO 8601 time')
+        verb.add_argument("--reason", default="", help="why")
+    for verb in (pause, throttle, resume):
+        verb.add_argument("value", metavar="CUSTOMER", help="as in `relet customers ls`")
+    for verb in (ls, pause, throttle, resume):
+        verb.add_argument(
+            "--field", default="customer", help="customer (the default), tenant, or an argument: args.shop"
+        )
+    for verb in (ls, holds, pause, throttle, resume):
+        add_store_flags(verb)
+        add_output_flags(verb)
+
+
+def run_ls(args: Namespace, out: Output) -> int:
+    with host(args, out) as at:
+        found = at.do(customers.ls, field=args.field, since=args.since, limit=args.limit)
+    columns = [
+        Column(args.field, lambda one: one.value, flexible=True),
+        Column("waiting", lambda one: f"{one.waiting:,}", right=True),
+        Column("running", lambda one: f"{one.running:,}", right=True),
+        Column("dead", lambda one: f"{one.dead:,}", right=True),
+        Column("cost", lambda one: spent_text({cost.unit: cost.amount for cost in one.costs}), spare=True),
+        Column("hold", lambda one: one.hold and (one.hold.rate or "paused")),
+        Column("error", lambda one: one.error, flexible=True),
+    ]
+    empty = f"no job has a value for {args.field}"
+    out.records("customers", found.customers, columns, empty, total=found.total, capped=found.capped)
+    if found.capped:
+        out.say(f"only the newest {customers.LOOKED_AT:,} were counted of: {', '.join(found.capped)}")
+    return Exit.OK
+
+
+def run_holds(args: Namespace, out: Output) -> int:
+    with host(args, out) as at:
+        return _tell(out, at.do(customers.holds).holds)
+
+
+def run_hold(args: Namespace, out: Output) -> int:
+    given = {name: getattr(args, name, None) for name in ("value", "field", "rate", "until", "reason")}
+    with host(args, out) as at:
+        return _tell(out, [at.do(customers.hold, **given)])
+
+
+def run_resume(args: Namespace, out: Output) -> int:
+    with host(args, out) as at:
+        at.do(customers.resume, value=args.value, field=args.field)
+        out.say(f"resumed {args.value}")
+        return _tell(out, at.do(customers.holds).holds)
+
+
+def _tell(out: Output, holds: Sequence[HoldInfo]) -> int:
+    columns = [
+        Column("field", lambda one: one.field),
+        Column("value", lambda one: one.value, flexible=True),
+        Column("hold", lambda one: one.rate or "paused"),
+        Column("until", lambda one: clock(one.until)),
+        Column("by", lambda one: one.created_by, flexible=True, spare=True),
+        Column("reason", lambda one: one.reason, flexible=True),
+    ]
+    out.records("holds", holds, columns, "no customer is paused or throttled")
+    return Exit.OK

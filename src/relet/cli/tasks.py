@@ -1,0 +1,42 @@
+"""`relet tasks`: runs, failures and times of each task."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+
+from relet.cli.exits import Exit
+from relet.cli.host import host
+from relet.cli.output import Output
+from relet.cli.parser import Parser, add_output_flags, add_store_flags
+from relet.cli.table import Column
+from relet.clock import SECOND
+from relet.job.duration import format_us
+from relet.operations import task_stats
+
+
+def configure(parser: Parser) -> None:
+    parser.runs(run)
+    parser.add_argument("--since", default="24h", metavar="WHEN", help='"24h" ago (the default), or an ISO 8601 time')
+    parser.add_argument("--queue", default="", help="only runs in this queue")
+    add_store_flags(parser)
+    add_output_flags(parser)
+
+
+def run(args: Namespace, out: Output) -> int:
+    with host(args, out) as at:
+        found = at.do(task_stats.stats, since=args.since, queue=args.queue).tasks
+    columns = [
+        Column("task", lambda one: one.task, flexible=True),
+        Column("runs", lambda one: f"{one.runs:,}", right=True),
+        Column("failures", lambda one: f"{one.failures:,}", right=True),
+        Column("wait", lambda one: _time(one.wait_median), right=True),
+        Column("wait p95", lambda one: _time(one.wait_p95), right=True),
+        Column("duration", lambda one: _time(one.duration_median), right=True),
+        Column("duration p95", lambda one: _time(one.duration_p95), right=True),
+    ]
+    out.records("tasks", found, columns, "no run has ended in that time")
+    return Exit.OK
+
+
+def _time(seconds: float | None) -> str:
+    return "" if seconds is None else format_us(round(seconds * SECOND))

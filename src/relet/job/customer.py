@@ -1,0 +1,141 @@
+"""Whose job it is, and holds: customers that are paused or throttled. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, NamedTuple, cast
+
+import msgspec
+
+from relet.clock import DAY
+from relet.errors import UsageError
+from relet.job.costs import tenant_of
+from relet.job.job import Claim, Options, decode_options
+from relet.job.outcome import Ended, Outcome
+from relet.job.redact import Redactor
+
+CUSTOMER, TENANT, ARGS = "customer", "tenant", "args."
+NAMES = tuple(
+    name + end for name in ("customer", "tenant", "account", "organization", "org", "client") for end in ("", "_id")
+)
+"""The customer of a job without a tenant is the first of these arguments that it has."""
+HOLD = "hold:"
+"""The prefix of the names of holds."""
+PARKED_US = DAY
+"""How long a held job is put off. It is woken sooner when the hold ends, and put off again if the hold lasts longer."""
+_REDACTOR = Redactor()
+
+
+def checked_field(field: str) -> str:
+    """`field`, if jobs can be grouped by it: `customer`, `tenant` or `args.PATH`. Raises UsageError."""
+    path = field.removeprefix(ARGS).split(".")
+    if field not in (CUSTOMER, TENANT) and not (field.startswith(ARGS) and all(path)):
+        raise UsageError(
+            f"Jobs cannot be grouped by {field!r}. Use customer, tenant, or an argument, like args.user.id."
+        )
+    if any(map(_REDACTOR.hides, path)):
+        raise UsageError(f"Jobs cannot be grouped by {field!r}, because its values are hidden. Use another argument.")
+    return field
+
+
+def argument(args: Any, path: Iterable[str], default: Any = None) -> Any:
+    """The value at a path in decoded arguments."""
+    for step in path:
+        if not isinstance(args, dict) or step not in args:
+            return default
+        args = cast("dict[str, Any]", args)[step]
+    return args
+
+
+def field_value(field: str, args: str, options: str | None) -> str:
+    """The value of a field in a job as it is stored. Empty: it has none, or one that is neither text nor a number."""
+    if field.startswith(ARGS):
+        return _text(argument(_decoded(args), field.removeprefix(ARGS).split(".")))
+    tenant = tenant_of(_options(options)) if options else ""
+    if tenant or field == TENANT:
+        return tenant
+    given = _decoded(args)
+    return next((text for name in NAMES if name in given and (text := _text(given[name]))), "") if given else ""
+
+
+def _text(value: object) -> str:
+    if isinstance(value, str):
+        return value
+    return msgspec.json.encode(value).decode() if isinstance(value, int | float) else ""
+
+
+def _decoded(args: str) -> dict[str, Any]:
+    try:
+        return _ARGUMENTS.decode(args)
+    except (msgspec.MsgspecError, RecursionError):
+        return {}
+
+
+def _options(text: str | None) -> Options:
+    try:
+        return decode_options(text)
+    except msgspec.MsgspecError:
+        return Options()
+
+
+_ARGUMENTS = msgspec.json.Decoder(dict[str, Any])
+
+
+class Hold(NamedTuple):
+    """Jobs whose `field` has this `value` do not start, or start at `rate`."""
+
+    name: str
+    field: str
+    value: str
+    rate: str
+    """Empty: they are paused."""
+    reason: str
+    created_by: str
+    created_at: int
+    until_at: int | None
+    next_at: int
+    """When the rate admits the next job."""
+
+    def lasts(self, now: int) -> bool:
+        """Whether it is in force."""
+        return self.until_at is None or now < self.until_at
+
+    @property
+    def ticket(self) -> str:
+        """What a job carries once the rate has admitted it. It is void when the hold is changed."""
+        return f"{self.name}@{self.created_at}"
+
+    def stops(self, args: str, options: str | None) -> bool:
+        """Whether this job has to wait. It is told by the name, since `value` may be encrypted."""
+        return (
+            hold_name(self.field, field_value(self.field, args, options)) == self.name
+            and self.ticket not in _options(options).admitted
+        )
+
+    @property
+    def outcome(self) -> Outcome:
+        """How a worker ends the claim of such a job. It costs no attempt."""
+        why = f"its customer is {'throttled' if self.rate else 'paused'}"
+        return Outcome(Ended.SNOOZE, error=why, delay_us=PARKED_US, breaker=self.name)
+
+
+class Holds:
+    """The holds that a worker knows of. One thread updates them, others read."""
+
+    def __init__(self, holds: Iterable[Hold] = ()) -> None:
+        self.known = tuple(holds)
+
+    def update(self, holds: Iterable[Hold]) -> None:
+        """These are in force now."""
+        self.known = tuple(holds)
+
+    def outcome(self, claim: Claim) -> Outcome | None:
+        """How a claim ends whose job must not start; None: it may."""
+        return next((hold.outcome for hold in self.known if hold.stops(claim.args, claim.options)), None)
+
+
+def hold_name(field: str, value: str) -> str:
+    """The name of the one hold that a customer can have."""
+    from hashlib import blake2b
+
+    return HOLD + blake2b(f"{field}\0{value}".encode(), digest_size=8).hexdigest()

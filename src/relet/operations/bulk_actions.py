@@ -1,0 +1,233 @@
+"""Bulk actions: one change to all jobs that match a query, with a preview, progress and an undo."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+from uuid import UUID
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+from relet.clock import SECOND
+from relet.errors import NotFound, Refused, UsageError
+from relet.job.ids import as_uuid, id_or_none, id_text
+from relet.job.moment import from_at, from_at_or_none, time_text
+from relet.job.priority import to_priority
+from relet.operations import bulk
+from relet.operations.bulk_steps import Position, request_of, select, sighted, step, was_of
+from relet.operations.bulk_verbs import Request, VerbName, verb_of
+from relet.operations.matching import JobQuery, matcher_of
+from relet.operations.operation import Call, Id, Ids, Input, PageSize, act, query
+from relet.operations.perform import Forbidden
+from relet.operations.visitor import Role
+from relet.records.jobs import JobInfo
+from relet.records.operating import BulkAction, BulkJob, BulkPreview
+from relet.records.record import Record
+from relet.records.words import due, when
+from relet.store.port.operating import BulkRow
+from relet.store.port.rows import JobRow
+from relet.store.port.store import Store
+
+AT_ONCE_US = SECOND
+"""How long the call that starts an action works on it: most are done when it answers."""
+COUNTING_US = 3 * SECOND
+EXAMPLES = 3
+_TIMES = ("since", "until", "ended_since", "ended_until")
+
+
+class StartBulk(JobQuery, kw_only=True):
+    """What to do, and to which jobs: all that match, or those that are named."""
+
+    verb: VerbName
+    """`delete` removes dead letters only if the query asks for dead jobs."""
+    ids: Ids | None = None
+    """Beside these, only `state` may be given."""
+    all: bool = False
+    """Needed when no condition is given."""
+    due: str | float | None = None
+    """For `snooze`: a duration from now on, an ISO 8601 time, or "now"."""
+    priority: int | str | None = None
+    """For `prioritize`."""
+    note: Annotated[str, msgspec.Meta(max_length=2_000)] = ""
+    """Why; cancelled jobs and resolved dead letters keep it."""
+    as_of: str | None = None
+    """The `at` of a preview: durations count back from then, and jobs that were enqueued later are left out."""
+
+
+class OneBulk(Input):
+    """One bulk action by its id."""
+
+    id: Id
+
+
+class ListBulk(Input):
+    """How many."""
+
+    limit: PageSize = 20
+
+
+class ListBulkJobs(OneBulk):
+    """A page of the jobs of a bulk action."""
+
+    outcome: Literal["pending", "done", "skipped", "undone", "kept"] = "done"
+    after: Id | None = None
+    limit: PageSize = 50
+
+
+class BulkList(Record, frozen=True):
+    """Bulk actions, newest first."""
+
+    actions: list[BulkAction]
+
+
+class BulkJobPage(Record, frozen=True):
+    """Jobs, oldest first. `next`: what to give as `after` for the next page."""
+
+    jobs: list[BulkJob]
+    next: UUID | None
+
+
+@query("bulk.preview", "/bulk/preview")
+def preview(call: Call, given: StartBulk) -> BulkPreview:
+    """Count the jobs that a bulk action would change, with three examples."""
+    now, until = call.store.now(), call.app.clock.steady() + COUNTING_US
+    request, at, matched, examples = sighted(call.store, _request(call, given, now)), Position(), 0, list[JobRow]()
+    while at is not None and call.app.clock.steady() <= until:
+        rows, at = select(call.store, request, now, at)
+        matched, examples = matched + len(rows), (examples + rows)[:EXAMPLES]
+        call.let_others_in()
+    undoable = verb_of(request).undo is not None
+    return BulkPreview(matched, at is not None, list(map(JobInfo.of, examples)), undoable, from_at(now))
+
+
+@act("bulk.start", "/bulk", status=202, repeatable=True)
+def start(call: Call, given: StartBulk) -> BulkAction:
+    """Start a bulk action on all jobs that match. What is not done within a second goes on in the background."""
+    request = _request(call, given, call.store.now())
+    _check(call, request)
+    found = begin(call, request)
+    call.trace.done, call.trace.became = found.done, {"bulk_action": found.id}
+    return found
+
+
+def begin(call: Call, request: Request) -> BulkAction:
+    """Store an action under the id that this call has for its job, and do its first steps."""
+    call.store.begin_bulk(call.job_id, msgspec.json.encode(sighted(call.store, request)).decode(), call.by)
+    return _worked(call, call.job_id)
+
+
+@query("bulk.list", "/bulk")
+def ls(call: Call, given: ListBulk) -> BulkList:
+    """List bulk actions, newest first."""
+    return BulkList([_record(call.store, row) for row in call.store.insights.bulk_actions(given.limit)])
+
+
+@query("bulk.show", "/bulk/{id}")
+def show(call: Call, given: OneBulk) -> BulkAction:
+    """Show the progress of a bulk action."""
+    return _record(call.store, _row(call.store, given.id))
+
+
+@query("bulk.jobs", "/bulk/{id}/jobs")
+def jobs(call: Call, given: ListBulkJobs) -> BulkJobPage:
+    """List the jobs of a bulk action as they are now."""
+    row, insights = _row(call.store, given.id), call.store.insights
+    copied = request_of(row).verb in ("cancel", "again")
+    found: list[BulkJob] = []
+    for item in insights.bulk_items(row.id, given.outcome, given.limit, id_or_none(given.after)):
+        job = (insights.job(was_of(item).copy_id) if copied else None) or insights.job(item.job_id)
+        found.append(BulkJob(UUID(bytes=item.job_id), item.why, job and JobInfo.of(job)))
+    return BulkJobPage(found, found[-1].id if len(found) == given.limit else None)
+
+
+@act("bulk.stop", "/bulk/{id}/stop")
+def stop(call: Call, given: OneBulk) -> BulkAction:
+    """Stop a bulk action after its current step. What it has changed stays so, and can be undone."""
+    row = _row(call.store, given.id)
+    if not call.store.move_bulk(row.id, ("selecting", "running"), "stopped"):
+        raise Refused(f"Bulk action {given.id} is not running, so it was not stopped.")
+    return show.run(call, given)
+
+
+@act("bulk.undo", "/bulk/{id}/undo", status=202)
+def undo(call: Call, given: OneBulk) -> BulkAction:
+    """Undo a bulk action. Cancelled jobs come back as copies with new ids; a retry and a deletion cannot be undone."""
+    row = _row(call.store, given.id)
+    request = request_of(row)
+    _check(call, request)
+    if verb_of(request).undo is None:
+        raise Refused(f"Jobs were {verb_of(request).past}, which cannot be undone. Nothing was changed.")
+    if not call.store.move_bulk(row.id, ("selecting", "running", "done", "stopped"), "undoing"):
+        raise Refused(f"Bulk action {given.id} has been undone before. Nothing was changed.")
+    found = _worked(call, row.id)
+    call.trace.done, call.trace.became = found.undone, {"bulk_action": found.id}
+    return found
+
+
+def _check(call: Call, request: Request) -> None:
+    """A bulk action gives no right that its user would not have without it."""
+    if not call.visitor.may(scope := verb_of(request).scope, Role.OPERATOR):
+        raise Forbidden(f"This bulk action needs the scope {scope}, too. Nothing was done.")
+
+
+def _request(call: Call, given: StartBulk, now: int) -> Request:
+    """Checked, and with absolute times: other processes, in other time zones, go on with it. Raises UsageError."""
+    if given.ids is not None or (given.resolved is None and given.failed is None):
+        bulk.need_a_choice(given if given.ids is None else replace(given, state=None), JobQuery)
+    for verb, needed in (("snooze", "due"), ("prioritize", "priority")):
+        if given.verb == verb and getattr(given, needed) is None:
+            raise UsageError(f"To {verb} jobs, give {needed}. Nothing was done.")
+    as_of = when(given.as_of, now, name="as_of")
+    times = {name: when(getattr(given, name), as_of or now, name=name) for name in _TIMES}
+    if as_of is not None:
+        times["until"] = as_of + 1 if times["until"] is None else min(as_of + 1, times["until"])
+    said = {name: getattr(given, name) for name in JobQuery.__struct_fields__}
+    asked = replace(JobQuery(**said), **{name: time_text(at) for name, at in times.items() if at is not None})
+    matcher_of(lambda: call.store, asked, now)
+    return Request(
+        given.verb,
+        asked,
+        None if given.ids is None else list(dict.fromkeys(as_uuid(text).bytes for text in given.ids)),
+        given.note,
+        run_at=due(given.due, now, name="due") if given.verb == "snooze" and given.due is not None else None,
+        priority=0 if given.priority is None else to_priority(given.priority),
+        grace_us=call.app.settings.cancel_grace_us,
+    )
+
+
+def _worked(call: Call, action_id: bytes) -> BulkAction:
+    until = call.app.clock.steady() + AT_ONCE_US
+    while call.app.clock.steady() < until and step(call.store, action_id, call.app.ids):
+        call.let_others_in()
+    return _record(call.store, _row(call.store, id_text(action_id)))
+
+
+def _row(store: Store, text: str) -> BulkRow:
+    found = store.insights.bulk_actions(1, as_uuid(text, "bulk action").bytes)
+    if not found:
+        raise NotFound(f"There is no bulk action {text}. It may have been removed by retention.")
+    return found[0]
+
+
+def _record(store: Store, row: BulkRow) -> BulkAction:
+    request, counts = request_of(row), store.insights.bulk_counts(row.id)
+    done, skipped, undone, kept = (counts.get(name, 0) for name in ("done", "skipped", "undone", "kept"))
+    conditions = {name: value for name, value in asdict(request.query).items() if value is not None}
+    if store.encryption is not None and store.encryption.concealing:
+        conditions, request = {"text": "[encrypted]"}, replace(request, note="")
+    return BulkAction(
+        id=UUID(bytes=row.id),
+        verb=request.verb,
+        query=conditions if request.ids is None else {"ids": len(request.ids)},
+        note=request.note,
+        state=row.state,
+        selected=sum(counts.values()),
+        done=done + undone + kept,
+        skipped=skipped,
+        undone=undone,
+        kept=kept,
+        undoable=verb_of(request).undo is not None and done > 0 and row.state != "undoing",
+        created_by=row.created_by,
+        created_at=from_at(row.created_at),
+        ended_at=from_at_or_none(row.ended_at),
+    )

@@ -1,0 +1,177 @@
+"""Jobs by customer, tenant or any argument: counted, paused, throttled, resumed."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from dataclasses import dataclass, field
+from decimal import Decimal
+from functools import cache, partial
+
+from relet.errors import NotFound, UsageError
+from relet.job.cause import cause_key
+from relet.job.costs import unit_of
+from relet.job.customer import ARGS, CUSTOMER, TENANT, checked_field, field_value, hold_name
+from relet.job.envelope import key_of
+from relet.job.limits import parse_rates, say_rates
+from relet.job.moment import ends_at
+from relet.job.redact import Redactor
+from relet.operations import bulk_actions, costs
+from relet.operations.bulk_verbs import Request
+from relet.operations.matching import JobQuery
+from relet.operations.operation import Call, Input, Name, Note, PageSize, act, query
+from relet.operations.visitor import Role
+from relet.records.costs import Cost
+from relet.records.operating import CustomerInfo, HoldInfo
+from relet.records.record import Record
+from relet.records.words import when
+
+LOOKED_AT = 5_000
+"""The newest jobs of each state that are counted, and the newest entries of usage: arguments have no index."""
+_REDACTOR = Redactor()
+
+
+class ListCustomers(Input):
+    """What to group jobs by."""
+
+    field: Name = CUSTOMER
+    """`customer`, `tenant`, or an argument such as `args.shop.id`."""
+    since: str | float = "24h"
+    """Dead letters and costs count from then on."""
+    limit: PageSize = 50
+
+
+class CustomerList(Record, frozen=True):
+    """Customers: those on hold first, then by their dead, waiting and running jobs together, then by cost."""
+
+    customers: list[CustomerInfo]
+    total: int
+    capped: list[str]
+    """The states, and "costs", of which only the newest 5,000 were counted."""
+
+
+class OneCustomer(Input):
+    """The jobs that have this value in this field."""
+
+    value: Name
+    field: Name = CUSTOMER
+
+
+class HoldCustomer(OneCustomer):
+    """A customer to be paused or throttled."""
+
+    rate: Name | None = None
+    """How many of its jobs may start, such as "10/min"; null: none."""
+    until: str | float | None = None
+    """When it resumes by itself: a duration from now on, or a time."""
+    reason: Note = ""
+
+
+class HoldList(Record, frozen=True):
+    """The holds that are in force."""
+
+    holds: list[HoldInfo]
+
+
+@dataclass(slots=True)
+class _Tally:
+    jobs: int = 0
+    running: int = 0
+    errors: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
+    """(task, error) of its dead letters."""
+    costs: dict[str, Decimal] = field(default_factory=dict[str, Decimal])
+    hold: HoldInfo | None = None
+
+    def record(self, value: str) -> CustomerInfo:
+        keys = [cause_key(*failure) for failure in self.errors]
+        cause = Counter(keys).most_common(1)[0][0] if keys else None
+        error = self.errors[keys.index(cause)][1].strip().partition("\n")[0] if cause else None
+        spent = [Cost(unit, amount) for unit, amount in sorted(self.costs.items())]
+        waiting = self.jobs - self.running - len(keys)
+        return CustomerInfo(value, waiting, self.running, len(keys), cause, error, spent, self.hold)
+
+
+@query("customers.list", "/customers")
+def ls(call: Call, given: ListCustomers) -> CustomerList:
+    """Count waiting, running and dead jobs, and sum costs, by customer, tenant or any argument."""
+    insights, since = call.store.insights, when(given.since, call.store.now(), name="since") or 0
+    whose = cache(partial(field_value, checked_field(given.field)))
+    tallies, seen = defaultdict[str, _Tally](_Tally), Counter[str]()
+    for state, task, args, options, error in insights.customer_jobs(since, LOOKED_AT):
+        seen[state] += 1
+        tally = tallies[whose(args, options)]
+        tally.jobs += 1
+        tally.running += state == "running"
+        if state == "dead":
+            tally.errors.append((task, error))
+    spent, seen["costs"] = _spent(call, given, since) if call.visitor.may("costs.sum", Role.VIEWER) else ([], 0)
+    for value, unit, amount in spent:
+        tallies[value].costs[unit] = tallies[value].costs.get(unit, 0) + amount
+    for one in insights.holds():
+        if one.field == given.field:
+            value = (
+                next((value for value in tallies if hold_name(one.field, value) == one.name), one.value)
+                if key_of(one.value)
+                else one.value
+            )
+            tallies[value].hold = HoldInfo.of(one)
+    tallies.pop("", None)
+    ranked = sorted(
+        tallies.items(), key=lambda one: (not one[1].hold, -one[1].jobs, -sum(one[1].costs.values()), one[0])
+    )
+    capped = sorted(name for name, count in seen.items() if count >= LOOKED_AT)
+    return CustomerList([tally.record(value) for value, tally in ranked[: given.limit]], len(ranked), capped)
+
+
+def _spent(call: Call, given: ListCustomers, since: int) -> tuple[list[tuple[str, str, Decimal]], int]:
+    """(value, unit, amount), and how many entries of usage were read for it. Of tenants, the store keeps complete sums."""
+    if given.field == TENANT:
+        sums = costs.add_up.run(call, costs.SumCosts([TENANT], given.since)).costs
+        return [(one.tenant or "", one.unit, one.amount) for one in sums], 0
+    rows = call.store.insights.customer_usage(since, LOOKED_AT)
+    found = [(field_value(given.field, *row[:2]), unit_of(*row[2:4]), Decimal(row[4])) for row in rows]
+    return found, len(rows)
+
+
+@query("customers.holds", "/customers/holds")
+def holds(call: Call, _given: Input) -> HoldList:
+    """List the customers that are paused or throttled."""
+    return HoldList(list(map(HoldInfo.of, call.store.insights.holds())))
+
+
+@act("customers.hold", "/customers/hold")
+def hold(call: Call, given: HoldCustomer) -> HoldInfo:
+    """Pause the jobs of one customer in all queues, or throttle them to a rate: those that wait, and those that come later."""
+    name, value = checked_field(given.field), given.value
+    if _REDACTOR.text(value) != value:
+        raise UsageError(
+            "This value is hidden wherever it is shown, so it cannot name a customer. Nothing was changed."
+        )
+    rate = "" if given.rate is None else say_rates(parse_rates(given.rate))
+    until = None if given.until is None else ends_at(given.until, call.store.now(), name="until")
+    found = call.change(
+        lambda: _held(call, given), lambda: call.store.put_hold(name, value, rate, until, call.by, given.reason)
+    )
+    # Workers would put them off one by one, but each such claim counts against the limits that others share.
+    bulk_actions.begin(call, Request("hold", _query(name, value), note=given.reason, hold=hold_name(name, value)))
+    return found
+
+
+@act("customers.resume", "/customers/resume")
+def resume(call: Call, given: OneCustomer) -> HoldInfo:
+    """End the pause or the throttle of a customer; answers with the hold as it was."""
+    was = call.remove(lambda: _held(call, given), lambda: call.store.end_hold(hold_name(given.field, given.value)))
+    call.store.wake_held(LOOKED_AT)
+    return was
+
+
+def _query(name: str, value: str) -> JobQuery:
+    if name.startswith(ARGS):
+        return JobQuery(args=[f"{name.removeprefix(ARGS)}={value}"])
+    return JobQuery(tenant=value) if name == TENANT else JobQuery(customer=value)
+
+
+def _held(call: Call, given: OneCustomer) -> HoldInfo:
+    for one in call.store.insights.holds():
+        if one.name == hold_name(given.field, given.value):
+            return HoldInfo.of(one)
+    raise NotFound(f"{given.field} {given.value!r} is neither paused nor throttled.")

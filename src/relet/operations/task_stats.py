@@ -1,0 +1,45 @@
+"""Runs, failures and times of each task."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+
+from relet.clock import SECOND
+from relet.job.figures import Came, Figure
+from relet.operations.operation import Call, Input, query
+from relet.records.operating import TaskStats
+from relet.records.record import Record
+from relet.records.words import when
+
+
+class AskTaskStats(Input):
+    """Which runs."""
+
+    since: str | float = "24h"
+    """A duration before now, or a time; rounded down to a minute, beyond six hours to an hour."""
+    queue: str = ""
+
+
+class TaskStatsList(Record, frozen=True):
+    """Tasks, the slowest first: by the p95 of their duration."""
+
+    tasks: list[TaskStats]
+
+
+@query("tasks.stats", "/tasks/stats", shared=True)
+def stats(call: Call, given: AskTaskStats) -> TaskStatsList:
+    """List runs, failures, and the median and p95 of wait time and duration for each task, the slowest first."""
+    rows = defaultdict[str, list[Sequence[int]]](list)
+    for one in call.store.insights.figure_sums(when(given.since, call.store.now(), name="since"), given.queue):
+        rows[one.task].append(one.figure.counts)
+    found = [_record(task, Figure.sum(counts)) for task, counts in rows.items()]
+    return TaskStatsList(
+        sorted((one for one in found if one.runs), key=lambda one: (-(one.duration_p95 or 0), one.task))
+    )
+
+
+def _record(task: str, figure: Figure) -> TaskStats:
+    times = (times.quantile(part) for times in (figure.wait, figure.run) for part in (0.5, 0.95))
+    seconds = (None if us is None else us / SECOND for us in times)
+    return TaskStats(task, figure.processed, figure.errors, figure.of(Came.DEAD), *seconds)

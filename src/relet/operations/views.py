@@ -1,0 +1,56 @@
+"""Saved views: queries of the dashboard under a name."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from relet.errors import NotFound
+from relet.operations.operation import Call, Input, Name, act, query
+from relet.records.operating import SavedView
+from relet.records.record import Record
+
+
+class OneView(Input):
+    """One saved view by name."""
+
+    name: Name
+
+
+class SaveView(OneView):
+    """A view to be saved."""
+
+    query: Annotated[str, msgspec.Meta(min_length=1, max_length=2_000)]
+    """As it is typed into the search bar: `state:dead customer:acme`."""
+
+
+class ViewList(Record, frozen=True):
+    """Saved views, by name."""
+
+    views: list[SavedView]
+
+
+@query("views.list", "/views")
+def ls(call: Call, _given: Input) -> ViewList:
+    """List the saved views of the dashboard."""
+    return ViewList([SavedView(*row) for row in call.store.insights.views()])
+
+
+@act("views.save", "/views/{name}", method="PUT")
+def save(call: Call, given: SaveView) -> SavedView:
+    """Save a query under a name for all users of the dashboard, or replace it."""
+    return call.change(lambda: _view(call, given), lambda: call.store.save_view(given.name, given.query, call.by))
+
+
+@act("views.delete", "/views/{name}", method="DELETE")
+def delete(call: Call, given: OneView) -> SavedView:
+    """Delete a saved view."""
+    return call.remove(lambda: _view(call, given), lambda: call.store.delete_view(given.name))
+
+
+def _view(call: Call, given: OneView) -> SavedView:
+    found = next((one for one in ls.run(call, given).views if one.name == given.name), None)
+    if found is None:
+        raise NotFound(f"There is no saved view {given.name!r}.")
+    return found

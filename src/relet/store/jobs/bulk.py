@@ -1,0 +1,78 @@
+"""Bulk actions and the jobs that they have selected. What a step does is decided in `relet.operations.bulk_steps`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from relet.clock import Clock
+from relet.job.textsafe import storable
+from relet.store.engine.contention import repeated
+from relet.store.engine.link import Link, Tx
+from relet.store.port.operating import OPEN, BulkItem, BulkRow
+from relet.store.port.page import FIRST_ID, LAST_ID, page_size
+
+
+class BulkVerbs:
+    """The verbs, over any link."""
+
+    _link: Link
+    real: Clock
+
+    @repeated
+    def begin_bulk(self, action_id: bytes, request: str, by: str) -> None:
+        with self._link.write() as tx:
+            tx.run("bulk_new", id=action_id, request=request, by=storable(by))
+
+    @repeated
+    def lease_bulk(self, action_id: bytes, token: bytes, lease_us: int) -> BulkRow | None:
+        with self._link.write() as tx:
+            rows = tx.all("bulk_lease", id=action_id, token=token, lease_us=lease_us)
+            return BulkRow(*rows[0]) if rows else None
+
+    @repeated
+    def settle_bulk(self, row: BulkRow, token: bytes, items: Sequence[BulkItem], state: str) -> None:
+        with self._link.write() as tx:
+            if tx.run("bulk_release", id=row.id, token=token, position=row.position):
+                tx.many("bulk_item_put", [{"id": row.id, **item._asdict()} for item in items])
+                _move(tx, row.id, row.state, state)
+
+    @repeated
+    def move_bulk(self, action_id: bytes, former: Sequence[str], state: str) -> bool:
+        with self._link.write() as tx:
+            return any(_move(tx, action_id, one, state) for one in former)
+
+
+def _move(tx: Tx, action_id: bytes, former: str, state: str) -> bool:
+    return tx.run("bulk_move", id=action_id, former=former, state=state, done=int(state not in OPEN)) > 0
+
+
+def forget_bulk(tx: Tx, older_us: int, limit: int) -> bool:
+    """Remove a part of one action that ended long ago. False: there is none."""
+    old = tx.all("bulk_old", older_us=older_us)
+    if old and tx.run("bulk_prune_items", id=old[0][0], limit=limit) < limit:
+        tx.run("bulk_prune", id=old[0][0])
+    return bool(old)
+
+
+class BulkReading:
+    """The reading, over any link."""
+
+    _link: Link
+
+    def bulk_actions(self, limit: int, only: bytes | None = None) -> list[BulkRow]:
+        with self._link.read() as tx:
+            rows = tx.all("bulk_rows", least=only or FIRST_ID, before=only or LAST_ID, limit=page_size(limit))
+            return [BulkRow(*row) for row in rows]
+
+    def open_bulk_actions(self) -> list[bytes]:
+        with self._link.read() as tx:
+            return [action_id for (action_id,) in tx.all("bulk_open")]
+
+    def bulk_items(self, action_id: bytes, outcome: str, limit: int, after: bytes | None = None) -> list[BulkItem]:
+        with self._link.read() as tx:
+            rows = tx.all("bulk_items", id=action_id, outcome=outcome, past=after or FIRST_ID, limit=page_size(limit))
+            return [BulkItem(*row) for row in rows]
+
+    def bulk_counts(self, action_id: bytes) -> dict[str, int]:
+        with self._link.read() as tx:
+            return {outcome: int(count) for outcome, count in tx.all("bulk_counts", id=action_id)}

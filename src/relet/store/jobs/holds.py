@@ -1,0 +1,100 @@
+"""Holds: the jobs of a paused or throttled customer wait in `scheduled`, marked like those that a breaker has put off.
+
+The claim knows nothing of holds. A worker that has claimed such a job puts it off instead of starting it.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from relet.clock import SECOND, Clock
+from relet.job.customer import HOLD, PARKED_US, Hold, hold_name
+from relet.job.job import encode_options
+from relet.job.limits import parse_rates
+from relet.job.state import State
+from relet.job.textsafe import storable
+from relet.store.engine.contention import repeated
+from relet.store.engine.drive import drive
+from relet.store.engine.link import Link, Tx
+from relet.store.engine.options import options_of
+from relet.store.jobs.reorder import due_then
+
+
+class HoldVerbs:
+    """The verbs, over any link."""
+
+    _link: Link
+    real: Clock
+
+    @repeated
+    def put_hold(self, field: str, value: str, rate: str, until_at: int | None, by: str, reason: str) -> None:
+        said = {"rate": rate, "until_at": until_at, "by": storable(by), "reason": storable(reason)}
+        with self._link.write() as tx:
+            tx.run("hold_put", key=hold_name(field, value), field=field, value=value, **said)
+
+    @repeated
+    def end_hold(self, name: str) -> bool:
+        with self._link.write() as tx:
+            return tx.run("hold_end", key=name) > 0
+
+    @repeated
+    def park(self, job_id: bytes, hold: str) -> bool:
+        with self._link.write() as tx:
+            for state in (State.WAITING, State.READY):
+                held = tx.all(f"lock_{state}", job_id=job_id)
+                if held and (state is State.READY or tx.all("hold_in_line", job_id=job_id)):
+                    drive(tx, due_then(job_id, held[0][1], state, int(tx.all("session_now")[0][0]) + PARKED_US))
+                    return tx.run("hold_mark", job_id=job_id, key=hold) > 0
+            return False
+
+    def wake_held(self, limit: int) -> int:
+        with self._link.read() as tx:
+            found = [(Hold(*row), now) for *row, now, has_jobs in tx.all("hold_rows") if has_jobs]
+        return sum(self._wake_held(hold, now, limit) for hold, now in found if hold.rate or not hold.lasts(now))
+
+    def _wake_held(self, hold: Hold, now: int, limit: int) -> int:
+        with self._link.write() as tx:
+            rows = _admitted(tx, hold, now, limit) if hold.lasts(now) else _parked(tx, hold, limit)
+            return sum(tx.many("put_off_scheduled", [{"job_id": one, "run_at": now} for one in rows]))
+
+
+def _parked(tx: Tx, hold: Hold, limit: int) -> list[bytes]:
+    return [job_id for (job_id,) in tx.all("hold_jobs", key=hold.name, limit=limit)]
+
+
+def _admitted(tx: Tx, hold: Hold, now: int, limit: int) -> list[bytes]:
+    """The jobs whose turn has come, each with its ticket. Turns are evenly spaced, and are saved up for a second at most."""
+    every_us = max(1, *(rate.window_us // rate.units for rate in parse_rates(hold.rate)))
+    set_back = hold.next_at > now + every_us + SECOND
+    first = now if set_back else max(hold.next_at, now - SECOND)
+    job_ids = _parked(tx, hold, min(limit, (now - first) // every_us + 1)) if first <= now else []
+    turn = {"key": hold.name, "former_at": hold.next_at, "next_at": first + len(job_ids) * every_us}
+    if not job_ids or not tx.run("hold_turn", **turn):
+        return []
+    for job_id, text in tx.each("job_options", [{"job_id": job_id} for job_id in job_ids]):
+        options = options_of(text)
+        options = replace(options, admitted=(*options.admitted, hold.ticket))
+        tx.run("retry_options", job_id=job_id, options=encode_options(options))
+    return job_ids
+
+
+class HoldReading:
+    """The reading, over any link."""
+
+    _link: Link
+
+    def holds(self) -> list[Hold]:
+        with self._link.read() as tx:
+            return [hold for *row, now, _ in tx.all("hold_rows") if (hold := Hold(*row)).lasts(now)]
+
+    def is_held(self, job_id: bytes) -> bool:
+        with self._link.read() as tx:
+            return any(name.startswith(HOLD) for (name,) in tx.all("why_put_off", job_id=job_id))
+
+    def customer_jobs(self, since_at: int, cap: int) -> list[tuple[str, str, str, str | None, str]]:
+        with self._link.read() as tx:
+            return tx.all("customer_jobs", since_at=since_at, cap=cap)
+
+    def customer_usage(self, since_at: int, cap: int) -> list[tuple[str, str | None, str, str, str]]:
+        with self._link.read() as tx:
+            return tx.all("customer_usage", since_at=since_at, cap=cap)

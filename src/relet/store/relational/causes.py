@@ -1,0 +1,83 @@
+"""The history of causes: when each was first seen and came back, its note, and the alerts for it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+
+from relet.clock import DAY, Clock
+from relet.job import webhook
+from relet.job.cause import Cause, CauseHistory, continued, grouped
+from relet.job.envelope import PREFIX
+from relet.job.textsafe import storable
+from relet.store.engine.contention import repeated
+from relet.store.engine.link import Link, Tx
+from relet.store.jobs.listing import find
+from relet.store.jobs.muting import LOOKED_AT
+from relet.store.relational.webhooks import hearers
+
+
+class CauseVerbs:
+    """The verbs, over any link."""
+
+    _link: Link
+    real: Clock
+
+    def track_causes(self) -> None:
+        with self._link.read() as tx:
+            failures = tx.all("dead_failures", task="", queue="", cap=LOOKED_AT)
+            causes = grouped(
+                one for one in failures if not one[2].startswith(PREFIX)
+            )  # without its key, it has no cause
+            known = _histories(tx, [cause.key for cause in causes])
+        for cause in causes:
+            before = known.get(cause.key)
+            history = continued(before, cause, complete=len(failures) < LOOKED_AT)
+            if history != before:
+                self._record_cause(cause, before, history)
+
+    def _record_cause(self, cause: Cause, before: CauseHistory | None, history: CauseHistory) -> None:
+        with self._link.write() as tx:
+            _record(tx, cause, before, history)
+
+    @repeated
+    def note_cause(self, cause: str, note: str, by: str) -> bool:
+        with self._link.write() as tx:
+            return tx.run("cause_note", cause=cause, note=storable(note), by=storable(by)) > 0
+
+
+def _record(tx: Tx, cause: Cause, before: CauseHistory | None, history: CauseHistory) -> None:
+    times = {"first_at": history.first_at, "last_at": history.last_at, "returned_at": history.returned_at}
+    if not tx.run("cause_seen", cause=cause.key, former_at=-1 if before is None else before.last_at, **times):
+        return
+    if before is None or before.returned_at != history.returned_at:
+        _alert(tx, cause, "cause.new" if before is None else "cause.returned")
+
+
+def _alert(tx: Tx, cause: Cause, event: str) -> None:
+    """Not of what is muted, nor of old dead letters that are looked at for the first time, as after an upgrade."""
+    job = find(tx, cause.jobs[0])
+    old = cause.first_at < int(tx.all("session_now")[0][0]) - DAY
+    if job is None or old or job.task == webhook.TASK or any(row[0] == cause.key for row in tx.all("muted_all")):
+        return
+    about = {"event": event, "job_id": job.id, "epoch": job.epoch, "details": json.dumps({"cause": cause.key})}
+    for name in hearers(tx, event, job.queue, job.task):
+        tx.run("cause_alert", webhook=name, **about)
+
+
+def _histories(tx: Tx, causes: Sequence[str]) -> dict[str, CauseHistory]:
+    return {row[0]: CauseHistory(*row) for row in tx.each("cause_row", [{"cause": cause} for cause in causes])}
+
+
+class CauseReading:
+    """The reading, over any link."""
+
+    _link: Link
+
+    def cause_news(self) -> tuple[int, int]:
+        with self._link.read() as tx:
+            return tx.all("cause_news", cap=LOOKED_AT)[0]
+
+    def cause_histories(self, causes: Sequence[str]) -> dict[str, CauseHistory]:
+        with self._link.read() as tx:
+            return _histories(tx, causes)

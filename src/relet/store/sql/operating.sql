@@ -1,0 +1,157 @@
+-- What operators use: bulk actions, holds, the history of causes, saved views, releases.
+
+-- name: bulk_new
+insert into relet.bulk_action (id, request, state, position, created_by, created_at)
+values (:id, :request, 'selecting', '', :by, relet.now_us())
+on conflict (id) do nothing;
+
+-- name: bulk_rows
+-- The newest first (primary key, backwards).
+select a.id, a.request, a.state, a.position, a.created_by, a.created_at, a.ended_at
+from relet.bulk_action a where a.id >= :least and a.id <= :before order by a.id desc limit :limit;
+
+-- name: bulk_open
+-- By index bulk_action_open.
+select a.id from relet.bulk_action a where a.ended_at is null order by a.id limit 100;
+
+-- name: bulk_lease
+-- (A lease that ends later than a new one would: the clock was set back.)
+update relet.bulk_action set token = :token, leased_until = relet.now_us() + :lease_us
+where id = :id and ended_at is null
+  and (leased_until <= relet.now_us() or leased_until > relet.now_us() + 2 * :lease_us)
+returning id, request, state, position, created_by, created_at, ended_at;
+
+-- name: bulk_release
+-- No row: the lease went to somebody else.
+update relet.bulk_action set token = null, leased_until = 0, position = :position where id = :id and token = :token;
+
+-- name: bulk_move
+update relet.bulk_action set state = :state, ended_at = case when :done = 1 then relet.now_us() end
+where id = :id and state = :former;
+
+-- name: bulk_item_put
+-- A job that moved on while it was selected is found twice.
+insert into relet.bulk_item (action_id, job_id, outcome, was, why) values (:id, :job_id, :outcome, :was, :why)
+on conflict (action_id, job_id) do update set outcome = excluded.outcome, was = excluded.was, why = excluded.why;
+
+-- name: bulk_items
+-- The oldest jobs first (index bulk_item_outcome).
+select i.job_id, i.outcome, i.was, i.why from relet.bulk_item i
+where i.action_id = :id and i.outcome = :outcome and i.job_id > :past order by i.job_id limit :limit;
+
+-- name: bulk_counts
+-- By index bulk_item_outcome.
+select i.outcome, count(*) from relet.bulk_item i where i.action_id = :id group by i.outcome;
+
+-- name: bulk_old
+select a.id from relet.bulk_action a where a.ended_at < relet.now_us() - :older_us order by a.id limit 1;
+
+-- name: bulk_prune_items
+delete from relet.bulk_item where action_id = :id and job_id in (
+    select i.job_id from relet.bulk_item i where i.action_id = :id order by i.job_id limit :limit);
+
+-- name: bulk_prune
+delete from relet.bulk_action where id = :id;
+
+-- name: hold_put
+insert into relet.hold (name, field, value, rate, reason, created_by, created_at, until_at, next_at)
+values (:key, :field, :value, :rate, :reason, :by, relet.now_us(), :until_at, relet.now_us())
+on conflict (name) do update
+set rate = excluded.rate, reason = excluded.reason, created_by = excluded.created_by, created_at = excluded.created_at,
+    until_at = excluded.until_at, next_at = excluded.next_at;
+
+-- name: hold_end
+-- The row stays for a while: a worker that has not heard of it yet may put off one more job.
+update relet.hold set until_at = 0, next_at = relet.now_us()
+where name = :key and (until_at is null or until_at > relet.now_us());
+
+-- name: hold_rows
+-- Few, for each is set by a person. With whether it has put off a job (index scheduled_put_off).
+select h.name, h.field, h.value, h.rate, h.reason, h.created_by, h.created_at, h.until_at, h.next_at,
+       relet.now_us(), exists (select 1 from relet.scheduled s where s.breaker = h.name)
+from relet.hold h order by h.name;
+
+-- name: hold_turn
+-- No row: another worker has admitted these jobs.
+update relet.hold set next_at = :next_at where name = :key and next_at = :former_at;
+
+-- name: hold_jobs
+-- Those that were put off first (index scheduled_put_off).
+select s.job_id from relet.scheduled s where s.breaker = :key order by s.run_at limit :limit
+for update skip locked;
+
+-- name: hold_in_line
+select 1 from relet.waiting w where w.job_id = :job_id and w.limit_name is not null;
+
+-- name: hold_mark
+update relet.scheduled set breaker = :key where job_id = :job_id;
+
+-- name: hold_prune
+delete from relet.hold where until_at < relet.now_us() - :older_us and next_at < relet.now_us() - :older_us;
+
+-- name: customer_jobs
+-- The newest jobs of each state that has not ended, and unresolved dead ones (each by its index of ids, backwards).
+with found(state, job_id, error) as materialized (
+    select 'waiting', w.job_id, '' from (select job_id from relet.waiting order by job_id desc limit :cap) w
+    union all
+    select 'scheduled', s.job_id, '' from (select job_id from relet.scheduled order by job_id desc limit :cap) s
+    union all
+    select 'ready', r.job_id, '' from (select job_id from relet.ready order by job_id desc limit :cap) r
+    union all
+    select 'running', u.job_id, '' from (select job_id from relet.running order by job_id desc limit :cap) u
+    union all
+    select 'dead', d.job_id, d.error
+    from (select job_id, error from relet.dead where resolved = 0 and failed_at >= :since_at order by job_id desc limit :cap) d
+)
+select f.state, j.task, j.args, j.options, f.error from found f cross join relet.job j where j.id = f.job_id;
+
+-- name: customer_usage
+-- What the newest jobs have consumed (primary key, backwards).
+with found(job_id, at, kind, unit, amount) as materialized (
+    select job_id, at, kind, unit, amount from relet.usage order by job_id desc limit :cap)
+select j.args, j.options, f.kind, f.unit, f.amount
+from found f cross join relet.job j where j.id = f.job_id and f.at >= :since_at;
+
+-- name: cause_news
+-- Changes when an unresolved dead letter comes (primary key, backwards).
+select count(*), coalesce(max(d.failed_at), 0)
+from (select failed_at from relet.dead where resolved = 0 order by job_id desc limit :cap) d;
+
+-- name: cause_row
+select c.cause, c.first_at, c.last_at, c.returned_at, c.note, c.noted_by from relet.cause c where c.cause = :cause;
+
+-- name: cause_seen
+-- No row: another worker has seen the same, and alerts.
+insert into relet.cause (cause, first_at, last_at, returned_at) values (:cause, :first_at, :last_at, :returned_at)
+on conflict (cause) do update set last_at = excluded.last_at, returned_at = excluded.returned_at
+where relet.cause.last_at = :former_at;
+
+-- name: cause_note
+update relet.cause set note = :note, noted_by = :by where cause = :cause;
+
+-- name: cause_alert
+insert into relet.outbox (webhook, event, job_id, epoch, at, details)
+values (:webhook, :event, :job_id, :epoch, relet.now_us(), :details);
+
+-- name: cause_prune
+delete from relet.cause where last_at < relet.now_us() - :older_us and note = '';
+
+-- name: view_put
+insert into relet.saved_view (name, query, saved_by) values (:key, :query, :by)
+on conflict (name) do update set query = excluded.query, saved_by = excluded.saved_by;
+
+-- name: view_delete
+delete from relet.saved_view where name = :key;
+
+-- name: view_rows
+select v.name, v.query, v.saved_by from relet.saved_view v order by v.name;
+
+-- name: deployment_put
+insert into relet.deployment (name, at) values (:key, relet.now_us()) on conflict (name) do nothing;
+
+-- name: deployment_rows
+select d.name, d.at from relet.deployment d where d.at >= :since_at order by d.at;
+
+-- name: queue_head
+-- The first ready jobs of a queue (primary key).
+select r.job_id, r.task, r.needs from relet.ready r where r.queue = :queue order by r.rank, r.seq limit :limit;

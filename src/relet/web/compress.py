@@ -1,0 +1,23 @@
+"""Pages, their style sheet and their scripts are sent compressed."""
+
+from __future__ import annotations
+
+from starlette.datastructures import Headers
+from starlette.middleware.gzip import GZipMiddleware
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from relet.web.pages.page import ROOT
+
+
+class Compress:
+    """Middleware. It leaves out requests that another site has caused: a page holds both its query and the CSRF token, so its
+    compressed length would give the token away (BREACH)."""
+
+    def __init__(self, app: ASGIApp) -> None:
+        self._plain = app
+        self._compressed = GZipMiddleware(app, compresslevel=4)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        page = scope["type"] == "http" and ROOT in scope["path"]
+        ours = page and Headers(scope=scope).get("sec-fetch-site", "none") in ("none", "same-origin")
+        await (self._compressed if ours else self._plain)(scope, receive, send)

@@ -1,0 +1,41 @@
+"""Bulk actions, and one of them: its progress, its jobs as they are now, and its undo."""
+
+from __future__ import annotations
+
+from relet.operations.bulk_actions import BulkJobPage
+from relet.records.operating import BulkAction
+from relet.records.shown import shown
+from relet.web.pages.asking import Asked
+from relet.web.pages.page import Facts, Look, Page
+from relet.web.pages.results import past
+
+
+def _told(action: BulkAction) -> Facts:
+    query = shown(action)["query"]
+    matching = "selected by hand" if "ids" in query else str(Asked.of(query).with_field("until", None)) or "all jobs"
+    return {"action": action, "past": past(action.verb), "matching": matching}
+
+
+def _list(look: Look) -> Facts:
+    return {"actions": [_told(one) for one in look.read("bulk.list").actions]}
+
+
+def gather_one(look: Look) -> Facts:
+    """One of them."""
+    action: BulkAction = look.read("bulk.show", id=look.places["id"])
+    counts = {
+        "undone": action.undone,
+        "done": action.done - action.undone - action.kept,
+        "kept": action.kept,
+        "skipped": action.skipped,
+        "pending": action.selected - action.done - action.skipped,
+    }
+    outcome = look.asked("outcome") or next((name for name, count in counts.items() if count), "done")
+    found: BulkJobPage = look.read("bulk.jobs", id=look.places["id"], outcome=outcome, after=look.asked("after"))
+    return {**_told(action), "counts": counts, "outcome": outcome, "items": found.jobs, "next": found.next}
+
+
+PAGES = (
+    Page("bulk", "/bulk", "Bulk actions", "bulk.list", panels={"list": _list}, key="x", group="Work"),
+    Page("action", "/bulk/{id}", "Bulk action", "bulk.show", gather_one, under="bulk", live=("facts", "rows")),
+)

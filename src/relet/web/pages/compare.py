@@ -1,0 +1,57 @@
+"""A failed job beside the last successful one of its task: what differs?"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, cast
+
+from relet.operations.jobs import ShownJob
+from relet.records.shown import compact, shown
+from relet.records.words import at_of
+from relet.web.pages.page import Facts, Look, Page
+from relet.web.words import between
+
+
+def gather(look: Look) -> Facts:
+    """The good one is the last that was enqueued before the failed one; without any, the newest."""
+    bad: ShownJob = look.read("jobs.show", id=look.places["id"])
+    asked = {"task": bad.job.task, "state": "succeeded", "limit": 1}
+    found = look.read("jobs.list", **asked, before=str(bad.job.id)).jobs or look.read("jobs.list", **asked).jobs
+    if not found:
+        return {"bad": bad, "good": None, "rows": []}
+    good: ShownJob = look.read("jobs.show", id=str(found[0].id))
+    left, right = _facts(look, bad), _facts(look, good)
+    rows = [(name, left.get(name), right.get(name)) for name in {**left, **right}]
+    return {
+        "bad": bad,
+        "good": good,
+        "rows": sorted((row for row in rows if any(row[1:])), key=lambda row: row[0][0].isupper()),
+    }
+
+
+def _facts(look: Look, found: ShownJob) -> dict[str, str]:
+    job, last = shown(found.job), found.attempts[-1] if found.attempts else None
+    releases = [name for name, at in look.call.store.insights.releases(0) if last and at <= at_of(last.started_at)]
+    return {
+        **dict(_leaves("args", job["args"])),
+        **dict(_leaves("tags", job["tags"]) if job["tags"] else ()),
+        "Queue": job["queue"],
+        "Worker": (last and last.worker) or "",
+        "Newest release": releases[-1] if releases else "",
+        "Attempts": str(job["claims"]),
+        "Duration": between(last.started_at, last.ended_at) if last else "",
+        "Error": job["error"] or "",
+        "Result": "" if job["result"] is None else compact(job["result"]),
+    }
+
+
+def _leaves(path: str, value: Any) -> Iterator[tuple[str, str]]:
+    """Values as JSON, so that 1 and "1" differ."""
+    if isinstance(value, dict) and value:
+        for name, inner in cast("dict[str, Any]", value).items():
+            yield from _leaves(f"{path}.{name}", inner)
+    else:
+        yield path, compact([value])[1:-1]
+
+
+PAGES = (Page("compare", "/jobs/{id}/compare", "Compare", "jobs.show", gather, under="jobs"),)

@@ -1,0 +1,36 @@
+"""Jobs by customer, tenant or any argument, with what can be done about one of them."""
+
+from __future__ import annotations
+
+from msgspec.structs import asdict
+
+from relet.job.customer import ARGS, CUSTOMER, TENANT
+from relet.operations.customers import LOOKED_AT, CustomerList
+from relet.web.pages.page import Facts, Look, Page
+from relet.web.pages.ranges import range_of
+
+PAGE = 50
+
+
+def _field(look: Look) -> str:
+    """The bare name of an argument will do."""
+    said = look.query.get("field", "").strip() or CUSTOMER
+    return said if said in (CUSTOMER, TENANT) or said.startswith(ARGS) else ARGS + said
+
+
+def listed(look: Look, limit: int) -> CustomerList:
+    """Those that the page is asked for."""
+    return look.read("customers.list", field=_field(look), since=range_of(look, "24h").name, limit=limit)
+
+
+def gather(look: Look) -> Facts:
+    """What is asked."""
+    known = {ARGS + name for task in look.call.app.tasks.values() for name in task.codec.signature.parameters}
+    return {"field": _field(look), "choices": [CUSTOMER, TENANT, *sorted(known)], "period": range_of(look, "24h").name}
+
+
+def _list(look: Look) -> Facts:
+    return {**asdict(listed(look, PAGE)), "looked_at": LOOKED_AT}
+
+
+PAGES = (Page("customers", "/customers", "Customers", "customers.list", gather, {"list": _list}, "u", "Work"),)

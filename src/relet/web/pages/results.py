@@ -1,0 +1,62 @@
+"""What a page says before and after an action."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from relet.operations.bulk_verbs import VERBS
+from relet.operations.operation import AnyOperation
+from relet.records.words import plural
+
+_PAST = {
+    **{name: verb.past for name, verb in VERBS.items()},
+    **dict.fromkeys(("set", "put"), "saved"),
+    "run": "enqueued again",
+    "stop": "is stopping",
+    "drain": "is draining",
+    "forget": "removed",
+    "reset": "reset",
+}
+_SENTENCES = {
+    "dead.note": "Note saved.",
+    "queues.share": "Share saved.",
+    "leases.recover": "The jobs of lost workers are ready again.",
+    "webhooks.test": "Test message queued.",
+    "webhooks.redeliver": "Message queued again.",
+}
+
+
+def past(verb: str) -> str:
+    """A verb as in "12 jobs cancelled"."""
+    return _PAST.get(verb) or f"{verb.removesuffix('e')}ed"
+
+
+def label(verb: str, found: Mapping[str, Any] | None) -> str:
+    """The button of a confirmation: "Cancel 2,500 jobs"."""
+    jobs = f" {'at least ' if found.get('more') else ''}{plural(found['matched'], 'job')}" if found else ""
+    return f"Run{jobs} again" if verb in ("again", "run") else f"{verb.capitalize()}{jobs}"
+
+
+def result(operation: AnyOperation, verb: str, fields: Mapping[str, Any], answer: Mapping[str, Any]) -> str:
+    """What an action has done, in a sentence."""
+    if why := answer.get("why"):
+        return f"That did not work: {why}."
+    if said := _SENTENCES.get(operation.name) or _counted(verb, answer):
+        return said
+    name = str(fields.get("name") or fields.get("value") or "")
+    if operation.name in ("queues.limit", "queues.unlimit", "limits.set"):
+        return f"{name}: now {answer.get('limit') or answer.get('rule') or 'without a limit'}."
+    if operation.name == "customers.hold":
+        return f"{name}: now {answer['rate'] or 'paused'}."
+    noun = "job" if operation.noun == "dead" else operation.noun.removesuffix("s")
+    return " ".join(filter(None, (noun.capitalize(), name, answer.get("did") or past(verb)))) + "."
+
+
+def _counted(verb: str, answer: Mapping[str, Any]) -> str:
+    if "matched" in answer:
+        return f"{plural(answer['done'], 'job')} {past(verb)}."
+    if "causes" in answer:
+        resolved = f"; {plural(answer['jobs'], 'dead letter')} resolved" if answer["jobs"] else ""
+        return f"{plural(answer['causes'], 'cause')} {past(verb)}{resolved}."
+    return f"{plural(answer['purged'], 'job')} of {answer['queue']} cancelled." if "purged" in answer else ""

@@ -1,0 +1,23 @@
+"""Tasks: runs, failures and times of each, the slowest first; and the charts of one."""
+
+from __future__ import annotations
+
+from relet.web.pages.figures import charts
+from relet.web.pages.page import Facts, Look, Page
+from relet.web.pages.ranges import range_of
+
+
+def gather(look: Look) -> Facts:
+    """What is asked."""
+    return {"period": range_of(look, "24h").name, "task": look.query.get("task", "")}
+
+
+def _list(look: Look) -> Facts:
+    return {"tasks": look.read("tasks.stats", since=range_of(look, "24h").name).tasks}
+
+
+def _charts(look: Look) -> Facts:
+    return {"charts": charts(look.call.store, range_of(look, "24h"), task=look.query.get("task", ""), durations=True)}
+
+
+PAGES = (Page("tasks", "/tasks", "Tasks", "tasks.stats", gather, {"list": _list, "charts": _charts}, "t", "Work"),)

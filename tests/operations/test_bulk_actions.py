@@ -1,0 +1,160 @@
+"""A bulk action changes what its query lists, goes on without whoever started it, and is undone."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from relet import App
+from relet.clock import SECOND
+from relet.errors import Refused, UsageError
+from relet.maintain.operating import AdvanceBulk
+from relet.operations import bulk_actions, bulk_steps, matching
+from relet.operations.python import do
+from tests.app.work import work_off
+from tests.operations.shop import charges, make_shop, states
+
+
+@pytest.fixture
+def app(shared_url: str) -> Iterator[App]:
+    with make_shop(shared_url) as app:
+        yield app
+
+
+@pytest.fixture
+def by_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whoever starts an action does nothing of it, and each step takes two jobs."""
+    monkeypatch.setattr(bulk_actions, "AT_ONCE_US", 0)
+    monkeypatch.setattr(bulk_steps, "AT_ONCE", 2)
+    monkeypatch.setattr(matching, "PAGE", 2)
+
+
+def advance(app: App, steps: int = 100) -> None:
+    with app.shared.use() as store:
+        for _ in range(steps):
+            if AdvanceBulk(app.ids).run(store) is None:
+                return
+
+
+def test_lists_previews_and_actions_agree_on_every_condition(app: App):
+    charges(app, "acme", 2, "declined")
+    charges(app, "Ünï", 1, "timed out")
+    app.enqueue_by_name("charge", {"customer": "x", "fails": "no", "password": "hunter2"}, fair_by="gold")
+    work_off(app)
+    queries: list[tuple[Any, int]] = [
+        ({"customer": "acme"}, 2),
+        ({"customer": "gold"}, 1),
+        ({"tenant": "acme"}, 0),
+        ({"args": {"customer": "acme", "n": 1}}, 1),
+        ({"text": "üNÏ"}, 1),
+        ({"text": "declined 1"}, 1),
+        ({"causes": [app.dead.causes()[0].key]}, 2),
+        ({"ended_since": "1h", "failed": True}, 4),
+        ({"ended_until": "1h"}, 0),
+        ({"slower": "1h"}, 0),
+        ({"waited": "1h"}, 0),
+        ({"resolved": True}, 0),
+        ({"text": "hunter2"}, 0),
+        ({"args": {"password": "hunter2"}}, 0),
+    ]
+    for query, count in queries:
+        listed, counted = len(app.jobs.list(**query)), app.bulk.preview("retry", **query).matched
+        assert (listed, counted, app.jobs.retry_all(dry_run=True, **query)) == (count,) * 3, query
+
+
+def test_cancelled_jobs_come_back_with_their_tenant_tags_and_due_time(app: App):
+    was = app.enqueue_by_name("charge", {"customer": "a"}, fair_by="gold", tags={"k": "v"}, delay="1h").info()
+    app.enqueue_by_name(
+        "charge", {"customer": "child"}, fair_by="gold", after=[app.enqueue_by_name("charge", {"customer": "b"}).id]
+    )
+    action = app.bulk.start("cancel", tenant="gold")
+    assert (action.state, action.done, states(app, "b")) == ("done", 2, ["ready"])
+    action = app.bulk.undo(action.id)
+    assert (action.state, action.undone, action.kept, action.undoable) == ("undone", 1, 1, False)
+    (back,) = app.jobs.list(tenant="gold", state="scheduled")
+    assert (back.args, back.tags, back.run_at) == (was.args, was.tags, was.run_at)
+    with pytest.raises(Refused, match="undone before"):
+        app.bulk.undo(action.id)
+
+
+def test_an_undo_restores_each_job_and_touches_no_other(app: App):
+    charges(app, "acme", 3, "declined")
+    work_off(app)
+    ids = [one.id for one in app.dead.list()]
+    app.dead.resolve(ids[0], by="ann", note="before")
+    for chosen in ({"customer": "acme"}, {"ids": ids}):
+        action = do(app, bulk_actions.start, verb="resolve", **chosen)
+        assert (action.done, app.dead.count()) == (2, 0)
+        app.bulk.undo(action.id)
+        assert [one.id for one in app.dead.list()] == ids[1:]
+    app.enqueue_by_name("charge", {"customer": "b"}, priority="low", delay="1h")
+    charges(app, "b")
+    before = app.jobs.list(customer="b")
+    for verb in ("snooze", "prioritize"):
+        action = app.bulk.start(verb, due="3h", priority="high", customer="b")
+        assert app.jobs.list(customer="b") != before
+        app.bulk.undo(action.id)
+        assert app.jobs.list(customer="b") == before
+    assert app.bulk.start("delete", customer="acme").selected == 0, "dead letters only if they are asked for"
+    with pytest.raises(Refused, match="cannot be undone"):
+        app.bulk.undo(app.bulk.start("retry", customer="acme").id)
+
+
+@pytest.mark.usefixtures("by_steps")
+def test_workers_go_on_with_it_until_it_is_stopped_and_later_jobs_are_left_out(app: App):
+    charges(app, "acme", 5)
+    counted = app.bulk.preview("cancel", customer="acme")
+    assert (counted.matched, len(counted.examples)) == (5, 3)
+    charges(app, "acme")
+    action = do(app, bulk_actions.start, verb="cancel", customer="acme", as_of=counted.at)
+    while not app.bulk.get(action.id).done:
+        advance(app, 1)
+    assert app.bulk.stop(action.id).selected == 5
+    advance(app)
+    assert states(app, "acme") == ["cancelled"] * 2 + ["ready"] * 4
+
+
+@pytest.mark.usefixtures("by_steps")
+def test_a_step_that_was_cut_off_before_its_record_is_repeated_without_harm(app: App, monkeypatch: pytest.MonkeyPatch):
+    def crash() -> None:
+        with app.shared.use() as store, monkeypatch.context() as patch:
+            patch.setattr(bulk_steps, "LEASE_US", 0)
+            patch.setattr(store, "settle_bulk", None)
+            with pytest.raises(TypeError):
+                bulk_steps.step(store, action.id.bytes, app.ids)
+
+    charges(app, "acme", 3)
+    action = app.bulk.start("cancel", customer="acme")
+    while app.bulk.get(action.id).state == "selecting":
+        advance(app, 1)
+    crash()
+    assert (states(app, "acme").count("cancelled"), app.bulk.get(action.id).done) == (2, 0)
+    advance(app)
+    assert app.bulk.undo(action.id).done == 3
+    crash()
+    advance(app)
+    assert states(app, "acme") == ["cancelled"] * 3 + ["ready"] * 3
+    with app.shared.use() as store:
+        while store.prune_operating(-SECOND, 2):
+            pass
+    assert app.bulk.list() == []
+
+
+@pytest.mark.usefixtures("by_steps")
+def test_a_job_that_moves_back_to_a_state_that_was_passed_is_selected(app: App):
+    charges(app, "acme")
+    app.bulk.start("cancel", customer="acme")
+    advance(app, 2)  # waiting and scheduled
+    app.jobs.snooze_all("1h", customer="acme")
+    advance(app)
+    assert states(app, "acme") == ["cancelled"]
+
+
+def test_nothing_is_not_everything_and_a_bad_query_starts_nothing(app: App):
+    wrong: list[Any] = [{}, {"args": {}}, {"customer": None}, {"slower": "long"}, {"state": "ready", "resolved": True}]
+    for query in wrong:
+        with pytest.raises(UsageError):
+            app.bulk.start("cancel", **query)
+    with pytest.raises(UsageError, match="give due"):
+        app.bulk.start("snooze", customer="acme")
+    assert app.bulk.list() == []

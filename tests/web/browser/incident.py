@@ -1,0 +1,152 @@
+"""A shop in an incident: a week of history, failing payments, one tenant's flood, and a job that no worker can take."""
+
+import random
+import threading
+from collections.abc import Generator
+from contextlib import closing, contextmanager
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import apsw
+
+from relet import App, Breaker, Context, Limit, Retry
+from relet.clock import DAY, HOUR, MINUTE, MS, SECOND, Ids, ManualClock, SystemClock
+from relet.job.figures import COLUMNS, RUN, RUN_MAX, RUN_US, WAIT, WAIT_MAX, WAIT_US, bucket
+from relet.store.port.metrics import FigureNews
+from relet.testing.hand import Hand
+from tests.support.waiting import until
+
+CUSTOMERS = ("acme", "initech", "Müller & Söhne", "umbrella", "hooli")
+FLOOD = 120
+TYPICAL_US = {
+    ("mail", "shop.send_receipt"): 180 * MS,
+    ("payments", "shop.charge"): 900 * MS,
+    ("ai", "shop.describe"): 7 * SECOND,
+}
+
+
+def make_shop(path: Path, let_go: threading.Event, clock: ManualClock | None = None) -> App:
+    app = App(f"sqlite:///{path}", clock=clock)
+
+    @app.task(
+        name="shop.charge",
+        queue="payments",
+        retry=Retry(2, backoff=("2s",)),
+        limits=[Limit("psp", concurrency=20, per="{customer}")],
+    )
+    def charge(customer: str, order: int, currency: str = "EUR") -> str:
+        if currency != "EUR":
+            raise ValueError(f"no exchange rate for order {order}")
+        return "paid"
+
+    @app.task(name="shop.send_receipt", queue="mail", retry=1)
+    def send_receipt(customer: str, order: int) -> None:
+        if order % 7 == 0:
+            raise LookupError("the mailbox does not exist")
+
+    @app.task(name="shop.describe", queue="ai")
+    def describe(ctx: Context, customer: str, products: int) -> None:
+        ctx.cost(f"{products * 0.03:.2f}", model="large")
+        ctx.cost(f"{products * 0.01:.2f}", model="small")
+
+    @app.task(name="shop.import_products", queue="imports", fair_by="{tenant}")
+    def import_products(ctx: Context, tenant: str, page: int) -> None:
+        ctx.progress(30 + 20 * page % 60)
+        let_go.wait(3_600)
+
+    def nightly_report() -> None: ...
+
+    nightly_report.__module__, nightly_report.__qualname__ = "shop", "nightly_report"
+    app.routine(cron="0 3 * * *", tz="Europe/Oslo", name="nightly_report", queue="mail")(nightly_report)
+    app.breaker("bank", Breaker(failures=3))
+    del charge, send_receipt, describe, import_products, nightly_report
+    return app
+
+
+def run_all(app: App, clock: ManualClock | SystemClock) -> None:
+    """Run what is due but for imports. On a manual clock each run takes a moment."""
+    hand = Hand(app.open_store, Ids().session(), app.tasks, clock, HOUR, ())
+    tasks = tuple(name for name in app.tasks if name != "shop.import_products")
+    for _ in range(2):
+        while (claim := hand.claim(tasks)) is not None:
+            if isinstance(clock, ManualClock):
+                clock.advance(TYPICAL_US.get((claim.queue, claim.task), SECOND))
+            hand.settle(*hand.run(claim))
+        if isinstance(clock, ManualClock):
+            clock.advance(3 * SECOND)
+        with app.shared.use() as store:
+            store.promote(100)
+    with app.shared.use() as store:
+        store.count_ends(1_000)
+        store.end_session(hand.session_id, "shut down")
+    hand.close()
+
+
+def _counted(rng: random.Random, typical_us: int, runs: int) -> list[int]:
+    row = [runs, *[0] * (len(COLUMNS) - 1)]
+    for total, first, longest, middle in ((RUN_US, RUN, RUN_MAX, typical_us), (WAIT_US, WAIT, WAIT_MAX, 300 * MS)):
+        for us in (round(middle * rng.lognormvariate(0, 0.5)) for _ in range(runs)):
+            row[total], row[longest] = row[total] + us, max(row[longest], us)
+            row[first + bucket(us)] += 1
+    return row
+
+
+def _history(app: App, clock: ManualClock, now: int) -> None:
+    rng = random.Random(1)
+    for ago in (*range(6 * DAY, 0, -DAY), *range(60 * MINUTE, 0, -MINUTE)):
+        clock.advance(max(0, now - ago - clock.now()))
+        with app.shared.use() as store:
+            store.add_figures(
+                FigureNews({key: _counted(rng, us, rng.randint(8, 20)) for key, us in TYPICAL_US.items()}, {})
+            )
+            if ago == 26 * MINUTE:
+                store.mark_release("2.14.0")
+        if ago % (5 * MINUTE) == 0 and not 30 * MINUTE < ago < DAY:
+            with app.batch("orders") as batch:
+                for n, customer in enumerate(CUSTOMERS[: 5 if ago < DAY else 1]):
+                    order = 4_700 + n + (HOUR - ago) // MINUTE % 1_000
+                    batch.add(
+                        app.tasks["shop.charge"].call(customer, order, "CHF" if n % 2 and ago < 26 * MINUTE else "EUR")
+                    )
+                    batch.add(app.tasks["shop.send_receipt"].call(customer, order))
+            app.enqueue_by_name(
+                "shop.describe",
+                {"customer": rng.choice(CUSTOMERS), "products": rng.randint(90, 300) // (1 if ago >= DAY else 5)},
+            )
+            run_all(app, clock)
+    first = app.enqueue_by_name("shop.describe", {"customer": "acme", "products": 3})
+    paid = app.enqueue_by_name("shop.charge", {"customer": "acme", "order": 4811, "currency": "CHF"}, after=[first.id])
+    app.enqueue_by_name("shop.send_receipt", {"customer": "acme", "order": 4811}, after=[paid.id], on_dep_failure="run")
+    run_all(app, clock)
+
+
+@contextmanager
+def incident(path: Path) -> Generator[App]:
+    """With one worker, whose three slots the flood has taken."""
+    let_go, now = threading.Event(), SystemClock().now()
+    clock = ManualClock(now - 7 * DAY)
+    with make_shop(path, let_go, clock) as past:
+        past.limits["psp"].set(concurrency=20)
+        _history(past, clock, now)
+    with closing(apsw.Connection(str(path))) as file:  # the history had a worker only for moments, which is no outage
+        file.execute("delete from relet_outage; delete from relet_watched; delete from relet_done_last")
+    with make_shop(path, let_go) as app:
+        app.enqueue_many(app.tasks["shop.import_products"].call("globex", page) for page in range(FLOOD))
+        with app.worker(worker="shop-1", slots=3, webhook_slots=0):
+            try:
+                until(lambda: len(app.jobs.list(state="running")) == 3)
+                app.routines["nightly_report"].backfill(datetime.now(UTC) - timedelta(days=3), datetime.now(UTC))
+                run_all(app, SystemClock())
+                _rest(app)
+                yield app
+            finally:
+                let_go.set()
+
+
+def _rest(app: App) -> None:
+    """Something for each of the other pages."""
+    app.enqueue_by_name("shop.describe", {"customer": "hooli", "products": 9}, requires={"gpu": "a100"})
+    app.schedules.upsert_by_name("yearly", "shop.describe", {"customer": "acme", "products": 1}, every="365d")
+    app.views.save("Failed payments", "state:dead queue:payments")
+    app.bulk.start("resolve", customer="hooli", note="a test account", by="ops")
+    app.dead.note(app.dead.causes()[0].key, "CHF is missing from the rates since 2.14.0", by="ops")

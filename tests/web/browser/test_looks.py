@@ -1,0 +1,115 @@
+"""Every page of a shop in an incident, in both themes and at three widths: accessible, and no wider than the screen.
+
+The pictures of the documentation are made here: `RELET_TEST_ALL=1 RELET_TEST_PICTURES=docs/images pytest -k pictures`.
+"""
+
+import os
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from relet import App
+from relet.web.pages.routes import ALL
+from tests.support.pages import ROOT
+from tests.web.browser.incident import incident
+
+pytestmark = pytest.mark.slow
+NewPage = Callable[..., Any]
+
+RULES = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa"]
+ALIKE = ["tbody tr:nth-child(n+4)", "section > details:nth-of-type(n+4)", "section[id] ~ section[id] ~ section[id]"]
+"""What is like that before it."""
+PICTURES = os.environ.get("RELET_TEST_PICTURES")
+
+
+@pytest.fixture(scope="module")
+def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[App]:
+    with incident(tmp_path_factory.mktemp("incident") / "shop.db") as app:
+        yield app
+
+
+def addresses(app: App) -> dict[str, str]:
+    """Where each page is, and some of them in another view."""
+    dead = app.dead.list()[0].id
+    return {one.name: one.path for one in ALL if "{" not in one.path} | {
+        "queue": "/queues/imports",
+        "routine": "/routines/nightly_report",
+        "schedule": "/schedules/yearly",
+        "limit": "/limits/psp",
+        "worker": "/workers/shop-1",
+        "job": f"/jobs/{dead}",
+        "running": f"/jobs/{app.jobs.list(state='running')[0].id}",
+        "compare": f"/jobs/{dead}/compare",
+        "cause": f"/dead?cause={app.dead.causes()[0].key}",
+        "resolved": "/dead?view=resolved",
+        "search": "/jobs?q=customer:acme",
+        "slip": "/jobs?q=stat:dead",
+        "batch": f"/batches/{app.batches.list()[0].id}",
+        "action": f"/bulk/{app.bulk.list()[0].id}",
+        "missing": "/nothing",
+    }
+
+
+def test_pictures_for_the_documentation(new_page: NewPage, served: str, app: App, tmp_path: Path):
+    page, places = new_page(java_script_enabled=False), addresses(app)
+    for name, theme, width, height in (
+        ("overview", "light", 1_400, 1_000),
+        ("overview", "dark", 1_400, 1_000),
+        ("customers", "light", 1_400, 720),
+        ("cause", "dark", 1_400, 720),
+        ("job", "light", 820, 760),
+        ("dead", "dark", 390, 760),
+    ):
+        page.emulate_media(color_scheme=theme)
+        page.set_viewport_size({"width": width, "height": height})
+        assert page.goto(served + places[name]).ok
+        assert page.locator(".trouble").count() == 0
+        page.screenshot(path=(ROOT / PICTURES if PICTURES else tmp_path) / f"{name}-{theme}.png")
+
+
+@pytest.mark.parametrize("part", range(4))
+def test_no_page_keeps_anybody_out_complains_or_is_wider_than_the_screen(
+    new_page: NewPage, served: str, empty: str, app: App, axe: str, errors: list[str], part: int
+):
+    """Of an empty store the rules are enough: its pages have the same parts, and fewer of them."""
+    page = new_page()
+
+    def judged(theme: str, rules: list[str]) -> list[Any]:
+        page.emulate_media(color_scheme=theme)
+        asked = {"runOnly": rules, "resultTypes": ["violations"], "preload": False}
+        found = page.evaluate("([some, asked]) => axe.run(some, asked)", [{"exclude": ALIKE}, asked])["violations"]
+        return [(one["id"], one["nodes"][0]["html"], one["nodes"][0]["failureSummary"]) for one in found]
+
+    app.webhooks.add("https://hooks.example.com/in", ["job.dead"], name=f"ops{part}")
+    app.webhooks[f"ops{part}"].test()
+    places = addresses(app) | {"delivery": f"/deliveries/{app.webhooks.deliveries()[0].id}"}
+    bare = {f"{one.name}, empty": empty + one.path for one in ALL if "{" not in one.path}
+    wrong: dict[str, Any] = {}
+    for name, address in [*((name, served + path) for name, path in places.items()), *bare.items()][part::4]:
+        assert page.goto(address, wait_until="domcontentloaded").ok or name == "missing", name
+        page.evaluate(f"document.querySelector('#live')?.click(); {axe};0")  # what stands still is judged sooner
+        for width in () if name in bare else (390, 820, 1_400):
+            page.set_viewport_size({"width": width, "height": 900})
+            wrong[f"{name}, wider than {width}"] = page.evaluate("document.documentElement.scrollWidth") > width
+            if width == 390:
+                wrong[f"{name}, dark phone"] = judged("dark", ["color-contrast", "target-size"])
+        wrong[name] = judged("light", RULES)
+    assert not any(wrong.values()), "\n".join(f"{name}: {found}" for name, found in wrong.items() if found)
+    assert [error for error in errors if "404" not in error] == []
+
+
+def test_a_chart_shows_values_on_hover_and_a_click_opens_its_jobs(new_page: NewPage, served: str):
+    page = new_page(java_script_enabled=False)
+    page.goto(f"{served}/queues/payments")
+    assert "2.14.0" in page.text_content(".release")
+    column = page.locator(".chart a:has(.t-dead)").nth(1)
+    column.locator(".hit").hover(position={"x": 3, "y": 1}, force=True)
+    assert column.locator(".tip").is_visible()
+    assert column.locator(".tip").text_content().endswith("dead 2")
+    column.locator(".hit").click(force=True)
+    page.wait_for_url("**/jobs?*")
+    assert page.locator("tbody .badge.s-dead").count() in (1, 2), "the minute may have ended between the two"
+    page.emulate_media(media="print")
+    assert page.locator("nav:visible, button:visible").count() == 0

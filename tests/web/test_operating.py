@@ -1,0 +1,106 @@
+"""What operators do on the pages, without a browser: near misses, exports, bulk actions, causes."""
+
+import csv
+import io
+import re
+from collections.abc import Callable
+from html import unescape
+
+import pytest
+from starlette.testclient import TestClient
+
+from relet import App
+from relet.operations import bulk_actions
+from relet.web.pages.asking import hints
+from tests.app.work import work_off
+from tests.support.waiting import until
+from tests.web.test_pages import API, BASE, do, taken_back
+
+pytestmark = pytest.mark.by_turns(2)
+SECRET = "ghp_" + "a" * 36
+
+
+def test_a_near_miss_is_answered_with_the_query_that_was_meant():
+    for typed, meant in {
+        "stat:dead queue:a": ["state:dead queue:a"],
+        "state:failed": ["state:dead"],
+        'shop:"a b"': ['args.shop:"a b"'],
+        "task:send": ["task:mail.send"],
+        'tenant:globex "a:b" 10:42 https://example.com': [],
+    }.items():
+        assert [query for _, query in hints(typed, {"task": ["mail.send"]})] == meant
+
+
+def test_a_wrong_query_stays_on_its_page_and_fields_of_the_address_count(open_site: TestClient, app: App):
+    app.enqueue_by_name("mail.send", {"to": "ann"})
+    assert "is not a time" in open_site.get(f"{BASE}/jobs?q=since:lately").text
+    assert "The states are" in open_site.get(f"{BASE}/jobs?q=state:failed").text
+    assert [open_site.get(f"{BASE}/jobs?state={state}").text.count("<tr data-k") for state in ("dead", "ready")] == [
+        0,
+        1,
+    ]
+
+
+def test_exports_are_files_in_which_text_stays_text_and_secrets_stay_hidden(open_site: TestClient, app: App):
+    names = ["=1+1", "+49", "-x", "@a", " =2", 'Zoë, "Z"\nInc.']
+    for name in (*names, SECRET):
+        app.enqueue_by_name("mail.send", {"to": name})
+    found = open_site.get(f"{BASE}/export/customers.csv?field=to")
+    values = {row["value"] for row in csv.DictReader(io.StringIO(found.content.decode("utf-8-sig"), newline=""))}
+    assert values > {*(f"'{name}" for name in names[:-1]), names[-1]}
+    for name in ("jobs", "dead-letters", "tasks", "customers", "costs", "audit"):
+        found = open_site.get(f"{BASE}/export/{name}.csv?field=to")
+        assert found.headers["content-disposition"] == f'attachment; filename="{name}.csv"'
+        assert SECRET not in found.text
+    assert "dead-letters.jsonl" in open_site.get(f"{BASE}/dead/export").headers["content-disposition"]
+    page = open_site.get(f"{BASE}/customers?field=to").text
+    assert SECRET not in page + open_site.get(f"{BASE}/jobs").text
+    links = re.findall(r'class="open" href="([^"]+)"', page)
+    assert sum(open_site.get(unescape(link)).text.count("<tr data-k") for link in links) == len(names)
+
+
+def test_the_server_goes_on_with_a_bulk_action_where_there_is_no_worker(
+    open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(bulk_actions, "AT_ONCE_US", 0)
+    jobs = [app.enqueue_by_name("mail.send", {"to": to}) for to in ("ann", "bob")]
+    begun = open_site.post(f"{API}/bulk", json={"verb": "cancel", "args": ["to=ann"]})
+    assert (begun.status_code, begun.json()["state"]) == (202, "selecting")
+    until(lambda: app.bulk.get(begun.json()["id"]).state == "done")
+    assert [job.info().state for job in jobs] == ["cancelled", "ready"]
+    assert "1 of 1 job cancelled" in open_site.get(f"{BASE}/bulk/{begun.json()['id']}").text
+
+
+def test_a_bulk_action_needs_the_scope_of_what_it_does(closed_site: TestClient, bearer: Callable[..., dict[str, str]]):
+    headers = bearer("operator", scopes=["bulk.*", "dead.*"])
+    for verb, status in (("retry", 202), ("cancel", 403)):
+        assert closed_site.post(f"{API}/bulk", json={"verb": verb, "all": True}, headers=headers).status_code == status
+
+
+def test_a_filtered_cause_is_resolved_and_undone(open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(bulk_actions, "AT_ONCE_US", 10**9)
+    for queue in ("email", "other"):
+        app.enqueue_by_name("mail.send", {"to": "bad"}, queue=queue)
+    work_off(app)
+    assert "1 unresolved dead letter, 1 cause" in open_site.get(f"{BASE}/dead?queue=other&error=MAILBOX&since=1h").text
+    page = do(open_site, "bulk.start", verb="resolve", causes=app.dead.causes()[0].key, queue="other", sure="yes").text
+    assert ("1 job resolved." in page, app.dead.count()) == (True, 1)
+    taken_back(open_site, page)
+    assert app.dead.count() == 2
+
+
+def test_a_failed_job_is_compared_with_the_last_good_one_before_it(open_site: TestClient, app: App):
+    jobs = [app.enqueue_by_name("mail.send", {"to": to, "n": 2}) for to in ("ann", "bob", "bad", "eve")]
+    work_off(app)
+    page = open_site.get(f"{BASE}/jobs/{jobs[2].id}/compare").text
+    assert [text in page for text in (str(jobs[1].id), "args.to ≠", "args.n ≠")] == [True, True, False]
+
+
+def test_a_form_that_is_sent_after_the_sign_in_has_ended_leads_back_to_its_page(closed_site: TestClient):
+    sent = closed_site.post(f"{BASE}/do/bulk.start", data={"back": f"{BASE}/dead?queue=a"}, follow_redirects=False)
+    assert sent.headers["location"] == f"/sign-in?to={BASE}/dead%3Fqueue%3Da"
+
+
+def test_pages_are_compressed_unless_another_site_asks(open_site: TestClient):
+    for site, encoding in (("same-origin", "gzip"), ("cross-site", None)):
+        assert open_site.get(BASE, headers={"sec-fetch-site": site}).headers.get("content-encoding") == encoding
