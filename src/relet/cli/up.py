@@ -166,10 +166,12 @@ def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Set
     with ExitStack() as stack:
         printer = stack.enter_context(closing(Printer(console, logs)))
         edge = stack.enter_context(logging_to(settings, replace(out, stderr=printer.own)))
-        if is_cluster(settings.url) and not args.no_node:
-            from relet.cli.up_node import keeping_node
+        if is_cluster(settings.url):
+            from relet.cli.up_node import await_joining, keeping_node
 
-            stack.enter_context(keeping_node(settings.url, printer))
+            if not args.no_node:
+                stack.enter_context(keeping_node(settings.url, printer))
+            await_joining(settings.url, out, PATIENCE_US // 2 if out.quiet else None)  # a daemon has to answer soon
         supervisor = Supervisor(read, place, printer, edge, patient=args.dev)
         if args.dev:
             stack.enter_context(closing(Reloading(home(Path.cwd()), supervisor.post, edge, supervisor.clock)))

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from threading import Event, Thread
 
 from relet.cli.console import Printer
-from relet.store.cluster.config import locate
+from relet.cli.output import Output
+from relet.clock import MS, SystemClock, pause
+from relet.errors import StoreError
+from relet.store.cluster.config import Cluster, locate
 from relet.store.cluster.etcd_process import find_etcd
 from relet.store.cluster.local import NodeProcess
+from relet.store.cluster.open import linked
 
 
 @contextmanager
@@ -36,3 +40,20 @@ def keeping_node(url: str, printer: Printer) -> Generator[None]:
     finally:
         done.set()
         keeper.join()
+
+
+def await_joining(url: str, out: Output, patience_us: int | None) -> None:
+    """Wait until this node has met another for the first time. Until then workers and web server could only fail."""
+    cluster, clock = locate(url), SystemClock()
+    if _has_joined(cluster):
+        return
+    out.say(f"workers start when node {cluster.here().number} has met another node: run `relet up` there too")
+    began = clock.steady()
+    while not _has_joined(cluster) and (patience_us is None or clock.steady() - began < patience_us):
+        pause(250 * MS)
+
+
+def _has_joined(cluster: Cluster) -> bool:
+    with suppress(StoreError), linked(cluster) as link:
+        return link.position().number > 0
+    return False

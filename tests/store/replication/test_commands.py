@@ -79,7 +79,7 @@ def test_a_store_becomes_a_cluster_is_moved_and_is_restored(tmp_path: Path):
         shutil.copy(one.file, three.file)
         stack.enter_context(three.up())
         three.relet("cluster", "compare")
-        print(ups[1].said)
+        assert "workers start when node 2 has met" in ups[1].said
 
     two.relet("cluster", "init", "--from", saved, *addresses)
     shutil.copy(two.file, one.file)
