@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import closing
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import apsw
 
@@ -25,9 +25,12 @@ class Books(NamedTuple):
 
 
 def read(copy: Path, orders: int) -> Books:
-    with closing(apsw.Connection(str(copy), flags=apsw.SQLITE_OPEN_READONLY)) as db:
+    db: Any = apsw.Connection(str(copy), flags=apsw.SQLITE_OPEN_READONLY)
+    with closing(db):
         db.set_busy_timeout(10_000)
-        tables = [db.execute(f"select number, worker from {table}").fetchall() for table in TABLES]
+        tables: list[list[tuple[int, str]]] = [
+            list(db.execute(f"select number, worker from {table}")) for table in TABLES
+        ]
     counts = [Counter(number for number, _ in rows) for rows in tables]
     times = [count[number] for count in counts for number in range(orders)]
     nodes = Counter(number for number, _ in {row for rows in tables for row in rows})

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 from relet.cli.exits import Exit, Problem
 from relet.cli.output import Output
 from relet.settings import Settings
-from relet.store.open import is_cluster, sqlite_file
+from relet.store.open import sqlite_file
 from relet.store.port.store import Store
+from relet.store.survey import staleness
 
 if TYPE_CHECKING:
     from relet.app import App
@@ -31,22 +32,11 @@ def opened(args: Namespace, out: Output, *, make: bool = False, settings: Settin
         _refuse_missing_file(settings)
     store = open_store(settings.url, keys=settings.keys)
     try:
-        _warn_of_old_copy(settings.url, out)
+        if stale := staleness(settings.url):
+            out.say(f"warning: this copy may be out of date: {stale}")
         yield store
     finally:
         store.close()
-
-
-def _warn_of_old_copy(url: str, out: Output) -> None:
-    if is_cluster(url):
-        from relet.store.cluster.config import locate
-
-        node = locate(url).here()
-        state = node.state()
-        if state is None or state.obstacle:
-            out.say(
-                f"warning: this copy may be out of date: node {node.number} {state.obstacle if state else 'is not running'}"
-            )
 
 
 def resolved(args: Namespace, out: Output) -> Settings:

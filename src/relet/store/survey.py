@@ -26,3 +26,15 @@ def survey(url: str) -> Survey:
     from relet.store.postgres.survey import survey as of_postgres
 
     return of_postgres(url)
+
+
+def staleness(url: str) -> str:
+    """Why what is read on this machine may be out of date; empty if there is no such reason. No other node is asked."""
+    if not is_cluster(url):
+        return ""
+    from relet.store.cluster.config import locate
+
+    node = locate(url).here()
+    state = node.state()
+    obstacle = "is not running" if state is None else state.obstacle
+    return f"node {node.number} {obstacle}" if obstacle else ""

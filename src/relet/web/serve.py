@@ -18,7 +18,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol, RequestResponseCycle
 
 from relet.app import App
 from relet.clock import SECOND
-from relet.errors import Refused
+from relet.errors import Refused, StoreError
 from relet.events import Emitter
 from relet.operations import tokens
 from relet.operations.visitor import Role
@@ -81,10 +81,7 @@ def serve(app: App, place: Place, emit: Emitter, say: Callable[[str], None], han
     root = f"http://{'localhost' if place.host in ('0.0.0.0', '::') else shown}:{port}"
     say(f"serving {root}/admin/workers")
     if place.sign_in:
-        with app.shared.use() as store:
-            link = tokens.make_link(store, Role.ADMIN, "the link at the start")
-        say(f"sign in once, within {tokens.LINK_LASTS_US // (60 * SECOND)} minutes, by this link:")
-        hand(f"{root}/sign-in/link?code={link.text}")
+        _offer_link(app, root, say, hand)
     config = uvicorn.Config(
         site.asgi,
         log_config=None,
@@ -103,6 +100,18 @@ def serve(app: App, place: Place, emit: Emitter, say: Callable[[str], None], han
     server.run([listening])
     if server.lifeline is not None:
         server.lifeline.close()
+
+
+def _offer_link(app: App, root: str, say: Callable[[str], None], hand: Callable[[str], None]) -> None:
+    """A store that takes no writes just now, such as a node without a majority, is served all the same."""
+    try:
+        with app.shared.use() as store:
+            link = tokens.make_link(store, Role.ADMIN, "the link at the start")
+    except StoreError as error:
+        say(f"no link to sign in could be made; tokens still work. {error}")
+    else:
+        say(f"sign in once, within {tokens.LINK_LASTS_US // (60 * SECOND)} minutes, by this link:")
+        hand(f"{root}/sign-in/link?code={link.text}")
 
 
 class Server(uvicorn.Server):

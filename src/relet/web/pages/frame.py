@@ -21,6 +21,7 @@ from relet.operations.perform import check
 from relet.operations.visitor import Visitor
 from relet.store.port.rows import DeadFilter
 from relet.store.port.store import Store
+from relet.store.survey import staleness
 from relet.web.auth import COOKIE, Auth
 from relet.web.desk import Desk
 from relet.web.pages.page import GROUPS, ROOT, Facts, Look, Page
@@ -120,7 +121,7 @@ class Frame:
 
         def work(store: Store) -> Gathered:
             look = Look(Call(self.desk.app, store, visitor, b""), query, places)
-            around = {"badges": badges(look), "store": store_name(store.url)}
+            around = {"badges": badges(look), "store": store_name(store.url), "stale": staleness(store.url)}
             with self._decrypting(look, one.name):
                 facts = one.facts(look)
             now = time_text(store.now())  # last, so that nothing that was read lies in the future

@@ -172,7 +172,8 @@ class Live:
 def draw(one: Page, facts: Mapping[str, Any]) -> dict[str, str]:
     """The live parts of a page as HTML, by name."""
     known = {**facts, "title": one.title, "section": one.section, "live": one.blocks}
-    return {name: drawn_block(one.template, name, known) for name in one.blocks} | {"nav": drawn("nav.html", known)}
+    around = {name: drawn(f"{name}.html", known) for name in ("nav", "stale")}
+    return {name: drawn_block(one.template, name, known) for name in one.blocks} | around
 
 
 def _event(kind: str, data: Any) -> bytes:

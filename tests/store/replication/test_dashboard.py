@@ -1,0 +1,33 @@
+"""The web server of a node that cannot write, as after a power cut from which the others are not back yet."""
+
+import os
+from pathlib import Path
+
+import httpx2
+import pytest
+
+from relet import App
+from relet.cli.cluster_demo.machines import Program
+from relet.store.cluster.local import LocalCluster
+from tests.support.waiting import until
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("etcd")
+def test_it_starts_and_says_that_its_pages_may_be_out_of_date(tmp_path: Path):
+    with App(f"sqlite:///{tmp_path}/jobs.db") as app:
+        headers = {"authorization": f"Bearer {app.tokens.add('ann').token}"}
+    url, said = LocalCluster(tmp_path, source=tmp_path / "jobs.db").url(1), list[str]()
+    web = Program(["web", "--url", url, "--port", "0", "--auth", "on"], os.environ, said.append)
+    try:
+        until(lambda: web.check() or any("no link to sign in" in line for line in said), 120)
+        root = next(line for line in said if line.startswith("serving")).split()[1].removesuffix("/admin/workers")
+        with httpx2.Client(base_url=root, headers=headers, timeout=120, trust_env=False) as site:
+            page, health = site.get("/admin/workers/jobs"), site.get("/cluster/health")
+    finally:
+        web.kill()
+
+    assert page.status_code == 200
+    assert "may be out of date" in page.text
+    assert "node 1 is not running" in page.text
+    assert (health.status_code, health.json()["summary"]) == (503, "0 of 3 nodes: no majority")
