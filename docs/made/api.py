@@ -49,6 +49,7 @@ THINGS = (
     Thing("app.customers", type(_APP.customers), ""),
     Thing("app.views", type(_APP.views), ""),
     Thing("app.dead", type(_APP.dead), "Dead letters", "dead-letters"),
+    Thing("app.flows", type(_APP.flows), "Flows from outside", "operate-flows"),
     Thing("app.queues", type(_APP.queues), "Queues", "queues"),
     Thing("queue", type(_APP.queues["mail"]), ""),
     Thing("app.routines", type(_APP.routines), "Routines", "routines"),

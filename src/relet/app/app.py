@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp
 
     from relet.app.access import Tokens
+    from relet.app.flows import Flows
     from relet.records.access import AuditEntry
     from relet.testing import Harness
     from relet.web.auth import Identify
@@ -310,6 +311,13 @@ class App(Emits, DeclaresModules, AppAdvice, Operated):
         from relet.operations import health
 
         return do(self, health.uptime, objective=objective).queues
+
+    @property
+    def flows(self) -> Flows:
+        """Flows that are under way, and their steps."""
+        from relet.app.flows import Flows
+
+        return Flows(self)
 
     @property
     def tokens(self) -> Tokens:

@@ -62,6 +62,13 @@ class Dead:
             yield from page
             before = page[-1].id
 
+    def undo(self, job_id: UUID | str, *, by: str = "") -> UUID:
+        """Give up a dead flow, and undo its steps. Returns the id of the job that does it. Raises NotFound, and Refused if
+        there is nothing to undo."""
+        from relet.operations import flows
+
+        return do(self._app, flows.undo, by, id=job_id).undo_id
+
     def count(self, **query: Unpack[DeadQuery]) -> int:
         """How many match. Counting stops at 100,000."""
         return do(self._app, dead.ls, **_said(query), limit=1).total or 0

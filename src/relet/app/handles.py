@@ -11,7 +11,7 @@ import msgspec
 
 from relet.app.aio import Looked, Threads, Waiting, await_, wait
 from relet.app.other_queues import JobAdvice
-from relet.app.watch import JobEvent, Seen
+from relet.app.watch import LOG_PAGE, JobEvent, Seen
 from relet.clock import SECOND, Clock
 from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout
 from relet.job.codec import Codec
@@ -30,8 +30,6 @@ R_co = TypeVar("R_co", covariant=True)
 
 FIRST_PAUSE_US = 5_000
 LONGEST_PAUSE_US = 250_000
-EVENTS_PAUSE_US = 100_000
-LOG_PAGE = 500
 MOST_BONDS = 1_000
 
 
@@ -204,21 +202,25 @@ class Job(JobAdvice, Generic[R_co]):
     async def events(self, after: str = "") -> AsyncIterator[JobEvent]:
         """What changes about the job, until it has ended. `after` is the cursor of an event seen before.
 
-        A state or a progress that came and went between two looks (100 ms) is not reported; log lines all are.
+        A state or a progress that came and went between two looks (100 ms) is not reported; log lines all are. Each step of a
+        flow is reported when it changes; after a cursor, those from the first unfinished one on may be repeated.
         """
         from asyncio import sleep
 
         seen = Seen.parse(after)
         while True:
-            row, lines = await self._app.threads.run(lambda: (self._row(), self._logs_after(seen.log)))
-            more = len(lines) == LOG_PAGE
-            for event in seen.changes(row, lines, more=more):
+            for event in await self._app.threads.run(lambda: self._news(seen)):
                 yield event
-            if row.state.ended and not more:
+            if seen.over:
                 return
-            if not more:
+            if seen.pause_us:
                 self._app.shared.refuse_vain_wait(f"Job {self.id}", self._bytes)
-                await sleep(EVENTS_PAUSE_US / SECOND)
+                await sleep(seen.pause_us / SECOND)
+
+    def _news(self, seen: Seen) -> list[JobEvent]:
+        row = self._row()
+        with self._app.shared.use() as store:
+            return seen.read(store.insights, row)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Job) and self._bytes == cast("Job[Any]", other)._bytes

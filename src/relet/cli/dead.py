@@ -18,7 +18,7 @@ from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, c
 from relet.cli.table import Column
 from relet.errors import PayloadError, Refused
 from relet.job.ids import id_text
-from relet.operations import dead
+from relet.operations import dead, flows
 from relet.operations.bulk import Changes
 from relet.operations.operation import Operation
 from relet.records.dead import DeadJob
@@ -34,7 +34,9 @@ def configure(parser: Parser) -> None:
     show = verbs.add("show", "one dead letter with its stack").runs(run_show)
     show.add_argument("id", help="job id, or its first digits")
     stats = verbs.add("stats", "how many there are in each queue").runs(run_stats)
-    for verb in (show, stats):
+    undo = verbs.add("undo", "give up a dead flow, and undo its steps").runs(run_undo)
+    undo.add_argument("id", help="job id, or its first digits")
+    for verb in (show, stats, undo):
         add_store_flags(verb)
         add_output_flags(verb)
     dead_causes.configure(verbs)
@@ -186,3 +188,11 @@ def _asked(args: Namespace) -> Mapping[str, Any]:
 def _change(args: Namespace, out: Output, act: Act, /, **given: Any) -> int:
     with host(args, out) as at:
         return change(at, args, out, act, **given)[0]
+
+
+def run_undo(args: Namespace, out: Output) -> int:
+    with host(args, out) as at:
+        found = at.do(flows.undo, id=id_text(dead_named(at.store, args.id).job_id))
+    out.record(found, lambda: [str(found.undo_id)])
+    out.say(f"this job undoes it; follow it: relet flows watch {found.id}")
+    return Exit.OK

@@ -108,7 +108,7 @@ def note_of(now: int) -> Callable[[JobInfo], str]:
         if job.state is State.WAITING:
             return "comes after others: relet jobs why"
         if job.state is State.SCHEDULED:
-            return f"due {ago(job.run_at, now)}"
+            return f"due {ago(job.run_at, now)}" if job.run_at else "a flow that waits: relet jobs why"
         if job.state is State.RUNNING:
             return f"{'cancel asked ' if job.cancel_asked is not None else ''}{_progress(job)}".strip()
         return (job.error or "").partition("\n")[0]

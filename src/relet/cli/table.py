@@ -23,6 +23,10 @@ _STATES: Mapping[str, tuple[str, str]] = {
     "cancelled": ("⊘", "2"),
     "dead": ("✕", "31"),
     "lost": ("⚠", "33"),
+    "retrying": ("↻", "33"),
+    "failed": ("✕", "31"),
+    "stopped": ("⊘", "2"),
+    "timeout": ("◷", "33"),
 }
 
 

@@ -8,6 +8,7 @@ from relet.clock import Clock
 from relet.doctor.checklists import CHECKLISTS
 from relet.doctor.engine import check_clock, check_engine, check_postgres, check_schema
 from relet.doctor.findings import Findings, Patient, ok
+from relet.doctor.flows import check_flows
 from relet.doctor.host import check_disk, check_python, check_sqlite_library
 from relet.doctor.jobs import check_breakers, check_dead, check_queues, check_stuck, check_workers
 from relet.doctor.limits import check_limits
@@ -34,6 +35,7 @@ CHECKS: tuple[Callable[[Patient], Findings], ...] = (
     check_breakers,
     check_stuck,
     check_dead,
+    check_flows,
     check_schedules,
     check_limits,
     check_lines,

@@ -7,10 +7,15 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.errors import NotFound
-from relet.job.why.jobs import explain
+from relet.job.ids import id_text
+from relet.job.outcome import Ended
+from relet.job.state import State
+from relet.job.why.flows import undoing, waits
+from relet.job.why.jobs import JobSituation, explain
 from relet.operations.choice import OneJob, job_of
 from relet.operations.operation import Call, query
 from relet.records.jobs import WhyJob
+from relet.store.port.insights import Insights
 
 
 @query("jobs.why", "/jobs/{id}/why")
@@ -24,4 +29,19 @@ def why(call: Call, given: OneJob) -> WhyJob:
     if task is not None and standing.max_attempts is None:
         standing = replace(standing, max_attempts=task.spec.retry.max)
     standing = replace(standing, remote=task is not None and task.spec.executor == "remote")
-    return WhyJob(UUID(bytes=row.id), row.state, explain(standing))
+    return WhyJob(UUID(bytes=row.id), row.state, _explained(call.store.insights, standing))
+
+
+def _explained(insights: Insights, job: JobSituation) -> list[str]:
+    flow = insights.flow(job.job_id)
+    if flow is None or job.state is State.SUCCEEDED:
+        return explain(job)
+    if flow.undoes and job.state is State.WAITING:
+        return [
+            f"It is an undo job: it runs only if its flow is given up. Ask the flow: relet why {id_text(flow.undoes)}"
+        ]
+    rows = [row for row in insights.steps(job.job_id, only_open=not job.state.ended) if row.round == flow.round]
+    if job.state.ended and flow.undo_id and flow.undo_state:
+        return [*explain(job), *undoing(job.id, flow.undo_id, flow.undo_state, rows)]
+    is_waiting = job.last_ended == Ended.WAIT and (job.run_at or 0) > job.now
+    return explain(replace(job, flow_waits=tuple(waits(job.id, rows))) if is_waiting else job)

@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from relet.records.breakers import BreakerStatus
     from relet.records.costs import BudgetInfo, BudgetUse, Cost
     from relet.records.dead import CauseInfo, DeadJob, DeadStats, MutedCause
+    from relet.records.flows import FlowInfo, FlowSteps, StepInfo
     from relet.records.jobs import (
         AttemptInfo,
         BatchInfo,
@@ -34,6 +35,7 @@ _HOMES = {
     "access": ("AuditEntry", "TokenInfo"),
     "breakers": ("BreakerStatus",),
     "costs": ("BudgetInfo", "BudgetUse", "Cost"),
+    "flows": ("FlowInfo", "FlowSteps", "StepInfo"),
     "limits": ("KeyInfo", "LimitInfo"),
     "lines": ("LineInfo",),
     "keys": ("EncryptionKey", "KeyReport"),
@@ -78,6 +80,8 @@ __all__ = [
     "EncryptionKey",
     "EnqueuedJob",
     "FiringInfo",
+    "FlowInfo",
+    "FlowSteps",
     "HoldInfo",
     "JobInfo",
     "KeyInfo",
@@ -91,6 +95,7 @@ __all__ = [
     "SavedView",
     "ScheduleStatus",
     "ShareInfo",
+    "StepInfo",
     "TaskStats",
     "TokenInfo",
     "UsageEntry",

@@ -13,6 +13,7 @@ from msgspec import field
 from relet.clock import SECOND
 from relet.job.moment import from_at, from_at_or_none
 from relet.job.state import State
+from relet.job.steps import FOREVER_US
 from relet.records.record import Record, data_of, value_of, words_of
 from relet.records.shown import Amount, Data, Said, Tags, Value
 from relet.store.port.dependency_rows import BatchRow, EdgeRow
@@ -74,7 +75,7 @@ class JobInfo(Record, frozen=True):
             args=data_of(row.args),
             tags=options.get("tags", {}),
             created_at=from_at(row.created_at),
-            run_at=from_at_or_none(row.run_at),
+            run_at=None if _waits_without_timeout(row) else from_at_or_none(row.run_at),
             started_at=from_at_or_none(row.started_at),
             ended_at=from_at_or_none(row.ended_at),
             claims=row.epoch,
@@ -247,3 +248,8 @@ class WhyJob(Record, frozen=True):
     id: UUID
     state: State
     why: list[Said]
+
+
+def _waits_without_timeout(row: JobRow) -> bool:
+    """Such a flow is stored as due in a hundred years."""
+    return row.epoch > 0 and 0.99 < ((row.run_at or 0) - row.created_at) / FOREVER_US < 1.2

@@ -31,6 +31,7 @@ from relet.web.auth import Auth, Identify
 from relet.web.compress import Compress
 from relet.web.desk import Desk
 from relet.web.door import TOLD, Door
+from relet.web.events import EventStreams
 from relet.web.openapi import describe
 from relet.web.pages import routes as pages
 from relet.web.pages.frame import is_page, told
@@ -93,6 +94,7 @@ def _routes(desk: Desk, auth: Auth, probes: Probes) -> list[BaseRoute]:
         Route("/api/v1/openapi.json", described, name="openapi"),
         *routes(desk, auth, OPERATIONS),
         *cluster.routes(desk, auth),
+        EventStreams(desk, auth, probes).route(),
         *classic.routes(desk, auth),
         *inbound.routes(desk),
         *metrics.routes(desk, auth),

@@ -27,6 +27,8 @@ LINE_CHARS = 160
 _UNITS = (("d", DAY), ("h", HOUR), ("m", MINUTE))
 
 GLYPHS: Mapping[str, str] = {
+    "failed": "✕",
+    "stopped": "⊘",
     "ready": "●",
     "scheduled": "◷",
     "waiting": "◔",
@@ -61,6 +63,8 @@ GLYPHS: Mapping[str, str] = {
 """Each state has a sign beside its colour and its word."""
 
 TONES: Mapping[str, str] = {
+    "failed": "dead",
+    "stopped": "cancelled",
     "success": "succeeded",
     "failure": "retrying",
     "lapsed": "lost",

@@ -91,6 +91,8 @@ class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
     """What made it, if a schedule did."""
     remote: bool = False
     """Its task is known to be run over HTTP."""
+    flow_waits: tuple[str, ...] = ()
+    """Of a flow: what it waits for, in sentences."""
 
     @property
     def id(self) -> UUID:
@@ -116,7 +118,7 @@ def _explained(job: JobSituation) -> list[str]:
     if job.state is State.SCHEDULED:
         return [
             *_given_up(job),
-            *([] if job.put_off_by.startswith(HOLD) else [_due(job)]),
+            *([] if job.put_off_by.startswith(HOLD) else job.flow_waits or [_due(job)]),
             *_paused(job),
             *held_by(job.breakers, job.now),
             *let_go_by(job.put_off_by, job.breakers),
@@ -221,6 +223,8 @@ def _due(job: JobSituation) -> str:
 
 
 def _why_later(job: JobSituation) -> str:
+    if job.last_ended == Ended.WAIT:
+        return "it is a flow that continues after a wait"
     if job.last_ended in _RETRIED:
         known = job.max_attempts is not None and job.attempt < job.max_attempts  # an outage has more of them
         of = f" of {job.max_attempts}" if known else ""

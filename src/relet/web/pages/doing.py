@@ -28,6 +28,7 @@ from relet.web.api import lists_of
 from relet.web.auth import CSRF_FIELD
 from relet.web.pages.asking import Asked
 from relet.web.pages.edited import changes_of, json_object
+from relet.web.pages.event_form import value_in
 from relet.web.pages.frame import Frame, back_to, inside
 from relet.web.pages.page import ROOT, Look
 from relet.web.pages.results import label, past, result
@@ -41,6 +42,7 @@ ASKED_BACK = frozenset(
     ("jobs.cancel", "jobs.delete", "dead.delete", "workers.drain", "workers.stop", "queues.drain", "queues.unlimit")
 ) | frozenset(
     (
+        "dead.undo",
         "routines.delete",
         "schedules.delete",
         "webhooks.delete",
@@ -209,6 +211,7 @@ def _form(name: str, data: FormData, zone: str) -> Form:
     for field in ("args", "patch"):
         if field in fields and field not in many:
             fields[field] = json_object(fields[field], field)
+    fields |= value_in(data)
     fields |= {field: zoned(fields[field], zone) for field in ("due", "until") if field in fields}
     if "edited" in data:
         fields |= changes_of(str(data["edited"]), str(data.get("shown", "{}")), known)

@@ -18,11 +18,13 @@ from msgspec.structs import asdict
 from relet.errors import NotFound
 from relet.job.cause import cause_key
 from relet.job.money import spent_text
+from relet.job.steps import UNDO_SUFFIX
 from relet.operations.jobs import ShownJob
 from relet.records.jobs import AttemptInfo, JobInfo, UsageEntry
 from relet.records.record import Record
 from relet.records.shown import Said, shown
 from relet.store.engine.options import options_of
+from relet.web.pages.flows import flow_facts, steps_panel
 from relet.web.pages.leases import Bar, bar
 from relet.web.pages.page import Facts, Look, Page
 from relet.web.pages.timeline import lane_of, relatives, timeline
@@ -47,10 +49,11 @@ def gather(look: Look) -> Facts:
     """Its facts."""
     job_id = look.places["id"]
     found: ShownJob = look.read("jobs.show", id=job_id)
-    job, attempts = found.job, found.attempts
+    job, attempts = found.job, [one for one in found.attempts if one.outcome != "wait"]  # the steps show its waits
     args = shown(job)["args"]
     return {
         **asdict(found),
+        **flow_facts(found),
         "life": life(job, attempts),
         "attempts": attempts[: -ATTEMPTS - 1 : -1],
         "attempts_in_all": len(attempts),
@@ -79,7 +82,11 @@ def _trace(look: Look, job_id: str) -> tuple[str, str]:
 
 def _timeline(look: Look) -> Facts:
     insights, job_id = look.call.store.insights, UUID(look.places["id"]).bytes
-    lanes = [lane_of(insights, row) for row in relatives(insights, job_id)]
+    lanes = [
+        lane_of(insights, row)
+        for row in relatives(insights, job_id)
+        if row.id == job_id or row.epoch or not row.task.endswith(UNDO_SUFFIX)
+    ]
     return {"timeline": timeline(lanes, look.call.store.now())}
 
 
@@ -182,7 +189,7 @@ PAGES = (
         "Job",
         "jobs.show",
         gather,
-        panels={"why": _why, "timeline": _timeline, "messages": _messages},
+        panels={"why": _why, "steps": steps_panel, "timeline": _timeline, "messages": _messages},
         under="jobs",
         live=("facts", "life", "logs", "attempts"),
     ),

@@ -20,6 +20,7 @@ _PAST = {
 }
 _SENTENCES = {
     "dead.note": "Note saved.",
+    "dead.undo": "The flow is being undone.",
     "queues.share": "Share saved.",
     "leases.recover": "The jobs of lost workers are ready again.",
     "webhooks.test": "Test message queued.",
@@ -56,6 +57,8 @@ def result(operation: AnyOperation, verb: str, fields: Mapping[str, Any], answer
 def _counted(verb: str, answer: Mapping[str, Any]) -> str:
     if "matched" in answer:
         return f"{plural(answer['done'], 'job')} {past(verb)}."
+    if "answered" in answer:
+        return f"Emitted {answer['event']}: it answered {plural(answer['answered'], 'waiting flow')}."
     if "causes" in answer:
         resolved = f"; {plural(answer['jobs'], 'dead letter')} resolved" if answer["jobs"] else ""
         return f"{plural(answer['causes'], 'cause')} {past(verb)}{resolved}."

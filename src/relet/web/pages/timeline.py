@@ -1,4 +1,4 @@
-"""Attempts, steps and related jobs on one time axis, for `timeline.html`."""
+"""Attempts and related jobs on one time axis, for `timeline.html`."""
 
 from __future__ import annotations
 

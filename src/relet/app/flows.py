@@ -1,0 +1,40 @@
+"""`app.flows`: flows from outside."""
+
+from __future__ import annotations
+
+from typing import Any
+from uuid import UUID
+
+from relet.app.task import AnyTask
+from relet.operations import flows
+from relet.operations.python import Steered, do, listed
+from relet.records.flows import FlowInfo, FlowSteps
+
+
+class Flows:
+    """`app.flows`."""
+
+    def __init__(self, app: Steered) -> None:
+        self._app = app
+
+    def list(
+        self,
+        *,
+        task: AnyTask | str | None = None,
+        waiting_for: str | None = None,
+        finished: bool = False,
+        before: UUID | str | None = None,
+        limit: int = 50,
+    ) -> list[FlowInfo]:
+        """Flows that are under way or dead, newest first; with `finished`, all. `waiting_for` is the name of an event, in which
+        `*` stands for any text. `before` is the id of the last one seen."""
+        wanted = {"task": getattr(task, "name", task), "waiting_for": waiting_for, "finished": finished}
+        return [*listed(self._app, flows.ls, lambda page: page.flows, before, limit, **wanted)]
+
+    def show(self, job_id: UUID | str) -> FlowSteps:
+        """A flow with its steps, and those of its undo job. Raises NotFound."""
+        return do(self._app, flows.steps, id=job_id)
+
+    def emit(self, event: str, value: Any = True, *, by: str = "") -> int:
+        """`app.emit` with an entry in the audit log, for a person's decision. Returns how many waits it has answered."""
+        return do(self._app, flows.emit, by, event=event, value=flows.plain(event, value)).answered

@@ -1,0 +1,85 @@
+"""`relet flows`: list and watch flows, emit their events, and check them against new code."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from typing import Any
+
+from relet.cli import flows_check, flows_watch
+from relet.cli.exits import Exit
+from relet.cli.host import host
+from relet.cli.named import job_named
+from relet.cli.output import Output
+from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, count
+from relet.cli.table import Column
+from relet.errors import PayloadError, UsageError
+from relet.job.ids import id_text
+from relet.job.payload import parse_json
+from relet.job.state import State
+from relet.operations import flows
+from relet.records.flows import FlowInfo
+from relet.records.words import ago, plural
+
+
+def configure(parser: Parser) -> None:
+    verbs = Verbs(parser)
+    ls = verbs.add("ls", "list flows that are under way or dead, with what each waits for").runs(run_ls)
+    ls.add_argument("--task", help="only flows of this task, by its whole name")
+    ls.add_argument("--waiting-for", metavar="EVENT", help="only flows that wait for this event; * stands for any text")
+    ls.add_argument("--all", action="store_true", help="also those that succeeded or were cancelled")
+    ls.add_argument("--limit", type=count, default=50, metavar="N", help="at most N flows (50)")
+    ls.add_argument("--before", metavar="ID", help="only flows older than this one: the next page")
+    watch = verbs.add("watch", "follow the steps of a flow until it has ended").runs(flows_watch.run)
+    watch.add_argument("id", help="job id, or its first digits")
+    watch.add_argument("--once", action="store_true", help="draw the timeline once, and end")
+    emit = verbs.add("emit", "emit an event to the flows that wait for it").runs(run_emit)
+    emit.add_argument("event", help="its name")
+    emit.add_argument("value", nargs="?", default="true", help="JSON, or - to read it from stdin (true)")
+    check = verbs.add("check", "whether unfinished flows can continue with this code; exit status 6 if not")
+    check.runs(flows_check.run).add_argument("--task", help="only flows of this task")
+    for verb in (ls, watch, emit, check):
+        add_store_flags(verb)
+        add_output_flags(verb)
+
+
+def run_ls(args: Namespace, out: Output) -> int:
+    with host(args, out) as at:
+        now = at.store.now()
+        before = id_text(job_named(at.store, args.before).id) if args.before else None
+        wanted = {"task": args.task, "waiting_for": args.waiting_for, "finished": args.all}
+        found = at.listed(flows.ls, lambda page: page.flows, before, args.limit, **wanted)
+    more = found[-1].id if len(found) == args.limit else None
+    columns = [
+        Column("id", lambda flow: flow.id),
+        Column("task", lambda flow: flow.task, flexible=True),
+        Column("state", lambda flow: flow.state, state=True),
+        Column("age", lambda flow: ago(flow.created_at, now), right=True, spare=True),
+        Column("at", _at, flexible=True),
+    ]
+    out.records("flows", found, columns, "no flows match", next=more)
+    if more and out.form == "text":
+        out.say(f"there may be more: --before {more}")
+    return Exit.OK
+
+
+def _at(flow: FlowInfo) -> str:
+    if flow.state.ended and flow.undo_state:
+        return "not undone" if flow.undo_state is State.WAITING else f"undo job {flow.undo_state}"
+    return "; ".join(f"{step.label} {step.detail}".strip() for step in flow.open_steps)
+
+
+def run_emit(args: Namespace, out: Output) -> int:
+    value = flows.plain(args.event, _value(args.value, out))
+    with host(args, out) as at:
+        found = at.do(flows.emit, event=args.event, value=value)
+    out.record(found, lambda: [f"answered {plural(found.answered, 'waiting flow')}"])
+    if not found.answered:
+        out.say("it is kept for flows that exist now and wait for it later; see who waits: relet flows ls")
+    return Exit.OK
+
+
+def _value(text: str, out: Output) -> Any:
+    try:
+        return parse_json(getattr(out.stdin, "buffer", out.stdin).read() if text == "-" else text, "the value")
+    except PayloadError as error:
+        raise UsageError(f"""{error} Examples: false, '"some text"', '{{"approved": true}}'.""") from None

@@ -1,0 +1,83 @@
+"""`relet flows check`: run this code over the records of unfinished flows, and change nothing."""
+
+from __future__ import annotations
+
+import re
+from argparse import Namespace
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from relet.cli.exits import Exit
+from relet.cli.output import Output
+from relet.cli.safe import safe
+from relet.cli.target import app_or_store, opened
+from relet.errors import UsageError
+from relet.job.nearest import find_task
+from relet.job.why.words import listed
+from relet.records.flows import FlowCheck
+from relet.records.words import plural
+
+if TYPE_CHECKING:
+    from relet.work.flows.check import Checked
+
+PROGRESS_EVERY = 1_000
+_PARTICULARS = re.compile(r"\[.*?\]|:\S+|\d+")
+"""Keys, and ids in the names of events."""
+
+
+def run(args: Namespace, out: Output) -> int:
+    from relet.work.flows.check import check
+
+    app = app_or_store(args, out)
+    if not app.tasks:
+        raise UsageError("The check runs your code, and there is no App with tasks here. Name it: -A module.")
+    with opened(args, out, settings=app.settings), app:  # a mistyped path must not pass as an empty store
+        found = [*_records(check(app, find_task(app.tasks, args.task).name if args.task else ""), out)]
+    failed = sum(not one.ok for one in found)
+    if out.form == "text":
+        out.record(found, lambda: _lines(found))
+    else:
+        out.records("flows", found, (), ok=not failed)
+    out.say(f"checked {plural(len(found), 'flow')}, {failed:,} with problems; nothing was changed")
+    return Exit.UNHEALTHY if failed else Exit.OK
+
+
+def _records(checked: Iterable[Checked], out: Output) -> Iterator[FlowCheck]:
+    for n, one in enumerate(checked, 1):
+        if n % PROGRESS_EVERY == 0:
+            out.say(f"{n:,} flows so far")
+        yield FlowCheck(
+            UUID(bytes=one.job_id),
+            one.task,
+            one.ok,
+            one.goes_on,
+            one.waits,
+            one.unasked,
+            one.inserted,
+            one.unknown,
+            one.error,
+        )
+
+
+def _lines(found: Iterable[FlowCheck]) -> Iterator[str]:
+    """Flows that fare alike are counted together, and one of them is shown."""
+    alike: dict[tuple[bool, str, str], list[FlowCheck]] = defaultdict(list)
+    for one in found:
+        alike[one.ok, one.task, _PARTICULARS.sub("", " ".join(_findings(one)))].append(one)
+    for (ok, task, _), flows in sorted(alike.items()):
+        yield safe(f"{'ok' if ok else 'PROBLEM':<8} {task}: {plural(len(flows), 'flow')}, such as {flows[0].id}")
+        yield from (safe(f"{'':<9}{line}") for line in _findings(flows[0]) or ["would finish"])
+
+
+def _findings(one: FlowCheck) -> list[str]:
+    said = {
+        "would fail": one.error,
+        "needs tasks that this code lacks": listed(one.unknown_tasks),
+        "recorded, but no longer asked for": listed(one.unused),
+        "would run although later steps are done": listed(one.inserted),
+        "continues at": listed(one.next_steps),
+        "keeps waiting for": listed(one.waits),
+    }
+    return [f"{words}: {what}" for words, what in said.items() if what]

@@ -1,0 +1,144 @@
+"""`relet flows watch`: a live timeline on a terminal, and a line for each change elsewhere."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from relet.cli.exits import Exit
+from relet.cli.host import CommandHost, host
+from relet.cli.named import job_named
+from relet.cli.output import Output
+from relet.cli.screen import can_draw, taken
+from relet.cli.table import Column, laid_out
+from relet.clock import SECOND, pause
+from relet.errors import StoreError
+from relet.job.duration import format_us
+from relet.job.ids import id_text
+from relet.job.moment import from_at
+from relet.job.state import State
+from relet.operations import flows
+from relet.records.flows import FlowSteps, StepInfo, folded
+from relet.records.shown import compact, hidden
+from relet.records.timeline import placed
+from relet.records.words import at_of
+
+INTERVAL_US = SECOND // 4
+AXIS = 24
+
+
+class _Watched:
+    """A flow as it was last read."""
+
+    def __init__(self, at: CommandHost, job_id: str) -> None:
+        self._at = at
+        self.id = job_id
+        self.found: FlowSteps = at.do(flows.steps, id=job_id)
+        self.now = at.store.now()
+        self.trouble = ""
+
+    def read(self) -> None:
+        """While the store is away, what was read before stays."""
+        try:
+            self.found, self.now, self.trouble = self._at.do(flows.steps, id=self.id), self._at.store.now(), ""
+        except StoreError as error:
+            self.trouble = str(error).partition(". ")[0]
+
+    @property
+    def over(self) -> bool:
+        """The flow has ended, and its undo job has ended or is held."""
+        undo = self.found.flow and self.found.flow.undo_state
+        return self.found.state.ended and undo not in (State.READY, State.RUNNING, State.SCHEDULED)
+
+    @property
+    def steps(self) -> list[StepInfo]:
+        return [*self.found.steps, *[replace(step, kind="undo") for step in self.found.undo_steps]]
+
+
+def run(args: Namespace, out: Output) -> int:
+    once = args.once or out.form == "json"
+    with host(args, out) as at:
+        watched = _Watched(at, id_text(job_named(at.store, args.id).id))
+        if not (once or (out.form == "text" and can_draw(out.stdin, out.stdout))):
+            _stream(watched, out)
+        else:
+            if not once:
+                _draw(watched, out)
+            out.record(watched.found, lambda: _picture(watched, out, out.width))
+    return Exit.JOB_FAILED if not once and watched.found.state in (State.DEAD, State.CANCELLED) else Exit.OK
+
+
+def _draw(watched: _Watched, out: Output) -> None:
+    with taken(out.stdin, out.stdout) as screen:
+        while not watched.over:
+            width, height = screen.size
+            lines = [*_picture(watched, out, width)]
+            screen.draw(
+                [*lines[:2], *lines[2:][4 - height :], "", out.style.dim(out.plain(watched.trouble or "q: quit"))]
+            )
+            if screen.key(INTERVAL_US / SECOND) == "q":
+                return
+            watched.read()
+
+
+def _stream(watched: _Watched, out: Output) -> None:
+    seen: dict[object, StepInfo] = {}
+    trouble = ""
+    while True:
+        for step in folded(watched.steps) if out.form == "text" else watched.steps:
+            if seen.get(key := (step.kind, step.round, step.name, step.key)) != step:
+                seen[key] = step
+                line = f"{step.state:<9}  {step.kind:<5}  {_label(step)}  {_summary(step)}".rstrip()
+                out.record(step, lambda line=line: [out.plain(line)])
+        out.flush()
+        if watched.over:
+            out.say(f"{watched.id} has ended: {watched.found.state}")
+            return
+        pause(INTERVAL_US)
+        watched.read()
+        if watched.trouble and not trouble:
+            out.say(f"{watched.trouble}; still watching")
+        trouble = watched.trouble
+
+
+class _Row(NamedTuple):
+    step: StepInfo
+    bar: str
+    took: str
+
+
+_COLUMNS = (
+    Column("step", lambda row: _label(row.step), flexible=True),
+    Column("kind", lambda row: row.step.kind),
+    Column("state", lambda row: row.step.state, state=True),
+    Column("timeline", lambda row: row.bar, spare=True),
+    Column("took", lambda row: row.took, right=True),
+    Column("detail", lambda row: _summary(row.step), flexible=True),
+)
+
+
+def _picture(watched: _Watched, out: Output, width: int | None) -> Iterator[str]:
+    found, steps = watched.found, folded(watched.steps)
+    task = out.plain(found.flow.task) if found.flow else "no steps recorded"
+    yield f"{out.style.bold(watched.id)}  {task}  {out.style.state(found.state)}"
+    spans = [found.span_of(step, from_at(watched.now)) for step in steps]
+    gap, block = "·█" if out.style.glyphs else ".#"
+    rows = [
+        _Row(step, (gap * int(x) + block * round(length)).ljust(AXIS, gap), format_us(at_of(end) - at_of(start)))
+        for step, (start, end), (x, length) in zip(steps, spans, placed(spans, AXIS, 1), strict=True)
+    ]
+    yield from laid_out(rows, _COLUMNS, out.style, width) if rows else ()
+
+
+def _label(step: StepInfo) -> str:
+    return step.label if step.round == 1 else f"{step.label} (round {step.round})"
+
+
+def _summary(step: StepInfo) -> str:
+    result = "" if step.result is None else compact(hidden(step.result))
+    error = "" if step.state == "succeeded" else step.error.partition("\n")[0]
+    tries = f"failed tries: {step.failed_tries}" if step.failed_tries else ""
+    return "; ".join(filter(None, (step.detail, error, tries, result[:200])))

@@ -1,0 +1,76 @@
+"""Flows that will not end well without a person."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from graphlib import CycleError, TopologicalSorter
+
+from relet.doctor.findings import Findings, Patient, bad, ok, warning
+from relet.job.ids import id_text
+from relet.job.state import State
+from relet.job.steps import StepKind, StepRow, StepState
+from relet.job.why.flows import to_undo
+from relet.records.words import plural
+from relet.store.port.flows import FlowFilter, FlowRow
+
+LOOKED_AT = 500
+_ID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+
+Flows = dict[FlowRow, list[StepRow]]
+
+
+def check_flows(patient: Patient) -> Findings:
+    """The newest flows that are under way or dead."""
+    insights = patient.insights
+    flows = {
+        flow: [row for row in insights.steps(flow.job_id) if row.round == flow.round]
+        for flow in insights.flows(FlowFilter(limit=LOOKED_AT))
+    }
+    known = {task for worker in patient.workers if worker.live for task in worker.tasks}
+    found = [*_deadlock(flows), *_not_undone(flows), *(_unknown(flows, known) if known else ())]
+    yield from found
+    if flows and not found:
+        yield ok("flows", f"none is stuck, of the newest {len(flows):,}")
+
+
+def _unknown(flows: Flows, known: set[str]) -> Findings:
+    missing = Counter(
+        task
+        for flow, rows in flows.items()
+        if flow.undo_state is not State.SUCCEEDED
+        for task in {flow.task, *[row.undo for row in rows if row.undo]} - known
+    )
+    for task, count in missing.most_common(5):
+        said = f"no live worker knows the task {task}, needed by {plural(count, 'flow')}"
+        yield warning("flows", said, "declare it under this name again; before a deploy, run: relet flows check")
+
+
+def _not_undone(flows: Flows) -> Findings:
+    dead = [flow for flow, rows in flows.items() if flow.state is State.DEAD and to_undo(rows)]
+    if held := [id_text(flow.job_id) for flow in dead if flow.undo_state is State.WAITING]:
+        said = f"{plural(len(held), 'dead flow')} neither finished nor undone"
+        yield warning("flows", said, f"relet dead retry {held[0]}, or: relet dead undo {held[0]}")
+    if failed := [id_text(flow.undo_id) for flow in dead if flow.undo_id and flow.undo_state is State.DEAD]:
+        yield bad("flows", f"the undo of {plural(len(failed), 'flow')} has failed", f"relet dead show {failed[0]}")
+
+
+def _deadlock(flows: Flows) -> Findings:
+    awaited = {
+        id_text(flow.job_id): [job for row in rows for job in _awaited(row)]
+        for flow, rows in flows.items()
+        if not flow.state.ended
+    }
+    try:
+        TopologicalSorter(awaited).prepare()
+    except CycleError as error:
+        cycle = error.args[1][::-1]
+        said = f"a deadlock over a unique key: {' waits for '.join(cycle)}"
+        yield bad("flows", said, f"relet jobs cancel {cycle[0]}")
+
+
+def _awaited(row: StepRow) -> list[str]:
+    """Its child job, or the holder of that job's unique key, whom the error names."""
+    if row.kind is not StepKind.RUN or row.state is not StepState.OPEN:
+        return []
+    return [id_text(row.child_id)] if row.child_id else _ID.findall(row.error)

@@ -1,0 +1,73 @@
+"""What a flow waits for, and what became of its undo, in sentences. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from shlex import quote
+from uuid import UUID
+
+from relet.job.ids import id_text
+from relet.job.state import State
+from relet.job.steps import StepKind, StepRow, StepState
+from relet.job.why.words import NAMED, because, listed, wall
+
+
+def waiting_for(row: StepRow) -> str:
+    """What an open row waits for, in a few words."""
+    due = "" if row.due_at is None else wall(row.due_at)
+    match row.kind:
+        case StepKind.SLEEP:
+            return f"sleeps until {due}"
+        case StepKind.WAIT:
+            return f"waits for the event{f' until {due}' if due else ', without a timeout'}"
+        case StepKind.RUN:
+            return "waits for its job" if row.child_id else "waits until its job can be enqueued"
+        case _:
+            return f"runs again at {due}" if due else "was interrupted, and runs again"
+
+
+def waits(job_id: UUID, rows: Sequence[StepRow]) -> Iterator[str]:
+    """A sentence for each of the first open rows, and one for all child jobs."""
+    others = [row for row in rows if row.child_id is None]
+    for row in others[:NAMED]:
+        yield _wait(job_id, row)
+    if len(others) > NAMED:
+        yield f"Also open: {listed([row.label for row in others[NAMED:]])}. See them: relet flows watch {job_id}"
+    if children := {row.label: row.child_id for row in rows if row.child_id}:
+        first = id_text(next(iter(children.values())))
+        yield f"It waits for its jobs: {listed([*children])}. Ask about the first: relet why {first}"
+
+
+def _wait(job_id: UUID, row: StepRow) -> str:
+    if row.kind is not StepKind.WAIT:
+        subject = "It" if row.kind is StepKind.SLEEP else f"Its step {row.label}"
+        return f"{subject} {waiting_for(row)}{because(row.error)}. See its steps: relet flows watch {job_id}"
+    until = "without a timeout" if row.due_at is None else f"until {wall(row.due_at)}"
+    refused = f" It has refused a value{because(row.error)}." if row.error else ""
+    command = f"relet flows emit {quote(row.name)}{' VALUE' if row.args else ''}"
+    return f"It waits for the event {row.name!r} {until}.{refused} Emit it: {command}"
+
+
+def to_undo(rows: Sequence[StepRow]) -> list[StepRow]:
+    """The rows that have an undo, and may have had their effect."""
+    return [
+        row
+        for row in rows
+        if row.undo and (row.state is StepState.DONE or row.doubt or (row.state is StepState.OPEN and not row.due_at))
+    ]
+
+
+def undoing(job_id: UUID, undo_id: bytes, state: State, rows: Sequence[StepRow]) -> Iterator[str]:
+    """Of a flow that is dead or cancelled, by the state of its undo job."""
+    steps = listed([row.label for row in to_undo(rows)])
+    if not steps:
+        return
+    match state:
+        case State.WAITING:
+            yield f"Not undone: {steps}. A retry continues the flow. To give it up instead: relet dead undo {job_id}"
+        case State.SUCCEEDED:
+            yield f"It was undone: {steps}. See the steps: relet flows watch {job_id}"
+        case State.DEAD | State.CANCELLED:
+            yield f"Its undo job is {state}, so not all was undone. Ask why: relet why {id_text(undo_id)}"
+        case _:
+            yield f"It is being undone. Follow it: relet flows watch {job_id}"

@@ -1,0 +1,129 @@
+"""Flows: listed, shown with their steps, answered by an event, and undone."""
+
+from __future__ import annotations
+
+import sys
+from typing import Annotated, Any
+from uuid import UUID
+
+import msgspec
+
+from relet.errors import NotFound, UsageError
+from relet.job.ids import as_uuid, id_or_none
+from relet.job.moment import from_at
+from relet.job.payload import encode
+from relet.job.steps import NAME_BYTES, checked_name
+from relet.operations.choice import OneJob, job_of
+from relet.operations.operation import Call, Id, Input, Name, PageSize, act, query
+from relet.records.flows import FlowInfo, FlowSteps, StepInfo
+from relet.records.record import Record
+from relet.store.port.flows import FlowFilter, FlowRow, NewEvent
+from relet.store.port.insights import Insights
+
+EventName = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_BYTES)]
+
+
+class ListFlows(Input):
+    """A page of flows."""
+
+    task: Name | None = None
+    waiting_for: EventName | None = None
+    """The name of an event; `*` stands for any text."""
+    finished: bool = False
+    """Also those that succeeded or were cancelled."""
+    before: Id | None = None
+    limit: PageSize = 50
+
+
+class FlowPage(Record, frozen=True):
+    """Flows, newest first."""
+
+    flows: list[FlowInfo]
+    next: UUID | None
+
+
+@query("flows.list", "/flows")
+def ls(call: Call, given: ListFlows) -> FlowPage:
+    """List flows that are under way or dead, newest first, with what each waits for."""
+    insights = call.store.insights
+    wanted = FlowFilter(
+        given.task or "", given.waiting_for or "", given.finished, id_or_none(given.before), given.limit
+    )
+    found = [FlowInfo.of(row, steps_of(insights, row, only_open=True)) for row in insights.flows(wanted)]
+    return FlowPage(found, found[-1].id if len(found) == given.limit else None)
+
+
+@query("jobs.steps", "/jobs/{id}/steps")
+def steps(call: Call, given: OneJob) -> FlowSteps:
+    """Show the steps of a flow, and those of its undo job."""
+    job, insights = job_of(call.store, given.id), call.store.insights
+    flow = insights.flow(job.id)
+    own = steps_of(insights, flow)
+    return FlowSteps(
+        state=job.state,
+        ended_at=None if job.ended_at is None else from_at(job.ended_at),
+        flow=None if flow is None else FlowInfo.of(flow, own),
+        steps=own,
+        undo_steps=steps_of(insights, insights.flow(flow.undo_id)) if flow and flow.undo_id else [],
+    )
+
+
+def steps_of(insights: Insights, flow: FlowRow | None, *, only_open: bool = False) -> list[StepInfo]:
+    """The steps of a flow; none, if there is no flow."""
+    return [StepInfo.of(row, flow) for row in insights.steps(flow.job_id, only_open=only_open)] if flow else []
+
+
+class EmitEvent(Input):
+    """An event and its value."""
+
+    event: EventName
+    value: Any = True
+
+
+class EmittedEvent(Record, frozen=True):
+    """An event that was emitted."""
+
+    event: str
+    answered: int
+    """Waits that it has answered. A flow that exists and waits for it later is answered then."""
+
+
+@act("flows.emit", "/events/{event}", repeatable=True)
+def emit(call: Call, given: EmitEvent) -> EmittedEvent:
+    """Emit an event to the flows that wait for it, such as an approval.
+
+    The first answer counts. A flow refuses a value that does not fit the type it expects, and keeps waiting.
+    """
+    name = checked_name(given.event, "The name of an event")
+    value = _encoded(name, given.value, call.app.settings.max_payload_bytes)
+    answered = call.trace.done = call.store.emit(NewEvent(call.job_id, name, value, call.by))
+    return EmittedEvent(name, answered)
+
+
+def plain(event: str, value: object) -> Any:
+    """A value in JSON's own types, for doors that would drop None or convert what they are given. Raises UsageError."""
+    return msgspec.json.decode(_encoded(event, value, sys.maxsize))
+
+
+def _encoded(event: str, value: object, max_bytes: int) -> str:
+    if value is None:
+        raise UsageError("The value of an event cannot be null: a flow takes that for a timeout. Nothing was emitted.")
+    return encode(value, f"the value of event {event!r}", max_bytes=max_bytes)
+
+
+class UndoStarted(Record, frozen=True):
+    """A dead flow, and the job that undoes it."""
+
+    id: UUID
+    undo_id: UUID
+
+
+@act("dead.undo", "/dead/{id}/undo")
+def undo(call: Call, given: OneJob) -> UndoStarted:
+    """Give up a dead flow: undo its steps, newest first, and cancel its child jobs."""
+    job_id = as_uuid(given.id)
+    undo_id = call.store.undo_dead(job_id.bytes, call.by)
+    if undo_id is None:
+        raise NotFound(f"There is no dead letter {job_id}. To undo a flow that is under way, cancel it.")
+    call.trace.done = 1
+    return UndoStarted(job_id, UUID(bytes=undo_id))

@@ -1,0 +1,20 @@
+"""Where bars stand on a common time axis: for pages and for terminals."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+
+
+def placed(spans: Sequence[tuple[datetime, datetime]], width: float, least: float) -> list[tuple[float, float]]:
+    """Offset and length of each span, on an axis of this width from the first start to the last end.
+
+    None is shorter than `least`."""
+    if not spans:
+        return []
+    first, last = min(start for start, _ in spans), max(max(span) for span in spans)
+    scale = (width - least) / ((last - first).total_seconds() or 1)
+    return [
+        ((start - first).total_seconds() * scale, least + max(0, (end - start).total_seconds()) * scale)
+        for start, end in spans
+    ]

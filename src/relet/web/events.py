@@ -1,0 +1,99 @@
+"""`GET /api/v1/jobs/{id}/events`: what `job.events()` yields, as server-sent events."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable
+from contextlib import suppress
+
+import msgspec
+from starlette.requests import Request
+from starlette.responses import Response, StreamingResponse
+from starlette.routing import Route
+
+from relet.app.watch import JobEvent, Seen
+from relet.clock import SECOND
+from relet.errors import ReletError
+from relet.job.redact import Redactor
+from relet.operations import flows, jobs
+from relet.operations.choice import job_of
+from relet.records.shown import shown
+from relet.store.port.store import Store
+from relet.web.api import ROOT
+from relet.web.auth import Auth, check_site
+from relet.web.desk import Desk
+from relet.web.probes import Probes
+from relet.web.problem import Problem, too_many
+
+MOST = 200
+LEAST_PAUSE_US = SECOND // 4
+KEEP_ALIVE_US = 15 * SECOND
+
+_REDACTOR = Redactor()
+
+
+class EventStreams:
+    """The streams of one site."""
+
+    def __init__(self, desk: Desk, auth: Auth, probes: Probes) -> None:
+        self._desk = desk
+        self._auth = auth
+        self._probes = probes
+        self._open = 0
+
+    def route(self) -> Route:
+        """Its route."""
+        return Route(f"{ROOT}/jobs/{{id}}/events", self._answer, name="jobs.events")
+
+    async def _answer(self, request: Request) -> Response:
+        check_site(request)  # another site could not read it, but take up the places
+        visitor = await self._auth.admitted(request, jobs.show)
+        if self._open >= MOST:
+            raise too_many(10, f"{MOST} streams are open already. Poll the job instead.")
+        seen = Seen.parse(request.headers.get("last-event-id") or request.query_params.get("after", ""))
+        job_id = request.path_params["id"]
+        with_steps = visitor.may(flows.steps.name, flows.steps.role)
+
+        def news(store: Store) -> list[JobEvent]:
+            with self._desk.decrypting.for_visitor(store, visitor, job_id):
+                found = seen.read(store.insights, job_of(store, job_id))
+            return [event for event in found if with_steps or event.step is None]
+
+        first = await self._desk.run(news)
+        if (seen.over and not first) or request.method == "HEAD":
+            return Response(status_code=204)  # which tells an EventSource not to reconnect
+        headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
+        return StreamingResponse(
+            self._stream(request, seen, first, news), media_type="text/event-stream", headers=headers
+        )
+
+    async def _stream(
+        self, request: Request, seen: Seen, events: list[JobEvent], news: Callable[[Store], list[JobEvent]]
+    ) -> AsyncGenerator[bytes]:
+        clock = self._desk.app.patience
+        checked = clock.steady()
+        self._open += 1
+        try:
+            yield b"retry: 1000\n\n" + b"".join(map(_frame, events))
+            with suppress(ReletError, Problem):  # the client reconnects, and is told why then
+                while not (seen.over or self._probes.stopping):
+                    await asyncio.sleep(seen.pause_us and max(seen.pause_us, LEAST_PAUSE_US) / SECOND)
+                    if events := await self._desk.run(news):
+                        yield b"".join(map(_frame, events))
+                    if clock.steady() - checked > KEEP_ALIVE_US:
+                        checked = clock.steady()
+                        await self._auth.admitted(request, jobs.show)  # its token may have been revoked
+                        yield b": keep-alive\n\n"
+        finally:
+            self._open -= 1
+
+
+def _frame(event: JobEvent) -> bytes:
+    data = {
+        "state": event.state,
+        "percent": event.percent,
+        "message": _REDACTOR.text(event.message),
+        "level": event.level,
+        "step": shown(event.step),
+    }
+    return f"id: {event.cursor}\nevent: {event.kind}\ndata: ".encode() + msgspec.json.encode(data) + b"\n\n"

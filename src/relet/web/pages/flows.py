@@ -1,0 +1,105 @@
+"""Flows: which are under way, and on a job's page its steps and the events that it waits for."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+
+from msgspec.structs import replace
+
+from relet.job.moment import from_at
+from relet.job.steps import UNDO_SUFFIX
+from relet.operations.flows import FlowPage
+from relet.operations.jobs import ShownJob
+from relet.records.flows import FlowSteps, StepInfo, folded
+from relet.records.record import Record
+from relet.records.shown import Said, Value
+from relet.records.timeline import placed
+from relet.records.words import plural
+from relet.web.pages.event_form import fields_of
+from relet.web.pages.page import Facts, Look, Page
+
+ROWS = 200
+FORMS = 10
+KINDS = {"run": "job", "wait": "event", "now": "clock"}
+
+
+class StepBar(Record, frozen=True):
+    """A step as it is drawn."""
+
+    label: Said
+    state: str
+    start: datetime
+    end: datetime
+    link: str = ""
+    """Below the root of the dashboard."""
+    kind: str = ""
+    detail: Said = ""
+    result: Value = None
+    error: Said = ""
+    stack: Said = ""
+    x: float = 0
+    width: float = 0
+
+
+def flow_facts(found: ShownJob) -> Facts:
+    """What the rest of a job's page needs, also if the panel of steps fails."""
+    return {
+        "flow": None,
+        "flow_is_waiting": any(one.outcome == "wait" for one in found.attempts[-1:]),
+        "children": [one for one in found.children if one.name != found.job.task + UNDO_SUFFIX],
+    }
+
+
+def steps_panel(look: Look) -> Facts:
+    """For the page of a job."""
+    found: FlowSteps | None = look.read("jobs.steps", id=look.places["id"]) if look.may("jobs.steps") else None
+    if found is None or found.flow is None:
+        return {}
+    now = from_at(look.call.store.now())
+    rows = [_row(found, step, now, KINDS.get(step.kind, step.kind)) for step in folded(found.steps)]
+    rows += [_row(found, step, now, "undo") for step in found.undo_steps]
+    earlier = [row for row in rows[:-ROWS] if row.state != "succeeded"][:ROWS]
+    drawn = _on_axis([*earlier, *rows[-ROWS:]])
+    waits = {step.name: step for step in found.flow.open_steps if step.kind == "wait"}
+    return {
+        "flow": found.flow,
+        "flow_rows": drawn,
+        "flow_left_out": len(rows) - len(drawn),
+        "flow_waits": [(step, fields_of(step.expects)) for step in waits.values()][:FORMS],
+    }
+
+
+def _row(found: FlowSteps, step: StepInfo, now: datetime, kind: str) -> StepBar:
+    tries = plural(step.failed_tries, "failed try", "failed tries") if step.failed_tries and kind != "event" else ""
+    return StepBar(
+        step.label,
+        step.state,
+        *found.span_of(step, now),
+        link=f"/jobs/{step.child_id}" if step.child_id else f"/batches/{step.batch_id}" if step.batch_id else "",
+        kind=f"{kind} · round {step.round}" if found.flow and found.flow.round > 1 else kind,
+        detail=" · ".join(filter(None, (step.detail, tries))),
+        result=step.result,
+        error=step.error,
+        stack=step.stack,
+    )
+
+
+def _on_axis(rows: Sequence[StepBar]) -> list[StepBar]:
+    """These rows with the places of their bars, in percent."""
+    places = placed([(row.start, row.end) for row in rows], 100, 1.5)
+    return [replace(row, x=round(x, 1), width=round(width, 1)) for row, (x, width) in zip(rows, places, strict=True)]
+
+
+def _asked(look: Look) -> Facts:
+    return {name: look.query[name] for name in ("task", "waiting_for", "finished", "before") if look.asked(name)}
+
+
+def _flows(look: Look) -> Facts:
+    found: FlowPage = look.read("flows.list", **_asked(look))
+    return {"flows": found.flows, "next": found.next}
+
+
+PAGES = (
+    Page("flows", "/flows", "Flows", "flows.list", lambda look: {"asked": _asked(look)}, {"list": _flows}, key="f"),
+)

@@ -1,0 +1,265 @@
+"""Flows through every door: Python, commands, requests, the stream and pages."""
+
+import asyncio
+import json
+import re
+import sys
+from dataclasses import dataclass
+from importlib.machinery import ModuleSpec
+from importlib.util import module_from_spec
+from typing import Literal
+
+import pytest
+from starlette.testclient import TestClient
+
+from relet import App, Flow, Reject, Retry
+from relet.cli import main
+from relet.errors import NotFound, Refused
+from relet.web.site import make_site
+from tests.app.work import work_off
+from tests.support.waiting import until
+
+PAGES = "/admin/workers"
+
+
+@dataclass
+class Decision:
+    approved: bool
+    code: str = ""
+    days: int | None = None
+    plan: Literal["basic", "gold"] = "basic"
+
+
+def declare(app: App, step: str = "pay") -> App:
+    @app.task(name="pay")
+    def pay() -> dict[str, str]:
+        return {"receipt": "<b>r1</b>", "password": "hunter2"}
+
+    @app.task(name="refund")
+    def refund(receipt: dict[str, str]) -> None: ...
+
+    @app.task(name="page")
+    def page(n: int) -> int:
+        if n == 3:
+            raise Reject("torn")
+        return n
+
+    @app.task(name="order", retry=1)
+    def order(flow: Flow, event: str = "ok:7", bug: bool = False) -> Decision | None:
+        flow.step(pay.call(), undo=refund, name=step)
+        assert not bug
+        return flow.wait_for(event, Decision, timeout="7d")
+
+    @app.task(name="book")
+    def book(flow: Flow) -> None:
+        flow.run_all({str(n): page.call(n) for n in range(12)})
+
+    @app.task(name="flaky")
+    def flaky(flow: Flow) -> None:
+        flow.step(lambda: 1 / 0, name="divide", retry=Retry(max=2, backoff=lambda _: 3600))
+
+    @app.task(name="selfish", unique="one")
+    def selfish(flow: Flow) -> None:
+        flow.run(selfish.call())
+
+    return app
+
+
+@pytest.fixture
+def app(shared_url):
+    with declare(App(shared_url)) as made:
+        yield made
+
+
+@pytest.fixture
+def site(app):
+    with TestClient(make_site(app, open_to_all=True).asgi, base_url="http://localhost") as client:
+        yield client
+
+
+@pytest.fixture
+def cli(app, capsys):
+    def run(*words, status=0):
+        code, said = main([*map(str, words), "--url", app.url]), capsys.readouterr()
+        assert status in (None, code), said
+        return said.out
+
+    return run
+
+
+def started(app, task="order", **arguments):
+    job = app.tasks[task].enqueue(**arguments)
+    work_off(app)
+    return job
+
+
+def finished(app, job):
+    with app.worker():
+        return job.result("60s")
+
+
+def frames(response):
+    found = re.findall(r"id: (.*)\nevent: (.*)\ndata: (.*)", response.text)
+    return [(cursor, kind, json.loads(data)) for cursor, kind, data in found]
+
+
+def test_every_door_shows_what_a_flow_waits_for_and_no_secret(app, site, cli):
+    job, other = started(app), started(app, event="paid:7")
+    assert [(step.label, step.state) for step in app.flows.show(job.id).steps] == [
+        ("pay", "succeeded"),
+        ("ok:7", "waiting"),
+    ]
+    assert [flow.id for flow in app.flows.list(task=app.tasks["order"])] == [other.id, job.id]
+    listed = site.get("/api/v1/flows?waiting_for=ok:*").json()
+    assert listed == json.loads(cli("flows", "ls", "--waiting-for", "ok:*", "--json"))
+    assert [flow["id"] for flow in listed["flows"]] == [str(job.id)]
+    assert "relet flows emit ok:7 VALUE" in app.why(job.id)[0]
+    page = site.get(f"{PAGES}/jobs/{job.id}").text
+    assert "&lt;b&gt;r1" in page
+    texts = [site.get(path).text for path in (f"/api/v1/jobs/{job.id}/steps", f"{PAGES}/flows")]
+    for text in (*texts, page, cli("flows", "watch", job.id, "--once"), cli("flows", "ls")):
+        assert ("waits for the event until" in text, "hunter2" in text) == (True, False)
+
+
+def test_every_door_emits_and_the_first_answer_counts(app, site, cli):
+    jobs = [started(app, event=name) for name in ("python", "command", "a/b ü", "form")]
+    assert [app.flows.emit("python", Decision(said), by="ann") for said in (True, False)] == [1, 0]
+    assert "answered 1" in cli("flows", "emit", "command", '{"approved": true}')
+    assert site.post("/api/v1/events/a%2Fb ü", json={"value": {"approved": True}}).json()["answered"] == 1
+    page = site.get(f"{PAGES}/jobs/{jobs[3].id}").text
+    inputs = {name.rpartition(":")[2]: name for name in re.findall(r'name="(value:[^"]*)"', page)}
+    typed = {"approved": "false", "code": "007", "days": "03", "plan": ""}
+    form = {"event": "form", "csrf": re.findall(r'name="csrf" value="(.*?)"', page)[0]}
+    assert "answered 1" in site.post(f"{PAGES}/do/flows.emit", data=form | {inputs[k]: typed[k] for k in typed}).text
+    with app.worker():
+        assert [job.result("60s") for job in jobs] == [*[Decision(True)] * 3, Decision(False, "007", 3)]
+    assert app.flows.show(jobs[0].id).steps[1].detail == "emitted by ann"
+    assert len(app.audit(act="flows.emit")) == 5
+
+
+def test_a_wrong_value_leaves_the_flow_waiting_and_is_explained(app, site, cli):
+    job = started(app)
+    for value in ("yes", "null", "NaN"):
+        cli("flows", "emit", "ok:7", value, status=2)
+    assert site.post("/api/v1/events/ok:7", json={"value": None}).status_code == 400
+    cli("flows", "emit", "ok:7", '{"approved": "perhaps"}')
+    with app.worker():
+        until(lambda: "refused a value" in app.why(job.id)[0])
+    assert "The last answer was refused" in site.get(f"{PAGES}/jobs/{job.id}").text
+
+
+def test_every_door_undoes_a_dead_flow_once(app, site, cli):
+    jobs = [started(app, bug=True) for _ in range(3)]
+    assert "Not undone: pay" in app.why(jobs[0].id)[-1]
+    assert "3 dead flows neither finished nor undone" in cli("doctor", status=None)
+    assert "Undo its steps" in site.get(f"{PAGES}/jobs/{jobs[0].id}").text
+    app.dead.undo(jobs[0].id)
+    cli("dead", "undo", jobs[1].id)
+    assert site.post(f"/api/v1/dead/{jobs[2].id}/undo").is_success
+    work_off(app)
+    for job in jobs:
+        assert re.search(r"succeeded +undo", cli("flows", "watch", job.id, status=1))
+        assert "It was undone: pay" in app.why(job.id)[-1]
+    with pytest.raises(Refused):
+        app.dead.undo(jobs[0].id)
+    with pytest.raises(NotFound, match="cancel it"):
+        app.dead.undo(started(app).id)
+
+
+def test_a_retry_and_a_stopped_step_are_told_apart(app):
+    job = started(app, "flaky")
+    (step,) = app.flows.show(job.id).steps
+    assert (step.state, step.failed_tries, "ZeroDivisionError" in step.error) == ("retrying", 1, True)
+    assert "Its step divide runs again at" in app.why(job.id)[0]
+    job.cancel()
+    assert (app.flows.show(job.id).steps[0].state, app.flows.list()) == ("stopped", [])
+
+
+def test_a_fan_out_is_one_row_followed_by_its_failures(app, site, cli):
+    job = app.tasks["book"].enqueue()
+    with app.worker():
+        assert "1 failed, 11 succeeded" in cli("flows", "watch", job.id, status=1)
+    assert [line.split("  ")[0] for line in cli("flows", "watch", job.id, "--once").splitlines()[2:]] == [
+        "page[12 jobs]",
+        "page[3]",
+    ]
+    links = re.findall(r'<div class="label"><a href="([^"]*)"><b>', site.get(f"{PAGES}/jobs/{job.id}").text)
+    assert [site.get(link).status_code for link in links] == [200, 200]
+
+
+def test_events_report_each_change_of_a_step_once(app):
+    job = started(app)
+
+    async def follow():
+        seen = []
+        async for event in job.events():
+            if event.step:
+                seen.append((event.message, event.step.state))
+                if event.step.state == "waiting":
+                    await app.aemit("ok:7", Decision(True))
+        return seen
+
+    with app.worker():
+        assert asyncio.run(follow()) == [("pay", "succeeded"), ("ok:7", "waiting"), ("ok:7", "succeeded")]
+
+
+def test_the_stream_resumes_behind_any_event_and_then_says_that_it_is_over(app, site):
+    job = started(app)
+    app.emit("ok:7", Decision(True))
+    finished(app, job)
+    path = f"/api/v1/jobs/{job.id}/events"
+    whole = frames(site.get(path))
+    assert ([kind for _, kind, _ in whole], "hunter2" in str(whole)) == (["step", "step", "state"], False)
+    for n, (cursor, _, _) in enumerate(whole, 1):
+        assert frames(site.get(path, headers={"last-event-id": cursor})) == whole[n:]
+    assert [site.get(path, params={"after": after}).status_code for after in (whole[-1][0], "x")] == [204, 400]
+    assert site.get(f"/api/v1/jobs/{'0' * 32}/events").status_code == 404
+    with TestClient(make_site(app).asgi) as closed:
+        assert closed.get(path).status_code == 401
+
+
+def test_the_check_passes_the_same_code_and_fails_a_renamed_step(app, cli, monkeypatch):
+    job, _ = started(app), started(app, event="ok:8")
+    before = app.flows.show(job.id)
+    monkeypatch.setitem(sys.modules, "next_release", code := module_from_spec(ModuleSpec("next_release", None)))
+    code.app = declare(App(app.url))
+    assert "order: 2 flows" in cli("flows", "check", "-A", "next_release")
+    code.app = declare(App(app.url), step="charge")
+    assert "would run although later steps are done: charge" in cli("flows", "check", "-A", "next_release", status=6)
+    assert app.flows.show(job.id) == before
+
+
+def test_the_doctor_finds_a_deadlock_and_a_task_that_no_worker_knows(app, cli):
+    job = started(app, "selfish")
+    started(app)
+    del app.tasks["refund"]
+    with app.worker():
+        until(lambda: "no live worker knows the task refund" in cli("doctor", status=None), pause=0.2)
+    assert f"{job.id} waits for {job.id}" in cli("doctor", "--json", status=6)
+
+
+def test_a_wait_without_a_timeout_shows_no_due_time(app, site, cli):
+    @app.task(name="patient")
+    def patient(flow: Flow) -> None:
+        flow.wait_for("go")
+
+    job = started(app, "patient")
+    assert (job.state, job.info().run_at, "a flow that waits" in cli("jobs", "ls")) == ("scheduled", None, True)
+    page = site.get(f"{PAGES}/jobs/{job.id}").text
+    assert ("Emit event" in page, ">Run now<" in page) == (True, False)
+
+
+@pytest.mark.parametrize(("role", "seen"), [("admin", True), ("nobody", False)])
+def test_encrypted_results_reach_only_who_may_decrypt(tmp_path, monkeypatch, role, seen):
+    monkeypatch.setenv("RELET_KEYS", "A" * 43)
+    monkeypatch.setenv("RELET_DECRYPT_ROLE", role)
+    app = declare(App(f"sqlite:///{tmp_path}/jobs.db"))
+    with app, TestClient(make_site(app, open_to_all=True).asgi, base_url="http://localhost") as site:
+        job = started(app)
+        page = site.get(f"{PAGES}/jobs/{job.id}").text
+        assert ("Approve" if seen else "Value, as JSON") in page
+        app.flows.emit("ok:7", Decision(True, "confidential"))
+        assert finished(app, job).code == "confidential"
+        for path in ("steps", "events"):
+            assert ("confidential" in site.get(f"/api/v1/jobs/{job.id}/{path}").raise_for_status().text) is seen
+    assert not any(b"confidential" in file.read_bytes() for file in tmp_path.glob("jobs.db*") if file.is_file())

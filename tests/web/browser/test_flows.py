@@ -1,0 +1,39 @@
+"""A flow's page follows it without a reload, and a click answers it."""
+
+import threading
+
+import pytest
+
+from relet import App, Flow
+from relet.web.site import make_site
+from tests.operations.test_flows import Decision
+from tests.web.browser.conftest import Served
+
+
+@pytest.mark.slow
+def test_steps_appear_live_and_only_a_click_decides(new_page, errors, axe, tmp_path):
+    app, go_on = App(f"sqlite:///{tmp_path}/jobs.db"), threading.Event()
+
+    @app.task
+    def order(flow: Flow) -> Decision | None:
+        flow.step(lambda: go_on.wait(120), name="pack")
+        return flow.wait_for("ok:7", Decision, timeout="7d")
+
+    job, page = order.enqueue(), new_page(bypass_csp=True)
+    page.set_default_timeout(60_000)
+    with app, Served(make_site(app, open_to_all=True)) as server:
+        page.goto(f"{server.base}/jobs/{job.id}")
+        with app.worker():
+            page.locator(".steps li", has_text="running").wait_for()
+            go_on.set()
+            page.get_by_label("Code").fill("007")
+            page.keyboard.press("Enter")
+            page.get_by_label("Plan").select_option(label="gold")
+            page.evaluate(axe)
+            rules = "{rules: {'color-contrast': {enabled: false}}}"  # new rows are still fading in
+            assert page.evaluate(f"axe.run('[data-live=steps]', {rules}).then(found => found.violations)") == []
+            page.get_by_role("button", name="Decline").click()
+            assert job.result("60s") == Decision(False, "007", plan="gold")
+            page.locator(".steps li", has_text="emitted by").wait_for()
+        page.close()
+    assert errors == []
