@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from relet import Reject
+from relet import Flow, Reject
 
 pytestmark = pytest.mark.slow
 SOURCES = Path(__file__).parents[2] / "examples" / "wasm"
@@ -62,3 +62,25 @@ def test_primes_are_counted_in_c_within_the_memory_limit(app, tmp_path):
     assert primes(1_000_000) == 78_498
     with pytest.raises(Reject, match="out of memory"):
         primes(100_000_000)
+
+
+def test_a_flow_in_go_pays_once_and_refunds_without_an_approval(app, t, tmp_path):
+    ledger = []
+
+    @app.task
+    def charge(cents: int) -> str:
+        ledger.append(cents)
+        return str(cents)
+
+    @app.task
+    def refund(receipt: str) -> None:
+        ledger.append(-int(receipt))
+
+    @app.wasm(go(tmp_path, "durable"), tasks=[charge, refund])
+    def booking(flow: Flow, number: int, cents: int) -> str: ...
+
+    approved, ignored = booking.enqueue(1, 100), booking.enqueue(2, 30)
+    t.run_until_idle()
+    app.emit("approved:1")
+    t.run_until_idle(skip_ahead=True)
+    assert (approved.result(0), ignored.state, ledger) == ("100", "dead", [100, 30, -30])

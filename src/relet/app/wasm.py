@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from importlib.util import find_spec
 from logging import getLogger
 from pathlib import Path
@@ -28,7 +28,14 @@ class DeclaresModules(Declares):
     """The side of an app that declares WebAssembly tasks."""
 
     def wasm(
-        self, path: str | Path, /, *, name: str | None = None, fuel: int | None = None, **given: Unpack[TaskOptions]
+        self,
+        path: str | Path,
+        /,
+        *,
+        name: str | None = None,
+        fuel: int | None = None,
+        tasks: Sequence[AnyTask] = (),
+        **given: Unpack[TaskOptions],
     ) -> TaskDecorator:
         """Make a task of a WASI module. The function gives its name and signature; its body is never run.
 
@@ -37,12 +44,13 @@ class DeclaresModules(Declares):
 
         The module reads the arguments from stdin as one JSON object, and writes the result to stdout. `path` is relative to the
         file of the function. `memory` limits the module's memory (256M by default), `fuel` its instructions (no limit by
-        default). Only workers need the module and the extra `relet[wasm]`. Raises DefinitionError.
+        default). Only workers need the module and the extra `relet[wasm]`.
+
+        With a first parameter `flow: Flow` the module is a durable flow, and may use `tasks` as steps, jobs and undos.
+        Raises DefinitionError.
         """
         check_names("app.wasm()", TaskOptions, given)
-        if callable(path):
-            raise DefinitionError('app.wasm needs the path of the module: @app.wasm("words.wasm").')
-        memory_bytes = _checked(given.pop("memory", DEFAULT_MEMORY), fuel)
+        limits = _checked(path, given.pop("memory", DEFAULT_MEMORY), fuel)
 
         def declare(stub: Callable[..., Any]) -> Any:
             if is_async(stub):
@@ -53,29 +61,43 @@ class DeclaresModules(Declares):
                 return body.run(args, kwargs)
 
             task = self._declare(run, name, given)
-            body = _Body(task, Path(inspect.getfile(stub)).absolute().parent / path, memory_bytes, fuel)
+            body = _Body(task, Path(inspect.getfile(stub)).absolute().parent / path, limits, _offered(task, tasks))
             self.around_worker(body.compile_ahead)
             return task
 
         return declare
 
 
-def _checked(memory: int | str, fuel: object) -> int:
+def _checked(path: object, memory: int | str, fuel: int | None) -> tuple[int, int | None]:
+    """Bytes of memory, and fuel."""
+    if callable(path):
+        raise DefinitionError('app.wasm needs the path of the module: @app.wasm("words.wasm").')
     if fuel is not None and (type(fuel) is not int or not 0 < fuel < 2**63):
         raise DefinitionError(f"app.wasm(): fuel={fuel!r}; give a positive integer, such as 10**10.")
     try:
-        return to_bytes(memory, name="memory")
+        return to_bytes(memory, name="memory"), fuel
     except UsageError as error:
         raise DefinitionError(f"app.wasm(): {error}") from None
+
+
+def _offered(task: AnyTask, tasks: Sequence[AnyTask]) -> dict[str, AnyTask]:
+    """By the names of their functions, as steps are named."""
+    if tasks and not task.spec.flow:
+        raise DefinitionError(f"task {task.name!r}: tasks= is for durable modules; add a first parameter `flow: Flow`.")
+    offered = {each.fn.__name__: each for each in tasks if hasattr(each, "fn")}
+    if len(offered) < len(tasks):
+        raise DefinitionError(f"task {task.name!r}: tasks= takes tasks whose functions have different names.")
+    return offered
 
 
 class _Body:
     """Loads wasmtime and the module at the first use: a producer needs neither."""
 
-    def __init__(self, task: AnyTask, path: Path, memory_bytes: int, fuel: int | None) -> None:
+    def __init__(self, task: AnyTask, path: Path, limits: tuple[int, int | None], offered: dict[str, AnyTask]) -> None:
         self._task = task
         self._path = path
-        self._limits = (memory_bytes, fuel)
+        self._limits = limits
+        self._offered = offered
 
     @cached_property
     def _command(self) -> Command:
@@ -84,6 +106,10 @@ class _Body:
         from relet.wasm.command import Command
         from relet.wasm.sandbox import Limits
 
+        if self._task.spec.flow:
+            from relet.app.wasm_flow import DurableCommand
+
+            return DurableCommand(self._path, Limits(*self._limits), self._task.codec, self._offered)
         return Command(self._path, Limits(*self._limits), self._task.codec)
 
     def compile_ahead(self) -> Iterator[None]:

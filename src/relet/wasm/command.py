@@ -44,6 +44,9 @@ class _Log:
 class Command:
     """A module as the body of a task. Safe to share between threads."""
 
+    defect: type[Exception] = Reject
+    """Raised for a trap, and for output that is no result."""
+
     def __init__(self, path: Path, limits: Limits, codec: Codec) -> None:
         self._name = path.name
         self._compiled = Compiled(path)
@@ -61,7 +64,7 @@ class Command:
         try:
             status = self._execute(ctx, streams)
         except Trapped as trap:
-            raise Reject(log.explain(f"{self._name} trapped ({trap})")) from None
+            raise self.defect(log.explain(f"{self._name} trapped ({trap})")) from None
         if status == 0:
             return self._result(streams.stdout)
         if status == BAD_INPUT:
@@ -85,7 +88,9 @@ class Command:
             return self._codec.decode_result(stdout.decode("utf-8-sig").strip() or "null")
         except (PayloadError, UnicodeDecodeError) as error:
             flaw = str(error).removesuffix(STAYS).rstrip(". ")
-            raise Reject(f"{self._name} must write one JSON value to stdout, and logs to stderr. {flaw}.") from None
+            raise self.defect(
+                f"{self._name} must write one JSON value to stdout, and logs to stderr. {flaw}."
+            ) from None
 
     def _snooze(self, stdout: bytearray, log: _Log) -> Exception:
         delay = stdout.decode(errors="replace").strip().strip('"') or DEFAULT_DELAY

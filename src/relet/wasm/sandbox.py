@@ -165,7 +165,12 @@ class Sandbox:
             return linker.instantiate(store, self._module).exports(store)["_start"]
         except wasmtime.WasmtimeError as error:
             limit = f"It may have one memory of {self._limits.memory_bytes:,} bytes; see memory=."
-            advice = TARGETS if "import" in str(error) else limit
+            imports = (
+                "Give its function a first parameter `flow: Flow`."
+                if "unknown import: `relet::" in str(error)
+                else TARGETS
+            )
+            advice = imports if "import" in str(error) else limit
             raise ModuleFailed(f"{self.name} cannot start: {one_line(error)}. {advice}") from None
 
     def _explained(self, error: Exception) -> Exception:

@@ -1,0 +1,188 @@
+"""A module as a flow. It imports one function, `relet.call(request, length, answer, capacity) -> length`, with JSON both ways.
+
+Each request is one verb of `Flow`, run in the flow's own thread. Whatever a verb raises, also in order to wait, ends the module.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+from collections.abc import Mapping
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from relet.app.flow import Flow
+from relet.app.task import AnyTask, Call
+from relet.clock import secret
+from relet.errors import JobCancelled, JobFailed, ModuleFailed, StepFailed
+from relet.job.codec import Codec
+from relet.job.moment import to_at
+from relet.job.payload import encode
+from relet.wasm.command import Command
+from relet.wasm.sandbox import HostFunction, Imports, Limits, Memory, Sandbox, Trapped
+from relet.wasm.wasi import SUCCESS, WASI, Timers
+
+MOST_BYTES = 32 * 2**20
+"""Of a request and of an answer."""
+
+
+class _Request(msgspec.Struct, tag_field="verb", forbid_unknown_fields=True, kw_only=True):
+    key: str = ""
+    catch: bool = False
+    """A failed step or job is answered as an error, and does not end the flow."""
+
+
+class _Call(msgspec.Struct, forbid_unknown_fields=True):
+    task: str
+    args: dict[str, Any] | None = None
+
+
+class _Run(_Request, tag="run"):
+    task: str
+    args: dict[str, Any] | None = None
+    undo: str | None = None
+
+
+class _Step(_Run, tag="step"):
+    name: str | None = None
+    retry: int | None = None
+
+
+class _RunAll(_Request, tag="run_all"):
+    calls: dict[str, _Call]
+
+
+class _Sleep(_Request, tag="sleep"):
+    duration: str | float
+
+
+class _SleepUntil(_Request, tag="sleep_until"):
+    time: datetime
+
+
+class _WaitFor(_Request, tag="wait_for"):
+    event: str
+    timeout: str | float | None = None
+
+
+class _Now(_Request, tag="now"):
+    pass
+
+
+_Verb = _Step | _Run | _RunAll | _Sleep | _SleepUntil | _WaitFor | _Now
+_DECODER = msgspec.json.Decoder(_Verb)
+
+
+class DurableCommand(Command):
+    """A module as the body of a flow. It may use these tasks, and no others."""
+
+    defect = ModuleFailed  # Reject would undo the flow, and a bug between steps must refund nobody
+
+    def __init__(self, path: Path, limits: Limits, codec: Codec, tasks: Mapping[str, AnyTask]) -> None:
+        super().__init__(path, limits, codec)
+        self._tasks = tasks
+
+    def _imports(self, flow: Flow, sandbox: Sandbox, /) -> Imports:
+        verbs = _Verbs(flow, sandbox, self._tasks)
+        return {
+            **Timers(sandbox.aborted, verbs.clock).imports(),
+            (WASI, "random_get"): HostFunction(_Random(flow, sandbox).fill, "i32 i32"),
+            ("relet", "call"): HostFunction(verbs.call),
+        }
+
+
+class _Random:
+    """The same random bytes in each run of a flow: their seed is a step."""
+
+    def __init__(self, flow: Flow, sandbox: Sandbox) -> None:
+        self._flow = flow
+        self._sandbox = sandbox
+        self._seed = b""
+        self._calls = itertools.count()
+
+    def fill(self, memory: Memory, address: int, length: int) -> int:
+        buffer = memory.at(address, length)
+        self._seed = self._seed or self._sandbox.in_caller(self._recorded_seed)
+        buffer[:] = hashlib.shake_256(b"%b:%d" % (self._seed, next(self._calls))).digest(length)
+        return SUCCESS
+
+    def _recorded_seed(self) -> bytes:
+        return self._flow.step(random_seed)["secret"].encode()
+
+
+def random_seed() -> dict[str, str]:
+    """Under this field name, pages and exports hide it."""
+    return {"secret": secret(32)}
+
+
+class _Verbs:
+    def __init__(self, flow: Flow, sandbox: Sandbox, tasks: Mapping[str, AnyTask]) -> None:
+        self._time: datetime = flow.enqueued_at
+        """The module's wall clock. Only `now` moves it, so that each run sees the same."""
+        self._flow = flow
+        self._sandbox = sandbox
+        self._tasks = tasks
+        self._answer = b""
+
+    def clock(self) -> int:
+        return to_at(self._time, name="now")
+
+    def call(self, memory: Memory, request: int, length: int, answer: int, capacity: int) -> int:
+        """An answer that does not fit is kept, and an empty request fetches it."""
+        if length > MOST_BYTES:
+            raise Trapped(f"it made a request of more than {MOST_BYTES:,} bytes")
+        if length:
+            verb = self._parsed(bytes(memory.at(request, length)))
+            self._answer = self._sandbox.in_caller(lambda: self._answered(verb))
+        if len(self._answer) <= capacity:
+            memory.at(answer, len(self._answer))[:] = self._answer
+        return len(self._answer)
+
+    def _parsed(self, request: bytes) -> _Verb:
+        try:
+            return _DECODER.decode(request)
+        except (msgspec.DecodeError, ValueError, RecursionError) as error:
+            raise ModuleFailed(f"{self._sandbox.name} made an invalid request: {error}") from None
+
+    def _answered(self, verb: _Verb) -> bytes:
+        try:
+            answer = {"value": self._done(verb)}
+        except (StepFailed, JobFailed, JobCancelled) as error:
+            if not verb.catch:
+                raise
+            answer = {"error": str(error), "kind": type(error).__name__}
+        return encode(answer, f"the answer to {self._sandbox.name}", max_bytes=MOST_BYTES).encode()
+
+    def _done(self, verb: _Verb) -> Any:
+        flow, key = self._flow, verb.key or None
+        match verb:
+            case _Step():
+                return flow.step(self._call(verb), key=key, undo=self._undo(verb), name=verb.name, retry=verb.retry)
+            case _Run():
+                return flow.run(self._call(verb), key=key, undo=self._undo(verb))
+            case _RunAll():
+                return flow.run_all({name: self._call(call) for name, call in verb.calls.items()}, key=key)
+            case _Sleep(when) | _SleepUntil(when):
+                return flow.sleep(when, key=key)
+            case _WaitFor():
+                return flow.wait_for(verb.event, timeout=verb.timeout, key=key)
+            case _Now():
+                self._time = flow.now(key=key)
+                return self._time
+
+    def _call(self, asked: _Call | _Run) -> Call[Any]:
+        task = self._task(asked.task)
+        args, kwargs = task.codec.decode_args(task.codec.encode_named(asked.args or {}))
+        return task.call(*args, **kwargs)
+
+    def _undo(self, verb: _Run) -> AnyTask | None:
+        return self._task(verb.undo) if verb.undo else None
+
+    def _task(self, name: str) -> AnyTask:
+        if name not in self._tasks:
+            offered = ", ".join(self._tasks) or "none"
+            raise ModuleFailed(f"{self._sandbox.name} asked for the task {name!r}; it may use: {offered}. See tasks=.")
+        return self._tasks[name]

@@ -1,0 +1,137 @@
+"""A module with the verbs of flows."""
+
+import json
+from typing import Any
+
+import pytest
+
+from relet import App, Context, Flow, Reject
+from relet.errors import DefinitionError, JobFailed, ModuleFailed
+from relet.records.shown import shown
+from tests.wasm.wat import module, out, put, status
+
+IMPORTS = """(import "relet" "call" (func $call (param i32 i32 i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "random_get" (func $random (param i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "clock_time_get" (func $clock (param i32 i64 i32) (result i32)))"""
+
+
+def ask(verb: str, **fields: Any) -> str:
+    """Makes a request with no room for the answer, then fetches that and writes it to stdout."""
+    return f"""(drop (call $call {put(json.dumps({"verb": verb, **fields}))} (i32.const 0) (i32.const 0)))
+      (call $write (i32.const 1) (i32.const 4096) (call $call (i32.const 0) (i32.const 0) (i32.const 4096) (i32.const 4096)))"""
+
+
+def answers(*requests: str) -> str:
+    return out("[") + out(",").join(requests) + out("]")
+
+
+PAY = ask("step", task="charge", args={"cents": 5}, undo="refund")
+WHOLE = answers(
+    PAY,
+    ask("sleep", duration="1ms"),
+    ask("sleep_until", time="2020-01-01T00:00:00Z", key="past"),
+    ask("run", task="double", args={"n": 2}),
+    ask("run_all", calls={"a": {"task": "double", "args": {"n": 3}}}),
+    ask("wait_for", event="never", timeout="1ms"),
+)
+VALUES = [{"value": value} for value in (5, None, None, 4, {"a": 6}, None)]
+
+
+def declare(app: App, folder, body: str):
+    ledger: dict[str, int] = {}
+
+    @app.task
+    def charge(ctx: Context, cents: int) -> int:
+        return ledger.setdefault(ctx.idempotency_key, cents)
+
+    @app.task
+    def refund(ctx: Context, cents: int) -> None:
+        ledger[ctx.idempotency_key] = -cents
+
+    @app.task
+    def double(n: int) -> int:
+        if n < 0:
+            raise Reject("negative")
+        return 2 * n
+
+    @app.task(name="private")
+    def private() -> None: ...
+
+    @app.wasm(module(folder, body, IMPORTS), tasks=[charge, refund, double])
+    def durable(flow: Flow) -> Any: ...
+
+    return durable, ledger
+
+
+def test_all_verbs_work_on_a_real_worker(shared_url, tmp_path):
+    with App(shared_url) as app:
+        durable, ledger = declare(app, tmp_path, WHOLE)
+        with app.worker():
+            assert durable.enqueue().result("60s") == VALUES
+    assert [*ledger.values()] == [5]
+
+
+def test_a_kill_at_any_boundary_changes_nothing(app, t, tmp_path):
+    durable, _ = declare(app, tmp_path, WHOLE)
+    t.crash_everywhere(durable)
+
+
+def test_a_new_module_continues_an_old_flow(app, t, tmp_path):
+    durable, ledger = declare(app, tmp_path, answers(PAY, ask("wait_for", event="go")))
+    job = durable.enqueue()
+    t.run_until_idle()
+    module(tmp_path, answers(ask("wait_for", event="go"), PAY, ask("now")), IMPORTS)
+    app.emit("go", {"by": "ann"})
+    t.run_until_idle()
+    assert (job.result(0)[:2], [*ledger.values()]) == ([{"value": {"by": "ann"}}, {"value": 5}], [5])
+
+
+@pytest.mark.parametrize(
+    ("then", "error", "left"),
+    [
+        (status(65), "rejected", 0),
+        (ask("step", task="double", args={"n": -1}), "negative", 0),
+        ("unreachable", "trapped", 5),
+        (ask("step", task="private"), "it may use: charge, refund, double", 5),
+        (ask("step", task="double", args={"n": "x"}), "expected int", 5),
+        (ask("sleep", duratio="1s"), "invalid request.*duratio", 5),
+    ],
+    ids=range(6),
+)
+def test_giving_up_undoes_and_a_bug_does_not(app, t, tmp_path, then, error, left):
+    durable, ledger = declare(app, tmp_path, PAY + then)
+    job = durable.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    with pytest.raises(JobFailed, match=error):
+        job.result(0)
+    assert sum(ledger.values()) == left
+
+
+def test_a_failure_can_be_caught(app, t, tmp_path):
+    job = declare(app, tmp_path, ask("step", task="double", args={"n": -1}, catch=True))[0].enqueue()
+    t.run_until_idle()
+    assert job.result(0)["kind"] == "StepFailed"
+
+
+def test_each_run_sees_the_same_clock_and_random_bytes(app, t, tmp_path):
+    as_letters = """(i64.store (i32.const {0}) (i64.or (i64.const 0x4040404040404040)
+      (i64.and (i64.const 0x0f0f0f0f0f0f0f0f) (i64.load (i32.const {0})))))"""
+    read = "(drop (call $random (i32.const 64) (i32.const 8))) (drop (call $clock (i32.const 0) (i64.const 0) (i32.const 72)))"
+    fail = "(call $write (i32.const 2) (i32.const 64) (i32.const 16))" + status(1)
+    durable, _ = declare(app, tmp_path, read + as_letters.format(64) + as_letters.format(72) + fail)
+    jobs = [durable.enqueue(), durable.enqueue()]
+    assert t.run_until_idle(skip_ahead=True) >= 6
+    first, second = ({attempt.error for attempt in job.attempts} for job in jobs)
+    assert (len(first), len(first | second)) == (1, 2), first
+    found = app.flows.show(jobs[0].id)
+    assert found.steps[0].result["secret"] not in str(shown(found))
+
+
+def test_a_missing_flow_parameter_is_explained(app, tmp_path):
+    def plain() -> None: ...
+
+    task = app.wasm(module(tmp_path, "", IMPORTS))(plain)
+    with pytest.raises(ModuleFailed, match="flow: Flow"):
+        task()
+    with pytest.raises(DefinitionError, match="flow: Flow"):
+        app.wasm("m.wasm", name="other", tasks=[task])(plain)
