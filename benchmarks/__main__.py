@@ -9,6 +9,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from benchmarks.figures import FIGURES, Figure
+from benchmarks.flows import flow_figures
 from benchmarks.gates import gate_figures
 from benchmarks.ground import ground
 from benchmarks.limits import limit_figures
@@ -20,6 +21,7 @@ from benchmarks.web import web_figures
 TABLES = {
     "figures": FIGURES,
     "features": {"limits": limit_figures, "gates": gate_figures, "shares": share_figures},
+    "flows": {"flows": flow_figures},
     "web": {"web": web_figures},
     "up": {"up": up_figures},
 }

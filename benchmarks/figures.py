@@ -18,6 +18,7 @@ import psutil
 from benchmarks import raw
 from benchmarks.ground import Ground, producer, wait_for
 from benchmarks.tasks import hold, noop, stamp
+from relet.app.task import AnyTask
 from relet.job.job import NewJob
 from relet.job.state import State
 from relet.store.port.records import Notes, Want
@@ -128,9 +129,17 @@ def drained(ground: Ground, name: str, found: Drain, engine: raw.Drained) -> Fig
 
 def drain(ground: Ground, total: int, workers: int, slots: int = 1000, turn_size: int = 500) -> Drain:
     """A backlog, drained by worker processes."""
-    url = ground.fresh()
+    return drain_jobs(ground, ground.fresh(), raw.jobs(total), workers, slots, turn_size)
+
+
+def drain_jobs(
+    ground: Ground, url: str, jobs: Sequence[NewJob], workers: int = 1, slots: int = 1000, turn_size: int = 500
+) -> Drain:
+    """The same with these jobs, in this store."""
+    total = len(jobs)
+    ground.forget_runs()
     with ground.opened(url) as store:
-        store.enqueue(raw.jobs(total))
+        store.enqueue(jobs)
         server = ground.server_cpu()
         started = [ground.worker(url, slots=slots, turn_size=turn_size) for _ in range(workers)]
         wait_for(lambda: ground.runs()[0] > 0, 30, 0.001)
@@ -250,13 +259,13 @@ def recovery_figures(ground: Ground, scale: int) -> Iterator[Figure]:
     yield Figure(ground.engine, name, far, "s", far / lease, "the lease", note="as from another host")
 
 
-def killed(ground: Ground, name: str, **of_victim: object) -> float:
+def killed(ground: Ground, name: str, task: AnyTask = hold, **of_victim: object) -> float:
     """Seconds until the job of a killed worker ran again."""
     url, seen = ground.fresh(), Path(ground.home / name)
     producer(url).open()
     lease = {"lease": of_victim["lease"]} if "lease" in of_victim else {}
     victim = ground.worker(url, **of_victim)
-    hold.enqueue(str(seen))
+    task.enqueue(str(seen))
     wait_for(seen.exists, 30)
     other = ground.worker(url, **lease)
     time.sleep(1.5 + random.random())  # at any point between two of its looks at the neighbours

@@ -40,8 +40,7 @@ class Ground:
     def fresh(self) -> str:
         """The URL of a new, empty store."""
         self.made += 1
-        for slot in self.home.glob("*.slot"):
-            slot.unlink()
+        self.forget_runs()
         (self.home / "latencies").unlink(missing_ok=True)
         if self.server is None:
             url = f"sqlite:///{self.home / f'bench{self.made}.db'}"
@@ -84,6 +83,11 @@ class Ground:
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
+
+    def forget_runs(self) -> None:
+        """Count from zero."""
+        for slot in self.home.glob("*.slot"):
+            slot.unlink()
 
     def runs(self) -> tuple[int, float, float]:
         """Runs so far, the first one's time, the last one's."""

@@ -61,6 +61,17 @@ SHOWN = {
         Line("turn of 100, 100 tenants", "`fair_by`, 100 tenants, 100 jobs at a time", as_ratio=True),
         Line("enqueue of 1,000, 100 tenants", "`enqueue_many` of 1,000 jobs of 100 tenants", as_ratio=True),
     ),
+    "flows": (
+        Line("steps, one worker process", "steps run by one worker process"),
+        Line("worker's CPU a step", "the worker's processor time for a step"),
+        Line("worker's CPU a step", "the same, of that for a plain job", as_ratio=True),
+        Line(
+            "drain beside 1,000,000 sleeping flows",
+            "plain jobs run beside 1,000,000 sleeping flows, of those beside none",
+            as_ratio=True,
+        ),
+        Line("step of a killed process runs again", "from `kill -9` to the next run of its step, worst of 10"),
+    ),
     "web": (
         Line("a page over 2,000,000 jobs, p95 of all", "a page over 2,000,000 jobs, p95"),
         Line(

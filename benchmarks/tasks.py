@@ -9,7 +9,7 @@ import threading
 import time
 from pathlib import Path
 
-from relet import App
+from relet import App, AsyncFlow, Flow
 
 SLOT = struct.Struct("<Qdd")
 """Of each process: runs, time of the first, time of the last (CLOCK_MONOTONIC, one clock for all processes)."""
@@ -67,3 +67,30 @@ def hold(path: str) -> None:
         file.write(f"{time.monotonic()}\n")
     if not again:
         time.sleep(600)
+
+
+@app.task
+async def step(n: int) -> int:
+    """An empty step."""
+    return n
+
+
+@app.task
+async def steps(flow: AsyncFlow, count: int) -> None:
+    """So many steps, one after the other."""
+    mark()
+    for n in range(count):
+        await flow.step(step.call(n), key=str(n))
+
+
+@app.task
+async def sleeper(flow: AsyncFlow, days: int) -> None:
+    """Sleeps."""
+    mark()
+    await flow.sleep(f"{days}d")
+
+
+@app.task(queue="hold")
+def hold_in_flow(flow: Flow, path: str) -> None:
+    """`hold` as a step."""
+    flow.step(lambda: hold(path), name="hold")

@@ -92,7 +92,7 @@ def _attempt(made: Environment, runtime: Runtime, install: Callable[[Environment
 
 def _install_python(made: Environment) -> None:
     """The virtual environment of the Python peers."""
-    _requirements(made, "requirements.txt")
+    install_requirements(made, "requirements.txt")
 
 
 def _install_node(made: Environment) -> None:
@@ -116,7 +116,7 @@ def _find_node(made: Environment) -> tuple[Path, list[str]]:
     if on_path and npm and _node_version(Path(on_path)) >= NODE:
         return Path(on_path), [npm]
     try:
-        _requirements(made, "requirements-node.txt")
+        install_requirements(made, "requirements-node.txt")
     except NotInstalled as reason:
         needs = ".".join(map(str, NODE))
         raise NotInstalled(
@@ -132,7 +132,7 @@ def _node_version(node: Path | None) -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", said)[:3]))
 
 
-def _requirements(made: Environment, name: str) -> None:
+def install_requirements(made: Environment, name: str) -> None:
     """Install a requirements file, unless the same one is installed."""
     wanted, mark = (HERE / name).read_text(), made.cache / "python" / f".installed-{name}"
     if _is(mark, wanted) and made.python.exists():

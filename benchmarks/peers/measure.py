@@ -56,20 +56,20 @@ class Bench:
     note: Callable[[str], None]
     found: dict[str, Findings] = field(default_factory=lambda: defaultdict[str, Findings](Findings))
 
-    def round(self) -> None:
-        """Every figure but recovery once, the sides taking turns."""
-        for name, part in PARTS.items():
+    def round(self, parts: dict[str, Callable[[Bench, Stage, Findings], None]] | None = None) -> None:
+        """These figures, or all but recovery, once, the sides taking turns."""
+        for name, part in (parts or PARTS).items():
             for side in self.sides:
                 with self._troubles(side, name), self._stage(side) as place:
                     part(self, place, self.found[side.name])
 
-    def recovery(self) -> None:
+    def recovery(self, seconds: float = RECOVERY_SECONDS) -> None:
         """Kill a worker of every side and see who runs its job again. All at once: it is mostly waiting."""
         with ExitStack() as opened:
             doomed = list(self._doomed(opened))
             time.sleep(2)
             killed = [(place, _killed(victim)) for place, victim in doomed]
-            wait_for(lambda: all(len(place.held()) > 1 for place, _ in killed), RECOVERY_SECONDS, 0.05)
+            wait_for(lambda: all(len(place.held()) > 1 for place, _ in killed), seconds, 0.05)
             for place, at in killed:
                 findings, again = self.found[place.side.name], place.held()[1:2]
                 findings.recovery_tried = True

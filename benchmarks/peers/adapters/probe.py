@@ -32,6 +32,8 @@ from pathlib import Path
 
 BATCH = 1000
 WARM = 20
+STEPS = 10
+"""Of each measured flow."""
 SLOT = struct.Struct("<Qdd")
 """Of each process: runs, time of the first, time of the last, all by one clock (CLOCK_MONOTONIC)."""
 

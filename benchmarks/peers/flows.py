@@ -1,0 +1,112 @@
+"""Durable flows beside DBOS and Absurd, on one PostgreSQL server: `python -m benchmarks.peers.flows`.
+
+The procedure is that for job queues, with a flow of empty steps in the place of a job.
+"""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import statistics
+import sys
+import tempfile
+from functools import partial
+from pathlib import Path
+
+from benchmarks.peers.adapters.probe import STEPS
+from benchmarks.peers.environment import CACHE, Environment, install_requirements
+from benchmarks.peers.measure import Bench, drain_1
+from benchmarks.peers.report import conditions
+from benchmarks.peers.sides import Side
+from tests.support.pages import FIGURES, between_marks
+from tests.support.postgres import PostgresServer
+
+SIDES = (
+    Side(
+        "relet-flows",
+        "Relet",
+        "relet",
+        "postgresql",
+        "with_relet_flows",
+        "select "
+        + " or ".join(f"exists (select from relet.{each})" for each in ("ready", "running", "scheduled", "dead")),
+        "async, `slots=1000`, `turn_size=500`",
+        ("relet",),
+    ),
+    Side(
+        "absurd",
+        "Absurd",
+        "python",
+        "postgresql",
+        "with_absurd",
+        "select exists (select from absurd.t_default where state <> 'completed')",
+        "async, 4 connections with `concurrency=25` each, default `claim_timeout`",
+        ("absurd-sdk",),
+    ),
+    Side(
+        "dbos",
+        "DBOS",
+        "python",
+        "postgresql",
+        "with_dbos",
+        "select exists (select from dbos.workflow_status where status <> 'SUCCESS')",
+        "threads, `worker_concurrency=16`, `polling_interval_sec=0.05`, an `executor_id` for each process, no Conductor",
+        ("dbos",),
+    ),
+)
+
+
+def main() -> int:
+    """Install, measure, and print."""
+    args = _parsed()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # workers and server are ended on the way out
+    note = partial(print, "#", file=sys.stderr, flush=True)
+    environment = Environment(CACHE / "flows")
+    note(f"installing into {environment.cache} what is not there yet")
+    install_requirements(environment, "requirements-flows.txt")
+    with tempfile.TemporaryDirectory(prefix="relet-peers-") as home, PostgresServer.launch() as server:
+        said = "; ".join(f"{name} {value}" for name, value in conditions(server, environment).items())
+        bench = Bench(list(SIDES), environment, server, Path(home), args.seconds, note)
+        for side in SIDES:
+            bench.found[side.name].pace["drain 1"] = 1  # begin with the fewest flows
+        for number in range(args.rounds + 1):
+            note(f"round {number} of {args.rounds}" if number else "warming up")
+            bench.round({"drain 1": drain_1})
+        note(f"killing workers, and watching for {args.patience:g} s who continues their flows")
+        bench.recovery(args.patience)
+    if any(found.troubles for found in bench.found.values()):
+        return 1
+    text = f"Measured by `make bench-flow-peers`: {said}.\n\n{_table(bench, args.patience)}"
+    print(text)
+    if args.write:
+        between_marks(FIGURES, text, "flow-peers")
+    return 0
+
+
+def _parsed() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.peers.flows", description=__doc__)
+    parser.add_argument("--seconds", type=float, default=4, help="about how long each measurement lasts (4)")
+    parser.add_argument("--rounds", type=int, default=3, help="repetitions after the warm-up (3)")
+    parser.add_argument("--patience", type=float, default=150, help="seconds to wait for a killed flow (150)")
+    parser.add_argument("--write", action="store_true", help="put the table into docs/reference/figures.md")
+    return parser.parse_args()
+
+
+def _table(bench: Bench, patience: float) -> str:
+    lines = [
+        "| | steps/s, median (range) | from `kill -9` to the step on another worker | configuration |",
+        "|---|---|---|---|",
+    ]
+    for side in bench.sides:
+        found = bench.found[side.name]
+        samples = found.samples["drain 1"]
+        rates = [flows * STEPS for flows in samples[1:] or samples]
+        rate = f"{statistics.median(rates):,.0f} ({min(rates):,.0f} to {max(rates):,.0f})"
+        again = f"not within {patience:g} s" if found.recovery is None else f"{found.recovery:.1f} s"
+        version = bench.environment.version(side, side.packages[0])
+        lines.append(f"| {side.title} {version} | {rate} | {again} | {side.configuration} |")
+    return "\n".join(lines)
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())
