@@ -6,10 +6,12 @@
 #   make charts   charts drawn over HTTP, a worker killed in the middle, and a proof (about 15 s)   ARGS as above
 #   make agency   leads get a site, a mail and a delivery, a worker is killed, and a proof (about 20 s)   ARGS="--stay" to look around
 #   make cluster  an order workflow on three nodes, two kills, and a proof (needs etcd; about a minute)   ARGS="--stay"
+#   make flow-order, flow-approval, flow-documents, flow-agent   four durable flows (seconds each)   ARGS="--url postgresql://…"
 #   make test     the whole test suite           TEST_JOBS=0 for one process, ARGS="-k lease" to choose
 #   make check    lint, format, types, layers, size limits
 #   make bench    figures of this machine        ARGS is handed on
 #   make bench-peers   the same work by other job queues, side by side (12 min)   ARGS is handed on
+#   make bench-flow-peers   the same flows by DBOS and Absurd (5 min)   ARGS is handed on
 #   make soak     real processes under faults    ARGS is handed on
 
 SHELL     := /bin/bash
@@ -50,6 +52,10 @@ agency: $(COMPLETE)
 cluster: $(COMPLETE)
 	$(BIN)/python -m examples.cluster $(ARGS)
 
+.PHONY: flow-order flow-approval flow-documents flow-agent bench-flow-peers
+flow-order flow-approval flow-documents flow-agent: $(COMPLETE)
+	$(BIN)/python -m examples.flows $(@:flow-%=%) $(ARGS)
+
 test: $(COMPLETE)
 	$(BIN)/python -m pytest -n $(TEST_JOBS) --dist worksteal $(ARGS)
 
@@ -65,6 +71,9 @@ bench: $(COMPLETE)
 
 bench-peers: $(COMPLETE)
 	$(BIN)/python -m benchmarks.peers $(ARGS)
+
+bench-flow-peers: $(COMPLETE)
+	$(BIN)/python -m benchmarks.peers.flows $(ARGS)
 
 soak: $(COMPLETE)
 	$(BIN)/python -m tests.soak $(ARGS)

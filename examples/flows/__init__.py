@@ -1,0 +1,1 @@
+"""Four durable flows to copy. Each file is a whole app."""

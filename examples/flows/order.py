@@ -1,0 +1,69 @@
+"""An order: reserve, pay, ship. If shipping fails, the payment is refunded and the stock released."""
+
+from dataclasses import dataclass
+
+from examples.database import run
+from examples.flows import gateway
+from relet import App, Context, Flow, Reject
+
+app = App()
+
+
+@dataclass
+class Order:
+    number: int
+    item: str
+    cents: int
+    country: str
+
+
+@app.task(name="order.fulfil")
+def fulfil(flow: Flow, order: Order) -> str:
+    """Returns the tracking number. Each undo gets what its step returned; they run newest first."""
+    flow.step(reserve.call(order.item), undo=release)
+    flow.step(pay.call(order.cents), undo=refund, retry=10)
+    return flow.step(ship.call(order), retry=20)  # a short outage of the carrier must not undo the order
+
+
+@app.task(name="order.reserve")
+def reserve(ctx: Context, item: str) -> str:
+    """In the store's own database: the update commits with the step's record, exactly once."""
+    with ctx.transaction() as db:
+        if not run(db, "update stock set units = units - 1 where item = :item and units > 0 returning 1", item=item):
+            raise Reject(f"{item} is sold out")
+    return item
+
+
+@app.task(name="order.release")
+def release(ctx: Context, item: str) -> None:
+    with ctx.transaction() as db:
+        run(db, "update stock set units = units + 1 where item = :item", item=item)
+
+
+@app.task(name="order.pay")
+def pay(ctx: Context, cents: int) -> str:
+    """Elsewhere: a crash may repeat the call, and the idempotency key makes that harmless."""
+    return gateway.charge(cents, idempotency_key=ctx.idempotency_key)
+
+
+@app.task(name="order.refund")
+def refund(payment: str) -> None:
+    gateway.refund(payment)
+
+
+@app.task(name="order.ship")
+def ship(order: Order) -> str:
+    if order.country == "AQ":
+        raise Reject("no carrier delivers to AQ")
+    return f"{order.country}-{order.number:06}"
+
+
+def set_stock(item: str, units: int) -> None:
+    with app.transaction() as db:
+        run(db, "create table if not exists stock (item text primary key, units integer not null)")
+        run(db, "insert into stock values (:item, :n) on conflict (item) do update set units = :n", item=item, n=units)
+
+
+def in_stock(item: str) -> int:
+    with app.transaction() as db:
+        return run(db, "select units from stock where item = :item", item=item)[0][0]
