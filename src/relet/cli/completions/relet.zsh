@@ -17,6 +17,7 @@ _shtab_relet_commands() {
     demo:'Kill a worker while it works, and prove that nothing was lost.'
     doctor:'Check the store, the host and the jobs, and say what to do.'
     enqueue:'Enqueue one job.'
+    flows:'List and watch durable flows, emit their events, check them before a deploy.'
     health:'Which queues and workers are healthy, and why not; exit status 6 if not all are.'
     import:'Translate the schedules of a Celery app.'
     init:'Write a starter app and relet.toml here; overwrites nothing.'
@@ -132,9 +133,21 @@ _shtab_relet_dead_commands() {
     rm:'Remove them and their jobs, for good.'
     show:'One dead letter with its stack.'
     stats:'How many there are in each queue.'
+    undo:'Give up a dead flow, and undo its steps.'
     unmute:'Let later ones wait for somebody again.'
   )
   _describe 'relet dead commands' _commands
+}
+
+_shtab_relet_flows_commands() {
+  local _commands=(
+    check:'Whether unfinished flows can continue with this code; exit status 6 if not.'
+    emit:'Emit an event to the flows that wait for it.'
+    list:'List flows that are under way or dead, with what each waits for.'
+    ls:'List flows that are under way or dead, with what each waits for.'
+    watch:'Follow the steps of a flow until it has ended.'
+  )
+  _describe 'relet flows commands' _commands
 }
 
 _shtab_relet_import_commands() {
@@ -1175,6 +1188,20 @@ _shtab_relet_dead_stats_options=(
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_dead_stats_defaults_added=0
 
+_shtab_relet_dead_undo_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":job id, or its first digits:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_dead_undo_defaults_added=0
+
 _shtab_relet_dead_unmute_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
@@ -1251,6 +1278,93 @@ _shtab_relet_enqueue_options=(
 
 # guard to ensure default positional specs are added only once per session
 _shtab_relet_enqueue_defaults_added=0
+
+_shtab_relet_flows_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_flows_defaults_added=0
+
+_shtab_relet_flows_check_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--task[only flows of this task]:task:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_flows_check_defaults_added=0
+
+_shtab_relet_flows_emit_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":its name:"
+  ":JSON, or - to read it from stdin (true):"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_flows_emit_defaults_added=0
+
+_shtab_relet_flows_list_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--task[only flows of this task, by its whole name]:task:"
+  "--waiting-for[only flows that wait for this event\; \* stands for any text]:EVENT:"
+  "--all[also those that succeeded or were cancelled]"
+  "--limit[at most N flows (50)]:N:"
+  "--before[only flows older than this one\: the next page]:ID:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_flows_list_defaults_added=0
+
+_shtab_relet_flows_ls_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--task[only flows of this task, by its whole name]:task:"
+  "--waiting-for[only flows that wait for this event\; \* stands for any text]:EVENT:"
+  "--all[also those that succeeded or were cancelled]"
+  "--limit[at most N flows (50)]:N:"
+  "--before[only flows older than this one\: the next page]:ID:"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_flows_ls_defaults_added=0
+
+_shtab_relet_flows_watch_options=(
+  "(- : *)"{-h,--help}"[show this help message and exit]"
+  "--once[draw the timeline once, and end]"
+  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
+  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
+  "--json[one JSON object]"
+  "--jsonl[one JSON object a line]"
+  "--quiet[say nothing but data and errors]"
+  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  ":job id, or its first digits:"
+)
+
+# guard to ensure default positional specs are added only once per session
+_shtab_relet_flows_watch_defaults_added=0
 
 _shtab_relet_health_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
@@ -3344,6 +3458,7 @@ _shtab_relet() {
         demo) _arguments -C -s $_shtab_relet_demo_options ;;
         doctor) _arguments -C -s $_shtab_relet_doctor_options ;;
         enqueue) _arguments -C -s $_shtab_relet_enqueue_options ;;
+        flows) _shtab_relet_flows ;;
         health) _arguments -C -s $_shtab_relet_health_options ;;
         import) _shtab_relet_import ;;
         init) _arguments -C -s $_shtab_relet_init_options ;;
@@ -3571,7 +3686,35 @@ _shtab_relet_dead() {
         rm) _arguments -C -s $_shtab_relet_dead_rm_options ;;
         show) _arguments -C -s $_shtab_relet_dead_show_options ;;
         stats) _arguments -C -s $_shtab_relet_dead_stats_options ;;
+        undo) _arguments -C -s $_shtab_relet_dead_undo_options ;;
         unmute) _arguments -C -s $_shtab_relet_dead_unmute_options ;;
+      esac
+  esac
+}
+
+_shtab_relet_flows() {
+  local context state line curcontext="$curcontext" one_or_more='(*)' remainder='(-)*:' default='*::: :->flows'
+
+  # Add default positional/remainder specs only if none exist, and only once per session
+  if (( ! _shtab_relet_flows_defaults_added )); then
+    if (( ${_shtab_relet_flows_options[(I)${(q)one_or_more}*]} +          ${_shtab_relet_flows_options[(I)${(q)remainder}*]} +          ${_shtab_relet_flows_options[(I)${(q)default}]} == 0 )); then
+      _shtab_relet_flows_options+=(': :_shtab_relet_flows_commands' '*::: :->flows')
+    fi
+    _shtab_relet_flows_defaults_added=1
+  fi
+  _arguments -C -s $_shtab_relet_flows_options
+
+  case $state in
+    flows)
+      words=($line[1] "${words[@]}")
+      (( CURRENT += 1 ))
+      curcontext="${curcontext%:*:*}:_shtab_relet_flows-$line[1]:"
+      case $line[1] in
+        check) _arguments -C -s $_shtab_relet_flows_check_options ;;
+        emit) _arguments -C -s $_shtab_relet_flows_emit_options ;;
+        list) _arguments -C -s $_shtab_relet_flows_list_options ;;
+        ls) _arguments -C -s $_shtab_relet_flows_ls_options ;;
+        watch) _arguments -C -s $_shtab_relet_flows_watch_options ;;
       esac
   esac
 }
