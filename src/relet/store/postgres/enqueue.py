@@ -148,6 +148,22 @@ def bulk_shared(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], *, repeatab
                 raise turned_away(closed[0])
 
 
+def bulk_ordered(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], *, repeatable: bool) -> None:
+    """As `bulk`, for jobs that are due at once, and wait for nothing but their turn in a line."""
+    statement = _statement(schema, "part_ordered", repeatable)
+    if closed := write(tx, statement, _values(statement, jobs, _lined), _chunks(jobs)):
+        raise turned_away(closed[0])
+
+
+def _lined(jobs: Sequence[NewJob]) -> dict[str, object]:
+    by_id = sorted((job.id, nth) for nth, job in enumerate(jobs))
+    return {
+        "keys": msgspec.json.encode([job.options.order for job in jobs]).decode(),
+        "sorted_ids": ids([job_id for job_id, _ in by_id]),
+        "nth_integers": integers([nth for _, nth in by_id]),
+    }
+
+
 def _timed(job: NewJob) -> bool:
     return job.delay_us > 0 or job.run_at is not None
 

@@ -23,7 +23,16 @@ from relet.store.port.store import Bell, Effects, Known, Transaction
 from relet.store.postgres.arrays import integers, texts
 from relet.store.postgres.bell import Doze, PostgresBell
 from relet.store.postgres.effects import PostgresEffects
-from relet.store.postgres.enqueue import CHUNK, SharedQueue, TakenForMore, bulk, bulk_shared, flagged, with_shares
+from relet.store.postgres.enqueue import (
+    CHUNK,
+    SharedQueue,
+    TakenForMore,
+    bulk,
+    bulk_ordered,
+    bulk_shared,
+    flagged,
+    with_shares,
+)
 from relet.store.postgres.failures import AlreadyThere
 from relet.store.postgres.insights import PostgresInsights
 from relet.store.postgres.lease import look, look_for_all
@@ -32,7 +41,7 @@ from relet.store.postgres.tidy import make_room, prune_rows, retire, sweep
 from relet.store.postgres.turn import Fused, fused, plain, settle_special
 from relet.store.relational.store import RelationalStore
 
-_FAIR = int(Flag.FAIR)
+_FAIR, _ORDERED = int(Flag.FAIR), int(Flag.ORDERED)
 
 
 class PostgresStore(RelationalStore):
@@ -246,8 +255,8 @@ def _way(jobs: Sequence[NewJob]) -> Callable[..., None] | None:
     if any(job.after for job in jobs):
         return None
     kinds = {int(job.flags) for job in jobs}
-    if kinds == {_FAIR} and not any(job.delay_us > 0 or job.run_at is not None for job in jobs):
-        return bulk_shared
+    if kinds in ({_FAIR}, {_ORDERED}) and not any(job.delay_us > 0 or job.run_at is not None for job in jobs):
+        return bulk_shared if _FAIR in kinds else bulk_ordered
     return bulk if kinds <= {0} else None
 
 

@@ -164,7 +164,8 @@ create table relet.order_arrival (
 ) with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000);
 
 -- Jobs get their places while their transaction commits. It touches only its own rows, so it waits for nobody at any isolation level.
-create sequence relet.order_seq as bigint increment 1000;
+-- One step of the sequence has room for the jobs of one statement.
+create sequence relet.order_seq as bigint increment 10000;
 create function relet.order_places() returns trigger language plpgsql
     set enable_seqscan = off set enable_hashjoin = off set enable_mergejoin = off set enable_material = off set jit = off as $$
 declare

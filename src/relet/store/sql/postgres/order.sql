@@ -49,3 +49,15 @@ insert into relet.order_arrival (size, keys)
 select count(*), json_agg(g.key)::text
 from gone g cross join lateral (select 1 from relet.waiting w where w.order_key = g.key limit 1) w
 having count(*) > 0;
+
+-- name: part_ordered
+-- Jobs that wait for nothing but their turn, in an enqueue that commits by itself: they get their places at once, which saves the
+-- trigger's second write of each row. `nth_integers` are their places in the call, in the order of their ids.
+, said as materialized (select nextval('relet.order_seq') as first, :keys::jsonb as keys),
+now as (
+    insert into relet.waiting (job_id, queue, rank, task, needs, flags, epoch, attempt, crashes, suspicions, releases,
+                               edges, told, since, order_key, order_place)
+    select f.id, f.queue, f.rank, f.task, f.needs, :flags, 0, 0, 0, 0, 0, 1, 2, f.created_at, s.keys ->> i.n, s.first + 1 + i.n
+    from said s cross join fresh f cross join lateral (select (:nth_integers)[width_bucket(f.id, :sorted_ids)]::integer as n) i),
+arrived as (
+    insert into relet.order_arrival (size, keys) select cardinality(:new_ids), :keys where not exists (select 1 from closed))
