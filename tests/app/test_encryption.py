@@ -142,7 +142,7 @@ def test_without_the_key_no_ciphertext_is_taken_for_a_value(app: App):
     with App(app.url) as keyless, app.worker():
         keyless.schedules["daily"].trigger()
         until(lambda: [one.result for one in app.jobs.list()] == [f"hello {WORD}"] * 2, 60)
-        assert all(one.needs for one in app.jobs.list())
+        assert all(one.encrypted_with for one in app.jobs.list())
         for read in (keyless.job(job.id).result, lambda: keyless.jobs.again(job.id)):
             with pytest.raises(PayloadError, match="is not among RELET_KEYS"):
                 read()

@@ -11,6 +11,7 @@ from uuid import UUID
 from msgspec import field
 
 from relet.clock import SECOND
+from relet.job.envelope import NEED
 from relet.job.moment import from_at, from_at_or_none
 from relet.job.state import State
 from relet.job.steps import FOREVER_US
@@ -61,11 +62,13 @@ class JobInfo(Record, frozen=True):
     """What it returned, in JSON's own types. `Job.result()` has it in those of the task."""
     order: str | None = None
     """Its order key."""
+    encrypted_with: str | None = None
+    """The fingerprint of the key with which its arguments are stored."""
 
     @classmethod
     def of(cls, row: JobRow) -> JobInfo:
         """The record of a row."""
-        options = data_of(row.options)
+        options, needs = data_of(row.options), words_of(row.needs)
         return cls(
             id=UUID(bytes=row.id),
             task=row.task,
@@ -87,7 +90,8 @@ class JobInfo(Record, frozen=True):
             message=row.message,
             error=row.error,
             cancel_asked=row.cancel_asked,
-            needs=words_of(row.needs),
+            needs=[need for need in needs if not need.startswith(NEED)],
+            encrypted_with=next((need.removeprefix(NEED) for need in needs if need.startswith(NEED)), None),
             suspicions=row.suspicions,
             result=value_of(row.result),
             order=options.get("order"),

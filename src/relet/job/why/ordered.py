@@ -30,6 +30,11 @@ def behind_head(place: OrderPlace) -> str:
     if place.head is None:
         return f"{line}, which any live worker starts within a second. See whether there is one: relet workers ls"
     head, task, state = place.head
+    if state in (State.SUCCEEDED, State.CANCELLED):
+        return (
+            f"{line}, whose head {head} has ended. A live worker of this version lets the line go on at its next sweep. "
+            f"Do it now: relet lines release {key} --head {head}"
+        )
     more = f", and {_count(place.others)} more" if place.others else ""
     behind = f"{line} behind job {head} ({one_line(task)}), which is {state}{more}"
     if state is State.DEAD:

@@ -96,6 +96,7 @@ TABLES = (
         "audit",
         "id",
         Column("asked", "audit_begin"),
+        Column("reason", "audit_begin"),
         Column("was", "audit_end"),
         Column("became", "audit_end"),
         Column("outcome", "audit_end", plain="done"),
