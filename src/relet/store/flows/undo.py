@@ -8,6 +8,8 @@ from relet.errors import Refused
 from relet.job.ids import id_text
 from relet.job.job import Flag
 from relet.job.state import State
+from relet.store.engine.arguments import set_arguments
+from relet.store.engine.drive import drive
 from relet.store.engine.link import Tx
 from relet.store.flows.reading import flows_among
 from relet.store.port.flows import FlowRow
@@ -20,6 +22,8 @@ def enqueue_undo(tx: Tx, undo_ids: Mapping[bytes, bytes]) -> None:
     if rows:
         for name in ("undo_job", "undo_flow", "undo_waiting", "undo_edge", "flow_flag"):
             tx.many(name, rows)
+        if tx.cipher is not None:  # so that it needs the key of its steps
+            drive(tx, set_arguments({undo: tx.cipher.keys.encrypt("{}") for _, undo in named}))
 
 
 def give_up(tx: Tx, job_ids: Iterable[bytes]) -> None:

@@ -21,6 +21,7 @@ from relet.job.textsafe import storable
 from relet.store.dependencies import lines
 from relet.store.dependencies.consequences import DELETED, Moved, consequences, tell_children
 from relet.store.dependencies.tie import tell_whole_crowds
+from relet.store.engine.arguments import set_arguments
 from relet.store.engine.contention import repeated
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Params, Tx
@@ -28,7 +29,6 @@ from relet.store.engine.options import lifted, options_of
 from relet.store.engine.script import Steps
 from relet.store.flows.reading import flows_among
 from relet.store.flows.undo import refuse_delete, refuse_retry, reopen
-from relet.store.jobs.arguments import set_arguments
 from relet.store.jobs.tidy import erase
 from relet.store.port.page import ANY_TEXT, ANY_TIME, LAST_ID, contains, page_size
 from relet.store.port.rows import DeadFilter, DeadRow

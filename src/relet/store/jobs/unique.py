@@ -20,10 +20,10 @@ from relet.job.state import State
 from relet.job.taken import AHEAD, CALL, LAST_CALL, KeyHolder, Way, flags_of, merged, over, put_off, way_of
 from relet.store.dependencies.consequences import Moved, consequences, leave_uncounted
 from relet.store.dependencies.next_runs import edge, next_key
+from relet.store.engine.arguments import set_arguments
 from relet.store.engine.link import Row
 from relet.store.engine.options import options_of
 from relet.store.engine.script import Step, Steps
-from relet.store.jobs.arguments import set_arguments
 from relet.store.jobs.fresh import edge_rows, waiting_row
 from relet.store.jobs.reorder import CANCELLED, due_then
 from relet.store.port.records import Enqueued

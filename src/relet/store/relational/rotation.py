@@ -12,11 +12,11 @@ import msgspec
 
 from relet.errors import UsageError
 from relet.job.envelope import key_of
+from relet.store.engine.arguments import set_arguments
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Tx
 from relet.store.engine.options import options_of
 from relet.store.engine.secret_columns import JOB, TABLES, Column, Table
-from relet.store.jobs.arguments import set_arguments
 from relet.store.port.encryption import Scanned
 
 if TYPE_CHECKING:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from relet.app.task import AnyTask, Call
 from relet.errors import NotFound, PayloadError
+from relet.job.envelope import readable
 from relet.job.ids import id_text
 from relet.job.outcome import Reject
 from relet.job.steps import StepKind, StepRow, StepState
@@ -94,7 +95,7 @@ class Undo:
         """What the step or job has returned, as JSON; None: it has had no effect."""
         ended = await self._end_of_job(row) if row.child_id is not None else row
         if ended.state is StepState.DONE:
-            return ended.value or "null"
+            return readable(ended.value or "null", f"The result of step {row.label}")
         if not (ended.doubt or ended.under_way) or (task := self._task(row.task)).spec.flow:
             return None
         # Nobody knows whether it has happened. With the same key it has, once, when this succeeds.
