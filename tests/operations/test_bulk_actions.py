@@ -15,6 +15,13 @@ from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop, states
 
 
+@pytest.fixture(autouse=True)
+def to_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whoever starts an action finishes it, however busy the machine is."""
+    monkeypatch.setattr(bulk_actions, "AT_ONCE_US", 10**9)
+    monkeypatch.setattr(bulk_actions, "COUNTING_US", 10**9)
+
+
 @pytest.fixture
 def app(shared_url: str) -> Iterator[App]:
     with make_shop(shared_url) as app:
@@ -26,6 +33,7 @@ def by_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever starts an action does nothing of it, and each step takes two jobs."""
     monkeypatch.setattr(bulk_actions, "AT_ONCE_US", 0)
     monkeypatch.setattr(bulk_steps, "AT_ONCE", 2)
+    monkeypatch.setattr(bulk_steps, "PAGES", 1)
     monkeypatch.setattr(matching, "PAGE", 2)
 
 

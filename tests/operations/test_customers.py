@@ -10,9 +10,17 @@ from relet import App
 from relet.clock import HOUR, SECOND, ManualClock
 from relet.errors import NotFound, UsageError
 from relet.maintain.operating import TrackCauses
+from relet.operations import bulk_actions
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop, states
 from tests.support.waiting import until
+
+
+@pytest.fixture(autouse=True)
+def to_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whoever starts an action finishes it, however busy the machine is."""
+    monkeypatch.setattr(bulk_actions, "AT_ONCE_US", 10**9)
+    monkeypatch.setattr(bulk_actions, "COUNTING_US", 10**9)
 
 
 @pytest.fixture

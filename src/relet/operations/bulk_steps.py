@@ -26,6 +26,8 @@ from relet.store.port.store import Store
 LEASE_US = 30 * SECOND
 AT_ONCE = 100
 """Jobs that one step changes."""
+PAGES = 10
+"""Pages of jobs that one step looks through at most."""
 
 
 class Position(msgspec.Struct, frozen=True):
@@ -84,10 +86,7 @@ def step(store: Store, action_id: bytes, ids: Ids) -> bool:
     request = request_of(row)
     doing, verb = Doing(store, row.id, request, row.created_by), verb_of(request)
     if row.state == "selecting":
-        with _sight(store, decrypts=request.decrypts):
-            jobs, at = select(
-                store, request, row.created_at, msgspec.json.decode(row.position or "{}", type=Position), twice=True
-            )
+        jobs, at = _select_some(store, request, row)
         items = [_selected(store, job, copy_id) for job, copy_id in zip(jobs, ids.jobs(len(jobs)), strict=True)]
         row, state = row._replace(position=_json(at)), "selecting" if at else "running"
     elif row.state == "running":
@@ -99,6 +98,17 @@ def step(store: Store, action_id: bytes, ids: Ids) -> bool:
         state = "undoing" if len(items) == AT_ONCE else "undone"
     store.settle_bulk(row, token, items, state)
     return True
+
+
+def _select_some(store: Store, request: Request, row: BulkRow) -> tuple[list[JobRow], Position | None]:
+    jobs, at = list[JobRow](), msgspec.json.decode(row.position or "{}", type=Position)
+    with _sight(store, decrypts=request.decrypts):
+        for _ in range(PAGES):
+            found, at = select(store, request, row.created_at, at, twice=True)
+            jobs += found
+            if at is None or len(jobs) >= AT_ONCE:
+                break
+    return jobs, at
 
 
 def step_any(store: Store, ids: Ids) -> bool:

@@ -139,10 +139,15 @@ def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[App]:
 @pytest.fixture(scope="module")
 def served(app: App) -> Iterator[str]:
     """The address of the dashboard."""
-    before, live.EVERY_S = live.EVERY_S, EVERY_S
-    with Served(make_site(app, open_to_all=True)) as server:
+    with pytest.MonkeyPatch.context() as patch, Served(make_site(app, open_to_all=True)) as server:
+        patch.setattr(live, "EVERY_S", EVERY_S)
+        for budget in (
+            "operations.bulk_actions.AT_ONCE_US",
+            "operations.bulk_actions.COUNTING_US",
+            "web.pages.page.PANEL_US",
+        ):
+            patch.setattr(f"relet.{budget}", 20_000_000)  # a busy machine must not change what a page says
         yield server.base
-    live.EVERY_S = before
 
 
 @pytest.fixture(scope="module")

@@ -6,9 +6,13 @@ from collections.abc import Callable, Sequence
 from itertools import accumulate
 from typing import NamedTuple
 
+from relet.clock import SECOND, id_at
+from relet.job.ids import id_text
 from relet.job.moment import time_text
+from relet.records.words import at_of
 from relet.web.pages.charts import Box, height
 
+SKEW_US = 5 * SECOND
 BOX = Box(0, 30, 100, 176)
 
 
@@ -29,6 +33,11 @@ class Column(NamedTuple):
     parts: list[tuple[str, float, float]]
     """(tone, y, height)"""
     values: list[str]
+
+    @property
+    def before(self) -> str:
+        """Where the list of its jobs begins: ids follow the time, so millions of later jobs need not be searched."""
+        return id_text(id_at(at_of(self.until) + SKEW_US))
 
 
 class Chart(NamedTuple):
