@@ -234,3 +234,18 @@ def test_the_path_of_a_file_stands_in_the_url_as_it_is(tmp_path: Path) -> None:
     use_database(ENGINE="django.db.backends.sqlite3", NAME=str(tmp_path / "why?.db"))
     with pytest.raises(SettingsError, match="cannot hold the path"):
         url_of()
+
+
+def test_the_url_logs_in_as_django_does() -> None:
+    from psycopg.conninfo import conninfo_to_dict
+
+    from relet.contrib.django.database import _postgres
+    from relet.store.foreign.place import StorePlace
+    from relet.store.postgres.address import Address
+
+    options = {"sslmode": "verify-full", "assume_role": "owner", "pool": True, "port": "6432"}
+    database = {"NAME": "my shop", "HOST": "one,two", "PASSWORD": "a b+c&%", "OPTIONS": options}
+    wanted = {"dbname": "my shop", "password": "a b+c&%", "sslmode": "verify-full", "options": "-c role=owner"}
+    assert wanted.items() <= conninfo_to_dict(Address.parse(_postgres(database)).conninfo).items()
+    place = StorePlace(_postgres(database))
+    assert [place.is_django("postgresql", database | {"PORT": port}) for port in ("", 5432)] == [True, False]

@@ -15,6 +15,7 @@ from psycopg.conninfo import conninfo_to_dict
 from relet import App
 from relet.store.schema import look
 from tests.contrib.programs import PATIENCE, Folder
+from tests.contrib.test_sentry import SET_UP, events_in
 from tests.docs.pages import ROOT, blocks_of
 from tests.support.waiting import until
 
@@ -164,3 +165,15 @@ def test_a_request_enqueues_in_its_transaction_and_a_button_cancels(project: Pro
         assert store.audit()[0].who == "ann"
         with browser.stream("GET", "/jobs/admin/workers/events?at=/admin/workers") as live:
             assert live.status_code == 204 if server == "wsgi" else "event: patch" in live.iter_lines()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("project", ["sqlite"], indirect=True)
+def test_sentry_hears_once_of_a_failed_task(project: Project, store: App) -> None:
+    project.variables["WHEN"] = "dead"
+    project.add("shop/tasks.py", SET_UP, "instrument(app)")
+    jobs = [store.enqueue_by_name("shop.tasks.fail", {"order_id": 404}), store.enqueue_by_name("shop.tasks.hang", {})]
+    with project.running("manage.py", "relet", "worker"):
+        until(lambda: all(job.state.ended for job in jobs), PATIENCE, 0.1)
+    found = {task: ["exception" in event for event in events] for task, events in events_in(project.path).items()}
+    assert found == {"shop.tasks.fail": [True], "shop.tasks.hang": [False]}

@@ -13,9 +13,10 @@ from relet import App
 from tests.contrib.programs import PATIENCE, Folder
 from tests.support.waiting import until
 
-TASKS = """
-import asyncio, json, os, signal, threading
+SET_UP = """
+import asyncio, json, logging, os, signal, threading
 import sentry_sdk
+from sentry_sdk.integrations.logging import LoggingIntegration
 from relet import App, Cancel, Context, Reject, Retry, Snooze
 from relet.contrib.sentry import instrument
 
@@ -28,7 +29,10 @@ class IntoFile(sentry_sdk.transport.Transport):
 when = os.environ["WHEN"]
 wanted = when == "failed"
 privacy = {"send_default_pii": wanted} if sentry_sdk.VERSION < "3" else {"data_collection": {"queues": wanted}}
-sentry_sdk.init(transport=IntoFile(), auto_enabling_integrations=False, **privacy)
+logs = LoggingIntegration(event_level=logging.ERROR)
+sentry_sdk.init(transport=IntoFile(), integrations=[logs], auto_enabling_integrations=False, **privacy)
+"""
+TASKS = """
 app = App("sqlite:///jobs.db")
 instrument(app)
 instrument(app, when=when)
@@ -45,6 +49,8 @@ app.task(name="child_hangs", retry=1, timeout="50ms", executor="process")(block)
 async def wait(): await asyncio.Event().wait()
 @app.task(name="child_killed", retry=1, executor="process")
 def die(): os.kill(os.getpid(), signal.SIGKILL)
+@app.task(name="child_logs", executor="process")
+def log(): logging.getLogger("shop").error("look")
 @app.task(name="rejects")
 def reject(): raise Reject("never")
 @app.task(name="no_error")
@@ -53,15 +59,20 @@ def snooze(ctx: Context): raise Snooze(0) if ctx.epoch == 1 else Cancel()
 
 
 def events_of(folder: Path, when: str, **jobs: dict[str, Any]) -> dict[str, list[Any]]:
-    (folder / "tasks.py").write_text(TASKS)
+    (folder / "tasks.py").write_text(SET_UP + TASKS)
     with App(f"sqlite:///{folder}/jobs.db") as app:
         made = [app.enqueue_by_name(name, arguments) for name, arguments in jobs.items()]
         with Folder(folder, WHEN=when).running("-m", "relet", "worker", "--cancel-grace", "100ms") as worker:
             until(lambda: worker.poll() or all(job.state.ended for job in made), PATIENCE, 0.1)
+    return events_in(folder)
+
+
+def events_in(folder: Path) -> dict[str, list[Any]]:
     found = defaultdict(list)
     for event in map(json.loads, (folder / "events.jsonl").read_text().splitlines()):
         # A loaded machine may make the worker log errors of its own, which name no task.
-        if task := event.get("tags", {}).get("relet.task") or event.get("extra", {}).get("relet", {}).get("task"):
+        task = event.get("tags", {}).get("relet.task") or event.get("extra", {}).get("relet", {}).get("task")
+        if task or not event.get("logger", "").startswith("relet"):
             found[task].append(event)
     return found
 
@@ -70,7 +81,8 @@ def events_of(folder: Path, when: str, **jobs: dict[str, Any]) -> dict[str, list
 def test_each_kind_of_death_is_reported_once(tmp_path: Path) -> None:
     kinds = ("raises", "child_raises", "thread_hangs", "child_hangs", "times_out", "child_killed", "rejects")
     deaths = {kind: {} for kind in kinds} | {"misfit": {"other": 1}}
-    found = events_of(tmp_path, "dead", **deaths, no_error={})
+    found = events_of(tmp_path, "dead", **deaths, no_error={}, child_logs={})
+    assert len(found.pop("child_logs")) == 1
     assert {task: len(events) for task, events in found.items()} == dict.fromkeys(deaths, 1)
     assert {task for task, (event,) in found.items() if "exception" in event} == {"raises", "child_raises"}
     assert len({str(event["fingerprint"]) for (event,) in found.values() if "message" in event}) == 6

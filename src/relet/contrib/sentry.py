@@ -16,6 +16,7 @@ from threading import current_thread, main_thread
 from typing import TYPE_CHECKING, Any, Literal
 
 import sentry_sdk
+from sentry_sdk.integrations import logging as sentry_logging
 
 from relet.app import App
 from relet.app.hooks import Hook
@@ -27,6 +28,7 @@ from relet.records import DeadJob
 from relet.records.record import data_of
 from relet.records.shown import hidden, shown
 from relet.store.connections.within import RUNNING
+from relet.work.relayed import RelayedRecord
 
 if TYPE_CHECKING:
     from sentry_sdk.types import Event, Hint
@@ -57,7 +59,7 @@ def instrument(app: App, *, when: Literal["dead", "failed"] = "dead") -> None:
     others = [one for one in app.around.runs if one.name != hook.name]
     if len(others) == len(app.around.runs):
         app.on_dead()(partial(_report_dead, app))
-        sentry_sdk.get_global_scope().add_event_processor(partial(_drop_log_of_death, app))
+        _drop_duplicates(app)
     app.around.runs[:] = [hook, *others]  # outermost: other hooks may fail, or turn an error into a verdict
 
 
@@ -99,7 +101,19 @@ def _report_dead(app: App, letter: DeadJob) -> None:
         sentry_sdk.capture_message(f"{letter.task} is dead: {safe['error']}", "error", fingerprint=fingerprint)
 
 
-def _drop_log_of_death(app: App, event: Event, hint: Hint) -> Event | None:
-    """Sentry's logging integration would report the same death again, from the worker's log."""
-    logged: dict[str, Any] = getattr(hint.get("log_record"), "relet", {})
-    return None if logged.get("event") in ("job.dead", "job.abandoned") and logged.get("task") in app.tasks else event
+def _drop_duplicates(app: App) -> None:
+    """Sentry's logging integration would report again what the worker and Django log of a death, and what a child has logged."""
+
+    def unless_reported(event: Event, hint: Hint) -> Event | None:
+        record = hint.get("log_record")
+        logged: dict[str, Any] = getattr(record, "relet", {})
+        is_death = logged.get("event") in ("job.dead", "job.abandoned") and logged.get("task") in app.tasks
+        return None if is_death or isinstance(record, RelayedRecord) else event
+
+    sentry_sdk.get_global_scope().add_event_processor(unless_reported)
+    if hasattr(app, "adopted"):  # of a Django project. Dropped by a processor, its exception would count as sent.
+        ignore = getattr(
+            sentry_logging, "ignore_logger_for_events", sentry_logging.ignore_logger
+        )  # renamed in version 3
+        ignore("django.tasks")
+        ignore("django_tasks")

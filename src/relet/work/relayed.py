@@ -58,6 +58,10 @@ def _written(record: logging.LogRecord) -> Logged:
     )
 
 
+class RelayedRecord(logging.LogRecord):
+    """A record that has been logged in a child process before."""
+
+
 def relay(line: Logged, run: Running | None) -> None:
     """In the worker: log it as if the task ran here."""
     Context().run(_log, line, run)
@@ -67,7 +71,7 @@ def _log(line: Logged, run: Running | None) -> None:
     if run is not None:
         enter(run)
     text = line.text if line.stack is None else f"{line.text}\n{line.stack}"
-    record = logging.LogRecord(line.logger, line.level, line.path, line.line, text, None, None, line.function)
+    record = RelayedRecord(line.logger, line.level, line.path, line.line, text, None, None, line.function)
     record.created, record.msecs = line.at, line.at % 1 * 1000
     vars(record).update(line.facts)
     logger = logging.getLogger(line.logger)

@@ -41,6 +41,8 @@ def migrate_store(using: str, verbosity: int = 1, **others: Any) -> None:
     """Bring the store's schema up to date. Under test, that of the test database and never the real one."""
     from relet.store.schema import bring_up_to_date
 
+    if is_running() and app.harness is None:
+        app.shared.close()  # code that ran at import may have connected to the real store
     is_flush = "plan" not in others
     if is_flush or using != (app.database or DEFAULT_DB_ALIAS) or (is_running() and app.database is None):
         return
