@@ -60,6 +60,7 @@ def test_a_job_exists_exactly_if_its_order_does(framework: str, shared_url: str,
             with folder.running("-m", "relet", "worker", "-A", "shop"):
                 result = app.job(jobs[0]).result(PATIENCE)
             assert client.get(f"/jobs/{jobs[0]}").json()["result"] == result
+            assert "succeeded" in client.get(f"/internal/jobs/api/v1/jobs/{jobs[0]}/events").text
 
 
 @pytest.mark.filterwarnings("error::relet.errors.ReletWarning")
