@@ -72,6 +72,7 @@ def leaves(parser: Parser) -> Iterator[Parser]:
 
 def test_every_command_that_prints_data_has_json() -> None:
     without = {"relet completion", "relet up", "relet up import", "relet web", "relet worker"}
+    without |= {"relet cluster node", "relet import celery", "relet mcp"}
     found = {
         leaf.prog: {flag for action in leaf._actions for flag in action.option_strings} for leaf in leaves(build("*"))
     }

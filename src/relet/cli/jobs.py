@@ -190,7 +190,8 @@ def _attempt_lines(attempts: list[AttemptInfo], usage: list[UsageEntry]) -> list
         head = f"{attempt.claim}: {attempt.outcome} on {attempt.worker or '?'} after {took}"
         spent = _spent(use for use in usage if use.claim == attempt.claim)
         head += f", {spent}" if spent else ""
-        lines.append(f"{head}: {attempt.error}" if attempt.error else head)
+        joint = ";" if spent else ":"  # the word after "tokens:" would be redacted
+        lines.append(f"{head}{joint} {attempt.error}" if attempt.error else head)
         lines += [f"    {line}" for line in attempt.stack.splitlines()]
     return lines
 
