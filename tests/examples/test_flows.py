@@ -99,7 +99,9 @@ def test_the_agent_asks_a_server_once_for_each_turn_and_stops_at_a_wrong_key(mon
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("example", SHOWS)
+@pytest.mark.parametrize(
+    ("example", "shared_url"), [*zip(SHOWS, ["postgres", "sqlite"] * 2, strict=True)], indirect=["shared_url"]
+)
 def test_it_runs_on_a_real_worker(example, shared_url):
     command = [sys.executable, "-m", "examples.flows", example, "--url", shared_url]
     ran = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)

@@ -8,7 +8,7 @@ import pytest
 from relet import App, Context, Flow, Reject
 from relet.errors import DefinitionError, JobFailed, ModuleFailed
 from relet.records.shown import shown
-from tests.wasm.wat import module, out, put, status
+from tests.wasm.wat import SPIN, module, out, put, status
 
 IMPORTS = """(import "relet" "call" (func $call (param i32 i32 i32 i32) (result i32)))
   (import "wasi_snapshot_preview1" "random_get" (func $random (param i32 i32) (result i32)))
@@ -135,3 +135,15 @@ def test_a_missing_flow_parameter_is_explained(app, tmp_path):
         task()
     with pytest.raises(DefinitionError, match="flow: Flow"):
         app.wasm("m.wasm", name="other", tasks=[task])(plain)
+
+
+def test_a_module_as_a_step_is_stopped_by_its_own_timeout(app, tmp_path):
+    @app.wasm(module(tmp_path, SPIN), timeout="50ms", retry=1)
+    def spin() -> None: ...
+
+    @app.task
+    def outer(flow: Flow) -> None:
+        flow.step(spin.call())
+
+    with app.worker(), pytest.raises(JobFailed, match=r"spin.*time"):
+        outer.enqueue().result("60s")

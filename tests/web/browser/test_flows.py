@@ -10,6 +10,7 @@ from tests.operations.test_flows import Decision
 from tests.web.browser.conftest import Served
 
 
+@pytest.mark.filterwarnings("ignore:.*running event loop")  # Playwright's
 @pytest.mark.slow
 def test_steps_appear_live_and_only_a_click_decides(new_page, errors, axe, tmp_path):
     app, go_on = App(f"sqlite:///{tmp_path}/jobs.db"), threading.Event()
@@ -26,9 +27,9 @@ def test_steps_appear_live_and_only_a_click_decides(new_page, errors, axe, tmp_p
         with app.worker():
             page.locator(".steps li", has_text="running").wait_for()
             go_on.set()
-            page.get_by_label("Code").fill("007")
+            page.get_by_label("Code (optional)").fill("007")
             page.keyboard.press("Enter")
-            page.get_by_label("Plan").select_option(label="gold")
+            page.get_by_label("Plan (optional)").select_option(label="gold")
             page.evaluate(axe)
             rules = "{rules: {'color-contrast': {enabled: false}}}"  # new rows are still fading in
             assert page.evaluate(f"axe.run('[data-live=steps]', {rules}).then(found => found.violations)") == []
