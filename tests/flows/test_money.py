@@ -17,7 +17,7 @@ from tests.flows.looking import row
 from tests.flows.shop import Shop
 from tests.store.beds import Bed
 
-LIVES = int(os.environ.get("RELET_TEST_ORDERS", "40" if os.environ.get("RELET_TEST_ALL") else "8"))
+LIVES = int(os.environ.get("RELET_TEST_ORDERS", "12"))
 
 
 class World:

@@ -1,8 +1,10 @@
 """Undo, at every end that a flow can have."""
 
+from collections.abc import Iterator
+
 import pytest
 
-from relet import App, Cancel, Flow, Reject
+from relet import App, Cancel, Context, Flow, Reject
 from relet.errors import Refused
 from relet.testing import Harness
 from tests.flows.looking import row, steps, undo_dead, undo_job
@@ -135,3 +137,25 @@ def test_a_cancel_reaches_a_child_flow_which_undoes_itself(app: App, t: Harness,
     job.cancel()
     t.run_until_idle()
     assert shop.money == 0
+
+
+def test_the_undo_job_has_the_tags_of_its_flow_and_an_undo_keeps_its_queue(app: App, t: Harness, shop: Shop):
+    seen: list[tuple[str, str, str | None]] = []
+
+    @app.around_run
+    def tenant(ctx: Context) -> Iterator[None]:
+        seen.append((ctx.task, ctx.queue, ctx.tags.get("tenant")))
+        yield
+
+    @app.task(name="void", queue="billing")
+    def void(receipt: str) -> None: ...
+
+    @app.task(name="pays")
+    def pays(flow: Flow) -> None:
+        flow.step(shop.charge.call(1), undo=void)
+        raise Cancel
+
+    job = pays.options(tags={"tenant": "acme"}).enqueue()
+    t.run_until_idle()
+    undo_job(app, job).result(0)
+    assert seen[1:3] == [("pays.undo", "default", "acme"), ("void", "billing", None)]

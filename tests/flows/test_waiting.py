@@ -209,3 +209,29 @@ def test_events_and_records_are_forgotten_when_nobody_can_ask_for_them(
     t.play("20d")
     assert (job.result(0), store.prune_events(DAY, 10), store.prune(DAY, DAY, 10)) == ("ann", 1, 1)
     assert bed.rows("select 1 from relet.step union all select 1 from relet.flow") == []
+
+
+def test_an_event_answers_a_waiting_flow_although_the_clock_was_set_back(
+    app: App, t: Harness, bed: Bed, asks: Task[[], str]
+):
+    job = asks.enqueue()
+    t.run_until_idle()
+    bed.jump(-DAY)
+    assert app.emit("approved", Approval("ann")) == 1
+    assert (t.run_until_idle(), steps(app, job)["approved"].state) == (1, "done")
+
+
+def test_a_flow_holds_its_line_while_it_waits_and_cannot_wait_for_that_line(app: App, t: Harness):
+    @app.task(order="ann")
+    def behind() -> None: ...
+
+    @app.task(order="ann", retry=1)
+    def ahead(flow: Flow) -> None:
+        flow.sleep("1h")
+        flow.run(behind.call())
+
+    job, other = ahead.enqueue(), behind.enqueue()
+    t.play("59m")
+    assert row(app, other).state == "waiting"
+    t.play("1m")
+    assert "has the order key of this flow" in app.dead.get(job.id).error

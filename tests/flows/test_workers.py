@@ -183,3 +183,36 @@ def test_no_wake_up_is_lost_when_events_race_with_their_flows(app: App):
         assert [job.result(120) for job in jobs] == list(races)
     for emitter in emitters:
         emitter.join()
+
+
+def test_values_of_a_flow_are_encrypted_and_its_undo_outlasts_the_key(app: App, url: str):
+    app.settings = app.settings.override({"keys": "o" * 43})
+    undone: list[str] = []
+
+    @app.task
+    def echo(word: str) -> str:
+        return word
+
+    @app.task
+    def take_back(word: str) -> None:
+        undone.append(word)
+
+    @app.task
+    def tells(flow: Flow) -> None:
+        word = flow.step(echo.call(flow.wait_for("word", str)), undo=take_back)
+        flow.run(echo.call(word), key="job", undo=take_back)
+        flow.sleep("1d")
+
+    job = tells.enqueue()
+    app.emit("word", "rosebud")
+    with app.worker():
+        until(lambda: "sleep" in steps(app, job) and row(app, job).state == "scheduled")
+    app.settings = app.settings.override({"keys": f"{'n' * 43},{'o' * 43}"})
+    app.keys.rotate()
+    app.settings = app.settings.override({"keys": "n" * 43})
+    job.cancel()
+    with app.worker():
+        until(lambda: undone == ["rosebud"] * 2)
+    with App(url) as stranger:
+        assert len(steps(stranger, job)) == 4
+        assert "rosebud" not in repr(steps(stranger, job))

@@ -27,6 +27,8 @@ def as_flow(task: AnyTask, context: type) -> list[AnyTask]:
         )
     if task.spec.executor == "remote":
         raise DefinitionError(f"task {task.name!r}: a flow runs in Python. It can call remote tasks with flow.run(…).")
+    if task.spec.idle_us is not None:
+        raise DefinitionError(f"task {task.name!r}: a flow cannot be continuous. Let a continuous routine enqueue it.")
     task.spec = replace(task.spec, flow="flow")
     name, fn = task_name(task.name + UNDO_SUFFIX), _undo_function(task)
     spec = TaskSpec(queue=task.spec.queue, executor=task.spec.executor, flow="undo")

@@ -44,7 +44,7 @@ def _write_jobs(tx: Tx, records: Sequence[StepRecord]) -> None:
         tx.many("flow_flag", [row | {"flags": int(Flag.FLOW)} for row in first])
     if reset := _jobs(one for one in records if one.resets):
         tx.many("flow_reset", reset)
-    if undo := {one.row.job_id: one.undo_id for one in records if one.undo_id is not None}:
+    if undo := {one.row.job_id: one for one in records if one.undo_id is not None}:
         enqueue_undo(tx, undo)
 
 

@@ -13,12 +13,16 @@ from relet.store.engine.drive import drive
 from relet.store.engine.link import Tx
 from relet.store.flows.reading import flows_among
 from relet.store.port.flows import FlowRow
+from relet.store.port.step_records import StepRecord
 
 
-def enqueue_undo(tx: Tx, undo_ids: Mapping[bytes, bytes]) -> None:
+def enqueue_undo(tx: Tx, asking: Mapping[bytes, StepRecord]) -> None:
     """Give these flows, whose claims are held, their undo jobs, unless they have them."""
-    named = tx.each("undo_name", [{"job_id": flow, "id": undo} for flow, undo in sorted(undo_ids.items())])
-    rows = [{"job_id": flow, "id": undo, "flags": int(Flag.PARENT)} for flow, undo in named]
+    named = tx.each("undo_name", [{"job_id": flow, "id": asking[flow].undo_id} for flow in sorted(asking)])
+    rows = [
+        {"job_id": flow, "id": undo, "options": asking[flow].undo_options, "flags": int(Flag.PARENT)}
+        for flow, undo in named
+    ]
     if rows:
         for name in ("undo_job", "undo_flow", "undo_waiting", "undo_edge", "flow_flag"):
             tx.many(name, rows)

@@ -42,6 +42,7 @@ class StepRecord(msgspec.Struct, frozen=True, gc=False):
     """The flow has made progress: attempts, crashes and suspicions of the job go back to zero."""
     undo_id: bytes | None = None
     """Enqueue the flow's undo job with this id, unless it has one."""
+    undo_options: str | None = None
 
     @property
     def awaited(self) -> bool:

@@ -1,7 +1,12 @@
 -- Events and ends of child jobs, on their way to the flows that wait for them. See `flows/delivery.py`.
 
 -- name: event_new
-insert into relet.event (id, name, value, said_at, said_by, told) values (:id, :name, :value, relet.now_us(), :by, 0)
+-- Later than every flow that waits for it, also if the clock was set back.
+insert into relet.event (id, name, value, said_at, said_by, told)
+values (:id, :name, :value, coalesce(
+    (select max(coalesce(s.said_at, f.since_at)) + 1 from relet.step s join relet.flow f on f.job_id = s.job_id
+     where s.name = :name and s.kind = 'wait' and s.state = 'open' and coalesce(s.said_at, f.since_at) > relet.now_us()),
+    relet.now_us()), :by, 0)
 on conflict do nothing;
 
 -- name: delivery_due

@@ -51,7 +51,7 @@ returning job_id, undo_id;
 -- name: undo_job
 -- Also in a closed queue.
 insert into relet.job (id, task, queue, priority, args, options, needs, created_at, trace)
-select :id, j.task || '.undo', j.queue, j.priority, '{}', null, j.needs, relet.now_us(), null
+select :id, j.task || '.undo', j.queue, j.priority, '{}', :options, j.needs, relet.now_us(), null
 from relet.job j where j.id = :job_id;
 
 -- name: undo_flow

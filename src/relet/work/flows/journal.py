@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from relet.app import App
 from relet.errors import UsageError
-from relet.job.job import NewBatch, NewJob
+from relet.job.job import NewBatch, NewJob, Options, encode_options
 from relet.job.steps import StepKey, StepKind, StepRow, StepState
 from relet.store.port.flows import FlowRow
 from relet.store.port.step_records import Recorded, StepRecord, Writing
@@ -124,8 +124,11 @@ class Journal:
         # Beside another step it proves nothing: that one may be what takes workers down.
         resets = ahead and writing is Writing.SAVE and self.trying <= own and any(claim.counters[:3])
         wants_undo = not self._has_undo and (self._needs_undo or row.undo is not None or row.child_id is not None)
-        undo_id = self._app.ids.job() if wants_undo else None
-        return StepRecord(claim.epoch, row, writing, delay_us, not self._known, resets, undo_id)
+        record = StepRecord(claim.epoch, row, writing, delay_us, not self._known, resets)
+        if not wants_undo:
+            return record
+        options = Options(tags=self._run.options.tags, trace=self._run.options.trace)  # hooks may need them
+        return replace(record, undo_id=self._app.ids.job(), undo_options=encode_options(options))
 
     def tell(self, row: StepRow, writing: Writing) -> None:
         """Hand a record to the next turn, and do not wait for it."""
