@@ -93,7 +93,7 @@ def checked_name(name: object, what: str) -> str:
     """The name of a step or an event, or a key. Raises UsageError."""
     if not isinstance(name, str) or not name:
         raise UsageError(f"{what} must be a text that is not empty, not {shown(name)}.")
-    if found := flaw(name):
+    if not name.isprintable() and (found := flaw(name)):
         raise UsageError(f"{what} cannot be stored: {found[1]}.")
     if len(name.encode()) > NAME_BYTES:
         raise UsageError(f"{what} is longer than {NAME_BYTES:,} bytes: {shown(name)}. Use an id or a hash instead.")

@@ -174,7 +174,7 @@ class Clerk:
         settles = self._take_ended(now)
         self.limits.ending((one.job_id, one.epoch) for one in settles)
         want, look = self._want(len(settles), now)
-        notes = self.notes.take()
+        notes = self.notes.take(now - NOTE_US)
         if want is None and not settles and not notes:  # every queue is shut
             self.lanes.stayed_away()
             self._rhythm.looked(0, dry=True, now=now)

@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 
 from relet.job.job import ClaimKey
 from relet.store.port.records import JobProgress, JobUsage, LimitPause, LogLine, Note, Notes, QueuePause
-from relet.store.port.step_records import RecordKey, StepRecord
+from relet.store.port.step_records import RecordKey, StepRecord, Writing
 
 Line = LogLine | JobUsage
 """What is kept of a run; progress is only shown."""
@@ -36,8 +36,9 @@ class Notebook:
         self._lines: deque[Line] = deque()
         self._pauses: list[QueuePause | LimitPause] = []
         self._records: dict[RecordKey, StepRecord] = {}
-        self._awaited = False
-        """A flow waits for one of them."""
+        self._begun: dict[RecordKey, StepRecord] = {}
+        """Steps that have begun. Most end before anybody could see that, and are written once."""
+        self._begun_since = 0
 
     def write(self, note: Note, now: int) -> None:
         """One more note."""
@@ -46,27 +47,37 @@ class Notebook:
         if isinstance(note, JobProgress):
             self._progress[note.job_id, note.epoch] = note
         elif isinstance(note, StepRecord):
-            self._records[note.key] = note
-            self._awaited = self._awaited or note.awaited
+            self._record(note, now)
         elif isinstance(note, QueuePause | LimitPause):
             self._pauses.append(note)
         else:
             self._lines.append(note)
 
+    def _record(self, record: StepRecord, now: int) -> None:
+        key = record.key
+        if record.writing is Writing.SHOW:
+            self._begun_since = self._begun_since if self._begun else now
+            self._begun[key] = record
+        else:
+            self._begun.pop(key, None)
+            self._records[key] = record
+
     def due(self, now: int, after_us: int) -> bool:
         """True when the oldest note has waited long enough. A pause does not wait, nor does a flow's record."""
-        return self.since is not None and (now - self.since >= after_us or bool(self._pauses) or self._awaited)
+        return self.since is not None and (now - self.since >= after_us or bool(self._pauses or self._records))
 
-    def take(self) -> Notes:
-        """Everything that waits."""
+    def take(self, begun_by: int = 2**62) -> Notes:
+        """Everything that waits. That steps have begun goes only if one began by then, or with lines that were said before it."""
         if self.since is None:
             return NOTHING
+        if self._begun and (self._begun_since <= begun_by or self._lines):
+            self._records, self._begun = self._records | self._begun, {}
         notes = to_notes([*self._progress.values(), *self._lines, *self._pauses, *self._records.values()])
-        self._records, self._awaited = {}, False
+        self._records.clear()
         self._progress.clear()
         self._pauses.clear()
         self._lines.clear()
-        self.since = None
+        self.since = self._begun_since if self._begun else None
         return notes
 
     def forget(self, written: Collection[LineKey]) -> None:
@@ -74,7 +85,7 @@ class Notebook:
         self._lines = deque(line for line in self._lines if key_of(line) not in written)
         for job_id, epoch, _, _ in written:
             self._progress.pop((job_id, epoch), None)
-        if not (self._lines or self._progress or self._pauses or self._records):
+        if not (self._lines or self._progress or self._pauses or self._records or self._begun):
             self.since = None
 
     def put_back(self, notes: Notes, now: int) -> None:
@@ -86,7 +97,6 @@ class Notebook:
         self._lines.extendleft(reversed([*notes.logs, *notes.usage]))
         self._pauses[:0] = [*notes.pauses, *notes.limit_pauses]
         self._records = {record.key: record for record in notes.records} | self._records
-        self._awaited = bool(self._records)
 
 
 def to_notes(lines: Sequence[Note]) -> Notes:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, TypeVar
 
 from relet.app import App
@@ -15,6 +16,7 @@ from relet.clock import SECOND
 from relet.errors import StoreError
 from relet.job.outcome import Ended, Outcome
 from relet.job.steps import StepKind, StepRow, StepState
+from relet.store.port.step_records import Recorded, StepRecord
 from relet.work.flows.journal import Journal
 from relet.work.flows.tries import TIMED_OUT, StepTry
 from relet.work.flows.waiting import Waiter
@@ -39,11 +41,35 @@ def onlooker() -> None:
         flow.onlookers.add(asyncio.current_task())
 
 
-class _Factory:
-    """The task factory of a loop on which flows run, before the one that it had."""
+class _OfLoop:
+    """What the flows of a loop share: its task factory, before the one that it had, and one wake-up for many answers."""
 
     def __init__(self, former: Callable[..., Branch] | None) -> None:
         self._former = former
+        self._answers: deque[tuple[Branch, object]] = deque()
+        self._woken = False
+
+    @classmethod
+    def of(cls, loop: asyncio.AbstractEventLoop) -> _OfLoop:
+        found = loop.get_task_factory()
+        if not isinstance(found, _OfLoop):
+            loop.set_task_factory(found := cls(found))
+        return found
+
+    def answer(self, future: Branch, value: object) -> None:
+        """From any thread."""
+        self._answers.append((future, value))
+        if not self._woken:
+            self._woken = True
+            with suppress(RuntimeError):  # the loop is closed
+                future.get_loop().call_soon_threadsafe(self._hand_out)
+
+    def _hand_out(self) -> None:
+        self._woken = False
+        while self._answers:
+            future, value = self._answers.popleft()
+            if not future.done():
+                future.set_result(value)
 
     def __call__(self, loop: asyncio.AbstractEventLoop, coro: Any, /, **given: Any) -> Any:
         task = self._former(loop, coro, **given) if self._former else asyncio.Task[Any](coro, loop=loop, **given)
@@ -63,6 +89,7 @@ class LoopWaiter(Waiter):
         self._journal = journal
         self._alone = alone
         self._loop = asyncio.get_running_loop()
+        self._shared = _OfLoop.of(self._loop)
         self._parents: dict[Branch, Branch | None] = {}
         self._live: set[Branch] = set()
         self._parked: dict[Branch | None, tuple[asyncio.Future[None], Sequence[StepRow]]] = {}
@@ -98,8 +125,6 @@ class LoopWaiter(Waiter):
     # ── the run ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     async def drive(self, body: Callable[[], Any]) -> Any:
-        if not isinstance(former := self._loop.get_task_factory(), _Factory):
-            self._loop.set_task_factory(_Factory(former))
         self.adopt(root := self._loop.create_task(self._root(body)))
         try:
             await self._watch()
@@ -225,8 +250,10 @@ class LoopWaiter(Waiter):
         finally:
             del self._parked[me]
 
-    async def result(self, future: Future[T]) -> T:
-        return future.result() if future.done() else await asyncio.wrap_future(future, loop=self._loop)
+    async def send(self, journal: Journal, record: StepRecord) -> Recorded | None:
+        answer: asyncio.Future[Recorded | None] = self._loop.create_future()
+        journal.send(record, partial(self._shared.answer, answer))
+        return await answer
 
     async def blocking(self, verb: Callable[[], T]) -> T:
         return await self._app.threads.run(verb)

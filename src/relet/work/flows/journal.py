@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from concurrent.futures import Future
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
@@ -18,6 +17,9 @@ from relet.work.run import Run
 MOST_RECORDS = 10_000
 MOST_CHARS = 16_000_000
 """Of all results of a round: they are read each time the flow comes back."""
+
+Answer = Callable[[Recorded | None], None]
+"""Called once, from any thread; with None if the turn was refused for what was in it."""
 
 _CALLS = (StepKind.STEP, StepKind.RUN)
 
@@ -40,7 +42,7 @@ class Journal:
         self._has_undo = run.known.spec.flow == "undo"
         self._steady = app.clock.steady
         self._shift = run.claim.claimed_at - self._steady()
-        self._sent: dict[StepKey, Future[Recorded | None]] = {}
+        self._sent: dict[StepKey, Answer] = {}
         run.on_recorded, run.on_wake = self._answered, self._stop_waiting
 
     def now(self) -> int:
@@ -134,17 +136,14 @@ class Journal:
         """Hand a record to the next turn, and do not wait for it."""
         self._run.note(self.record(row, writing))
 
-    def send(self, record: StepRecord) -> Future[Recorded | None]:
-        """Hand a record to the next turn. Its answer is None if the turn was refused for what was in it."""
-        answer: Future[Recorded | None] = Future()
-        answer.set_running_or_notify_cancel()
+    def send(self, record: StepRecord, answer: Answer) -> None:
+        """Hand a record to the next turn."""
         if self.passes(record, written=False):
             self._sent[record.row.name, record.row.key] = answer
             self._run.note(record)
             self._stop_waiting()
         else:
-            answer.set_result(Recorded())
-        return answer
+            answer(Recorded())
 
     def write(
         self, records: Sequence[StepRecord], jobs: Sequence[NewJob] = (), batches: Sequence[NewBatch] = ()
@@ -172,7 +171,7 @@ class Journal:
 
     def _answered(self, key: StepKey, answer: Recorded | None) -> None:
         if (sent := self._sent.pop(key, None)) is not None:
-            sent.set_result(answer)
+            sent(answer)
 
     def _stop_waiting(self) -> None:
         """A run that was told to end waits for no answer. Its records still go before its settle."""

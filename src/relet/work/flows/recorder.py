@@ -92,7 +92,7 @@ class Recorder:
     async def save(self, row: StepRow, delay_us: int | None = None, writing: Writing = Writing.SAVE) -> StepRow:
         """Write a row with the worker's next turn; returns it as it stands."""
         record = self.journal.record(row, writing, delay_us)
-        answer = await self.waiter.result(self.journal.send(record))
+        answer = await self.waiter.send(self.journal, record)
         if answer is None:  # alone, so that a record which the store refuses fails no flow but its own
             await self.save_apart([record])
         else:

@@ -6,6 +6,7 @@ import asyncio
 import json
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import nullcontext
 from contextvars import copy_context
 from threading import Lock, Thread
 from typing import Any
@@ -97,13 +98,13 @@ class StepTry(Run):
 
     async def call_on_loop(self) -> Outcome:
         """Run an async function within its timeout, and end its transaction."""
-        token, limit = RUNNING.set(self), asyncio.timeout(self.timeout_s)
+        token, limit = RUNNING.set(self), None if self.timeout_s is None else asyncio.timeout(self.timeout_s)
         try:
-            async with limit:
+            async with limit or nullcontext():
                 value = await self._begin()
             outcome = self.returned(value)
         except Exception as error:  # noqa: BLE001  whatever a step raises is its outcome
-            self.stop = TIMED_OUT if limit.expired() else None
+            self.stop = TIMED_OUT if limit and limit.expired() else None
             outcome = self._failed(error)
         except BaseException:
             if self.effects is not None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Sequence
-from concurrent.futures import Future, wait
+from concurrent.futures import wait
+from queue import SimpleQueue
 from threading import get_ident
 from typing import Any, NoReturn, TypeVar
 
@@ -12,6 +13,8 @@ from relet.app.awaited import whole
 from relet.errors import UsageError
 from relet.job.outcome import Outcome
 from relet.job.steps import StepRow
+from relet.store.port.step_records import Recorded, StepRecord
+from relet.work.flows.journal import Journal
 from relet.work.flows.tries import TIMED_OUT, StepTry
 
 T = TypeVar("T")
@@ -58,8 +61,8 @@ class Waiter(ABC):
         """Wait for these open rows: returns when one may be answered or due, unless the flow leaves meanwhile."""
 
     @abstractmethod
-    async def result(self, future: Future[T]) -> T:
-        """Wait for another thread."""
+    async def send(self, journal: Journal, record: StepRecord) -> Recorded | None:
+        """Hand a record to the next turn, and wait for its answer."""
 
     @abstractmethod
     async def blocking(self, verb: Callable[[], T]) -> T:
@@ -91,8 +94,10 @@ class ThreadWaiter(Waiter):
             self.awaited, self.over = rows, True
         raise Leaving
 
-    async def result(self, future: Future[T]) -> T:
-        return future.result()
+    async def send(self, journal: Journal, record: StepRecord) -> Recorded | None:
+        answers: SimpleQueue[Recorded | None] = SimpleQueue()
+        journal.send(record, answers.put)
+        return answers.get()
 
     async def blocking(self, verb: Callable[[], T]) -> T:
         return verb()
