@@ -318,3 +318,27 @@ def test_a_flow_that_wakes_goes_before_the_backlog_and_is_not_replaced(app: App,
     t.advance("1m")
     t.run_until_idle()
     assert order == ["first", "other"]
+
+
+@one_engine
+def test_a_branch_that_pauses_keeps_the_flow_and_one_that_is_stuck_is_named(
+    app: App, t: Harness, bed: Bed, monkeypatch: pytest.MonkeyPatch
+):
+    @app.task
+    async def asks(flow: AsyncFlow) -> None:
+        answer = asyncio.create_task(flow.wait_for("answer"))
+        await asyncio.sleep(0.02)
+        await flow.now()
+        await answer
+
+    @app.task
+    async def stuck(flow: AsyncFlow) -> None:
+        await asyncio.gather(flow.wait_for("answer"), asyncio.Event().wait())
+
+    job = asks.enqueue()
+    t.run_until_idle()
+    assert set(steps(app, job)) == {"answer", "now"}
+    monkeypatch.setattr("relet.work.flows.branches.LOOK_S", 0.001)
+    stuck.enqueue()
+    t.run_until_idle()
+    assert "awaits something else than the flow (" in bed.rows("select message from relet.log_line")[0][0]

@@ -178,13 +178,14 @@ class LoopWaiter(Waiter):
         return not self._elsewhere() or self._run.leaving is not None or (self._alone and self._warned)
 
     def _elsewhere(self) -> set[Branch]:
-        """Leaves that await something else than the flow."""
+        """Branches that await something else than the flow. One with branches below it is taken to await those."""
         inner: set[Branch] = set()
         for task in self._live:
             parent = self._parents.get(task)
             while parent is not None and parent not in inner:
                 inner.add(parent)
                 parent = self._parents.get(parent)
+        inner = {task for task in inner if not _pauses(task)}
         return self._live.difference(inner, self._parked, self.onlookers)
 
     def _patience(self) -> float:
@@ -282,6 +283,16 @@ class LoopWaiter(Waiter):
         self._shielded.add(task)
         task.add_done_callback(self._ended)
         return await asyncio.shield(task)
+
+
+def _pauses(task: Branch) -> bool:
+    """Whether it is in a wait that no other branch can end."""
+    awaited: object = task.get_coro() if isinstance(task, asyncio.Task) else None
+    while awaited is not None:
+        if getattr(awaited, "cr_code", None) in (asyncio.sleep.__code__, asyncio.to_thread.__code__):
+            return True
+        awaited = getattr(awaited, "cr_await", None)
+    return False
 
 
 def _place(task: Branch) -> str:
