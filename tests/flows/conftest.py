@@ -66,3 +66,8 @@ def t(app: App, bed: Bed) -> Iterator[Harness]:
 
 one_engine = pytest.mark.parametrize("bed", ["sqlite"], indirect=True)
 """For what the store has no part in."""
+
+postgres_in_ci = pytest.mark.parametrize(
+    "bed", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True
+)
+"""For what takes many transactions."""

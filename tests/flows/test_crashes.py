@@ -6,13 +6,13 @@ import pytest
 
 from relet import App, AsyncFlow, Context, Flow, Job
 from relet.testing import Harness
-from tests.flows.conftest import one_engine
+from tests.flows.conftest import one_engine, postgres_in_ci
 from tests.flows.looking import row
 from tests.flows.shop import Shop
 from tests.store.beds import Bed
 
 
-@pytest.mark.parametrize("bed", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
+@postgres_in_ci
 @pytest.mark.parametrize("kind", [pytest.param("plain", marks=pytest.mark.slow), "awaited"])
 def test_a_whole_flow_comes_to_the_same_end(app: App, t: Harness, bed: Bed, kind: str):
     shop = Shop(app)

@@ -8,11 +8,10 @@ from collections import Counter
 from contextlib import suppress
 from random import Random
 
-import pytest
-
 from relet import App, Job, current
 from relet.errors import Refused
 from relet.testing import Harness
+from tests.flows.conftest import postgres_in_ci
 from tests.flows.looking import row
 from tests.flows.shop import Shop
 from tests.store.beds import Bed
@@ -63,7 +62,7 @@ class World:
                 self.app.dead.retry(letter.id)
 
 
-@pytest.mark.parametrize("bed", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True)
+@postgres_in_ci
 def test_the_money_is_right_in_the_end(app: App, t: Harness, bed: Bed):
     world, ends = World(app, t, bed), Counter[str]()
     for seed in range(LIVES):

@@ -7,6 +7,7 @@ import pytest
 from relet import App, Cancel, Context, Flow, Reject
 from relet.errors import Refused
 from relet.testing import Harness
+from tests.flows.conftest import postgres_in_ci
 from tests.flows.looking import row, steps, undo_dead, undo_job
 from tests.flows.shop import Shop
 from tests.store.beds import Bed
@@ -25,6 +26,7 @@ ENDS = {
 }
 
 
+@postgres_in_ci
 @pytest.mark.parametrize("end", ENDS)
 def test_a_flow_that_gives_up_is_undone_newest_first(app: App, t: Harness, bed: Bed, shop: Shop, end: str):
     shop.breaks(**ENDS[end][0])
@@ -38,6 +40,7 @@ def test_a_flow_that_gives_up_is_undone_newest_first(app: App, t: Harness, bed: 
     assert list(steps(app, undo_job(app, job))) == ["book[book]", "refund[charge[postage]]", "refund[charge[goods]]"]
 
 
+@postgres_in_ci
 @pytest.mark.parametrize("how", ["cancel", "cancel all", "purge"])
 def test_a_flow_that_people_end_is_undone_also_in_a_closed_queue(app: App, t: Harness, bed: Bed, shop: Shop, how: str):
     job, store = shop.order.enqueue(), bed.open()
@@ -55,6 +58,7 @@ def test_a_flow_that_people_end_is_undone_also_in_a_closed_queue(app: App, t: Ha
     assert (shop.money, store.delete_job(job.id.bytes)) == (0, "cancelled")
 
 
+@postgres_in_ci
 @pytest.mark.parametrize("reason", ["attempts", "deadline", "poison"])
 def test_a_bug_refunds_nobody_until_a_person_says_so(app: App, t: Harness, shop: Shop, reason: str):
     job = shop.order.options(deadline="1h" if reason == "deadline" else "9d").enqueue()
@@ -75,6 +79,7 @@ def test_a_bug_refunds_nobody_until_a_person_says_so(app: App, t: Harness, shop:
     assert shop.money == 0
 
 
+@postgres_in_ci
 @pytest.mark.parametrize(("error", "charges"), [(KeyError(), 2), (Reject(), 4)])
 def test_a_retry_goes_on_or_after_an_undo_begins_a_new_round(
     app: App, t: Harness, bed: Bed, shop: Shop, error: Exception, charges: int
@@ -114,6 +119,7 @@ def test_a_try_without_an_end_is_undone_although_the_later_ones_failed(app: App,
     assert (shop.money, len(shop.charges)) == (0, 1)
 
 
+@postgres_in_ci
 @pytest.mark.parametrize("begun", [False, True])
 def test_a_child_is_cancelled_if_it_has_not_begun_and_else_waited_for(app: App, t: Harness, shop: Shop, begun: bool):
     job = shop.order.enqueue()
