@@ -168,6 +168,12 @@ def test_a_wrong_file_is_explained(app, tmp_path, content, error):
         app.wasm(tmp_path / "m.wasm")(anything)()
 
 
+def test_an_empty_text_file_is_explained(app, tmp_path):
+    (tmp_path / "m.wat").touch()
+    with pytest.raises(ModuleFailed, match=r"m\.wat"):
+        app.wasm(tmp_path / "m.wat")(anything)()
+
+
 def test_a_worker_warns_of_a_missing_module_when_it_starts(app, caplog):
     app.wasm("missing.wasm")(anything)
     with app.worker():

@@ -76,7 +76,9 @@ class Compiled:
         if not source.startswith(MAGIC) and self.path.suffix != ".wat":
             raise ModuleFailed(f"{self.path} is not a WebAssembly module. {TARGETS}")
         try:
-            module = wasmtime.Module(engine, source if source.startswith(MAGIC) else decoded(source, self.path))
+            module = wasmtime.Module(
+                engine, source if source.startswith(MAGIC) else bytes(wasmtime.wat2wasm(decoded(source, self.path)))
+            )
         except (wasmtime.WasmtimeError, UsageError) as error:
             raise ModuleFailed(f"{self.path} does not compile: {one_line(error)}") from None
         if "_start" not in {export.name for export in module.exports}:
