@@ -25,7 +25,7 @@ app = relet.App()
 def book(ctx: relet.Context, number: int) -> str:
     with ctx.transaction() as db:
         db.execute("create table if not exists booked (number integer primary key)")
-        db.execute("insert into booked values (?)", (number,))
+        db.execute("replace into booked values (?)", (number,))
     return f"{number} on node {os.environ['RELET_NODE']}"
 """
 
@@ -56,7 +56,9 @@ class Machine:
 
 def test_a_store_becomes_a_cluster_is_moved_and_is_restored(tmp_path: Path):
     one, two, three = (Machine(tmp_path, node) for node in NODES)
-    addresses = free_addresses()
+    addresses, key = free_addresses(), one.relet("keys", "new").strip()
+    for machine in (one, two, three):
+        machine.env["RELET_KEYS"] = key
     early = json.loads(one.relet("enqueue", "book", "number=1", "--json"))["id"]
     one.relet("cluster", "init", "--from", "relet.db", *addresses)
     assert one.file.stat().st_mode & 0o777 == 0o600
@@ -69,6 +71,7 @@ def test_a_store_becomes_a_cluster_is_moved_and_is_restored(tmp_path: Path):
         assert "2 on node 2" in three.relet("enqueue", "book", "number=2", "--wait")
         assert json.loads(one.relet("migrate", "--json"))["usable"]
         saved = json.loads(two.relet("backup", str(tmp_path), "--json"))["file"]
+        assert b"2 on node 2" not in Path(saved).read_bytes(), "it is encrypted"
         assert "still runs" in two.run("cluster", "init", "--from", saved, *addresses).stderr
 
         etcd = int(read(three.file).folder(3).etcd_pid.read_text())
