@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from relet.clock import SECOND
+from relet.clock import HOUR, SECOND
 from relet.errors import Refused, SettingsError, StoreError, StoreFull, StoreUnavailable
 from relet.store.backup import backup
 from relet.store.cluster.certificates import visitor
@@ -25,7 +25,7 @@ from relet.store.cluster.copy import connect
 from relet.store.cluster.etcd import Etcd
 from relet.store.cluster.etcd_log import EtcdLog
 from relet.store.cluster.local import LocalCluster
-from relet.store.cluster.log import NoAnswer, Trimmed
+from relet.store.cluster.log import NoAnswer, Ticket, Trimmed
 from relet.store.cluster.members import make_room
 from relet.store.open import open_store
 from tests.store.hands import Worker, new, put_new
@@ -263,7 +263,13 @@ def test_a_process_that_is_stopped_while_it_writes_is_overtaken(nodes: LocalClus
     assert rows(nodes.folder(2).copy, "select name from sqlite_master where name = 'late'") == []
 
 
-def test_a_transaction_of_nearly_8_mb_gets_through_and_survives_a_restart(nodes: LocalCluster, traffic: Traffic):
+def test_nobody_waits_for_a_writer_that_died_in_the_line(nodes: LocalCluster, traffic: Traffic):
+    with etcd_of(nodes, 2) as etcd:
+        eventually(lambda: EtcdLog(etcd, 2).join(Ticket("dead", HOUR)))
+    traffic.goes_on(1, 3)
+
+
+def test_a_transaction_of_nearly_8_mb_gets_through_and_survives_a_restart(nodes: LocalCluster):
     def write() -> bool:
         with closing(open_store(nodes.url(1))) as store:
             own = store.begin()
@@ -273,9 +279,10 @@ def test_a_transaction_of_nearly_8_mb_gets_through_and_survives_a_restart(nodes:
         return True
 
     eventually(write)
-    traffic.goes_on(2)
+    assert are_equal(nodes)
     nodes.kill(2)
     nodes.start(2)
+    nodes.wait()
     assert rows(nodes.folder(2).copy, "select length(data) from large") == [7_950_000]
 
 

@@ -48,7 +48,7 @@ class EtcdLog:
         return head_of(self._etcd)
 
     def following(self, revision: int) -> Logged:
-        with closing(self._etcd.watch({"key": LOG}, revision, 3 * SECOND)) as changes:
+        with closing(self._etcd.watch({"key": LOG}, revision, 10 * SECOND)) as changes:
             return logged(next(changes)[0].kv)
 
     def join(self, ticket: Ticket) -> Queued:

@@ -8,7 +8,7 @@ from threading import Thread
 
 import apsw
 
-from relet.clock import SECOND, pause
+from relet.clock import MINUTE, SECOND, pause
 from relet.errors import SchemaMismatch, StoreFull
 from relet.store.cluster.copy import Copy, Damaged, connect
 from relet.store.cluster.etcd import Event, under
@@ -33,6 +33,7 @@ class Follower:
         self._node = node
         self._line = line
         self._etcd = node.etcd()
+        self._quiet_us = QUIET_US
 
     def step(self) -> None:
         """Follow until the watch ends. Raises NoAnswer."""
@@ -66,10 +67,13 @@ class Follower:
         self._line.reset(line.kvs, line.header.revision)
         if position.number >= node.status.head:
             self._reached(position.number, position.revision)
+            self._quiet_us = QUIET_US
+        else:  # etcd may need long to put a large backlog into one reply
+            self._quiet_us = min(2 * self._quiet_us, 2 * MINUTE)
         copy.driver.execute("pragma busy_timeout = 0")  # SQLite's growing pauses would starve it beside busy writers
         try:
             with closing(
-                self._etcd.watch({"key": LINE, "range_end": LOG + b"\0"}, position.revision, QUIET_US)
+                self._etcd.watch({"key": LINE, "range_end": LOG + b"\0"}, position.revision, self._quiet_us)
             ) as changes:
                 for events in changes:
                     if node.outvoted.is_set() or identity(node.folder.copy) != file or not self._take(copy, events):
@@ -87,6 +91,7 @@ class Follower:
                 return False
             else:
                 self._apply(copy, logged(event.kv))
+        self._quiet_us = QUIET_US
         self._reached(copy.position().number, events[-1].kv.mod_revision)
         return True
 

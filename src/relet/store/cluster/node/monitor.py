@@ -1,8 +1,12 @@
-"""Watches over the majority and the line. It never touches the copy, so that no stuck writer can hold it up."""
+"""Watches over the majority and the line. It never waits for the copy, so that no stuck writer can hold it up."""
 
 from __future__ import annotations
 
+from collections import deque
+from contextlib import closing, suppress
 from datetime import UTC, datetime
+
+import apsw
 
 from relet.clock import SECOND
 from relet.store.cluster.etcd import Request, delete
@@ -12,9 +16,12 @@ from relet.store.cluster.node.line import Holder, Line
 from relet.store.cluster.node.situation import Obstacle, Situation
 from relet.store.cluster.peers import statuses
 from relet.store.cluster.reports import FULL_BYTES
+from relet.store.sqlite.driver import ApswDriver
 
 ELECTION_US = 5 * SECOND
 """Writes wait for so long when the log stops answering, which covers an election. After that they are refused at once."""
+UNUSED_LOOKS = 4
+"""A turn of this node ends when its copy was found unlocked so often."""
 
 
 class Monitor:
@@ -27,6 +34,7 @@ class Monitor:
         self._lost: tuple[int, datetime] | None = None
         """When the log stopped answering, by the steady and by the wall clock."""
         self._role = ""
+        self._unused = deque[int](maxlen=UNUSED_LOOKS)
 
     def step(self) -> None:
         node, asked_at, holder = self._node, self._node.clock.steady(), self._line.holder()
@@ -62,15 +70,23 @@ class Monitor:
         self._role = role
 
     def _end_turn(self, holder: Holder) -> None:
-        """Remove the tickets of a node whose time is up, or that has dropped out."""
-        if not holder.held_us or (holder.held_us <= holder.allowed_us and self._is_present(holder.node)):
+        """Remove the tickets of a node whose time is up, that has dropped out, or whose writer has died."""
+        is_wanted = self._is_used if holder.node == self._node.number else self._is_present
+        if not holder.held_us or (holder.held_us <= holder.allowed_us and is_wanted(holder)):
             return
         for ticket in holder.tickets:
             same: Request = {"key": ticket.key, "target": "CREATE", "create_revision": ticket.create_revision}
             self._etcd.transact(delete(ticket.key), when=[same])
 
-    def _is_present(self, other: int) -> bool:
-        if other == self._node.number:
-            return True
+    def _is_used(self, holder: Holder) -> bool:
+        """A live writer whose turn it is takes the copy's lock at once."""
+        place = holder.tickets[0].create_revision
+        with suppress(apsw.Error), closing(ApswDriver(f"{self._node.folder.copy.as_uri()}?mode=rw")) as driver:
+            driver.execute("begin immediate; rollback")
+            self._unused.append(place)
+        return self._unused.count(place) < UNUSED_LOOKS
+
+    def _is_present(self, holder: Holder) -> bool:
+        other = holder.node
         found = statuses(self._node.cluster.reread(), self._node.tls, [other])
         return other in found and found[other].has_majority
