@@ -46,7 +46,7 @@ class ProjectHarness(Harness):
     def run_at_most(self, most: Mapping[Any, int]) -> int:
         return super().run_at_most({self._task_of(task): count for task, count in most.items()})
 
-    def crash(self, task: Any, at: When = "mid") -> Job[Any]:
+    def crash(self, task: Any, at: When | str = "mid") -> Job[Any]:
         return super().crash(self._task_of(task), at)
 
     def zombie(self, task: Any, for_: Duration = "3m") -> Job[Any]:
