@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any, TypedDict, Unpack
 from uuid import UUID
 
-from relet.app.base import refuse_slips, task_name_of
+from relet.app.base import Steered, refuse_slips, task_name_of
 from relet.app.options import check_names
 from relet.app.task import AnyTask
 from relet.job.duration import Duration
@@ -15,7 +15,7 @@ from relet.job.ids import as_uuid
 from relet.operations import causes, dead
 from relet.operations.bulk import Changes
 from relet.operations.operation import Operation
-from relet.operations.python import Steered, changed, do
+from relet.operations.python import changed, do
 from relet.records.dead import CauseInfo, DeadJob, DeadStats, MutedCause
 from relet.store.port.page import LONGEST_PAGE
 
