@@ -8,7 +8,7 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import asdict, replace
 
-from relet.clock import SECOND
+from relet.clock import MS, SECOND, pause
 from relet.errors import NotFound, Refused, UsageError
 from relet.job.ids import as_uuid, id_or_none, id_text
 from relet.job.moment import from_at, from_at_or_none, time_text
@@ -30,6 +30,8 @@ from relet.store.port.store import Store
 
 AT_ONCE_US = SECOND
 """How long the call that starts an action works on it: most are done when it answers."""
+WAIT_US = 20 * MS
+"""While somebody else does a step."""
 COUNTING_US = 3 * SECOND
 EXAMPLES = 3
 _TIMES = ("since", "until", "ended_since", "ended_until")
@@ -197,7 +199,11 @@ def _request(call: Call, given: StartBulk, now: int) -> Request:
 
 def _worked(call: Call, action_id: bytes) -> BulkAction:
     until = call.app.clock.steady() + AT_ONCE_US
-    while call.app.clock.steady() < until and step(call.store, action_id, call.app.ids):
+    waits = AT_ONCE_US // WAIT_US  # counted, too: a test's clock stands still
+    while waits and call.app.clock.steady() < until and action_id in call.store.insights.open_bulk_actions():
+        if not step(call.store, action_id, call.app.ids):
+            pause(WAIT_US)
+            waits -= 1
         call.let_others_in()
     return _record(call.store, _row(call.store, id_text(action_id)))
 

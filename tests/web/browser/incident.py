@@ -1,15 +1,14 @@
 """A shop in an incident: a week of history, failing payments, one tenant's flood, and a job that no worker can take."""
 
 import random
+import sqlite3
 import threading
 from collections.abc import Generator
 from contextlib import closing, contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-import apsw
-
-from relet import App, Breaker, Context, Limit, Retry
+from relet import App, Breaker, Context, Flow, Limit, Retry
 from relet.clock import DAY, HOUR, MINUTE, MS, SECOND, Ids, ManualClock, SystemClock
 from relet.job.figures import COLUMNS, RUN, RUN_MAX, RUN_US, WAIT, WAIT_MAX, WAIT_US, bucket
 from relet.store.port.metrics import FigureNews
@@ -49,6 +48,12 @@ def make_shop(path: Path, let_go: threading.Event, clock: ManualClock | None = N
         ctx.cost(f"{products * 0.03:.2f}", model="large")
         ctx.cost(f"{products * 0.01:.2f}", model="small")
 
+    @app.task(name="shop.refund", queue="mail")
+    def refund(flow: Flow, customer: str) -> None:
+        flow.step(send_receipt.call(customer, 1))
+        flow.sleep("1s")
+        flow.step(send_receipt.call(customer, 2))
+
     @app.task(name="shop.import_products", queue="imports", fair_by="{tenant}")
     def import_products(ctx: Context, tenant: str, page: int) -> None:
         ctx.progress(30 + 20 * page % 60)
@@ -59,7 +64,7 @@ def make_shop(path: Path, let_go: threading.Event, clock: ManualClock | None = N
     nightly_report.__module__, nightly_report.__qualname__ = "shop", "nightly_report"
     app.routine(cron="0 3 * * *", tz="Europe/Oslo", name="nightly_report", queue="mail")(nightly_report)
     app.breaker("bank", Breaker(failures=3))
-    del charge, send_receipt, describe, import_products, nightly_report
+    del refund, charge, describe, import_products, nightly_report
     return app
 
 
@@ -114,6 +119,7 @@ def _history(app: App, clock: ManualClock, now: int) -> None:
                 {"customer": rng.choice(CUSTOMERS), "products": rng.randint(90, 300) // (1 if ago >= DAY else 5)},
             )
             run_all(app, clock)
+    app.enqueue_by_name("shop.refund", {"customer": "umbrella"})
     first = app.enqueue_by_name("shop.describe", {"customer": "acme", "products": 3})
     paid = app.enqueue_by_name("shop.charge", {"customer": "acme", "order": 4811, "currency": "CHF"}, after=[first.id])
     app.enqueue_by_name("shop.send_receipt", {"customer": "acme", "order": 4811}, after=[paid.id], on_dep_failure="run")
@@ -123,13 +129,13 @@ def _history(app: App, clock: ManualClock, now: int) -> None:
 @contextmanager
 def incident(path: Path) -> Generator[App]:
     """With one worker, whose three slots the flood has taken."""
-    let_go, now = threading.Event(), SystemClock().now()
+    let_go, now = threading.Event(), SystemClock().now() // MINUTE * MINUTE
     clock = ManualClock(now - 7 * DAY)
     with make_shop(path, let_go, clock) as past:
         past.limits["psp"].set(concurrency=20)
         _history(past, clock, now)
-    with closing(apsw.Connection(str(path))) as file:  # the history had a worker only for moments, which is no outage
-        file.execute("delete from relet_outage; delete from relet_watched; delete from relet_done_last")
+    with closing(sqlite3.connect(path)) as file:  # the history had a worker only for moments, which is no outage
+        file.executescript("delete from relet_outage; delete from relet_watched; delete from relet_done_last")
     with make_shop(path, let_go) as app:
         app.enqueue_many(app.tasks["shop.import_products"].call("globex", page) for page in range(FLOOD))
         with app.worker(worker="shop-1", slots=3, webhook_slots=0):

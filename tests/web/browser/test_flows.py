@@ -25,7 +25,7 @@ def test_steps_appear_live_and_only_a_click_decides(new_page, errors, axe, tmp_p
     with app, Served(make_site(app, open_to_all=True)) as server:
         page.goto(f"{server.base}/jobs/{job.id}")
         with app.worker():
-            page.locator(".steps li", has_text="running").wait_for()
+            page.locator(".steps li:has(.outcome)", has_text="running").wait_for()
             go_on.set()
             page.get_by_label("Code (optional)").fill("007")
             page.keyboard.press("Enter")

@@ -118,6 +118,7 @@ def test_a_refused_form_is_corrected_in_place_and_escape_leaves_a_confirmation(n
     page = new_page()
     page.goto(f"{served}/costs")
     page.fill("[name=name]:visible", "models")
+    page.fill("[name=queue]", "email")
     page.fill("[name=amount]", "twenty")
     page.press("[name=amount]", "Enter")
     assert "twenty" in page.inner_text("[role=alert]")

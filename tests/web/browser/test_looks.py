@@ -41,6 +41,7 @@ def addresses(app: App) -> dict[str, str]:
         "worker": "/workers/shop-1",
         "job": f"/jobs/{dead}",
         "running": f"/jobs/{app.jobs.list(state='running')[0].id}",
+        "flow": f"/jobs/{app.jobs.list(task='shop.refund')[0].id}",
         "compare": f"/jobs/{dead}/compare",
         "cause": f"/dead?cause={app.dead.causes()[0].key}",
         "resolved": "/dead?view=resolved",
@@ -110,6 +111,6 @@ def test_a_chart_shows_values_on_hover_and_a_click_opens_its_jobs(new_page: NewP
     assert column.locator(".tip").text_content().endswith("dead 2")
     column.locator(".hit").click(force=True)
     page.wait_for_url("**/jobs?*")
-    assert page.locator("tbody .badge.s-dead").count() in (1, 2), "the minute may have ended between the two"
+    assert page.locator("tbody .badge.s-dead").count() == 2
     page.emulate_media(media="print")
     assert page.locator("nav:visible, button:visible").count() == 0

@@ -1,5 +1,6 @@
 """Eleven everyday tasks of an operator, each within three clicks of the overview, in both themes and at three widths."""
 
+import os
 import re
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -8,10 +9,13 @@ import pytest
 
 from relet import App
 from relet.clock import SystemClock
+from tests.support.turns import DAY
 from tests.support.waiting import until
 from tests.web.browser.incident import incident, run_all
 
 pytestmark = pytest.mark.slow
+SCREENS = [(theme, width) for theme in ("light", "dark") for width in (390, 820, 1_400)]
+"""Each day another one; all of them with RELET_TEST_SCREENS=1."""
 NewPage = Callable[..., Any]
 
 
@@ -53,7 +57,7 @@ class Operator:
         assert self._clicks <= 3
 
 
-@pytest.fixture(params=[(theme, width) for theme in ("light", "dark") for width in (390, 820, 1_400)], ids=str)
+@pytest.fixture(params=SCREENS if os.environ.get("RELET_TEST_SCREENS") else [SCREENS[DAY % len(SCREENS)]], ids=str)
 def operator(request: pytest.FixtureRequest, new_page: NewPage, served: str) -> Operator:
     """In the dark, without scripts."""
     theme, width = request.param

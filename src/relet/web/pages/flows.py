@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime
+from uuid import UUID
 
 from msgspec.structs import replace
 
@@ -14,10 +15,10 @@ from relet.operations.jobs import ShownJob
 from relet.records.flows import FlowSteps, StepInfo, folded
 from relet.records.record import Record
 from relet.records.shown import Said, Value
-from relet.records.timeline import placed
-from relet.records.words import plural
+from relet.records.words import at_of, plural
 from relet.web.pages.event_form import fields_of
 from relet.web.pages.page import Facts, Look, Page
+from relet.web.pages.timeline import Lane, Span, Timeline, lanes_around, timeline
 
 ROWS = 200
 FORMS = 10
@@ -60,10 +61,11 @@ def steps_panel(look: Look) -> Facts:
     rows = [_row(found, step, now, KINDS.get(step.kind, step.kind)) for step in folded(found.steps)]
     rows += [_row(found, step, now, "undo") for step in found.undo_steps]
     earlier = [row for row in rows[:-ROWS] if row.state != "succeeded"][:ROWS]
-    drawn = _on_axis([*earlier, *rows[-ROWS:]])
+    jobs, drawn = _on_axis(look, [*earlier, *rows[-ROWS:]], at_of(now))
     waits = {step.name: step for step in found.flow.open_steps if step.kind == "wait"}
     return {
         "flow": found.flow,
+        "flow_jobs": jobs,
         "flow_rows": drawn,
         "flow_left_out": len(rows) - len(drawn),
         "flow_waits": [(step, fields_of(step.expects)) for step in waits.values()][:FORMS],
@@ -85,10 +87,17 @@ def _row(found: FlowSteps, step: StepInfo, now: datetime, kind: str) -> StepBar:
     )
 
 
-def _on_axis(rows: Sequence[StepBar]) -> list[StepBar]:
-    """These rows with the places of their bars, in percent."""
-    places = placed([(row.start, row.end) for row in rows], 100, 1.5)
-    return [replace(row, x=round(x, 1), width=round(width, 1)) for row, (x, width) in zip(rows, places, strict=True)]
+def _on_axis(look: Look, rows: Sequence[StepBar], now: int) -> tuple[Timeline, list[StepBar]]:
+    """The attempts of the flow and the related jobs that are no step; and its steps, placed on the same axis."""
+    linked = {row.link for row in rows}
+    jobs = [
+        one for one in lanes_around(look.call.store.insights, UUID(look.places["id"]).bytes) if one.link not in linked
+    ]
+    steps = [Lane("", "", [Span(at_of(row.start), at_of(row.end), row.state, "")]) for row in rows]
+    whole = timeline([*jobs, *steps], now)
+    places = (bars[0] for _, bars in whole.rows[len(jobs) :])
+    drawn = [replace(row, x=x, width=width) for row, (x, width, _, _) in zip(rows, places, strict=True)]
+    return whole._replace(rows=whole.rows[: len(jobs)]), drawn
 
 
 def _asked(look: Look) -> Facts:

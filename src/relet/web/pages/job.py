@@ -18,7 +18,6 @@ from msgspec.structs import asdict
 from relet.errors import NotFound
 from relet.job.cause import cause_key
 from relet.job.money import spent_text
-from relet.job.steps import UNDO_SUFFIX
 from relet.operations.jobs import ShownJob
 from relet.records.jobs import AttemptInfo, JobInfo, UsageEntry
 from relet.records.record import Record
@@ -27,7 +26,7 @@ from relet.store.engine.options import options_of
 from relet.web.pages.flows import flow_facts, steps_panel
 from relet.web.pages.leases import Bar, bar
 from relet.web.pages.page import Facts, Look, Page
-from relet.web.pages.timeline import lane_of, relatives, timeline
+from relet.web.pages.timeline import lanes_around, timeline
 from relet.web.words import line, seconds
 
 STACKS = 3
@@ -81,13 +80,8 @@ def _trace(look: Look, job_id: str) -> tuple[str, str]:
 
 
 def _timeline(look: Look) -> Facts:
-    insights, job_id = look.call.store.insights, UUID(look.places["id"]).bytes
-    lanes = [
-        lane_of(insights, row)
-        for row in relatives(insights, job_id)
-        if row.id == job_id or row.epoch or not row.task.endswith(UNDO_SUFFIX)
-    ]
-    return {"timeline": timeline(lanes, look.call.store.now())}
+    store = look.call.store
+    return {"timeline": timeline(lanes_around(store.insights, UUID(look.places["id"]).bytes), store.now())}
 
 
 def _messages(look: Look) -> Facts:

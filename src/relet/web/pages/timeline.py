@@ -1,4 +1,4 @@
-"""Attempts and related jobs on one time axis, for `timeline.html`."""
+"""Attempts and related jobs on one time axis, on which `flows.py` sets steps, too."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import NamedTuple
 from relet.job.duration import format_us
 from relet.job.ids import id_text
 from relet.job.state import State
+from relet.job.steps import UNDO_SUFFIX
 from relet.records.jobs import JobInfo
 from relet.records.shown import shown
 from relet.store.port.insights import Insights
@@ -91,7 +92,15 @@ def _spans(insights: Insights, job: JobRow) -> Iterator[Span]:
         yield Span(at, job.ended_at, "waiting", "waited")
 
 
-def relatives(insights: Insights, job_id: bytes) -> list[JobRow]:
+def lanes_around(insights: Insights, job_id: bytes) -> list[Lane]:
+    """A job and its relatives, but for the undo job of a flow that never needed it."""
+    rows = _relatives(insights, job_id)
+    return [
+        lane_of(insights, row) for row in rows if row.id == job_id or row.epoch or not row.task.endswith(UNDO_SUFFIX)
+    ]
+
+
+def _relatives(insights: Insights, job_id: bytes) -> list[JobRow]:
     """A job and the nearest of those that it is linked to by dependencies, directly or not, in the order of their enqueue."""
     found = [job_id]
     for one in found:
