@@ -50,9 +50,9 @@ def make_shop(path: Path, let_go: threading.Event, clock: ManualClock | None = N
 
     @app.task(name="shop.refund", queue="mail")
     def refund(flow: Flow, customer: str) -> None:
-        flow.step(send_receipt.call(customer, 1))
+        flow.run(send_receipt.call(customer, 1))
         flow.sleep("1s")
-        flow.step(send_receipt.call(customer, 2))
+        flow.run(send_receipt.call(customer, 2))
 
     @app.task(name="shop.import_products", queue="imports", fair_by="{tenant}")
     def import_products(ctx: Context, tenant: str, page: int) -> None:

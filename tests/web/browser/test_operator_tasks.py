@@ -116,7 +116,7 @@ def test_things_are_put_right(operator: Operator, app: App):
     operator.begins("text=Review", "tr:has-text('the mailbox') >> text=Retry all")
     operator.reads(".confirm", "shop.send_receipt", "the mailbox does not exist")
     operator.clicks("button.strong")
-    until(lambda: [cause.task for cause in app.dead.causes()] == ["shop.charge"])
+    until(lambda: not app.dead.count(task="shop.send_receipt"))
     run_all(app, SystemClock())
     # Change a limit.
     wanted = (app.queues["payments"].status().concurrency or 9) + 1

@@ -110,5 +110,14 @@ def _flows(look: Look) -> Facts:
 
 
 PAGES = (
-    Page("flows", "/flows", "Flows", "flows.list", lambda look: {"asked": _asked(look)}, {"list": _flows}, key="f"),
+    Page(
+        "flows",
+        "/flows",
+        "Flows",
+        "flows.list",
+        lambda look: {"asked": _asked(look)},
+        {"list": _flows},
+        key="f",
+        group="Work",
+    ),
 )
