@@ -10,6 +10,7 @@ from msgspec.structs import asdict, replace
 
 from relet.clock import MS, SECOND, pause
 from relet.errors import NotFound, Refused, UsageError
+from relet.job.envelope import key_of
 from relet.job.ids import as_uuid, id_or_none, id_text
 from relet.job.moment import from_at, from_at_or_none, time_text
 from relet.job.priority import to_priority
@@ -24,7 +25,7 @@ from relet.records.jobs import JobInfo
 from relet.records.operating import BulkAction, BulkJob, BulkPreview
 from relet.records.record import Record
 from relet.records.words import due, when
-from relet.store.port.operating import BulkRow
+from relet.store.port.operating import UNRECORDED, BulkRow
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
@@ -159,11 +160,24 @@ def undo(call: Call, given: OneBulk) -> BulkAction:
     _check(call, request)
     if verb_of(request).undo is None:
         raise Refused(f"Jobs were {verb_of(request).past}, which cannot be undone. Nothing was changed.")
+    if request.verb == "cancel":
+        _need_keys(call.store, row.id)
     if not call.store.move_bulk(row.id, ("selecting", "running", "done", "stopped"), "undoing"):
         raise Refused(f"Bulk action {given.id} has been undone before. Nothing was changed.")
     found = _worked(call, row.id)
     call.trace.done, call.trace.became = found.undone, {"bulk_action": found.id}
     return found
+
+
+def _need_keys(store: Store, action_id: bytes) -> None:
+    """A cancel needs no key, but a copy does, and there is only one undo. The first jobs stand for all."""
+    here = (None, *(store.encryption.key_ids if store.encryption else ()))
+    for item in store.insights.bulk_items(action_id, "done", bulk.AT_ONCE):
+        if (job := store.insights.job(item.job_id)) and (key_id := key_of(job.args)) not in here:
+            raise Refused(
+                f"The jobs cannot be copied here: key {key_id} is not among RELET_KEYS. Nothing was changed. "
+                "Undo the action where that key is set."
+            )
 
 
 def _check(call: Call, request: Request) -> None:
@@ -218,6 +232,7 @@ def _row(store: Store, text: str) -> BulkRow:
 def _record(store: Store, row: BulkRow) -> BulkAction:
     request, counts = request_of(row), store.insights.bulk_counts(row.id)
     done, skipped, undone, kept = (counts.get(name, 0) for name in ("done", "skipped", "undone", "kept"))
+    has_changed = done > 0 or row.position == UNRECORDED
     conditions = {name: value for name, value in asdict(request.query).items() if value is not None}
     if store.encryption is not None and store.encryption.concealing:
         conditions, request = {"text": "[encrypted]"}, replace(request, note="")
@@ -232,7 +247,7 @@ def _record(store: Store, row: BulkRow) -> BulkAction:
         skipped=skipped,
         undone=undone,
         kept=kept,
-        undoable=verb_of(request).undo is not None and done > 0 and row.state != "undoing",
+        undoable=verb_of(request).undo is not None and has_changed and row.state != "undoing",
         created_by=row.created_by,
         created_at=from_at(row.created_at),
         ended_at=from_at_or_none(row.ended_at),

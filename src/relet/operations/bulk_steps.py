@@ -17,9 +17,10 @@ from relet.clock import SECOND, Ids
 from relet.job.envelope import key_of, readable
 from relet.job.state import State
 from relet.job.textsafe import storable
-from relet.operations.bulk_verbs import Change, Doing, Request, Was, verb_of
+from relet.operations.bulk_verbs import WAS_DONE, Change, Doing, Jobs, Request, Was, verb_of
+from relet.operations.choice import is_undo
 from relet.operations.matching import matcher_of
-from relet.store.port.operating import BulkItem, BulkRow
+from relet.store.port.operating import UNRECORDED, BulkItem, BulkRow
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
@@ -63,6 +64,8 @@ def select(
     rows, before = matcher._replace(wanted=wanted).page(store, states[at.state], at.before)
     if request.query.args and not request.keys:  # without a key, not even searchable arguments were found
         rows = [row for row in rows if not key_of(row.args)]
+    if request.verb == "cancel" and not request.query.task:  # a cancelled flow has to be compensated
+        rows = [row for row in rows if not is_undo(store, row)]
     if before is not None:
         return rows, Position(at.state, before)
     return rows, Position(at.state + 1) if at.state + 1 < len(states) else None
@@ -91,7 +94,10 @@ def step(store: Store, action_id: bytes, ids: Ids) -> bool:
         row, state = row._replace(position=_json(at)), "selecting" if at else "running"
     elif row.state == "running":
         items = _changed(doing, verb.do, "pending", "done", "skipped")
-        state = "running" if len(items) == AT_ONCE else "done"
+        row, state = row._replace(position=""), "running" if len(items) == AT_ONCE else "done"
+    elif row.position == UNRECORDED:
+        items = _unrecorded(doing)
+        row, state = row._replace(position=""), "undoing"
     else:
         assert verb.undo is not None, "only such an action comes into this state"
         items = _changed(doing, verb.undo, "done", "undone", "kept")
@@ -147,6 +153,16 @@ def _selected(store: Store, job: JobRow, copy_id: bytes) -> BulkItem:
     """The due time of a held job is that of the hold, not its own: an undo must not bring it back."""
     held = job.state is State.SCHEDULED and store.insights.is_held(job.id)
     return BulkItem(job.id, "pending", _json(Was(job.epoch, job.priority, None if held else job.run_at, copy_id)))
+
+
+def _unrecorded(doing: Doing) -> list[BulkItem]:
+    """What a step had changed when it was cut off. To repeat it before the undo would change more jobs, some for good."""
+    was_done = WAS_DONE[doing.request.verb]
+
+    def look(_doing: Doing, jobs: Jobs) -> list[str]:
+        return ["" if was_done(doing, row, was) else "unchanged" for row, was in jobs]
+
+    return [item for item in _changed(doing, look, "pending", "done", "pending") if item.outcome == "done"]
 
 
 def _changed(doing: Doing, change: Change, former: str, good: str, bad: str) -> list[BulkItem]:

@@ -89,7 +89,19 @@ def _unless(state: State | None, *fitting: State) -> str:
 
 def _cancel(doing: Doing, jobs: Jobs) -> list[str]:
     met = doing.store.cancel_many([row.id for row, _ in jobs], doing.reason, doing.by, doing.request.grace_us)
-    return ["" if row.error == doing.reason else _unless(met[row.id], *WAITS, State.RUNNING) for row, _ in jobs]
+
+    def why_not(row: JobRow, was: Was) -> str:
+        if _was_cancelled(doing, row, was):
+            return ""
+        if row.cancel_asked is not None:  # or two undos would bring it back twice
+            return "it was being cancelled already"
+        return _unless(met[row.id], *WAITS, State.RUNNING)
+
+    return [why_not(row, was) for row, was in jobs]
+
+
+def _was_cancelled(doing: Doing, row: JobRow, _was: Was) -> bool:
+    return any(doing.reason in (text or "") for text in (row.error, row.cancel_asked))
 
 
 def _restore(doing: Doing, row: JobRow, was: Was) -> str:
@@ -134,7 +146,9 @@ def _snooze(doing: Doing, row: JobRow, _was: Was) -> str:
 
 
 def _former_due(doing: Doing, row: JobRow, was: Was) -> str:
-    return _unless(doing.store.snooze(row.id, was.run_at), *WAITS)
+    """A flow is woken, and finds out itself how long to wait: what it waited for then may have come since."""
+    run_at = None if doing.store.insights.steps(row.id) else was.run_at
+    return _unless(doing.store.snooze(row.id, run_at), *WAITS)
 
 
 def _prioritize(doing: Doing, row: JobRow, _was: Was) -> str:
@@ -166,6 +180,11 @@ def _resolve(doing: Doing, row: JobRow, was: Was) -> str:
 
 def _reopen(doing: Doing, row: JobRow, _was: Was) -> str:
     return "" if doing.store.resolve_dead(row.id, False, doing.by, "") else "it is not dead"
+
+
+def _is_resolved(doing: Doing, row: JobRow) -> bool:
+    letter = doing.store.insights.dead_letter(row.id)
+    return letter is not None and letter.resolved
 
 
 def _delete(doing: Doing, row: JobRow, was: Was) -> str:
@@ -211,6 +230,15 @@ VERBS: Mapping[str, Verb] = {
     "delete": Verb("deleted", "jobs.delete-matching", FINISHED, _each(_delete)),
     "hold": Verb("put on hold", "customers.hold", (State.WAITING, State.READY), _hold),
 }
+WAS_DONE: Mapping[str, Callable[[Doing, JobRow, Was], bool]] = {
+    "cancel": _was_cancelled,
+    "snooze": lambda doing, row, was: row.run_at != was.run_at and row.run_at in (None, doing.request.run_at),
+    "prioritize": lambda doing, row, _was: row.priority == doing.request.priority,
+    "resolve": lambda doing, row, _was: _is_resolved(doing, row),
+    "reopen": lambda doing, row, _was: not _is_resolved(doing, row),
+    "again": lambda doing, _row, was: doing.store.insights.job(was.copy_id) is not None,
+}
+"""For each verb with an undo: whether a job shows its change. Asked only about the jobs of a step that was cut off."""
 _DELETE_DEAD = VERBS["delete"]._replace(scope="dead.delete-matching", states=_DEAD)
 
 

@@ -97,7 +97,7 @@ def change_many(
     ids or their task are named."""
     found = chosen(call, given, fitting)
     if spare_undo and given.ids is None and not given.task:
-        found = (one for one in found if not _is_undo(call.store, one.row))
+        found = (one for one in found if not is_undo(call.store, one.row))
 
     def some(many: list[Found]) -> Iterator[Change]:
         job_ids = list(dict.fromkeys(one.id for one in many))  # one that went on meanwhile is found twice
@@ -107,7 +107,8 @@ def change_many(
     return bulk.in_sets(call, found, some, fitting.stands, dry_run=given.dry_run)
 
 
-def _is_undo(store: Store, row: JobRow | None) -> bool:
+def is_undo(store: Store, row: JobRow | None) -> bool:
+    """Whether it is the undo job of a flow."""
     flow = store.insights.flow(row.id) if row is not None and row.task.endswith(UNDO_SUFFIX) else None
     return flow is not None and flow.undoes is not None
 

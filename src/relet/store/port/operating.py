@@ -10,6 +10,8 @@ from relet.job.customer import Hold
 
 OPEN = ("selecting", "running", "undoing")
 """The states of a bulk action that has work left. The others are "done", "stopped" and "undone"."""
+UNRECORDED = "unrecorded"
+"""The position that a lease gives a running action: until the step is settled, pending jobs may have been changed."""
 
 
 class BulkRow(NamedTuple):

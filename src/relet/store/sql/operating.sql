@@ -16,7 +16,8 @@ select a.id from relet.bulk_action a where a.ended_at is null order by a.id limi
 
 -- name: bulk_lease
 -- (A lease that ends later than a new one would: the clock was set back.)
-update relet.bulk_action set token = :token, leased_until = relet.now_us() + :lease_us
+update relet.bulk_action set token = :token, leased_until = relet.now_us() + :lease_us,
+    position = case when state = 'running' then 'unrecorded' else position end
 where id = :id and ended_at is null
   and (leased_until <= relet.now_us() or leased_until > relet.now_us() + 2 * :lease_us)
 returning id, request, state, position, created_by, created_at, ended_at;

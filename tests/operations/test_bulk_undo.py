@@ -1,0 +1,127 @@
+"""A bulk action and its undo neither lose nor double a job: after a crash, beside another action, and among flows."""
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from relet import App, Flow
+from relet.clock import DAY
+from relet.errors import Refused
+from relet.job.outcome import Ended, Outcome
+from relet.operations import bulk_actions, bulk_steps
+from relet.testing.hand import Hand
+from tests.app.work import work_off
+from tests.operations.shop import charges, make_shop, states
+
+
+@pytest.fixture(autouse=True)
+def to_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(bulk_actions, "AT_ONCE_US", 10**9)
+    monkeypatch.setattr(bulk_actions, "COUNTING_US", 10**9)
+
+
+@pytest.fixture
+def app(shared_url: str) -> Iterator[App]:
+    with make_shop(shared_url) as app:
+        yield app
+
+
+@pytest.fixture
+def refunds(app: App) -> list[str]:
+    """Those of a flow that has paid and waits for the event "approved"."""
+    made: list[str] = []
+
+    @app.task(name="pay")
+    def pay(customer: str) -> str:
+        return customer
+
+    @app.task(name="refund")
+    def refund(receipt: str) -> None:
+        made.append(receipt)
+
+    @app.task(name="order")
+    def order(flow: Flow, customer: str) -> None:
+        flow.step(pay.call(customer), undo=refund)
+        flow.wait_for("approved", bool)
+
+    order.enqueue("acme")
+    work_off(app)
+    assert len(app.jobs.list()) == 2, app.jobs.list()[0].error
+    return made
+
+
+def standing(app: App) -> list[object]:
+    jobs = [job for job in app.jobs.list() if job.state != "cancelled"]
+    return [app.dead.count(), *sorted(str((job.args, job.state, job.priority, job.run_at)) for job in jobs)]
+
+
+@pytest.mark.parametrize("verb", ["cancel", "snooze", "prioritize", "resolve", "reopen", "again"])
+def test_an_undo_covers_what_a_step_changed_before_it_crashed(app: App, verb: Any, monkeypatch: pytest.MonkeyPatch):
+    charges(app, "acme", 3, "" if verb == "again" else "declined")
+    if verb in ("resolve", "reopen", "again"):
+        work_off(app)
+    if verb == "reopen":
+        app.bulk.start("resolve", customer="acme")
+    before = standing(app)
+    with monkeypatch.context() as patch:
+        patch.setattr(bulk_actions, "AT_ONCE_US", 0)
+        patch.setattr(bulk_steps, "LEASE_US", 0)
+        action = app.bulk.start(verb, customer="acme", due="1h", priority="high")
+        with app.shared.use() as store:
+            bulk_steps.step(store, action.id.bytes, app.ids)
+            patch.setattr(bulk_steps, "AT_ONCE", 2)  # of the three that the step would change
+            patch.setattr(store, "settle_bulk", None)
+            with pytest.raises(TypeError):
+                bulk_steps.step(store, action.id.bytes, app.ids)
+    assert standing(app) != before
+    offered = app.bulk.stop(action.id).undoable
+    action = app.bulk.undo(action.id)
+    assert standing(app) == before
+    assert (offered, action.done, action.undone, action.undoable) == (True, 2, 2, False)
+
+
+def test_a_running_job_that_two_actions_cancelled_comes_back_once(app: App):
+    charges(app, "acme")
+    with closing(Hand(app.open_store, app.ids.session(), app.tasks, app.clock, DAY, ())) as hand:
+        claim = hand.claim(["charge"])
+        assert claim is not None
+        actions = [app.bulk.start("cancel", customer="acme") for _ in range(2)]
+        hand.settle(hand.run(claim)[0], Outcome(Ended.CANCEL, error="in the task's own words"))
+    for action in actions:
+        app.bulk.undo(action.id)
+    assert states(app, "acme") == ["cancelled", "ready"]
+
+
+def test_a_flow_that_is_cancelled_by_a_query_is_compensated(app: App, refunds: list[str]):
+    assert app.bulk.preview("cancel", task="order.undo").matched == 1
+    action = app.bulk.start("cancel", queue="default")
+    work_off(app)
+    assert (refunds, action.selected) == (["acme"], 1)
+
+
+@pytest.mark.usefixtures("refunds")
+def test_undoing_a_snooze_does_not_make_a_flow_wait_for_an_event_that_has_come(app: App):
+    app.bulk.undo(app.bulk.start("snooze", due="1h", task="order").id)
+    work_off(app)
+    assert states(app, "acme") == ["scheduled"]
+    action = app.bulk.start("snooze", due="1h", task="order")
+    app.emit("approved")
+    app.bulk.undo(action.id)
+    work_off(app)
+    assert states(app, "acme") == ["succeeded"]
+
+
+def test_an_undo_without_the_key_is_refused_and_stays_possible(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    with make_shop(url) as keyless:
+        monkeypatch.setenv("RELET_KEYS", "k" * 43)
+        with make_shop(url) as app:
+            charges(app, "acme")
+            action = keyless.bulk.start("cancel", task="charge")
+            with pytest.raises(Refused, match="RELET_KEYS"):
+                keyless.bulk.undo(action.id)
+            app.bulk.undo(action.id)
+            assert states(app, "acme") == ["cancelled", "ready"]
