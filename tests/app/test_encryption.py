@@ -10,7 +10,7 @@ import psycopg
 import pytest
 from starlette.testclient import TestClient
 
-from relet import App, Breaker, Context
+from relet import App, Breaker, Context, Flow
 from relet.cli import main
 from relet.errors import PayloadError, Refused, SettingsError
 from relet.operations import bulk_actions
@@ -208,3 +208,26 @@ def test_lists_exports_holds_and_bulk_actions_keep_values_from_viewers_and_dumps
             for query in ({"args": f"name={WORD}"}, {"text": WORD})
         ] == [2, 0]
     assert [row for row in dump(url) if WORD in row] == []
+
+
+@one_engine
+def test_a_viewer_sees_no_values_after_a_request_of_a_remote_worker(app: App):
+    @app.task(name="draw", executor="remote")
+    def draw(name: str) -> None: ...
+
+    job, viewer = draw.enqueue(WORD), {"Authorization": f"Bearer {app.tokens.add('viewer').token}"}
+    with client(app, "admin") as web:
+        assert web.post("/api/v1/turns", json={"worker": "node", "tasks": ["draw"]}).status_code == 201
+        shown = web.get(f"/api/v1/jobs/{job.id}", headers=viewer).text
+    assert (WORD in shown, "[encrypted" in shown) == (False, True)
+
+
+@both_engines
+def test_a_task_with_searchable_arguments_can_be_a_step(app: App):
+    @app.task(name="welcome", retry=1)
+    def welcome(flow: Flow, name: str) -> str:
+        return flow.step(app.tasks["greet"].call(name))
+
+    with app.worker():
+        assert welcome.enqueue(WORD).result("60s") == f"hello {WORD}"
+    assert [row for row in dump(app.url) if WORD in row] == []

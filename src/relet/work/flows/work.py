@@ -26,7 +26,7 @@ from relet.job.textsafe import shown
 from relet.work.registry import Known
 
 _PLAIN_TASK, _PLAIN_CALL = TaskSpec(), CallSpec()
-_FIT_A_STEP = ("retry", "timeout_us", "priority", "expires_us", "deadline_us", "max_crashes", "travels")
+_FIT_A_STEP = ("retry", "timeout_us", "priority", "expires_us", "deadline_us", "max_crashes", "travels", "searchable")
 """Options that a step keeps, or that mean nothing to it. All others need a queue."""
 
 
