@@ -99,3 +99,21 @@ def test_what_cannot_be_ordered_is_refused(app: App):
         app.task(order="{doc}", unique="{doc}", debounce="1s")(change)
     with pytest.raises(UsageError, match="would share one key"):
         app.task(order="{doc}")(change).enqueue(None)
+
+
+@pytest.mark.parametrize("has_code", [True, False])
+def test_jobs_that_are_enqueued_again_keep_their_line_and_their_order(app: App, has_code: bool):
+    @app.task(name="change", order="doc:{doc}")
+    def change(doc: str, n: int) -> None: ...
+
+    jobs = app.enqueue_many([change.call("{a}\\", n) for n in range(3)])
+    (before,) = app.lines.list()
+    for job in jobs:
+        job.cancel()
+    with App(app.url) as bare:
+        operator = app if has_code else bare
+        assert operator.jobs.again_all(task="change") == 3
+        operator.jobs.again(jobs[0].id, patch={"n": 3})
+    line = app.lines[before.key]
+    assert [job.args["n"] for job in (line.status().head, *line.waiting())] == [0, 1, 2, 3]
+    assert app.jobs.again(jobs[0].id, patch={"doc": "b"}).info().order == "doc:b"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any
 
@@ -18,6 +18,7 @@ from relet.operations.choice import Fitting, Found, ManyJobs, OneJob, chosen, jo
 from relet.operations.jobs import enqueued
 from relet.operations.operation import Call, act
 from relet.records.jobs import Change, EnqueuedJob
+from relet.store.engine.options import options_of
 from relet.store.port.rows import JobRow
 
 
@@ -39,7 +40,10 @@ class RunAgain(OneJob):
 def run_again(call: Call, given: RunAgain) -> EnqueuedJob:
     """Enqueue a job anew, with the same task, queue and priority, and other arguments if given."""
     row = job_of(call.store, given.id)
-    return enqueued(call, row.task, {**_args(row), **given.patch}, _options(row))
+    options, task = _options(row), call.app.tasks.get(row.task)
+    if given.patch and task is not None and task.spec.order:  # other arguments may belong in another line
+        options.pop("order", None)
+    return enqueued(call, row.task, {**_args(row), **given.patch}, options)
 
 
 @act("jobs.run-again-matching", "/jobs/again")
@@ -58,7 +62,18 @@ def run_many_again(call: Call, given: ManyJobs) -> Changes:
             return bulk.refused(of, f"job {job.id}, which has its unique key, stands for it", row.state)
         return bulk.done(of, f"enqueued anew as {job.id}", row.state)
 
-    return bulk.each(call, chosen(call, given, ENDED), again, ENDED.stands, dry_run=given.dry_run)
+    return bulk.each(call, _in_order(call, chosen(call, given, ENDED)), again, ENDED.stands, dry_run=given.dry_run)
+
+
+def _in_order(call: Call, found: Iterable[Found]) -> Iterator[Found]:
+    """Jobs are found newest first, which would reverse a line: those with an order key come last, the oldest first."""
+    ordered: list[bytes] = []
+    for one in found:
+        if one.row is not None and options_of(one.row.options).order is not None:
+            ordered.append(one.id)
+        else:
+            yield one
+    yield from (Found(job_id, call.store.insights.job(job_id)) for job_id in sorted(ordered))
 
 
 def _args(row: JobRow) -> dict[str, Any]:
@@ -69,7 +84,11 @@ def _args(row: JobRow) -> dict[str, Any]:
 
 
 def _options(row: JobRow) -> dict[str, Any]:
-    return {"queue": row.queue, "priority": row.priority}
+    options: dict[str, Any] = {"queue": row.queue, "priority": row.priority}
+    if (stored := options_of(row.options)).order is not None:
+        options["order"] = stored.order.replace("{", "{{").replace("}", "}}")  # a template without fields
+        options["order_on_dead"] = "continue" if stored.order_continues else "hold"
+    return options
 
 
 def _not_dead(state: State) -> str:
