@@ -125,3 +125,13 @@ def test_the_sweep_advances_a_line_whose_head_an_older_version_has_ended(store: 
 def test_a_call_of_several_statements_keeps_its_order(store: Store, bed: Bed):
     line = put(store, *[ordered() for _ in range(2_100)][::-1]) + put(store, ordered(delay_us=1))
     assert [job_id for (job_id,) in bed.rows("select job_id from relet.waiting order by order_place")] == line[1:]
+
+
+def test_a_release_frees_a_head_that_holds_for_a_parent_retried_behind_it(store: Store):
+    parent, worker = ordered(continues=True), Worker(store)
+    line = put(store, parent, ordered(after=(After(parent.id, hold=True),)))
+    worker.bury(worker.take())
+    store.retry_dead(parent.id, None, "ann")
+    assert drained(worker) == []
+    store.release_line(line[1])
+    assert drained(worker) == line
