@@ -84,6 +84,12 @@ def test_a_throttle_admits_at_its_rate_saves_nothing_up_and_ends_by_itself(tmp_p
         assert app.customers.holds() == []
 
 
+def test_a_field_that_no_query_can_name_leaves_neither_a_hold_nor_an_action(app: App):
+    with pytest.raises(UsageError, match="cannot be grouped"):
+        app.customers.hold("globex", field="args.=shop")
+    assert (app.customers.holds(), app.bulk.list()) == ([], [])
+
+
 def test_a_held_job_that_is_cancelled_and_restored_is_not_put_off_for_a_day(app: App):
     charges(app, "globex")
     app.customers.hold("globex")

@@ -29,7 +29,7 @@ _REDACTOR = Redactor()
 def checked_field(field: str) -> str:
     """`field`, if jobs can be grouped by it: `customer`, `tenant` or `args.PATH`. Raises UsageError."""
     path = field.removeprefix(ARGS).split(".")
-    if field not in (CUSTOMER, TENANT) and not (field.startswith(ARGS) and all(path)):
+    if field not in (CUSTOMER, TENANT) and not (field.startswith(ARGS) and all(path) and "=" not in field):
         raise UsageError(
             f"Jobs cannot be grouped by {field!r}. Use customer, tenant, or an argument, like args.user.id."
         )
