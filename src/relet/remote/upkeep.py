@@ -3,18 +3,24 @@ fire a schedule, or reclaim the jobs of a dead worker."""
 
 from __future__ import annotations
 
-from relet.clock import SECOND, Clock, SystemClock, jitter
+from msgspec.structs import replace
+
+from relet.clock import DAY, SECOND, Clock, SystemClock, jitter
 from relet.events import Emitter
 from relet.maintain.caretaker import Caretaker
 from relet.maintain.chores import Work, tell
 from relet.maintain.measure import Measure
 from relet.remote.server import RemoteServer
 from relet.remote.waiting import Waiters
+from relet.settings import Settings
 from relet.store.connections.connectivity import Reach
 from relet.store.port.store import Store
 from relet.work.duties import common_duties
 from relet.work.webhook_worker import WebhookWorker
 from relet.work.worker import Worker
+
+RETENTION = ("keep_finished", "keep_dead", "keep_audit")
+FOR_EVER_US = 50 * 365 * DAY
 
 
 class Upkeep:
@@ -26,7 +32,9 @@ class Upkeep:
         self._webhooks = WebhookWorker(Worker, settings, clock, emit)
         chores = [
             ReclaimWhenReachable(settings.heartbeat_us, clock, self.waiters.ring, emit),
-            *common_duties(settings, app.clock, self.waiters.ring, self._webhooks.start, emit),
+            *common_duties(
+                _without_default_retention(settings), app.clock, self.waiters.ring, self._webhooks.start, emit
+            ),
             Measure(server.figures, settings.worker, settings.health_rules, clock, emit),
         ]
         self._caretaker = Caretaker(chores, app.open_store, clock, jitter(), Reach(clock, emit), emit)
@@ -38,6 +46,11 @@ class Upkeep:
         self._webhooks.drain(1)
         self._webhooks.wait(5)
         self.waiters.close()
+
+
+def _without_default_retention(settings: Settings) -> Settings:
+    """Workers may have been told to keep more than the default. Pruning still runs: it also makes PostgreSQL's partitions."""
+    return replace(settings, **{f"{name}_us": FOR_EVER_US for name in RETENTION if name not in settings.given})
 
 
 class ReclaimWhenReachable:
