@@ -169,7 +169,7 @@ def _wait(at: CommandHost, of: Any, args: Namespace, out: Output) -> int:
     app = at.app or App(settings=at.settings)
     with app.shared.through(at.store):
         job = app.job(of)
-        _warn_unserved(at, job.info().queue, out)
+        _warn_unserved(at, job, out)
         return _ended(at, job, args, out)
 
 
@@ -203,9 +203,13 @@ def _print_job(at: CommandHost, job: Job[Any], out: Output) -> None:
         out.record(at.do(show, id=str(job.id), logs=0).job, list)
 
 
-def _warn_unserved(at: CommandHost, queue: str, out: Output) -> None:
+def _warn_unserved(at: CommandHost, job: Job[Any], out: Output) -> None:
     """Waiting for ever for want of a worker should not be a riddle."""
+    from relet.doctor.remote import RemoteTasks
     from relet.records.workers import WorkerInfo
 
-    if not any(WorkerInfo.of(session).serves(queue) for session in at.store.insights.sessions()):
-        out.say(f"no worker is running for queue {queue}; start one: relet worker -q {queue}")
+    info = job.info()
+    if not any(WorkerInfo.of(session).serves(info.queue) for session in at.store.insights.sessions()):
+        remote = info.task in RemoteTasks(at.store.insights, at.app.tasks if at.app else None)
+        start = f"a remote worker for {info.task}" if remote else f"relet worker -q {info.queue}"
+        out.say(f"no worker is running for queue {info.queue}; start one: {start}")

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from relet.cli.exits import Problem
 from relet.cli.output import Output
-from relet.cli.target import opened, resolved
+from relet.cli.target import names_store, opened, resolved
 from relet.cli.who import operator
 from relet.clock import Clock, Ids, SystemClock
 from relet.forksafe import cached_property
@@ -69,6 +69,14 @@ class CommandHost:
         if self.app is None:
             self._out.say("no App here: arguments are not checked against their task")
         return {} if self.app is None else self.app.tasks
+
+    def _loaded_tasks(self) -> Mapping[str, Any]:
+        """Those of the app, if it was imported anyway to find the store."""
+        if self._seen is not self:
+            return self._seen.tasks
+        args = self._args
+        app = None if names_store(args, Settings.load({"url": args.url, "app": args.app})) else self.app
+        return {} if app is None else app.tasks
 
     @property
     def breakers_of_code(self) -> Mapping[str, Breaker]:
@@ -136,7 +144,9 @@ class CommandHost:
         each: Callable[[Any], object] | None = None,
         agreed: Container[str] | None = None,
     ) -> tuple[T, Trace]:
-        call = Call(self._seen, self.store, self.visitor, self.ids.job(), each=each, agreed=agreed)
+        call = Call(
+            self._seen, self.store, self.visitor, self.ids.job(), each=each, agreed=agreed, loaded=self._loaded_tasks
+        )
         said = {name: value for name, value in given.items() if value is not None}
         return perform(call, operation, taken(said, operation.takes)), call.trace
 

@@ -42,7 +42,7 @@ def opened(args: Namespace, out: Output, *, make: bool = False, settings: Settin
 def resolved(args: Namespace, out: Output) -> Settings:
     """The settings of a command that needs no code: flags, environment, files; then the App's own, if it can be found."""
     settings = Settings.load({"url": args.url, "app": args.app})
-    if args.url is not None or (args.app is None and settings.source("url") != "default"):
+    if names_store(args, settings):
         return settings
     from relet.cli.lookup import find_app
 
@@ -51,6 +51,11 @@ def resolved(args: Namespace, out: Output) -> Settings:
         return settings
     out.say(f"store {found.app.settings.whole_url}: of the App in {found.place} ({found.rule})")
     return found.app.settings
+
+
+def names_store(args: Namespace, settings: Settings) -> bool:
+    """Whether the store is known without importing the App."""
+    return args.url is not None or (args.app is None and settings.source("url") != "default")
 
 
 def app_or_store(args: Namespace, out: Output) -> App:

@@ -7,6 +7,7 @@ from shlex import quote
 from relet.clock import DAY, HOUR, SECOND
 from relet.doctor.findings import Findings, Patient, bad, note, ok, warning
 from relet.doctor.problems import problems_of_queues
+from relet.doctor.remote import RemoteTasks
 from relet.job import webhook
 from relet.job.duration import format_us
 from relet.records.queues import QueueInfo
@@ -59,7 +60,7 @@ def _lapsed(worker: WorkerInfo, now: int) -> Finding:
 
 def check_queues(patient: Patient) -> Findings:
     """What waits is being served."""
-    found = list(problems_of_queues(patient.queues, patient.workers))
+    found = list(problems_of_queues(patient.queues, patient.workers, RemoteTasks(patient.insights)))
     for problem in found:
         yield bad("queues", problem.what, problem.next)
     yield from (_resuming(queue, patient.now) for queue in patient.queues if _resumes(queue))

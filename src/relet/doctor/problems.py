@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from shlex import quote
 
 from relet.clock import SECOND
+from relet.doctor.remote import RemoteTasks
 from relet.job.duration import format_us
 from relet.job.health import STALE_TURNS
 from relet.records.breakers import BreakerStatus
@@ -23,9 +24,11 @@ def open_breakers(store: Store, now: int) -> list[BreakerStatus]:
     return [BreakerStatus.of(row, now) for row in rows if row.status.opened_at is not None]
 
 
-def problems(queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo], now: int) -> Iterator[ProblemInfo]:
+def problems(
+    queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo], remote: RemoteTasks, now: int
+) -> Iterator[ProblemInfo]:
     """What will not go away by itself."""
-    yield from problems_of_queues(queues, workers)
+    yield from problems_of_queues(queues, workers, remote)
     for worker in workers:
         yield from _of_worker(worker, now)
     dead = sum(queue.dead for queue in queues)
@@ -33,10 +36,12 @@ def problems(queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo], now: in
         yield ProblemInfo(what=f"{plural(dead, 'dead letter')} to look at", next="relet dead ls")
 
 
-def problems_of_queues(queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo]) -> Iterator[ProblemInfo]:
+def problems_of_queues(
+    queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo], remote: RemoteTasks
+) -> Iterator[ProblemInfo]:
     """Those whose jobs wait for a person. A pause that ends by itself does not."""
     for queue in queues:
-        yield from _of_queue(queue, workers)
+        yield from _of_queue(queue, workers, remote)
 
 
 def problems_of_breakers(breakers: Sequence[BreakerStatus]) -> Iterator[ProblemInfo]:
@@ -54,7 +59,7 @@ def problems_of_schedules(counts: ScheduleCounts) -> Iterator[ProblemInfo]:
         yield ProblemInfo(what=f"{kind} {name} is disabled: {reason}", next=f"relet {kind}s enable {quote(name)}")
 
 
-def _of_queue(queue: QueueInfo, workers: Sequence[WorkerInfo]) -> Iterator[ProblemInfo]:
+def _of_queue(queue: QueueInfo, workers: Sequence[WorkerInfo], remote: RemoteTasks) -> Iterator[ProblemInfo]:
     name, ready = queue.name, queue.ready
     waiting = "1 job waits" if ready == 1 else f"{ready:,} jobs wait"
     if queue.state == "paused" and queue.paused_until is None and ready:
@@ -65,7 +70,7 @@ def _of_queue(queue: QueueInfo, workers: Sequence[WorkerInfo]) -> Iterator[Probl
     elif ready and not any(worker.serves(name) for worker in workers):
         yield ProblemInfo(
             what=f"no worker is running for queue {name} ({waiting})",
-            next=f"relet worker -q {quote(name)}",
+            next=remote.remedy(name),
         )
 
 

@@ -126,6 +126,13 @@ class Call:
     """Hears at once what became of each thing, where many are changed; with `dry_run`, of each that would be."""
     agreed: Container[str] | None = None
     """The ids to which somebody has said yes: an act on many things changes no others."""
+    loaded: Callable[[], Mapping[str, Any]] | None = None
+    """Given where `app.tasks` may import code."""
+
+    @property
+    def loaded_tasks(self) -> Mapping[str, Any]:
+        """The tasks that are known without importing anything more."""
+        return self.app.tasks if self.loaded is None else self.loaded()
 
     @property
     def by(self) -> str:

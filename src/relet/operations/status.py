@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any
 
 from relet.doctor.problems import open_breakers, problems, problems_of_breakers, problems_of_schedules
+from relet.doctor.remote import RemoteTasks
 from relet.job.moment import from_at
 from relet.job.schemas import schema_of
 from relet.job.state import State
@@ -19,10 +21,10 @@ from relet.store.port.store import Store
 @query("status.show", "/status", shared=True)
 def show(call: Call, _given: Input) -> Status:
     """Say how it stands: jobs by state, queues, workers, and what needs a person."""
-    return status_of(call.store)
+    return status_of(call.store, declared=call.loaded_tasks)
 
 
-def status_of(store: Store, cap: int = CAP) -> Status:
+def status_of(store: Store, cap: int = CAP, declared: Mapping[str, Any] | None = None) -> Status:
     """The same, in a few bounded reads. Jobs are counted up to `cap`."""
     insights, now = store.insights, store.now()
     counts = insights.counts(cap)
@@ -39,7 +41,7 @@ def status_of(store: Store, cap: int = CAP) -> Status:
         breakers=breakers,
         schedules=ScheduleCounts(schedules.total, schedules.disabled, schedules.paused, schedules.waiting),
         problems=[
-            *problems(queues, workers, now),
+            *problems(queues, workers, RemoteTasks(insights, declared), now),
             *problems_of_breakers(breakers),
             *problems_of_schedules(schedules),
         ],

@@ -6,6 +6,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from relet.doctor.remote import RemoteTasks
 from relet.errors import NotFound
 from relet.job.ids import id_text
 from relet.job.outcome import Ended
@@ -28,7 +29,7 @@ def why(call: Call, given: OneJob) -> WhyJob:
     task = None if call.visitor.via == "cli" else call.app.tasks.get(row.task)  # a command loads no code for that
     if task is not None and standing.max_attempts is None:
         standing = replace(standing, max_attempts=task.spec.retry.max)
-    standing = replace(standing, remote=task is not None and task.spec.executor == "remote")
+    standing = replace(standing, remote=row.task in RemoteTasks(call.store.insights, call.loaded_tasks))
     return WhyJob(UUID(bytes=row.id), row.state, _explained(call.store.insights, standing))
 
 

@@ -16,6 +16,9 @@ from relet.records.shown import Said
 from relet.store.port.records import Reclaimed
 from relet.store.port.rows import LeaseRow, SessionRow
 
+NO_PID = 0
+"""Marks the session of a remote worker. Its host is that of the server at which it was opened."""
+
 _ASKED = {"drain": "draining", "stop": "stopping"}
 
 

@@ -16,14 +16,12 @@ from relet.maintain.fire import tell_declared
 from relet.operations.perform import Forbidden
 from relet.operations.visitor import Role, Visitor
 from relet.records.record import words_of
+from relet.records.workers import NO_PID
 from relet.remote.protocol import ClosedSession, NewSession, OpenedSession
 from relet.remote.server import RemoteCall, RemoteServer
 from relet.store.port.records import SessionInfo
 from relet.store.port.rows import SessionRow
 from relet.work.host import host_name
-
-NO_PID = 0
-"""Marks the session of a remote worker. Its host is that of the server at which it was opened."""
 
 
 def open_session(call: RemoteCall, given: NewSession) -> OpenedSession:

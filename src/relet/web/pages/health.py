@@ -17,7 +17,7 @@ def gather(look: Look) -> Facts:
     """All of it."""
     found: list[Finding] = look.read("health.doctor").findings if look.may("health.doctor") else []
     worst_first = [finding for level in LEVELS for finding in found if finding.level == level]
-    status, health = status_of(look.call.store, CAP), look.read("health.show")
+    status, health = status_of(look.call.store, CAP, look.call.loaded_tasks), look.read("health.show")
     return {
         "health": health,
         "problems": problems(look, status, health),

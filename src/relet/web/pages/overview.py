@@ -32,7 +32,7 @@ LEASES = 8
 
 def status(look: Look) -> Status:
     """Counts, queues, workers and problems."""
-    return status_of(look.call.store, CAP)
+    return status_of(look.call.store, CAP, look.call.loaded_tasks)
 
 
 def workers(look: Look) -> list[WorkerInfo]:

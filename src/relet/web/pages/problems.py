@@ -54,6 +54,8 @@ def _with_remedy(problem: ProblemInfo) -> Attention:
     what = problem.what
     if problem.next.startswith("relet workers "):
         return Attention(what, "/workers")
+    if problem.next.startswith("start a remote worker"):
+        return Attention(f"{what}: {problem.next}", "/workers")
     match shlex.split(problem.next)[1:] if problem.next.startswith("relet ") else []:
         case ["dead", *_]:
             return Attention(what, "/dead", "Review")

@@ -1,0 +1,41 @@
+"""Commands do not advise `relet worker` for jobs that it would never claim."""
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from relet import App
+from relet.store.port.records import SessionInfo
+from tests.cli.conftest import LEASE_US, Cli
+
+TASKS = """
+from relet import App
+app = App("sqlite:///jobs.db")
+@app.task(name="resize", executor="remote", queue="images")
+def resize() -> None: ...
+"""
+ADVICE = "a remote worker for resize"
+
+
+@pytest.mark.usefixtures("fresh_modules")
+def test_the_app_tells_that_a_task_is_remote(cli: Cli, tmp_path: Path):
+    (tmp_path / "tasks.py").write_text(TASKS)
+    job = cli("enqueue", "resize").out.strip()
+    assert ADVICE in cli("why", job).out
+    assert ADVICE in cli("status").out
+
+
+def test_without_code_the_last_worker_of_the_task_tells(cli: Cli, tmp_path: Path):
+    (tmp_path / "tasks.py").write_text("open('imported', 'w').close()")
+    with App(f"sqlite:///{tmp_path}/jobs.db") as app, closing(app.open_store()) as store:
+        job = app.enqueue_by_name("resize", {}, queue="images")
+        app.enqueue_by_name("mail", {}, queue="mail")
+        session = SessionInfo(app.ids.session(), "node", "host", 0, ("images",), ("resize",), (), 1)
+        store.open_session(session, LEASE_US)
+        store.end_session(session.id, "drained")
+    assert ADVICE in cli("why", str(job.id), "--url", app.url).out
+    status = cli("status", "--url", app.url).out
+    assert ADVICE in status
+    assert "relet worker -q mail" in status
+    assert not (tmp_path / "imported").exists()
