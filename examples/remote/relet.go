@@ -17,7 +17,7 @@ import (
 	"time"
 )
 
-const mostBytes = 1_500_000 // two reports of this size fit into one request
+const mostBytes = 1_200_000 // two reports of this size fit into one request, also under Django's limit of 2.5 MiB
 
 // A Claim names one run. Job is the same for every run of a job; Number is the fencing token.
 type Claim struct {

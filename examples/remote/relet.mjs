@@ -1,7 +1,8 @@
 // A Relet worker for Node 18 or newer, without packages. Copy it into your project.
+import { format } from "node:util";
 const { RELET_SERVER = "http://127.0.0.1:8700", RELET_TOKEN } = process.env;
 const headers = { "content-type": "application/json", ...(RELET_TOKEN && { authorization: `Bearer ${RELET_TOKEN}` }) };
-const MOST_BYTES = 1_500_000; // two reports of this size fit into one request
+const MOST_BYTES = 1_200_000; // two reports of this size fit into one request, also under Django's limit of 2.5 MiB
 const keyOf = ({ job, claim }) => `${job}/${claim}`;
 const sizeOf = (value) => Buffer.byteLength(JSON.stringify(value));
 
@@ -27,8 +28,8 @@ async function run(task, job, signal) {
     if (sizeOf(result) > MOST_BYTES) return { error: "the result is too large", retry: false };
     return { result };
   } catch (error) {
-    const retry = typeof error?.retry === "object" ? undefined : error?.retry; // false, or a delay
-    return { error: String(error).slice(0, 4000), stack: String(error?.stack ?? "").slice(0, 16_000), retry };
+    const retry = ["boolean", "number", "string"].includes(typeof error?.retry) ? error.retry : undefined; // false, or a delay
+    return { error: (error instanceof Error ? String(error) : format(error)).slice(0, 4000), stack: String(error?.stack ?? "").slice(0, 16_000), retry };
   }
 }
 

@@ -160,3 +160,23 @@ def test_the_job_of_a_killed_or_frozen_worker_succeeds_once_elsewhere(scene: Sce
     assert set(outcomes[:-1]) <= {"lost", "release"}
     frozen.terminate()
     assert frozen.wait(PATIENCE) == 0
+
+
+ODD_WORKER = """
+import { work } from "./relet.mjs";
+const thrown = { bare: Object.create(null), retry: Object.assign(new Error("no"), { retry: 5n }) };
+await work("odd", { "text.digest": ({ text }) => text in thrown ? Promise.reject(thrown[text]) : "x".repeat(1.4e6) });
+"""
+
+
+@pytest.mark.skipif(not shutil.which("node"), reason="node is not installed")
+def test_odd_errors_and_large_results_fail_their_job_and_not_the_node_worker(tmp_path: Path):
+    with ExitStack() as stack:
+        node = ["node", "--input-type=module", "-e", ODD_WORKER]
+        scene = Scene(f"sqlite:///{tmp_path}/jobs.db", node, stack, tmp_path / "web.log")
+        scene.server("5m")
+        jobs = [scene.enqueue(text, max_attempts=1) for text in ("bare", "retry", "large")]
+        worker = scene.worker()
+        until(lambda: worker.poll() or all(job.state == "dead" for job in jobs), PATIENCE, 0.05)
+        assert worker.poll() is None
+        assert "the result is too large" in jobs[-1].info().error  # two of these would exceed Django's limit
