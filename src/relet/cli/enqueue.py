@@ -205,7 +205,7 @@ def _print_job(at: CommandHost, job: Job[Any], out: Output) -> None:
 
 def _warn_unserved(at: CommandHost, job: Job[Any], out: Output) -> None:
     """Waiting for ever for want of a worker should not be a riddle."""
-    from relet.doctor.remote import RemoteTasks
+    from relet.records.remote import RemoteTasks
     from relet.records.workers import WorkerInfo
 
     info = job.info()

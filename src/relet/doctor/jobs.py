@@ -7,10 +7,10 @@ from shlex import quote
 from relet.clock import DAY, HOUR, SECOND
 from relet.doctor.findings import Findings, Patient, bad, note, ok, warning
 from relet.doctor.problems import problems_of_queues
-from relet.doctor.remote import RemoteTasks
 from relet.job import webhook
 from relet.job.duration import format_us
 from relet.records.queues import QueueInfo
+from relet.records.remote import RemoteTasks
 from relet.records.status import Finding
 from relet.records.words import ago, at_of, clock, plural
 from relet.records.workers import WorkerInfo

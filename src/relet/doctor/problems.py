@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 from shlex import quote
 
 from relet.clock import SECOND
-from relet.doctor.remote import RemoteTasks
 from relet.job.duration import format_us
 from relet.job.health import STALE_TURNS
 from relet.records.breakers import BreakerStatus
 from relet.records.queues import QueueInfo
+from relet.records.remote import RemoteTasks
 from relet.records.status import ProblemInfo
 from relet.records.words import at_of, plural
 from relet.records.workers import WorkerInfo

@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from relet.doctor.problems import open_breakers, problems, problems_of_breakers, problems_of_schedules
-from relet.doctor.remote import RemoteTasks
 from relet.job.moment import from_at
 from relet.job.schemas import schema_of
 from relet.job.state import State
 from relet.operations.operation import Call, Input, query
 from relet.records.queues import CAP, QueueInfo
 from relet.records.record import Record
+from relet.records.remote import RemoteTasks
 from relet.records.status import ScheduleCounts, Status, TaskInfo, Who
 from relet.records.workers import WorkerInfo
 from relet.store.port.store import Store

@@ -6,7 +6,6 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from relet.doctor.remote import RemoteTasks
 from relet.errors import NotFound
 from relet.job.ids import id_text
 from relet.job.outcome import Ended
@@ -16,6 +15,7 @@ from relet.job.why.jobs import JobSituation, explain
 from relet.operations.choice import OneJob, job_of
 from relet.operations.operation import Call, query
 from relet.records.jobs import WhyJob
+from relet.records.remote import RemoteTasks
 from relet.store.port.insights import Insights
 
 
