@@ -13,6 +13,7 @@ import pytest
 
 from relet import App, AsyncFlow, Flow
 from relet.clock import SystemClock
+from relet.errors import StepFailed
 from tests.flows import served
 from tests.flows.looking import row, steps, undo_job
 from tests.support.sqlite import put_database
@@ -216,3 +217,25 @@ def test_values_of_a_flow_are_encrypted_and_its_undo_outlasts_the_key(app: App, 
     with App(url) as stranger:
         assert len(steps(stranger, job)) == 4
         assert "rosebud" not in repr(steps(stranger, job))
+
+
+@on_sqlite
+def test_an_exit_in_a_step_fails_that_step_and_stops_no_event_loop(app: App):
+    def plain() -> None:
+        sys.exit(2)
+
+    async def awaited() -> None:
+        sys.exit(2)
+
+    @app.task
+    async def exits(flow: AsyncFlow) -> list[str]:
+        ends = await asyncio.gather(flow.step(plain, retry=1), flow.step(awaited, retry=1), return_exceptions=True)
+        return [end.kind for end in ends if isinstance(end, StepFailed)]
+
+    @app.task(retry=1)
+    async def no_flow() -> str:
+        return repr(await asyncio.gather(awaited(), return_exceptions=True))
+
+    with app.worker():
+        assert exits.enqueue().result(60) == ["SystemExit"] * 2
+        assert no_flow.enqueue().result(60) == "[SystemExit(2)]"

@@ -152,7 +152,10 @@ def _new_loop() -> asyncio.AbstractEventLoop:
 def _serve(loop: asyncio.AbstractEventLoop) -> None:
     asyncio.set_event_loop(loop)
     try:
-        loop.run_forever()
+        while True:
+            with suppress(SystemExit):  # of a task that a job has started: whoever awaits that gets it
+                loop.run_forever()
+                break
         wind_up(loop)
     finally:
         asyncio.set_event_loop(None)

@@ -69,7 +69,7 @@ class StepTry(Run):
         token = RUNNING.set(self)
         try:
             outcome = self.returned(self._begin())
-        except Exception as error:  # noqa: BLE001  whatever a step raises is its outcome
+        except (Exception, SystemExit) as error:  # noqa: BLE001  whatever a step raises is its outcome
             outcome = self._failed(error)
         except BaseException:
             self.undo()
@@ -103,7 +103,7 @@ class StepTry(Run):
             async with limit or nullcontext():
                 value = await self._begin()
             outcome = self.returned(value)
-        except Exception as error:  # noqa: BLE001  whatever a step raises is its outcome
+        except (Exception, SystemExit) as error:  # noqa: BLE001  whatever a step raises is its outcome
             self.stop = TIMED_OUT if limit and limit.expired() else None
             outcome = self._failed(error)
         except BaseException:
@@ -141,7 +141,7 @@ class StepTry(Run):
             fn(self.context, *call.args, **call.kwargs) if self.known.takes_context else fn(*call.args, **call.kwargs)
         )
 
-    def _failed(self, error: Exception) -> Outcome:
+    def _failed(self, error: BaseException) -> Outcome:
         self.error_kind = type(error).__name__
         return self.raised(error)
 
