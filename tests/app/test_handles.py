@@ -150,6 +150,8 @@ def test_events_tell_log_lines_and_the_end_and_can_be_resumed(app: App) -> None:
     ]  # fmt: skip
     assert [event.message for event in collect(job, events[0].cursor)] == ["line 1", "line 2", ""]
     assert collect(job, events[-1].cursor) == []
+    old = events[0].cursor.split(".")[0] + ":running:50 at 12:30"  # as 0.1.0 wrote it
+    assert [event.message for event in collect(job, old)] == ["line 1", "line 2", ""]
     with pytest.raises(UsageError, match="no cursor"):
         collect(job, "nonsense")
 

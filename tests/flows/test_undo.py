@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
+from msgspec.structs import replace
 
 from relet import App, Cancel, Context, Flow, Reject
 from relet.errors import Refused
@@ -165,3 +166,51 @@ def test_the_undo_job_has_the_tags_of_its_flow_and_an_undo_keeps_its_queue(app: 
     t.run_until_idle()
     undo_job(app, job).result(0)
     assert seen[1:3] == [("pays.undo", "default", "acme"), ("void", "billing", None)]
+
+
+@postgres_in_ci
+def test_a_remote_job_in_doubt_is_repeated_as_a_job_and_never_by_its_stub(app: App, t: Harness):
+    done: list[str] = []
+
+    @app.task(max_crashes=1)
+    def reserve() -> None:
+        done.append("reserve")
+
+    @app.task
+    def release(_result: None) -> None:
+        done.append("release")
+
+    @app.task
+    def books(flow: Flow) -> None:
+        flow.run(reserve.call(), undo=release)
+
+    job, local = books.enqueue(), reserve.spec
+    t.run_at_most({reserve: 0})
+    while not app.dead.list():
+        t.crash(reserve, at="claim")
+    reserve.spec = replace(local, executor="remote")
+    t.run_until_idle(skip_ahead=True)
+    assert (done, "may have had its effect" in app.dead.get(undo_job(app, job).id).error) == ([], True)
+    reserve.spec = local
+    app.dead.retry(undo_job(app, job).id)
+    t.run_until_idle(skip_ahead=True)
+    assert done == ["reserve", "release"]
+
+
+@postgres_in_ci
+@pytest.mark.parametrize("owes", [False, True])
+def test_a_resolved_flow_is_pruned_unless_it_has_something_to_undo(
+    app: App, t: Harness, bed: Bed, shop: Shop, owes: bool
+):
+    @app.task(retry=1)
+    def pays(flow: Flow) -> None:
+        flow.run(shop.charge.call(1), undo=app.tasks["refund"] if owes else None)
+        raise KeyError
+
+    job, store = pays.enqueue(), bed.open()
+    t.run_until_idle()
+    store.resolve_dead(job.id.bytes, True, "ann", "")
+    t.advance("1s")
+    store.prune(0, 0, 10)
+    left = [bed.rows(f"select count(*) from relet.{table}") for table in ("dead", "waiting", "edge", "step")]
+    assert left == [[(int(owes),)]] * 4

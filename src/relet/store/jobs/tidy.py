@@ -65,6 +65,7 @@ class ChoreVerbs:
 
     def prune(self, finished_older_us: int, dead_older_us: int, limit: int) -> int:
         with self._link.write() as tx:
+            forget_undo_jobs(tx, dead_older_us, limit)
             old = tx.all("prune_finished", older_us=finished_older_us, limit=limit)
             old += tx.all("prune_dead", older_us=dead_older_us, limit=limit - len(old))
             erase(tx, [job_id for (job_id,) in old])
@@ -86,6 +87,13 @@ def erase(tx: Tx, job_ids: Sequence[bytes]) -> None:
     if rows:
         for name in _ERASE:
             tx.many(name, rows)
+
+
+def forget_undo_jobs(tx: Tx, older_us: int, limit: int) -> None:
+    """Remove undo jobs that have nothing to do, and would keep their resolved flows for ever."""
+    if idle := [job_id for (job_id,) in tx.all("undo_idle", older_us=older_us, limit=limit)]:
+        tx.many("free_waiting", [{"job_id": job_id} for job_id in idle])
+        erase(tx, idle)
 
 
 def forget_tenants(tx: Tx) -> None:

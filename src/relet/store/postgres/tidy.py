@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from relet.clock import SECOND
 from relet.errors import Contended
-from relet.store.jobs.tidy import forget_batches, forget_gates, forget_tenants
+from relet.store.jobs.tidy import forget_batches, forget_gates, forget_tenants, forget_undo_jobs
 from relet.store.measured.costs import forget_spending
 from relet.store.measured.figures import forget_figures
 from relet.store.postgres.arrays import ids
@@ -43,6 +43,7 @@ def sweep(link: PostgresLink, limit: int) -> None:
 def prune_rows(link: PostgresLink, finished_older_us: int, dead_older_us: int, limit: int) -> int:
     """Delete what no dropped day takes along: at most `limit` jobs. Returns how many."""
     with link.write() as tx:
+        forget_undo_jobs(tx, dead_older_us, limit)
         old = tx.all("prune_finished", older_us=finished_older_us, limit=limit)
         old += tx.all("prune_dead", older_us=dead_older_us, limit=limit - len(old))
         if old:

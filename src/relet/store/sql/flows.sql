@@ -93,7 +93,7 @@ update relet.flow set round = round + 1, since_at = relet.now_us(), undo_id = nu
 update relet.flow set undo_id = null where job_id = :job_id;
 
 -- name: step_reopen
--- What it died of, with fresh tries. A child job that was cancelled, or is gone, is enqueued anew.
+-- What it died of, and child jobs that have failed since, with fresh tries. One that was cancelled, or is gone, is enqueued anew.
 update relet.step
 set state = 'open', fatal = 0, tries = 0, ended_at = null, due_at = relet.now_us(), pending = 1,
     child_id = (select j.id from relet.job j where j.id = relet.step.child_id and relet.step.error_kind = 'JobFailed')
@@ -101,10 +101,22 @@ where job_id = :job_id and round = :round and state = 'failed' and fatal = 1
 returning child_id;
 
 -- name: step_undue
--- A child job is waited for without a time.
-update relet.step set due_at = null where job_id = :job_id and state = 'open' and child_id is not null;
+-- A child job is waited for without a time, and the flow may catch its failure again.
+update relet.step set due_at = null, fatal = 0 where job_id = :job_id and state = 'open' and child_id is not null;
 
 -- Forgetting.
+
+-- name: undo_idle
+-- The held undo jobs of flows that were resolved long enough ago, and have nothing to undo (see `undo_needed`).
+select (select f.undo_id from relet.flow f where f.job_id = d.job_id) from relet.dead d
+where d.resolved = 1 and d.resolved_at < relet.now_us() - :older_us and (
+    select w.job_id from relet.flow f join relet.waiting w on w.job_id = f.undo_id
+    where f.job_id = d.job_id and f.released = 0 and not exists (
+        select 1 from relet.step s
+        where s.job_id = f.job_id and s.round = f.round and s.undo is not null
+          and (s.state = 'done' or s.doubt = 1 or s.state = 'open' and s.due_at is null))) is not null
+order by d.job_id limit :limit
+for update skip locked;
 
 -- name: erase_steps
 delete from relet.step where job_id = :job_id;

@@ -31,6 +31,9 @@ LOOK_S = 1.0
 PASSES = 16
 """Passes of the loop without news before a flow leaves: the end of a branch takes one for each nested `gather`."""
 
+THREADS = 32
+"""Plain steps of one flow that run at a time. Each takes a thread, and may take a connection."""
+
 _FLOW: ContextVar[LoopWaiter | None] = ContextVar("relet_flow", default=None)
 """The flow whose own code this is. Tasks that a step starts are no branches."""
 
@@ -94,6 +97,8 @@ class LoopWaiter(Waiter):
         self._live: set[Branch] = set()
         self._parked: dict[Branch | None, tuple[asyncio.Future[None], Sequence[StepRow]]] = {}
         self._shielded: set[Branch] = set()
+        self._spared: set[Branch] = set()
+        self.threads = asyncio.Semaphore(THREADS)
         self.onlookers: set[Branch | None] = set()
         self._verbs = 0
         """Verbs that have begun and not ended, parked or at work."""
@@ -120,7 +125,12 @@ class LoopWaiter(Waiter):
     def _ended(self, task: Branch) -> None:
         self._live.discard(task)
         self._shielded.discard(task)
+        self._spared.discard(task)
         self._news.set()
+
+    def branch_errors(self) -> list[BaseException]:
+        errors = (task.exception() for task in self._parents if task.done() and not task.cancelled())
+        return [error for error in errors if error is not None]
 
     # ── the run ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -228,7 +238,7 @@ class LoopWaiter(Waiter):
         """Cancel all branches. Of a flow that is cancelled, steps with an undo may end first."""
         self.over = self._unwinding = True
         stop = self._run.stop
-        spared = self._shielded if stop is not None and stop.ended is Ended.CANCEL else set[Branch]()
+        spared = self._spared if stop is not None and stop.ended is Ended.CANCEL else set[Branch]()
         try:
             while left := self._live | self._shielded:
                 for task in left - spared:
@@ -278,9 +288,11 @@ class LoopWaiter(Waiter):
             late = None if outcome.done() else step.abandon(TIMED_OUT)
         return late or await outcome
 
-    async def to_its_end(self, work: Coroutine[Any, Any, T]) -> T:
+    async def to_its_end(self, work: Coroutine[Any, Any, T], *, spared: bool) -> T:
         task = asyncio.Task(work, loop=self._loop)
         self._shielded.add(task)
+        if spared:
+            self._spared.add(task)
         task.add_done_callback(self._ended)
         return await asyncio.shield(task)
 

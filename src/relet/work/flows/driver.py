@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from itertools import dropwhile
 from typing import Any, cast
 
 from relet.app import App
@@ -13,7 +14,7 @@ from relet.clock import MS, Rng, jitter
 from relet.context.context import RunLink
 from relet.job.outcome import Ended, Left, Outcome
 from relet.job.raised import causes
-from relet.job.steps import FOREVER_US, StepKind, StepRow
+from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
 from relet.store.connections.within import RUNNING
 from relet.store.port.step_records import Writing
 from relet.work.flows.branches import LoopWaiter
@@ -101,9 +102,25 @@ def _ended_with(flow: Recorder, error: Exception) -> None:
     """Mark what it dies of, for a retry to open again. What it has caught stays as it is."""
     flow.between.passed(new=True)
     if flow.failures and flow.run.is_final(error):
-        behind = {id(each) for each in causes(error)}
-        for row in (row for raised, rows in flow.failures if id(raised) in behind for row in rows):
+        for row in (*_uncaught(flow, error), *_unraised(flow)):
             flow.journal.tell(row, Writing.BLAME)
+
+
+def _uncaught(flow: Recorder, error: Exception) -> list[StepRow]:
+    """The rows behind this error, and behind those that have ended other branches since: `gather` raises only the first."""
+    behind = {id(each) for each in causes(error)}
+    beside = {id(each) for ended in flow.waiter.branch_errors() for each in causes(ended)}
+    since = dropwhile(lambda failure: id(failure[0]) not in behind, flow.failures)
+    return [row for raised, rows in since if id(raised) in behind or id(raised) in beside for row in rows]
+
+
+def _unraised(flow: Recorder) -> list[StepRow]:
+    """Rows that have failed too late for its code to hear of it, and child jobs that still may."""
+    if flow.run.known.spec.flow == "undo":  # that reads its rows, and names the failures itself
+        return []
+    others = flow.journal.unasked.union((row.name, row.key) for _, rows in flow.failures for row in rows)
+    rows = (row for key, row in flow.journal.rows.items() if key not in others)
+    return [row for row in rows if row.state is StepState.FAILED or (row.state is StepState.OPEN and row.child_id)]
 
 
 def _waiting(flow: Recorder, rows: Sequence[StepRow]) -> Outcome:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec.structs import replace
 
 from relet.clock import Rng
@@ -27,8 +29,12 @@ async def perform(flow: Recorder, row: StepRow, work: StepWork, rng: Rng) -> Ste
         if row.due_at is not None:
             await flow.wait([row])
         await flow.before([row])
-        attempt = _try(flow, replace(row, kind=StepKind.STEP, due_at=None), work, rng)
-        row = await (flow.waiter.to_its_end(attempt) if row.undo else attempt)
+        attempt = partial(_try, flow, replace(row, kind=StepKind.STEP, due_at=None), work, rng)
+        if work.known.is_async:
+            row = await (flow.waiter.to_its_end(attempt(), spared=True) if row.undo else attempt())
+        else:  # no cancel stops its thread: without a record, it would be done again at each wake-up
+            async with flow.waiter.threads:
+                row = await flow.waiter.to_its_end(attempt(), spared=row.undo is not None)
         await flow.go_on()
     return row
 

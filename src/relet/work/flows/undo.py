@@ -98,6 +98,9 @@ class Undo:
             return readable(ended.value or "null", f"The result of step {row.label}")
         if not (ended.doubt or ended.under_way) or (task := self._task(row.task)).spec.flow:
             return None
+        if task.spec.executor == "remote":  # its function is a stub; a retry of this job retries that one
+            self._failed.append(replace(ended, error=f"its remote job may have had its effect: {ended.error}"))
+            return None
         # Nobody knows whether it has happened. With the same key it has, once, when this succeeds.
         key = idempotency_key(row) if row.child_id is None else id_text(row.child_id)
         work = self._verbs.workshop.of_call(_call(task, row.args or "{}"))._replace(idempotency_key=key)

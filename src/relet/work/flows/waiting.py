@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import wait
+from contextlib import AbstractAsyncContextManager, nullcontext
 from queue import SimpleQueue
 from threading import get_ident
 from typing import Any, NoReturn, TypeVar
@@ -34,6 +35,8 @@ class Waiter(ABC):
         """What it has left for. None: it has not left."""
         self.over = False
         """Its function has ended, or is being unwound."""
+        self.threads: AbstractAsyncContextManager[None] = nullcontext()
+        """Goes around each try of a step that is a plain function."""
         self._thread = get_ident()
 
     def __enter__(self) -> None:
@@ -45,6 +48,10 @@ class Waiter(ABC):
 
     def __exit__(self, *_error: object) -> None:
         return None
+
+    def branch_errors(self) -> list[BaseException]:
+        """What its branches have ended with."""
+        return []
 
     async def halt(self, outcome: Outcome | None = None) -> NoReturn:
         """This branch goes no further, and no other begins anything."""
@@ -73,8 +80,8 @@ class Waiter(ABC):
         """Run one try of a step."""
 
     @abstractmethod
-    async def to_its_end(self, work: Coroutine[Any, Any, T]) -> T:
-        """Do this also if its branch is cancelled meanwhile."""
+    async def to_its_end(self, work: Coroutine[Any, Any, T], *, spared: bool) -> T:
+        """Do this also if its branch is cancelled meanwhile; if `spared`, also if the whole flow is."""
 
 
 class ThreadWaiter(Waiter):
@@ -114,5 +121,5 @@ class ThreadWaiter(Waiter):
             late = None if outcome.done() else step.abandon(TIMED_OUT)
         return late or outcome.result()
 
-    async def to_its_end(self, work: Coroutine[Any, Any, T]) -> T:
+    async def to_its_end(self, work: Coroutine[Any, Any, T], *, spared: bool) -> T:  # noqa: ARG002  it has no branches
         return await work

@@ -1,0 +1,108 @@
+"""What a branch that fails means for those beside it."""
+
+import asyncio
+import threading
+from contextlib import suppress
+
+import pytest
+
+from relet import App, AsyncFlow, Reject
+from relet.testing import Harness
+from tests.flows.conftest import one_engine, postgres_in_ci
+from tests.flows.looking import row, steps
+
+
+@postgres_in_ci
+@pytest.mark.parametrize("verb", ["step", "run"])
+def test_one_retry_opens_all_that_failed_side_by_side_and_nothing_that_was_caught(app: App, t: Harness, verb: str):
+    down, sent = [True], list[int]()
+
+    @app.task
+    def mail(n: int) -> None:
+        if down:
+            raise Reject("the service is down")
+        sent.append(n)
+
+    @app.task
+    async def mails(flow: AsyncFlow) -> None:
+        send = flow.step if verb == "step" else flow.run
+        await asyncio.gather(send(mail.call(9), key=9), return_exceptions=True)
+        await asyncio.gather(*(send(mail.call(n), key=n) for n in range(4)))
+
+    job = mails.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    down.clear()
+    app.dead.retry(job.id)
+    t.run_until_idle(skip_ahead=True)
+    assert (row(app, job).state, sorted(sent)) == ("succeeded", [0, 1, 2, 3])
+
+
+@postgres_in_ci
+def test_a_retry_takes_along_a_child_that_died_after_its_flow(app: App, t: Harness):
+    down = [True]
+
+    @app.task
+    def mail() -> None:
+        if down:
+            raise Reject("the service is down")
+
+    @app.task
+    async def mails(flow: AsyncFlow) -> None:
+        await asyncio.gather(flow.run(mail.call()), flow.run(mail.options(delay="1h").call(), key="late"))
+
+    job = mails.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    down.clear()
+    app.dead.retry(job.id)
+    t.run_until_idle(skip_ahead=True)
+    assert row(app, job).state == "succeeded"
+
+
+@one_engine
+def test_a_step_in_a_thread_is_recorded_although_its_branch_is_cancelled(app: App, t: Harness):
+    sent, cancelled = list[str](), threading.Event()
+
+    def mail() -> None:
+        sent.append("mail")
+        cancelled.wait(60)
+
+    async def check() -> None:
+        raise Reject("no")
+
+    @app.task
+    async def mails(flow: AsyncFlow) -> None:
+        cancelled.clear()
+        with suppress(ExceptionGroup):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(flow.step(mail))
+                group.create_task(flow.step(check))
+        cancelled.set()
+        for day in range(3):
+            await flow.sleep("1d", key=day)
+
+    job = mails.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert (row(app, job).state, sent) == ("succeeded", ["mail"])
+
+
+@one_engine
+def test_a_wide_gather_takes_a_bounded_number_of_threads(app: App, t: Harness):
+    go = threading.Event()
+
+    @app.task
+    async def wide(flow: AsyncFlow) -> int:
+        before = set(threading.enumerate())
+
+        async def count() -> int:
+            for _ in range(5):
+                await asyncio.sleep(0)
+            threads = sum(thread.name == "relet-step" for thread in set(threading.enumerate()) - before)
+            go.set()
+            return threads
+
+        waits = [flow.step(lambda: go.wait(60), name="wait", key=n) for n in range(40)]
+        return (await asyncio.gather(*waits, flow.step(count)))[-1]
+
+    job = wide.enqueue()
+    t.run_until_idle()
+    assert (job.result(0), len(steps(app, job))) == (32, 41)
