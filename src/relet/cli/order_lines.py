@@ -45,8 +45,8 @@ def run_ls(args: Namespace, out: Output) -> int:
         now = at.store.now()
         page = at.do(lines.ls, blocked=args.blocked, after=args.after, limit=page_size(args.limit))
     columns = [
-        Column("key", lambda line: line.key, flexible=True),
-        Column("head", lambda line: str(line.head.id)),
+        Column("key", lambda line: line.key),
+        Column("head", lambda line: str(line.head.id), spare=True),
         Column("task", lambda line: line.head.task, flexible=True),
         Column("state", lambda line: line.head.state),
         Column("enqueued", lambda line: ago(line.head.created_at, now), spare=True),

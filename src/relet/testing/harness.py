@@ -258,8 +258,8 @@ class Harness:
         /,
         *args: Any,
         events: Mapping[str, object] | None = None,
-        reset: Callable[[], object] = lambda: None,
-        check: Callable[[Job[R]], object] = lambda _job: None,
+        reset: Callable[[], object] | None = None,
+        check: Callable[[Job[R]], object] | None = None,
         **kwargs: Any,
     ) -> int:
         """Run a flow once to find its boundaries, before and after each record. Then run a new job of it for each boundary with a
@@ -272,7 +272,8 @@ class Harness:
         call = flow if isinstance(flow, Call) else flow.call(*args, **kwargs)
         if not call.task.spec.flow:
             raise UsageError(f"{call.task.name} is no flow, and has no steps to crash between. Use t.crash(…).")
-        return Crashes(self.app, call, events or {}, self._work_at_risk, self._skip_ahead).everywhere(reset, check)
+        crashes = Crashes(self.app, call, events or {}, self._work_at_risk, self._skip_ahead)
+        return crashes.everywhere(reset or (lambda: None), check or (lambda _job: None))
 
     def _skip_ahead(self) -> bool:
         due = self._next_due()

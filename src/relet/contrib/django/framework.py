@@ -1,5 +1,8 @@
 """Django's task framework: `django.tasks`, or before Django 6 its backport `django_tasks`."""
 
+# Only one of the two is installed.
+# pyright: reportMissingModuleSource=false
+
 from __future__ import annotations
 
 from importlib.util import find_spec
