@@ -15,7 +15,7 @@ from relet.errors import Contended, OutcomeUnknown, Refused, StoreFull, StoreUna
 from relet.job.state import State
 from relet.store.cluster.folder import NodeState
 from relet.store.cluster.leases import LeaseWatch
-from relet.store.cluster.log import Entry, NoAnswer, NotSent
+from relet.store.cluster.log import Entry, Logged, NoAnswer, NotSent
 from relet.store.cluster.store import ClusterStore
 from relet.store.cluster.upkeep import run_step
 from relet.store.engine.migrate import SchemaStep, newest
@@ -66,6 +66,15 @@ def test_a_write_is_in_doubt_only_if_it_was_sent(bed: ClusterBed, failure: type[
     assert link.copy.raw.execute("select n from t").get == 0
 
 
+def test_a_write_is_not_repeated_because_the_watch_skipped_its_entry(bed: ClusterBed):
+    link = bed.link()
+    bed.log.fates = ["answer lost"]
+    bed.log.following = lambda revision: Logged(revision + 2, revision + 2, b"a later entry")
+    with pytest.raises(OutcomeUnknown):
+        count_up(link)
+    assert bed.rows("select n from t") == [(1,)]
+
+
 def test_a_write_that_is_in_the_log_is_acknowledged_though_the_local_commit_fails(bed: ClusterBed):
     link = bed.link()
     link.driver.raw.set_commit_hook(lambda: True, id="a full disk")
@@ -107,6 +116,7 @@ def test_a_copy_that_is_behind_does_not_say_no(bed: ClusterBed):
         "create temp table scratch as select 5 as n; update t set n = (select n from scratch)",
         "insert into t values (2, cast(x'ff00fe' as text))",
         "create table u (id integer primary key autoincrement, n, twice as (2 * n)); insert into u (n) values (3)",
+        "create table u (id integer primary key, n default 'on conflict ignore'); replace into u (id) values (1)",
         "delete from t",
     ],
 )
@@ -139,6 +149,8 @@ def test_a_schema_statement_that_failed_is_not_sent(bed: ClusterBed):
     [
         ("create table u (n)", "table u"),
         ("create table u (k text primary key)", "table u"),
+        ("create table u (id integer primary key, n unique on conflict ignore)", "on conflict"),
+        ("create table u (id integer primary key, n, unique (n) ON /* it's */ CONFLICT replace)", "on conflict"),
         ("create virtual table u using fts5(n)", "table u"),
         ("update t set n = 1; create unique index i on t (n)", "before the first row"),
         ("update t set n = 1; alter table t add column m", "before the first row"),

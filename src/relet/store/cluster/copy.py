@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -17,6 +18,10 @@ from relet.store.cluster.log import Entry, Logged
 from relet.store.sqlite.driver import ApswDriver, Driver
 from relet.store.sqlite.open import COPY_ID
 from relet.store.sqlite.tx import SqliteTx, statements
+
+_QUOTED_OR_COMMENT = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?\*/""", re.S)
+_CONFLICT_CLAUSE = re.compile(r"\bon\s+conflict\s+(?:ignore|replace|rollback|fail)\b", re.I)
+"""The rows of a patchset are applied in any order, and one that collides is tried again later. Such a clause would drop it."""
 
 
 class Position(NamedTuple):
@@ -63,7 +68,7 @@ class Copy:
 
     def mark(self, log_id: str) -> None:
         """Make a plain database the copy of a new log, at entry 0. Raises UsageError for tables that cannot be replicated."""
-        self.refuse_unkeyed()
+        self.refuse_unreplicable()
         self._sql.run("copy_table")
         self._sql.run("copy_begin", log=log_id)
         self._sql.run("copy_advance", number=0, revision=0, layout=self.layout())
@@ -97,7 +102,7 @@ class Copy:
         self._checked = state
         return position
 
-    def refuse_unkeyed(self) -> None:
+    def refuse_unreplicable(self) -> None:
         """Raise UsageError if changes of some table would not reach the other nodes."""
         if names := [name for (name,) in self._sql.all("copy_unkeyed")]:
             raise UsageError(
@@ -105,6 +110,12 @@ class Copy:
                 "key that cannot be null, such as `id integer primary key` or `id text not null primary key`, and must "
                 "not be virtual."
             )
+        for name, definition in self._sql.all("copy_conflicts"):
+            if _CONFLICT_CLAUSE.search(_QUOTED_OR_COMMENT.sub(" ", definition)):
+                raise UsageError(
+                    f"A cluster cannot replicate the table {name}, whose definition has an `on conflict` clause. Nothing "
+                    "was written. Put the clause into the statements instead, as in `insert or ignore`."
+                )
 
     def apply(self, logged: Logged, entry: Entry) -> None:
         """Apply the next entry, unless a writer of this machine has committed it meanwhile. Raises Damaged."""

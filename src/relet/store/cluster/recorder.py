@@ -75,7 +75,7 @@ class Recorder:
         """Schema statements and patchset so far. Raises UsageError for what other nodes could not repeat."""
         statements = tuple(self._script or self._statements())
         if statements:
-            self.copy.refuse_unkeyed()
+            self.copy.refuse_unreplicable()
         return statements, b"" if self._session.is_empty else self._session.patchset()
 
     def _trace(self, _cursor: apsw.Cursor, sql: str, _bindings: object) -> bool:

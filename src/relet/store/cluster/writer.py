@@ -74,6 +74,8 @@ class Writer:
             while isinstance(answer := self.append(after, data, self._ticket.hold_us), Queued):
                 if answer.head > after.number:
                     there = self.log.following(after.revision)
+                    if there.number != after.number + 1:  # etcd 3.4 can drop events after a compaction
+                        raise Trimmed
                     return there if there.data == data else answer
                 self.wait(lambda state: state.barrier > self._ticket.place)
             return answer

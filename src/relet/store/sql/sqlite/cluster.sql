@@ -38,6 +38,10 @@ where t.schema = 'main' and t.type in ('table', 'virtual') and t.name not glob '
            and exists (select 1 from pragma_index_list(t.name) i where i.origin = 'pk')))
 order by t.name;
 
+-- name: copy_conflicts
+-- Tables whose definition may have a conflict clause, which no pragma shows.
+select name, sql from sqlite_master where type = 'table' and sql like '%conflict%' order by name;
+
 -- name: leases_held
 select id, renewed_at, lease_us, host, host_boot from relet.session
 where ended_at is null and boot = relet.boot() and lease_until > relet.lease_clock();
