@@ -249,3 +249,19 @@ def test_the_url_logs_in_as_django_does() -> None:
     assert wanted.items() <= conninfo_to_dict(Address.parse(_postgres(database)).conninfo).items()
     place = StorePlace(_postgres(database))
     assert [place.is_django("postgresql", database | {"PORT": port}) for port in ("", 5432)] == [True, False]
+
+
+@pytest.mark.parametrize("kept", [0, 1])
+def test_with_autocommit_off_a_job_follows_the_transaction(app: App, add: Task[[int], int], kept: int) -> None:
+    transaction.set_autocommit(False)
+    add.enqueue(1)
+    place_order()
+    add.enqueue(2)
+    (transaction.commit if kept else transaction.rollback)()
+    transaction.set_autocommit(True)
+    assert (work_off(app), orders()) == (2 * kept, kept)
+
+
+def test_a_connection_that_was_never_opened_is_not_joined(add: Task[[int], int]) -> None:
+    use_database(**connections["default"].settings_dict)
+    assert add.enqueue(1).info().args == {"n": 1}

@@ -177,3 +177,19 @@ def test_sentry_hears_once_of_a_failed_task(project: Project, store: App) -> Non
         until(lambda: all(job.state.ended for job in jobs), PATIENCE, 0.1)
     found = {task: ["exception" in event for event in events] for task, events in events_in(project.path).items()}
     assert found == {"shop.tasks.fail": [True], "shop.tasks.hang": [False]}
+
+
+MANUAL_TRANSACTIONS = """
+from shop.tasks import *
+transaction.set_autocommit(False)
+echo.enqueue()
+transaction.rollback()
+print(echo.enqueue().id)
+transaction.commit()
+"""
+
+
+@pytest.mark.slow
+def test_a_task_follows_a_manual_transaction(project: Project, store: App) -> None:
+    committed = project.shell(MANUAL_TRANSACTIONS)
+    assert [str(job.id) for job in store.jobs.list()] == [committed]

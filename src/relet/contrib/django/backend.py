@@ -52,7 +52,7 @@ class Backend(BaseTaskBackend):
         job = app.submit(Call(own.options(**self._options(task, given)), tuple(given.args), dict(given.kwargs)))
         result = results.update(results.ready(task, job.id, now, given), backend=self.alias)
         connection: Any = open_atomic(lambda: app.transactions.place) if job.in_transaction else None
-        if connection is not None:
+        if connection is not None and connection.in_atomic_block:  # Django has no on_commit for manual transactions
             connection.on_commit(Uncommitted(result))
         signals.task_enqueued.send(type(self), task_result=result)
         return result

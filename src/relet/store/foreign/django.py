@@ -1,4 +1,4 @@
-"""Django's connections: the driver's own connection below them, and the one in whose atomic block we are."""
+"""Django's connections: the driver's own connection below them, and the one in whose transaction we are."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ def driver_connection(wrapper: Any) -> object:
 
 
 def open_atomic(place: Callable[[], StorePlace], *, in_test: bool = False) -> object | None:
-    """The connection whose `transaction.atomic()` this thread is in, if its database is the app's; None otherwise.
+    """The connection that is in `transaction.atomic()` or has autocommit off, if its database is the app's; None otherwise.
 
-    Cheap where Django is not used: `place` is asked only inside of an atomic block. `in_test`: the database may be the one that
+    Cheap where Django is not used: `place` is asked only inside of a transaction. `in_test`: the database may be the one that
     tests have in the place of the app's.
     """
     if not has_django():
@@ -39,7 +39,8 @@ def open_atomic(place: Callable[[], StorePlace], *, in_test: bool = False) -> ob
     connections = sys.modules["django.db"].connections
     for alias in connections:
         wrapper = connections[alias]
-        if not wrapper.in_atomic_block:
+        manual = wrapper.connection is not None and not wrapper.autocommit  # the flag is False before it connects
+        if not (wrapper.in_atomic_block or manual):
             continue
         matches = place().stands_for if in_test else place().is_django
         if matches(wrapper.vendor, wrapper.settings_dict):
