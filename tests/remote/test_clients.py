@@ -165,7 +165,9 @@ def test_the_job_of_a_killed_or_frozen_worker_succeeds_once_elsewhere(scene: Sce
 ODD_WORKER = """
 import { work } from "./relet.mjs";
 const thrown = { bare: Object.create(null), retry: Object.assign(new Error("no"), { retry: 5n }) };
-await work("odd", { "text.digest": ({ text }) => text in thrown ? Promise.reject(thrown[text]) : "x".repeat(1.4e6) });
+const deep = JSON.parse("[".repeat(1500) + "]".repeat(1500));
+const digest = ({ text }) => text in thrown ? Promise.reject(thrown[text]) : text === "deep" ? deep : "x".repeat(1.4e6);
+await work("odd", { "text.digest": digest });
 """
 
 
@@ -175,8 +177,9 @@ def test_odd_errors_and_large_results_fail_their_job_and_not_the_node_worker(tmp
         node = ["node", "--input-type=module", "-e", ODD_WORKER]
         scene = Scene(f"sqlite:///{tmp_path}/jobs.db", node, stack, tmp_path / "web.log")
         scene.server("5m")
-        jobs = [scene.enqueue(text, max_attempts=1) for text in ("bare", "retry", "large")]
+        jobs = [scene.enqueue(text, max_attempts=1) for text in ("bare", "retry", "deep", "large")]
         worker = scene.worker()
         until(lambda: worker.poll() or all(job.state == "dead" for job in jobs), PATIENCE, 0.05)
         assert worker.poll() is None
+        assert "nested deeper" in jobs[-2].info().error
         assert "the result is too large" in jobs[-1].info().error  # two of these would exceed Django's limit

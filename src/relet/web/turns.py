@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,6 +20,7 @@ from starlette.routing import Route
 from relet.clock import SECOND
 from relet.errors import OutcomeUnknown
 from relet.events import Emitter
+from relet.job.payload import MAX_DEPTH
 from relet.operations.perform import taken
 from relet.operations.visitor import Visitor
 from relet.remote import operations
@@ -40,6 +42,9 @@ T = TypeVar("T")
 LONGEST_WAIT_S = 30
 REST_S = 0.02
 """After a ring that brought nothing: the queue may be paused, or full of jobs for others."""
+
+CUT_DEPTH = 2 * MAX_DEPTH
+_STRING_OR_BRACKET = re.compile(rb'"(?:[^"\\]++|\\.)*+"?|[\[\]{}]')
 
 
 class Turns:
@@ -143,7 +148,7 @@ async def _fields(request: Request) -> dict[str, Any]:
     if request.query_params:
         raise invalid("Send the fields as JSON in the body, not in the query. Nothing was done.")
     try:
-        body = json.loads(await request.body() or b"{}")
+        body = await _parsed(await request.body() or b"{}")
     except (ValueError, RecursionError) as error:
         raise invalid(f"The body is not a JSON object: {error}. Nothing was done.") from None
     if not isinstance(body, dict):
@@ -152,3 +157,26 @@ async def _fields(request: Request) -> dict[str, Any]:
     if "holding" in fields and fields["holding"] is None:
         fields["holding"] = []
     return {name: value for name, value in fields.items() if value is not None} | request.path_params
+
+
+async def _parsed(body: bytes) -> Any:
+    try:
+        return json.loads(body)
+    except RecursionError:
+        return json.loads(await asyncio.to_thread(_cut, body))
+
+
+def _cut(body: bytes) -> bytes:
+    """JSON whose containers at `CUT_DEPTH` are emptied. A result that was cut is still too deep, and fails its own job."""
+    parts, start, depth = list[bytes](), 0, 0
+    for token in _STRING_OR_BRACKET.finditer(body):
+        if token[0] in (b"[", b"{"):
+            depth += 1
+            if depth == CUT_DEPTH:
+                parts.append(body[start : token.end()])
+                start = len(body)
+        elif token[0] in (b"]", b"}"):
+            if depth == CUT_DEPTH:
+                start = token.start()
+            depth -= 1
+    return b"".join([*parts, body[start:]])
