@@ -8,8 +8,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import sentry_sdk
 
 from relet import App
+from relet.contrib.sentry import _sends_arguments
 from tests.contrib.programs import PATIENCE, Folder
 from tests.support.waiting import until
 
@@ -95,3 +97,9 @@ def test_each_failed_run_is_reported_on_request_with_redacted_arguments(tmp_path
     assert events[0]["contexts"]["relet"]["arguments"]["password"] != "hunter2"
     with App(f"sqlite:///{tmp_path}/jobs.db") as app:
         assert events[1]["event_id"] in app.dead.list()[0].stack
+
+
+def test_arguments_follow_the_default_of_the_sdk(tmp_path: Path) -> None:
+    with App(f"sqlite:///{tmp_path}/jobs.db") as app, sentry_sdk.new_scope() as scope:
+        scope.set_client(sentry_sdk.Client(dsn="", default_integrations=False))
+        assert _sends_arguments(app) is (sentry_sdk.VERSION >= "3")
