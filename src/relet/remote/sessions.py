@@ -11,12 +11,12 @@ from relet.errors import LeaseLost, UsageError
 from relet.job.names import queue_name, worker_name
 from relet.job.nearest import nearest
 from relet.job.requirements import offers
-from relet.maintain.declaring import declare
 from relet.maintain.fire import tell_declared
 from relet.operations.perform import Forbidden
 from relet.operations.visitor import Role, Visitor
 from relet.records.record import words_of
 from relet.records.workers import NO_PID
+from relet.remote.declaring import declare_as_server
 from relet.remote.protocol import ClosedSession, NewSession, OpenedSession
 from relet.remote.server import RemoteCall, RemoteServer
 from relet.store.port.records import SessionInfo
@@ -35,7 +35,7 @@ def open_session(call: RemoteCall, given: NewSession) -> OpenedSession:
         app.ids.session(), name, host_name(), NO_PID, queues, tasks, offered, given.slots, version=__version__
     )
     lease_us = app.settings.lease_us if given.lease is None else round(given.lease * SECOND)
-    tell_declared(declare(call.store, app, app.settings), server.emit)
+    tell_declared(declare_as_server(call.store, app), server.emit)
     call.store.open_session(info, lease_us)
     server.emit("worker.started", worker=name)
     return OpenedSession(UUID(bytes=info.id), lease_us / SECOND, lease_us // 3 / SECOND)

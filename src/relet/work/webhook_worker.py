@@ -85,5 +85,6 @@ def _of_its_own(settings: Settings) -> Settings:
             "tier": 0,
             "seat": "",
             "offers": (),
+            "queue_limits": {},  # its owner declares them
         }
     )

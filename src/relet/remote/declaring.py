@@ -1,0 +1,44 @@
+"""What a server declares for its remote workers. Its settings may differ from those of Python workers, and theirs win."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from relet.app import App
+from relet.clock import HOUR
+from relet.job.limits import ROUTINES
+from relet.job.webhook import QUEUE
+from relet.maintain.declaring import NOTHING, Kept, declare
+from relet.records.record import words_of
+from relet.records.workers import NO_PID
+from relet.store.port.records import Declared
+from relet.store.port.store import Store
+
+BY = "relet web"
+RESTART_US = HOUR
+"""A Python worker that ended less than this long ago is expected back."""
+
+
+def declare_as_server(store: Store, app: App) -> Declared:
+    """Declare as a worker does, but leave alone what Python workers have declared from their settings."""
+    kept = _of_others(store) if _has_python_workers(store) else NOTHING
+    return declare(store, app, replace(app.settings, worker=BY), kept)
+
+
+def _has_python_workers(store: Store) -> bool:
+    """Senders of webhooks do not count: a server has one of its own."""
+    return any(
+        row.pid != NO_PID and set(words_of(row.queues)) != {QUEUE} for row in store.insights.sessions(RESTART_US)
+    )
+
+
+def _of_others(store: Store) -> Kept:
+    """Routines are among them: each says whether it counts towards `max_concurrent_routines`."""
+    routines = store.insights.limit(ROUTINES, cap=1)
+    return Kept(
+        queues={
+            row.name for row in store.insights.queues(cap=1) if row.limit is not None and row.limit.changed_by != BY
+        },
+        limits={ROUTINES} if routines is not None and routines.origin and routines.changed_by != BY else (),
+        schedules={row.definition.name for row in store.insights.schedules() if row.changed_by != BY},
+    )

@@ -1,0 +1,43 @@
+"""Whose limits hold when a server and Python workers have different settings."""
+
+from contextlib import ExitStack
+
+import pytest
+
+from relet.clock import HOUR
+from relet.job.limits import ROUTINES
+from relet.maintain.declaring import declare
+from relet.store.port.records import SessionInfo
+from relet.work.webhook_worker import _of_its_own
+from tests.remote.test_turns import Site
+from tests.store.beds import Bed
+from tests.store.conftest import *  # noqa: F403  the fixtures of beds
+
+pytestmark = pytest.mark.parametrize("engine", ["file", "postgres"])
+
+
+@pytest.mark.parametrize("settings", [{}, {"queue_limits": "images=9", "max_concurrent_routines": "9"}])
+def test_the_limits_of_python_workers_hold_until_they_are_gone(bed: Bed, settings: dict[str, str]):
+    with ExitStack() as stack:
+        site = Site(bed, stack, **settings)
+        app, store = site.app, site.store
+        app.queue("images", concurrency=9)
+
+        @app.routine(name="tidy", every="1d")
+        def tidy() -> None: ...
+
+        worker = SessionInfo(app.ids.session(), "python", "host", 7, ("default",), ("tidy",))
+        store.open_session(worker, HOUR)
+        declare(store, app, app.settings.override({"queue_limits": "images=2", "max_concurrent_routines": 1}))
+        for most in (3, 4):  # what only the server declares follows its code
+            app.queue("videos", concurrency=most)
+            site.open()
+            assert store.insights.queue("videos").limit.rule.concurrency == most
+            assert store.insights.queue("images").limit.rule.concurrency == 2
+            assert store.insights.limit(ROUTINES).rule.concurrency == 1
+            assert [gate[0] for gate in store.insights.schedule("tidy").definition.options.gates] == [ROUTINES]
+            store.end_session(worker.id, "drained")
+        assert not _of_its_own(app.settings).queue_limits, "its sender of webhooks would declare them"
+        site.advance(3601)
+        site.open()
+        assert store.insights.queue("images").limit.rule.concurrency == 9
