@@ -57,7 +57,7 @@ def test_a_cancelled_job_says_why() -> None:
 @pytest.mark.parametrize(
     ("reason", "words"),
     [
-        (DeadReason.ATTEMPTS, "all its attempts failed"),
+        (DeadReason.ATTEMPTS, "it had no retries left"),
         (DeadReason.PERMANENT, "it failed with an error that is not retried"),
         (DeadReason.REJECTED, "its task rejected it"),
         (DeadReason.POISON, "it took its worker process down too often"),

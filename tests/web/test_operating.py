@@ -54,6 +54,7 @@ def test_exports_are_files_in_which_text_stays_text_and_secrets_stay_hidden(open
         assert SECRET not in found.text
     assert "dead-letters.jsonl" in open_site.get(f"{BASE}/dead/export").headers["content-disposition"]
     page = open_site.get(f"{BASE}/customers?field=to").text
+    assert '<button class="danger" aria-label="Cancel jobs of' in page
     assert SECRET not in page + open_site.get(f"{BASE}/jobs").text
     links = re.findall(r'class="open" href="([^"]+)"', page)
     assert sum(open_site.get(unescape(link)).text.count("<tr data-k") for link in links) == len(names)

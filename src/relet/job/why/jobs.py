@@ -138,7 +138,7 @@ def _explained(job: JobSituation) -> list[str]:
 
 # ── ended ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 _DEAD_BECAUSE: dict[str, str] = {
-    DeadReason.ATTEMPTS: "all its attempts failed",
+    DeadReason.ATTEMPTS: "it had no retries left",
     DeadReason.PERMANENT: "it failed with an error that is not retried",
     DeadReason.REJECTED: "its task rejected it",
     DeadReason.POISON: "it took its worker process down too often",
