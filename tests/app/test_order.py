@@ -9,7 +9,9 @@ from starlette.testclient import TestClient
 from relet import App
 from relet.cli import main
 from relet.errors import DefinitionError, NotFound, Refused, UsageError
+from relet.operations.bulk import AT_ONCE
 from relet.web.site import make_site
+from tests.app.work import work_off
 from tests.support.waiting import until
 
 KEY = "doc:a/<b>"
@@ -117,3 +119,19 @@ def test_jobs_that_are_enqueued_again_keep_their_line_and_their_order(app: App, 
     line = app.lines[before.key]
     assert [job.args["n"] for job in (line.status().head, *line.waiting())] == [0, 1, 2, 3]
     assert app.jobs.again(jobs[0].id, patch={"doc": "b"}).info().order == "doc:b"
+
+
+@pytest.mark.parametrize("noun", ["dead", "jobs"])
+def test_a_retry_of_more_than_one_transaction_keeps_the_order(app: App, noun: str):
+    @app.task(name="change", order="doc", order_on_dead="continue", retry=1)
+    def change(n: int) -> None:
+        seen.append(n)
+        raise ValueError
+
+    seen, numbers = list[int](), list(range(AT_ONCE + 2))
+    app.enqueue_many(change.call(n) for n in numbers)
+    work_off(app)
+    assert main([noun, "retry", "--task", "change", "--yes", "--url", app.url]) == 0
+    with app.worker(poll="50ms"):
+        until(lambda: len(seen) == 2 * len(numbers), 90)
+    assert seen == numbers * 2

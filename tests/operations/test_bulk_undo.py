@@ -125,3 +125,21 @@ def test_an_undo_without_the_key_is_refused_and_stays_possible(tmp_path: Path, m
                 keyless.bulk.undo(action.id)
             app.bulk.undo(action.id)
             assert states(app, "acme") == ["cancelled", "ready"]
+
+
+def test_a_line_keeps_its_order_however_often_it_is_copied(app: App, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(bulk_steps, "AT_ONCE", 2)
+    seen: list[int] = []
+
+    @app.task(name="change", order="doc")
+    def change(n: int) -> None:
+        seen.append(n)
+
+    app.enqueue_many(change.call(n) for n in range(5))
+    for _ in range(2):
+        app.bulk.undo(app.bulk.start("cancel", task="change").id)
+    work_off(app)
+    app.bulk.start("again", state="succeeded")
+    app.bulk.undo(app.bulk.start("cancel", task="change").id)
+    work_off(app)
+    assert seen == [*range(5)] * 2

@@ -116,7 +116,7 @@ def retry_many(call: Call, given: ManyJobs) -> Changes:
             else:
                 yield bulk.tried(id_text(one.id), partial(alone, one.id))
 
-    return bulk.in_sets(call, chosen(call, given, DEAD), some, DEAD.stands, dry_run=given.dry_run)
+    return bulk.in_sets(call, _in_order(call, chosen(call, given, DEAD)), some, DEAD.stands, dry_run=given.dry_run)
 
 
 def _retried(_found: State) -> str:

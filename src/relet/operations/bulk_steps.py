@@ -20,6 +20,7 @@ from relet.job.textsafe import storable
 from relet.operations.bulk_verbs import WAS_DONE, Change, Doing, Jobs, Request, Was, verb_of
 from relet.operations.choice import is_undo
 from relet.operations.matching import matcher_of
+from relet.store.engine.options import options_of
 from relet.store.port.operating import UNRECORDED, BulkItem, BulkRow
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
@@ -92,6 +93,8 @@ def step(store: Store, action_id: bytes, ids: Ids) -> bool:
         jobs, at = _select_some(store, request, row)
         items = [_selected(store, job, copy_id) for job, copy_id in zip(jobs, ids.jobs(len(jobs)), strict=True)]
         row, state = row._replace(position=_json(at)), "selecting" if at else "running"
+    elif items := _renumbered(doing, row, ids):
+        row, state = row._replace(position=""), row.state
     elif row.state == "running":
         items = _changed(doing, verb.do, "pending", "done", "skipped")
         row, state = row._replace(position=""), "running" if len(items) == AT_ONCE else "done"
@@ -152,7 +155,23 @@ def _sight(store: Store, *, decrypts: bool) -> Generator[None]:
 def _selected(store: Store, job: JobRow, copy_id: bytes) -> BulkItem:
     """The due time of a held job is that of the hold, not its own: an undo must not bring it back."""
     held = job.state is State.SCHEDULED and store.insights.is_held(job.id)
-    return BulkItem(job.id, "pending", _json(Was(job.epoch, job.priority, None if held else job.run_at, copy_id)))
+    ordered = options_of(job.options).order is not None
+    was = Was(job.epoch, job.priority, None if held else job.run_at, copy_id, provisional=ordered)
+    return BulkItem(job.id, "pending", _json(was))
+
+
+def _renumbered(doing: Doing, row: BulkRow, ids: Ids) -> list[BulkItem]:
+    """Final ids for the ordered jobs that the next step copies, recorded before it does.
+
+    Jobs are selected newest first, but ids have to rise along a line: a later action goes by them."""
+    outcome = {("again", "running"): "pending", ("cancel", "undoing"): "done"}.get((doing.request.verb, row.state))
+    if outcome is None or (row.state == "undoing" and row.position == UNRECORDED):
+        return []
+    return [
+        item._replace(was=_json(replace(was, copy_id=ids.job(), provisional=False)))
+        for item in doing.store.insights.bulk_items(doing.id, outcome, AT_ONCE)
+        if (was := was_of(item)).provisional
+    ]
 
 
 def _unrecorded(doing: Doing) -> list[BulkItem]:

@@ -52,6 +52,8 @@ class Was(msgspec.Struct, frozen=True, array_like=True):
     run_at: int | None
     copy_id: bytes
     """The id of its copy, if one is ever enqueued: chosen beforehand, so that there is never a second one."""
+    provisional: bool = False
+    """The job has an order key, and `copy_id` is still to be replaced by one that sorts as the line does."""
 
 
 class Doing(NamedTuple):

@@ -162,7 +162,7 @@ def retry_many(call: Call, given: RetryMany) -> Changes:
         together = frozenset(call.store.retry_many_dead(job_ids, call.by))
         return _each(job_ids, "retried", lambda one: one in together or call.store.retry_dead(one, None, call.by))
 
-    return _many(call, given, retry)
+    return _many(call, given, retry, oldest_first=True)
 
 
 @act("dead.resolve-matching", "/dead/resolve")
@@ -256,9 +256,14 @@ def _one(call: Call, given: OneDead, did: str, change: Callable[[bytes], bool]) 
 
 
 def _many(
-    call: Call, given: ManyDead, change: Callable[[list[bytes]], Iterable[Change]], *, resolved: bool = False
+    call: Call,
+    given: ManyDead,
+    change: Callable[[list[bytes]], Iterable[Change]],
+    *,
+    resolved: bool = False,
+    oldest_first: bool = False,
 ) -> Changes:
-    """`resolved`: it can be done to those alone."""
+    """`resolved`: it can be done to those alone. `oldest_first`: as jobs with an order key must rejoin their line."""
     bulk.need_a_choice(given, DeadQuery)
     wanted = filter_of(call.store, given)
     wanted = replace(wanted, resolved=True) if resolved else wanted
@@ -268,7 +273,8 @@ def _many(
     def stands(job_id: bytes) -> Change:
         return bulk.refused(id_text(job_id), "", "dead")
 
-    return bulk.in_sets(call, _chosen(call, given, wanted), change, stands, dry_run=given.dry_run)
+    found = _chosen(call, given, wanted)
+    return bulk.in_sets(call, sorted(found) if oldest_first else found, change, stands, dry_run=given.dry_run)
 
 
 def _chosen(call: Call, given: ManyDead, wanted: DeadFilter) -> Iterator[bytes]:
