@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import IntFlag, StrEnum
 from typing import Literal, NamedTuple
 
@@ -162,6 +163,8 @@ class NewJob(msgspec.Struct, frozen=True):
     expires_us: int | None = None
     """What its task says of jobs that do not say it themselves; asked of whoever has the unique key."""
     deadline_us: int | None = None
+    decrypt: Callable[[str], str] | None = None
+    """Set by the store when it encrypts `args`, to compare them: equal arguments differ in their stored form."""
 
     @property
     def flags(self) -> Flag:

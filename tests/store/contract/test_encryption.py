@@ -121,3 +121,14 @@ def test_every_statement_that_is_given_a_secret_column_is_listed():
             assert all(f":{given}" in texts[name] for name, given in listed.items())
             writes = re.compile(rf"(?s)(into|update) relet\.{table.name}\b.*:{column.name}\b")
             assert {name for name, text in texts.items() if writes.search(text)} <= {*listed, "delivery_new"}
+
+
+@pytest.mark.parametrize(("args", "attempt"), [(ARGS, 1), ("{}", 0)], ids=["same", "other"])
+def test_a_debounced_call_resets_the_attempts_only_with_other_arguments(bed: Bed, args: str, attempt: int):
+    old, both = keyed(bed, OLD), keyed(bed, NEW, OLD)
+    job_id, worker = put_new(old, args=ARGS, unique="k"), Worker(old)
+    worker.fail(worker.take())
+    assert put_new(both, args=args, unique="k", on_conflict="debounce", debounce_us=SECOND) == job_id
+    job = both.insights.job(job_id)
+    assert job is not None
+    assert (job.args, job.attempt) == (args, attempt)

@@ -56,7 +56,9 @@ class Cipher:
     def jobs(self, jobs: Sequence[NewJob]) -> list[NewJob]:
         """New jobs as they are to be written: only a worker with the key claims them."""
         stored = [(job, self.arguments(job.args, job.options)) for job in jobs]
-        return [replace(job, args=args, needs=needs_for(args, job.needs)) for job, args in stored]
+        return [
+            replace(job, args=args, needs=needs_for(args, job.needs), decrypt=self.keys.decrypt) for job, args in stored
+        ]
 
     def has_term(self, stored: str, term: str) -> bool:
         """Whether encrypted arguments have this searchable one."""

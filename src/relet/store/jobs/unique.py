@@ -173,7 +173,8 @@ def _merge(job: NewJob, holder: KeyHolder) -> Steps[Enqueued]:
         yield Step("retry_options", [old | {"options": encode_options(options)}])
     flags, run_at = flags_of(job, holder), put_off(job, holder)
     edges, flags = yield from _join(job, holder, flags)
-    attempt = 0 if args != holder.args else holder.attempt  # other arguments are other work
+    plain = job.decrypt or str
+    attempt = 0 if plain(args) != plain(holder.args) else holder.attempt  # other arguments are other work
     asked = (options.gates, options.fair) != (holder.options.gates, holder.options.fair)
     if edges or asked or (flags, attempt) != (holder.flags, holder.attempt):
         changes = {"run_at": run_at, "flags": int(flags), "attempt": attempt, "edges": edges}
