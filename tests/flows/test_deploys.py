@@ -84,3 +84,29 @@ def test_the_check_names_tasks_that_are_gone(app: App, t: Harness):
     for gone in ("refund", "order"):
         del app.tasks[gone]
         assert [one.unknown for one in check(app)] == [(gone,)]
+
+
+@pytest.mark.parametrize("gone_on", [False, True])
+def test_a_new_type_of_an_event_passes_over_only_a_value_that_was_not_used(app: App, t: Harness, gone_on: bool):
+    code: list[Any] = [str]
+
+    @app.task
+    async def asks(flow: AsyncFlow) -> str:
+        value, _ = await asyncio.gather(flow.wait_for("said", code[-1]), flow.sleep("1m", key="beside"))
+        await flow.sleep("1d")
+        return repr(value)
+
+    job = asks.enqueue()
+    t.play("1h")
+    app.emit("said", "yes")
+    if gone_on:
+        t.play("1h")
+    code.append(int)
+    t.play("2d")
+    app.emit("said", 7)
+    if gone_on:
+        assert "expected int" in app.dead.get(job.id).error
+        code.pop()
+        app.dead.retry(job.id)
+    t.play("2d")
+    assert job.result(0) == repr("yes" if gone_on else 7)

@@ -214,3 +214,27 @@ def test_a_resolved_flow_is_pruned_unless_it_has_something_to_undo(
     store.prune(0, 0, 10)
     left = [bed.rows(f"select count(*) from relet.{table}") for table in ("dead", "waiting", "edge", "step")]
     assert left == [[(int(owes),)]] * 4
+
+
+@postgres_in_ci
+@pytest.mark.parametrize("pruned", [False, True])
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_flow_whose_undo_job_is_gone_is_retried_only_if_that_succeeded(
+    app: App, t: Harness, bed: Bed, shop: Shop, fails: bool, pruned: bool
+):
+    shop.breaks(between=Reject(), **({"refund_5": KeyError()} if fails else {}))
+    job, store = shop.order.enqueue(), bed.open()
+    t.run_until_idle(skip_ahead=True)
+    undo = undo_job(app, job).id.bytes
+    if pruned:
+        store.resolve_dead(undo, True, "ann", "")
+        t.advance("9d")
+        store.prune(0, 0, 10)
+    else:
+        _ = store.delete_dead(undo) if fails else store.delete_job(undo)
+    assert store.insights.job(undo) is None
+    assert app.dead.retry_all() == (0 if fails else 1)
+    if fails:
+        with pytest.raises(Refused, match="its undo job was deleted"):
+            app.dead.retry(job.id)
+        assert store.delete_dead(job.id.bytes)

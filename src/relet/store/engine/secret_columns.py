@@ -80,7 +80,7 @@ TABLES = (
     Table(
         "step",
         "job_id round name key",
-        Column("args", "step_write"),
+        Column("args", "step_write step_refuse"),
         Column("value", "step_write"),
         Column("error", "step_write step_refuse"),
         Column("stack", "step_write"),

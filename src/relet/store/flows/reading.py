@@ -12,6 +12,9 @@ from relet.store.engine.link import Link, Row, Tx
 from relet.store.port.flows import FlowFilter, FlowRow
 from relet.store.port.page import ANY_TEXT, LAST_ID, page_size
 
+_ABANDONED = 2
+"""See the statement `undo_abandoned`."""
+
 
 class FlowReading:
     """See `relet.store.port.flows.FlowInsights`."""
@@ -63,6 +66,7 @@ def flows_among(tx: Tx, job_ids: Iterable[bytes]) -> list[FlowRow]:
             states.get(undo_id),
             undoes,
             bool(released),
+            abandoned=released == _ABANDONED,
         )
         for job_id, task, queue, created_at, round_, undo_id, undoes, released in rows
         if job_id in states

@@ -49,6 +49,11 @@ def refuse_retry(flow: FlowRow, *, other_arguments: bool = False) -> None:
             f"{name} cannot be retried with other arguments: its recorded steps belong to the old ones. Nothing was "
             "changed. Retry it as it is, or enqueue a new one."
         )
+    if flow.abandoned:
+        raise Refused(
+            f"{name} cannot be retried: its undo job was deleted without having succeeded, so steps that still stand would "
+            "be done twice. Nothing was changed. Undo the rest by hand, then enqueue a new one."
+        )
     if flow.released and flow.undo_id is not None and flow.undo_state is not State.SUCCEEDED:
         raise Refused(
             f"{name} is being undone: its undo job {id_text(flow.undo_id)} is {flow.undo_state}. Nothing was changed. "

@@ -19,6 +19,7 @@ IDLE_US = 3600 * SECOND
 """A tenant that had no new jobs for so long, and has none, is forgotten."""
 
 _ERASE = (
+    "undo_abandoned",
     "erase_finished",
     "erase_dead",
     "erase_attempts",

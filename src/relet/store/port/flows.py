@@ -31,6 +31,8 @@ class FlowRow(NamedTuple):
     """Of an undo job: its flow."""
     released: bool
     """The flow is dead, and its undo job was let go."""
+    abandoned: bool = False
+    """Its undo job was deleted without having succeeded: some of its steps may still stand."""
 
 
 class FlowFilter(msgspec.Struct, frozen=True):

@@ -96,6 +96,8 @@ class FlowVerbs(ABC):
             flow = next(iter(flows_among(tx, [job_id])), None)
             if flow is None or not unhold(tx, job_id):
                 why = "is undone already, or is being undone" if flow and flow.released else "has nothing to undo"
+                if flow and flow.abandoned:
+                    why = "can only be undone by hand: its undo job was deleted"
                 raise Refused(f"Job {id_text(job_id)} {why}. Nothing was changed.")
             tx.many("retry_noted", [{"job_id": job_id, "message": storable(f"undone by {by}")}])
             drive(tx, consequences(drive(tx, tell_children({job_id: State.DEAD.value}))))

@@ -39,7 +39,7 @@ update relet.step set fatal = 1 where job_id = :job_id and round = :round and na
 -- Once for each event. `said_at` and `event_id` stay: only a later event answers it now.
 update relet.step
 set state = 'open', value = null, ended_at = null, said_by = '', tries = :tries, error_kind = :error_kind, error = :error,
-    pending = 1
+    args = :args, pending = 1
 where job_id = :job_id and round = :round and name = :name and key = :key and tries < :tries;
 
 -- The undo job: it comes after its flow, and is held while that is dead.
@@ -117,6 +117,12 @@ where d.resolved = 1 and d.resolved_at < relet.now_us() - :older_us and (
           and (s.state = 'done' or s.doubt = 1 or s.state = 'open' and s.due_at is null))) is not null
 order by d.job_id limit :limit
 for update skip locked;
+
+-- name: undo_abandoned
+-- Before a job is erased. If it is an undo job that has not succeeded, its flow remembers that, as released = 2.
+update relet.flow set released = 2
+where job_id = (select u.undoes from relet.flow u where u.job_id = :job_id) and undo_id = :job_id and released = 1
+  and (select e.job_id from relet.finished e where e.job_id = :job_id and e.outcome = 'succeeded') is null;
 
 -- name: erase_steps
 delete from relet.step where job_id = :job_id;

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from relet.app import App
+from relet.clock import SECOND
 from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob, Options, encode_options
 from relet.job.steps import StepKey, StepKind, StepRow, StepState
@@ -22,6 +23,8 @@ Answer = Callable[[Recorded | None], None]
 """Called once, from any thread; with None if the turn was refused for what was in it."""
 
 _CALLS = (StepKind.STEP, StepKind.RUN)
+_LAG_US = 60 * SECOND
+"""Allows for `Journal.now`, which stamps the start of a row, being behind the store's time."""
 
 
 class Journal:
@@ -99,6 +102,11 @@ class Journal:
         self.rows[row.name, row.key] = row
         self._chars += len(row.value or "")
         return row
+
+    def may_have_passed(self, row: StepRow) -> bool:
+        """Whether an earlier run may have gone on from this ended row: it has begun another one since."""
+        since = (row.ended_at or 0) - _LAG_US
+        return any(self.rows[key].seq > row.seq and self.rows[key].started_at >= since for key in self.unasked)
 
     def _exceeds(self, share: int) -> bool:
         return len(self.rows) >= MOST_RECORDS // share or self._chars >= MOST_CHARS // share

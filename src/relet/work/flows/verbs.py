@@ -87,9 +87,11 @@ class Verbs:
                     return codec.decode_result(row.value)
                 except PayloadError as error:
                     flaw = str(error).replace("the result of task 'wait_for'", f"The value of event {event!r}")
-                if row.args != schema:  # the code has changed, and the flow may have acted on this value
+                if row.args != schema and self.flow.journal.may_have_passed(row):  # older code accepted this value
                     raise PayloadError(flaw)
-                row = await self._refuse(row, flaw.replace(STAYS, "The flow waits for another one."))
+                row = await self._refuse(
+                    replace(row, args=schema), flaw.replace(STAYS, "The flow waits for another one.")
+                )
             return None
 
     async def now(self, key: str) -> datetime:

@@ -67,7 +67,12 @@ with finished as (delete from relet.finished where job_id = any(:gone_ids)),
      edges as (delete from relet.edge where child_id = any(:gone_ids)),
      usage as (delete from relet.usage where job_id = any(:gone_ids)),
      steps as (delete from relet.step where job_id = any(:gone_ids)),
-     flows as (delete from relet.flow where job_id = any(:gone_ids)),
+     flows as (delete from relet.flow where job_id = any(:gone_ids) returning undoes),
+     abandoned as (
+         update relet.flow f set released = 2
+         where f.job_id = any(array(select undoes from flows)) and f.job_id <> all(:gone_ids)
+           and f.undo_id = any(:gone_ids) and f.released = 1
+           and (select e.job_id from relet.finished e where e.job_id = f.undo_id and e.outcome = 'succeeded') is null),
      controls as (delete from relet.control where job_id = any(:gone_ids))
 delete from relet.job where id = any(:gone_ids);
 
