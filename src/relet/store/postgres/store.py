@@ -27,6 +27,7 @@ from relet.store.postgres.enqueue import (
     CHUNK,
     SharedQueue,
     TakenForMore,
+    await_standby,
     bulk,
     bulk_ordered,
     bulk_shared,
@@ -167,7 +168,9 @@ class PostgresStore(RelationalStore):
     ) -> list[Enqueued]:
         write = _way(jobs) if not batches and not maybe_shared else None
         answers: dict[bytes, Enqueued] = {}
-        with self._link.alone() if write and len(jobs) <= CHUNK else self._link.write() as tx:
+        with self._link.alone() if write and len(jobs) <= CHUNK and not repeatable else self._link.write() as tx:
+            if repeatable:
+                await_standby(tx)
             if write:
                 write(tx, self._schema, jobs, repeatable=repeatable)
             else:
