@@ -1,4 +1,4 @@
-"""Fills a store as users fill theirs, and prints what is in it. Runs under older versions, so it uses nothing newer.
+"""Fills a store as users fill theirs, and prints what is in it. Runs under older versions, too: it asks for what is newer.
 
 `RELET_URL=… python fill.py`
 """
@@ -6,6 +6,7 @@
 import json
 import time
 
+import relet
 from relet import App
 
 app = App()
@@ -18,11 +19,21 @@ def sell(order: int, note: str = "") -> dict[str, object]:
     return {"order": order, "note": note}
 
 
+if hasattr(relet, "Flow"):
+
+    @app.task(name="deliver", order="depot")
+    def deliver(flow: relet.Flow) -> list[object]:
+        return [flow.step(lambda: __name__, name="pack"), flow.wait_for("fetched", str)]
+
+
 if __name__ == "__main__":
     app.open()
     with app.worker(slots=2):
         made = {"sold": sell.enqueue(1, "å 1"), "failed": sell.enqueue(-1)}
         while not all(job.state.ended for job in made.values()):
+            time.sleep(0.05)
+        flows = [deliver.enqueue(), deliver.enqueue()] if "deliver" in app.tasks else []
+        while flows and flows[0].state != "scheduled":
             time.sleep(0.05)
     made["later"] = sell.options(delay="3000d", tags={"who": "ann"}).enqueue(2)
     made["after"] = sell.options(after=made["later"]).enqueue(3)

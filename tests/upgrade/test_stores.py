@@ -15,7 +15,7 @@ from relet import App
 from relet.store.engine.migrate import newest
 from relet.store.schema import bring_up_to_date, look
 from tests.app.work import work_off
-from tests.upgrade.fill import sell
+from tests.upgrade.fill import deliver, sell
 
 STORES = sorted((Path(__file__).parent / "stores").glob("*.gz"))
 
@@ -70,3 +70,19 @@ def test_a_store_of_an_earlier_release_opens_whole_and_its_work_goes_on(
     app.dead.resolve(jobs["failed"].id)
     assert work_off(app) >= 3
     assert {str(jobs[name].state) for name in ("later", "after", "ready")} == {"succeeded"}
+
+
+@pytest.mark.parametrize(
+    "kept", [file for file in STORES if file.name >= "0018"], indirect=True, ids=lambda file: file.name
+)
+def test_a_flow_goes_on_behind_its_stored_step_and_its_line_follows(kept: tuple[App, dict[str, str], str]) -> None:
+    app, _, _ = kept
+    task = app.task(name="deliver", order="depot")(deliver.fn)
+    first, second = (app.job(job_id, task) for job_id in sorted(job.id for job in app.jobs.list(task="deliver")))
+    assert (first.state, second.state) == ("scheduled", "waiting")
+
+    app.emit("fetched", "by van")
+    app.webhooks.remove("example.com")  # a real worker would send to it
+    with app.worker():
+        assert first.result("60s") == ["__main__", "by van"]
+        assert second.result("60s") == ["tests.upgrade.fill", "by van"]
