@@ -20,6 +20,9 @@ from tests.support.turns import EVERYTHING, resting
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# Under xdist, readline has left a size of the screen here, to which commands would cut their tables.
+os.environ.pop("COLUMNS", None)
+
 # A loaded machine is no bug: no example has a deadline. CI tries the same examples every time.
 hypothesis.settings.register_profile("here", deadline=None)
 hypothesis.settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)

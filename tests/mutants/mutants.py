@@ -57,7 +57,7 @@ FIRST = (
 STATEMENTS = (
     # ── the fence
     Mutant("succeed_finished", " and r.epoch = e.epoch", " and e.epoch is not null"),
-    Mutant("succeed_finished", " and r.flags & ~65 = 0", ""),
+    Mutant("succeed_finished", "r.flags & ~? = 0", "0 & ~? = 0"),
     Mutant("succeed_running", "delete from", "select 1 from"),
     Mutant("settle_running", " and epoch = :epoch", " and :epoch is not null"),
     Mutant("settle_running", " and session_id = :session_id", " and :session_id is not null"),
@@ -147,7 +147,7 @@ STATEMENTS = (
     _postgres("part_due", "d.run_at > d.created_at", "d.run_at >= d.created_at"),
     _postgres("turn_flagged", "r.session_id is not distinct from :session_id", ":session_id is not null"),
     _postgres("turn_flagged", "r.epoch = e.epoch", "e.epoch is not null"),
-    _postgres("part_settle", " and r.flags & ~65 = 0", ""),
+    _postgres("part_settle", " and r.flags & ~577 = 0", ""),
     _postgres("promote_due", "order by run_at, job_id", "order by job_id"),
 )
 
