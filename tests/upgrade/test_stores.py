@@ -82,7 +82,7 @@ def test_a_flow_goes_on_behind_its_stored_step_and_its_line_follows(kept: tuple[
     assert (first.state, second.state) == ("scheduled", "waiting")
 
     app.emit("fetched", "by van")
-    app.webhooks.remove("example.com")  # a real worker would send to it
+    app.webhooks["example.com"].delete()  # a real worker would send to it
     with app.worker():
         assert first.result("60s") == ["__main__", "by van"]
         assert second.result("60s") == ["tests.upgrade.fill", "by van"]
