@@ -25,7 +25,6 @@ from relet.clock import MS, SECOND, SystemClock, pause
 from relet.errors import SettingsError, UsageError
 from relet.settings import Settings
 from relet.settings.sources import home, other_table
-from relet.store.open import is_cluster
 from relet.supervise import requests
 from relet.supervise.control import ask
 from relet.supervise.place import FOLDER
@@ -166,7 +165,7 @@ def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Set
     with ExitStack() as stack:
         printer = stack.enter_context(closing(Printer(console, logs)))
         edge = stack.enter_context(logging_to(settings, replace(out, stderr=printer.own)))
-        if is_cluster(settings.url):
+        if settings.url.startswith("cluster:"):  # not asked of the store, of which a supervisor loads nothing
             from relet.cli.up_node import await_joining, keeping_node
 
             if not args.no_node:
