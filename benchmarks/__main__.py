@@ -37,7 +37,9 @@ def main() -> int:
     much = parser.add_mutually_exclusive_group()
     much.add_argument("--quick", action="store_true", help="a tenth of the jobs")
     much.add_argument(
-        "--long", action="store_true", help="two million jobs under the held snapshot; takes minutes more"
+        "--long",
+        action="store_true",
+        help="two million jobs under the held snapshot, a million sleeping flows; takes long",
     )
     parser.add_argument("--json", metavar="FILE", help="write the figures there")
     parser.add_argument(

@@ -23,7 +23,9 @@ def flow_figures(ground: Ground, scale: int) -> Iterator[Figure]:
     rate, cpu_us = flows.rate * STEPS, flows.worker_us / STEPS
     yield Figure(ground.engine, "steps, one worker process", rate, "steps/s", rate / plain.rate, "plain jobs")
     yield Figure(ground.engine, "worker's CPU a step", cpu_us, "µs", cpu_us / plain.worker_us, "a plain job")
-    yield _beside_sleepers(ground, 10_000 * scale**2, 10_000 * scale)
+    yield _beside_sleepers(ground, 10_000 * scale, 10_000 * scale)
+    if ground.long:
+        yield _beside_sleepers(ground, 1_000_000, 10_000 * scale)
     again = [killed(ground, f"flow{number}", hold_in_flow) for number in range(scale)]
     yield Figure(ground.engine, "step of a killed process runs again", max(again), "s", note=f"worst of {scale}")
 

@@ -66,8 +66,8 @@ SHOWN = {
         Line("worker's CPU a step", "the worker's processor time for a step"),
         Line("worker's CPU a step", "the same, of that for a plain job", as_ratio=True),
         Line(
-            "drain beside 1,000,000 sleeping flows",
-            "plain jobs run beside 1,000,000 sleeping flows, of those beside none",
+            "drain beside 100,000 sleeping flows",
+            "plain jobs run beside 100,000 sleeping flows, of those beside none",
             as_ratio=True,
         ),
         Line("step of a killed process runs again", "from `kill -9` to the next run of its step, worst of 10"),
