@@ -172,7 +172,7 @@ class Scene:
         """What runs have left, of that word."""
         if not self.path.exists():
             return []
-        lines = [line.split(" ") for line in self.path.read_text().splitlines()]
+        lines = [line.split(" ") for line in self.path.read_text().split("\n")[:-1]]  # the last may be half written
         marks = [Mark(name, job, int(epoch), int(pid)) for name, job, epoch, pid in lines]
         return [one for one in marks if word in ("", one.word)]
 

@@ -16,8 +16,8 @@ def test_no_job_overtakes_another_while_workers_are_killed(scene: Scene) -> None
     jobs = tasks.app.enqueue_many(calls)
     workers = {one.pid: one for one in (scene.process(slots="3"), scene.process(slots="3"))}
     for begun in (10, 40, 70):
-        until(lambda at=begun: len(marks := scene.marks("began")) >= at and marks[-1].pid in workers, 120)
-        workers.pop(scene.marks("began")[-1].pid).kill()
+        busy = until(lambda at=begun: [one.pid for one in scene.marks("began")[at:] if one.pid in workers], 120)
+        workers.pop(busy[-1]).kill()
         fresh = scene.process(slots="3")
         workers[fresh.pid] = fresh
         if len(scene.marks("began")) >= 100:  # a loaded machine has let the work run ahead of us

@@ -32,8 +32,9 @@ Bearer = Callable[..., dict[str, str]]
 ADMINS = {
     *("tokens.list", "tokens.add", "tokens.revoke", "audit.list"),
     *("webhooks.put", "webhooks.delete", "webhooks.rotate"),
+    *("keys.list", "keys.rotate"),
 }
-"""Who may come in, what others did, and where messages go."""
+"""Who may come in, what others did, where messages go, and the encryption keys."""
 
 
 def least_role(operation: Operation) -> Role:

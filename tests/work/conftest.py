@@ -53,7 +53,7 @@ class Shop:
 
     def lines(self) -> list[str]:
         """What tasks wrote into the ledger."""
-        return self.path.read_text().splitlines() if self.path.exists() else []
+        return self.path.read_text().split("\n")[:-1] if self.path.exists() else []
 
     def row(self, job: Any) -> JobRow:
         """The job as the store has it."""

@@ -75,7 +75,7 @@ class Crew:
 
     def lines(self) -> list[Line]:
         path = self.folder / "ledger"
-        found = [line.split() for line in path.read_text().splitlines()] if path.exists() else []
+        found = [line.split() for line in path.read_text().split("\n")[:-1]] if path.exists() else []
         return [Line(routine, worker, what, int(at) / 1e9) for routine, worker, what, at in found]
 
     def at_it(self, name: str) -> bool:
