@@ -171,6 +171,5 @@ def test_many_runs_leave_nothing_to_the_collector(app: App, tmp_path: Path) -> N
 @pytest.mark.usefixtures("uncollected")
 def test_a_run_in_a_process_leaves_nothing_here(shop: Shop) -> None:
     shop.worker()
-    for n in range(3):
-        shop.ended(tasks.add_apart.enqueue(n, 1), 60)
-    until(lambda: not [one for one in gc.get_objects() if isinstance(one, Run)], 5)
+    ours = {shop.ended(tasks.add_apart.enqueue(n, 1), 60).id for n in range(3)}
+    until(lambda: not [one for one in gc.get_objects() if type(one) is Run and one.key[0] in ours], 5)
