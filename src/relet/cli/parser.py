@@ -138,9 +138,12 @@ class Verbs:
     def add(self, name: str, sentence: str) -> Parser:
         """One more, with its line of help."""
         aliases = ["list"] if name == "ls" else []
-        return self._action.add_parser(
+        added = self._action.add_parser(
             name, aliases=aliases, help=sentence, sentence=sentence[:1].upper() + sentence[1:] + "."
         )
+        # Listed as `ls` and not as `ls (list)`: programs read the verbs from the help.
+        self._action._choices_actions[-1].metavar = name  # pyright: ignore[reportPrivateUsage]  argparse has no other way
+        return added
 
 
 def printable(text: str) -> str:

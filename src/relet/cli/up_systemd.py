@@ -12,7 +12,6 @@ from relet.cli.parser import Parser
 from relet.cli.slots import place_of
 from relet.settings import Settings
 from relet.settings.sources import home
-from relet.store.open import is_cluster, sqlite_file
 
 
 def configure(parser: Parser) -> None:
@@ -33,6 +32,8 @@ def run(args: Namespace, out: Output) -> int:
     folder, url, place = home(Path.cwd()).resolve(), Settings.load().url, place_of(args).folder
     written = [path.resolve() for path in (_data_folder(url, folder), place)]
     others = list(dict.fromkeys(path for path in written if not path.is_relative_to(folder)))
+    from relet.store.open import is_cluster  # a supervisor loads this module, and nothing of the store
+
     relet, node = [sys.executable, "-m", "relet"], f"{folder.name}-node" if is_cluster(url) else ""
     if args.node and not node:
         raise Problem(Exit.USAGE, "this project has no cluster.toml", "Next: relet cluster init, or leave out --node")
@@ -51,6 +52,8 @@ def run(args: Namespace, out: Output) -> int:
 
 
 def _data_folder(url: str, project: Path) -> Path:
+    from relet.store.open import is_cluster, sqlite_file
+
     if is_cluster(url):
         from relet.store.cluster.config import locate
 
