@@ -127,10 +127,10 @@ def test_help_imports_neither_store_nor_command() -> None:
 
 def test_the_help_of_a_worker_is_short_and_says_where_the_rest_is(cli: Cli) -> None:
     short = cli("worker", "--help").out
-    assert len(short.splitlines()) <= 40
+    assert len(short.partition("\nexplained by")[0].splitlines()) <= 40
     assert "--help-all" in short
-    assert "--turn-size" not in short
-    assert "--turn-size" in cli("worker", "--help-all").out
+    assert "[--turn-size]" in short
+    assert "--turn-size " in cli("worker", "--help-all").out
 
 
 @pytest.mark.parametrize("noun", ["jobs", "dead", "queues", "workers", "routines", "tokens"])

@@ -38,21 +38,31 @@ class Parser(argparse.ArgumentParser):
     """A word that is too much is probably the App."""
 
     rare: Arguments | None = None
-    """The group of flags that `--help` leaves out."""
+    """The group of flags that `--help` only names."""
 
     def add_rare_group(self, title: str) -> Arguments:
-        """A group that only `--help-all` shows."""
+        """A group that only `--help-all` explains."""
         self.add_argument("--help-all", action=_HelpAll, nargs=0, dest="help", help=f"also show {title}")
         self.rare = self.add_argument_group(title)
         return self.rare
 
     def format_help(self, *args: Any, **kwargs: Any) -> str:
-        groups = self._action_groups
+        groups, rare = self._action_groups, self._rare_flags()
         self._action_groups = [group for group in groups if group is not self.rare]
         try:
-            return super().format_help(*args, **kwargs)
+            return super().format_help(*args, **kwargs) + rare
         finally:
             self._action_groups = groups
+
+    def _rare_flags(self) -> str:
+        from textwrap import fill
+
+        if self.rare is None:
+            return ""
+        actions = next(group._group_actions for group in self._action_groups if group is self.rare)
+        flags = " ".join(f"[{flag}]" for action in actions for flag in action.option_strings)
+        named = fill(flags, 80, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False)
+        return f"\nexplained by --help-all:\n{named}\n"
 
     def runs(self, run: Run) -> Parser:
         """Make `run` what this parser's command does."""

@@ -14,8 +14,9 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from relet.contrib.django.database import url
+from relet.errors import SettingsError
 
-__all__ = ["Backend", "app", "jobs_of_test", "policy", "url"]
+__all__ = ["Backend", "SettingsError", "app", "jobs_of_test", "policy", "url"]
 
 # Imported on use: `Backend` needs django.tasks, which Django 5.2 lacks.
 _MODULES = {"Backend": "backend", "app": "project", "jobs_of_test": "project", "policy": "adoption"}
