@@ -2,6 +2,7 @@
 
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from uuid import UUID
@@ -13,6 +14,7 @@ app = App()
 
 WITH_EFFECT = 4
 """One job in so many also writes a row in a transaction of its own."""
+THREADS = 12
 
 
 @app.task(name="work", retry=100)
@@ -35,23 +37,24 @@ def lines(ledger: Path) -> list[list[str]]:
 
 
 def produce(machine: str) -> None:
-    """Enqueue what is ordered, each job until it is acknowledged and never after that."""
+    """Enqueue what is due, each job until it is acknowledged and never after that. A backlog is sent by threads, which share commits."""
     ordered, acknowledged = Path(f"../ordered{machine}"), Path(f"../acknowledged{machine}")
+    with ThreadPoolExecutor(THREADS) as pool:
+        while True:
+            waiting, now = lines(ordered)[len(lines(acknowledged)) :], time.monotonic()
+            due = [(int(number), UUID(job_id)) for number, job_id, at in waiting[:THREADS] if float(at) <= now]
+            for line in pool.map(_enqueue, due):
+                note(acknowledged, *line)
+            time.sleep(0.04 if waiting else 0.2)
+
+
+def _enqueue(job: tuple[int, UUID]) -> tuple[int, UUID, float, float]:
+    (number, job_id), began = job, time.monotonic()
     while True:
-        for number, job_id in lines(ordered)[len(lines(acknowledged)) :]:
-            began = time.monotonic()
-            while not _enqueue(int(number), UUID(job_id)):
-                time.sleep(0.1)
-            note(acknowledged, number, job_id, began, time.monotonic())
-            time.sleep(0.08)
-        time.sleep(0.2)
-
-
-def _enqueue(number: int, job_id: UUID) -> bool:
-    with suppress(StoreError):
-        app.enqueue_by_name("work", {"number": number}, job_id=job_id)
-        return True
-    return False
+        with suppress(StoreError):
+            app.enqueue_by_name("work", {"number": number}, job_id=job_id)
+            return number, job_id, began, time.monotonic()
+        time.sleep(0.1)
 
 
 if __name__ == "__main__":

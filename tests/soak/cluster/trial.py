@@ -18,6 +18,7 @@ from tests.soak.cluster.tasks import WITH_EFFECT, lines, note
 from tests.support.waiting import until
 
 PATIENCE = 240.0
+JOBS_A_SECOND = 36
 
 
 class Trial:
@@ -56,8 +57,9 @@ class Trial:
         victim = self._chance.choice([leader] * 3 + self._machines)
         others = [one for one in self._machines if one is not victim]
         before, seconds = self._chance.uniform(1, 3), self._chance.uniform(2, 14)  # some outlast a lease
-        for number in numbers:
-            note(self._place / f"ordered{number % 3 + 1}", number, UUID(bytes=ids.job()))
+        now = time.monotonic()
+        for nth, number in enumerate(numbers):
+            note(self._place / f"ordered{number % 3 + 1}", number, UUID(bytes=ids.job()), now + nth / JOBS_A_SECOND)
         time.sleep(before)
         self._look()
         self._say(f"{fault.__name__}: node {victim.number}{', the leader' * (victim is leader)}, {seconds:.0f} s")
