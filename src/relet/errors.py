@@ -108,7 +108,7 @@ class OutcomeUnknown(StoreError):
 class Unconfirmed(OutcomeUnknown):
     """The write is committed on this server, but the standby that should confirm it has not: a failover may undo it.
 
-    Repeating it would be answered by what is there already, and would confirm nothing: so it is not done by itself.
+    Somebody has ended the wait for the standby, so the call is not repeated by itself. A repetition waits for it again.
     """
 
 

@@ -1,24 +1,100 @@
-"""PostgreSQL waits for its synchronous standby only at the commit of a transaction that has written."""
+"""PostgreSQL waits for its synchronous standby only at the commit of a transaction that has written.
 
-import pytest
-
-from relet.store.postgres.store import PostgresStore
-from tests.store.hands import new, put
-from tests.store.postgres.conftest import Raw
-
-WITNESS = """
-create table public.written (what text);
-create function public.witness() returns trigger language plpgsql
-    as 'begin insert into public.written values (new.what); return null; end';
-create trigger witness after insert on relet.done_last for each row execute function public.witness()
+A call that only finds what an earlier one has left must wait as well: that may be on the primary alone. Here the standby does
+not exist, and each wait for it is cancelled, so that a call which has waited raises Unconfirmed.
 """
 
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from threading import Event, Thread
 
-@pytest.mark.parametrize("key", [None, "k"])
-def test_a_repeated_enqueue_commits_a_write_and_leaves_nothing(store: PostgresStore, raw: Raw, key: str | None):
-    raw.execute(WITNESS)
-    job = new(unique=key)
-    for repeats in range(3):
-        assert put(store, job) == [job.id]
-        assert raw.execute("select count(*) from public.written").fetchall() == [(repeats,)]
-    assert raw.execute("select what from relet.done_last").fetchall() == []
+import psycopg
+
+from relet import App
+from relet.errors import Unconfirmed, UniqueConflict
+from relet.job.job import Options
+from relet.store.postgres.open import migrate_postgres, open_postgres
+from relet.store.postgres.store import PostgresStore
+from tests.store.contract.test_schedules import schedule
+from tests.store.hands import new, put, put_new
+from tests.support.postgres import PostgresServer
+from tests.support.waiting import until
+
+
+@contextmanager
+def standby_away(admin_url: str) -> Iterator[None]:
+    done, waits = Event(), list[object]()
+
+    def cancel_waits() -> None:
+        while not done.wait(0.005):
+            waits.extend(
+                admin.execute("select pg_cancel_backend(pid) from pg_stat_activity where wait_event = 'SyncRep'")
+            )
+
+    def has_begun() -> bool:  # the server takes a moment
+        other.execute("select pg_logical_emit_message(true, 'test', '')")
+        return bool(waits)
+
+    with psycopg.connect(admin_url, autocommit=True) as admin, psycopg.connect(admin_url, autocommit=True) as other:
+        admin.execute("alter system set synchronous_standby_names = 'nobody'")
+        admin.execute("select pg_reload_conf()")
+        (thread := Thread(target=cancel_waits)).start()
+        try:
+            until(has_begun)
+            yield
+        finally:
+            done.set()
+            thread.join()
+
+
+def repetitions(store: PostgresStore) -> dict[str, Callable[[], object]]:
+    """Calls that have been made once, and find nothing left to do."""
+    plain, doomed, nightly = new(), put_new(store), schedule("nightly")
+    keyed = {way: new(unique=way, on_conflict=way) for way in ("existing", "replace", "debounce", "raise")}
+    rerun = new(options=Options(unique="rerun"), rerun=True)
+    calls: dict[str, Callable[[], object]] = {
+        "the same id": lambda: put(store, plain),
+        **{f"the same id, {way}": lambda job=job: put(store, job) for way, job in keyed.items()},
+        "the same id, rerun": lambda: put(store, rerun),
+        "a taken key": lambda: put(store, new(unique="existing")),
+        "cancel": lambda: store.cancel(doomed, "", "ann", 0),
+        "resume a queue": lambda: store.resume_queue("default"),
+        "put a schedule": lambda: store.put_schedule(nightly, "ann"),
+        "delete a schedule": lambda: store.delete_schedule("gone"),
+        "an idempotency key": lambda: store.begin_once("ann", "k", "request", plain.id),
+    }
+    for call in calls.values():
+        call()
+    return calls | {"a refusal": lambda: put(store, new(unique="raise", on_conflict="raise"))}
+
+
+def has_waited(call: Callable[[], object]) -> bool:
+    try:
+        call()
+    except Unconfirmed:
+        return True
+    except UniqueConflict:
+        pass
+    return False
+
+
+def test_a_call_that_only_finds_something_waits_for_the_standby(own_pg: PostgresServer):
+    url = own_pg.url(own_pg.create_database())
+    migrate_postgres(url)
+    with closing(open_postgres(url)) as store, closing(App(url)) as app, psycopg.connect(url) as own:
+        calls = repetitions(store)
+
+        def in_transaction() -> None:
+            with app.transaction():
+                app.enqueue_by_name("t", {}, unique="existing")
+
+        with standby_away(own_pg.admin_url):
+            assert [name for name, call in calls.items() if not has_waited(call)] == []
+            assert has_waited(in_transaction)
+            assert not has_waited(store.insights.queues), "what only reads does not wait"
+
+            assert not app.enqueue_by_name("t", {}, unique="existing", tx=own).created
+            warnings: list[str | None] = []
+            own.add_notice_handler(lambda notice: warnings.append(notice.severity_nonlocalized))
+            own.commit()
+            assert warnings == ["WARNING"]

@@ -34,6 +34,7 @@ def bulk_script(jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> Scr
     jobs = marked(jobs)
     simple = [job for job in jobs if job.options.unique is None and not job.after]
     if len(simple) < len(jobs):
+        yield Step("standby_await", [{}], fetch=True)  # all that follows may only find
         return (yield from script(jobs, batches, lent=True))
     for group in _groups(simple):
         for start in range(0, len(group), CHUNK):

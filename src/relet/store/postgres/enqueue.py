@@ -95,14 +95,6 @@ def _values(statement: Prepared, jobs: Sequence[NewJob], extra: Extra | None) ->
         yield statement.values(params if extra is None else params | extra(chunk))
 
 
-def await_standby(tx: PostgresTx) -> None:
-    """Make this transaction's commit wait for the synchronous standby, which one that writes nothing does not.
-
-    The jobs of an earlier call may be on this server alone: after a restart it shows commits that were still waiting."""
-    tx.run("repeat_mark")
-    tx.run("repeat_unmark")
-
-
 def flagged(
     tx: PostgresTx, schema: str, jobs: Sequence[NewJob], batches: Sequence[NewBatch], *, repeatable: bool
 ) -> dict[bytes, Enqueued]:
@@ -117,8 +109,6 @@ def flagged(
     if any(job.after for job in unique):  # of two with one key the parent gets it, or the child would wait for itself
         unique = [job for job in in_order(jobs) if job.options.unique is not None]
     answers, before = keyed(tx, schema, unique) if unique else ({}, set[bytes]())
-    if before:
-        await_standby(tx)
     _write_children(tx, schema, jobs, before, batches, answers, repeatable=repeatable)
     drive(tx, lines.join(lines.keys_of(jobs)))
     totals = members(jobs, batches, answers)

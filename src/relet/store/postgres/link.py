@@ -13,7 +13,7 @@ from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
 from relet.clock import MS, SystemClock
-from relet.errors import Unconfirmed, UsageError
+from relet.errors import NotFound, Refused, Unconfirmed, UsageError
 from relet.job.figures import COLUMNS
 from relet.store.connections.connectivity import Absence
 from relet.store.engine.link import ENDED_EARLY, Params, Row
@@ -60,6 +60,7 @@ _ENDS = {
     "_texts": "text[]",
 }
 
+_BEGIN = "begin isolation level read committed"
 _CLOCK = SystemClock()
 
 
@@ -150,13 +151,20 @@ class PostgresLink(Contact):
     def __init__(self, address: Address, absence: Absence | None = None) -> None:
         super().__init__(address, absence)
         self._statements = statements(address.schema)
+        self._commit = self._statements["standby_await"].sql + b"; commit"
         self._read_until: int | None = None
         self._lasting: Wire | None = None
 
     @contextmanager
     def write(self) -> Generator[PostgresTx]:
-        with self._transaction("begin isolation level read committed") as tx:
-            yield tx
+        """Its answer waits for the synchronous standby, also if it has only found something, or is a refusal."""
+        try:
+            with self._transaction(_BEGIN) as tx:
+                yield tx
+        except (Refused, NotFound):
+            with self._transaction(_BEGIN):
+                pass
+            raise
 
     @contextmanager
     def read(self) -> Generator[PostgresTx]:
@@ -227,7 +235,7 @@ class PostgresLink(Contact):
             try:
                 yield PostgresTx(wire, self._statements, self.cipher)
                 self.committing = writes
-                wire.command(b"commit")
+                wire.command(self._commit if writes else b"commit")
             except BaseException:
                 self._roll_back(wire)
                 raise
@@ -290,7 +298,7 @@ class PostgresLink(Contact):
             self.doubt()
             raise Unconfirmed(
                 f"PostgreSQL store {self.url}: committed on this server, but not confirmed by its standby "
-                f"({self.unreplicated}). A failover may undo it. Repeating the same call changes nothing, and confirms nothing."
+                f"({self.unreplicated}). A failover may undo it. To have it confirmed, repeat the call when the standby is back."
             )
 
     def _learn(self, error: psycopg.Error) -> None:

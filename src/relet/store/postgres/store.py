@@ -27,7 +27,6 @@ from relet.store.postgres.enqueue import (
     CHUNK,
     SharedQueue,
     TakenForMore,
-    await_standby,
     bulk,
     bulk_ordered,
     bulk_shared,
@@ -168,9 +167,8 @@ class PostgresStore(RelationalStore):
     ) -> list[Enqueued]:
         write = _way(jobs) if not batches and not maybe_shared else None
         answers: dict[bytes, Enqueued] = {}
-        with self._link.alone() if write and len(jobs) <= CHUNK and not repeatable else self._link.write() as tx:
-            if repeatable:
-                await_standby(tx)
+        is_one_write = write and len(jobs) <= CHUNK and not repeatable  # a repetition may only find its jobs
+        with self._link.alone() if is_one_write else self._link.write() as tx:
             if write:
                 write(tx, self._schema, jobs, repeatable=repeatable)
             else:

@@ -52,7 +52,7 @@ class ScheduleVerbs(ABC):
         changed, taken, refused = 0, list[TakenRoutine](), list[tuple[str, str]]()
         for schedule in sorted(schedules, key=lambda each: each.name):
             try:
-                put = self._put(schedule, by)
+                put = _Put(False) if self._is_as(schedule) else self._put(schedule, by)
             except Refused as refusal:
                 refused.append((schedule.name, str(refusal)))
                 continue
@@ -64,12 +64,14 @@ class ScheduleVerbs(ABC):
         return self._put(schedule, by).changed
 
     @repeated
-    def _put(self, schedule: Schedule, by: str) -> _Put:
-        """Most of the time it is as it should be, and nothing is written."""
+    def _is_as(self, schedule: Schedule) -> bool:
+        """What code declares is mostly there already. A person's call is not answered by this look, which no replica confirms."""
         with self._link.read() as tx:
             found = bare(tx, [schedule.name])
-        if found and _same(found[0], schedule):
-            return _Put(False)
+        return bool(found) and _same(found[0], schedule)
+
+    @repeated
+    def _put(self, schedule: Schedule, by: str) -> _Put:
         with self._link.write() as tx:
             now = int(tx.all("session_now")[0][0])
             tx.all("schedule_hold", schedule=schedule.name)

@@ -107,10 +107,3 @@ left join lateral (
 -- At the same place, as another row: a claim whose snapshot is older finds the one that is gone, and would have read the job as it was.
 with gone as (delete from relet.ready r where r.job_id = :job_id returning r.*)
 insert into relet.ready select * from gone;
-
--- name: repeat_mark
--- Only so that the transaction has written. The row is this connection's own, and gone before the commit.
-insert into relet.done_last (what, at) values ('repeat ' || pg_backend_pid(), 0);
-
--- name: repeat_unmark
-delete from relet.done_last where what = 'repeat ' || pg_backend_pid();

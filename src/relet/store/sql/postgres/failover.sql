@@ -1,4 +1,10 @@
--- Several servers, of which one is the primary. These run on bare connections, before a store is open.
+-- Several servers, of which one is the primary. All but the first run on bare connections, before a store is open.
+
+-- name: standby_await
+-- Makes the commit of a transaction that has written nothing wait for the synchronous standby. What it has found may be on this
+-- server alone: a commit becomes visible when its own wait is cut short, as by a restart. The empty message needs no privilege.
+select pg_logical_emit_message(true, 'relet', '') is null
+where pg_current_xact_id_if_assigned() is null and current_setting('synchronous_standby_names') <> '';
 
 -- name: timeline_now
 -- The first eight digits of the current WAL file. Any role may ask, and it changes with the promotion, not a checkpoint later.
