@@ -17,6 +17,7 @@ from relet import App, Batch, Call, Context, Flow, Job, Routine, Task
 from relet.app.dead import DeadQuery
 from relet.app.jobs import JobQuery
 from relet.app.options import CallOptions, TaskOptions
+from relet.app.subjects import Subjects
 from relet.context.context import Lease
 from relet.testing import Harness
 from relet.work.worker import Worker
@@ -216,7 +217,7 @@ def _public(kind: type[Any]) -> Iterator[tuple[str, object]]:
     for cls in kind.__mro__:
         if cls.__module__.startswith("relet"):
             for name, value in {**vars(cls), **dict(_attributes(cls))}.items():
-                if name not in seen and not name.startswith("_"):
+                if name not in seen and not name.startswith("_") and cls is not Subjects:
                     seen.add(name)
                     yield name, value
 

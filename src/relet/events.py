@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
+
+if TYPE_CHECKING:
+    from logging import Logger
 
 
 class Emitter(Protocol):
@@ -28,3 +31,10 @@ def tee(*emitters: Emitter) -> Emitter:
             emitter(event, **fields)
 
     return emit
+
+
+def logger(name: str) -> Logger:
+    """The logger `relet.NAME`, for a rare warning where no emitter is at hand. Until then `logging` is not imported."""
+    from logging import getLogger
+
+    return getLogger(f"relet.{name}")

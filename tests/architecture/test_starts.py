@@ -18,8 +18,11 @@ app = relet.App()
 def add(a: int) -> int:
     return a
 """
-DEAR = {"asyncio", "email", "http", "importlib.resources", "multiprocessing", "ssl", "zoneinfo"}
-"""Of Python's own, what takes longest and no plain call needs."""
+DEAR = {
+    *("asyncio", "cronsim", "email", "hashlib", "http", "importlib.resources", "multiprocessing"),
+    *("shutil", "socket", "ssl", "zoneinfo", "relet.job.why.jobs", "relet.operations.schedules"),
+}
+"""What takes long to import, and no plain call needs."""
 STORE = {"clock", "errors", "events", "forksafe", "job", "operations", "records", "settings", "store"}
 APP = {*STORE, "app", "context"}
 
@@ -55,7 +58,7 @@ def test_an_app_loads_neither_a_worker_nor_an_event_loop(tmp_path: Path):
         (["jobs", "ls"], {*STORE, "cli"}),
         (["enqueue", "-A", "program:app", "add", "a=1"], {*APP, "cli", "work"}),
     ],
-    ids=lambda given: given[0] if isinstance(given, list) else "",
+    ids=["status", "jobs", "enqueue"],
 )
 def test_a_command_loads_only_what_it_uses(command: list[str], may: set[str], tmp_path: Path):
     put_database(tmp_path / "jobs.db")

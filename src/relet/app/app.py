@@ -7,34 +7,14 @@ from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
 from uuid import UUID
 
-from relet.app.batch import Batch, Batches
-from relet.app.breakers import Breakers, Circuit
-from relet.app.budgets import Budget, Budgets
-from relet.app.costs import Costs
-from relet.app.dead import Dead
 from relet.app.emit import Emits
-from relet.app.figures import Figures
 from relet.app.handles import Job
-from relet.app.inbound import Hook, Received, hook_of, sender_of
-from relet.app.jobs import Jobs
-from relet.app.keys import EncryptionKeys
-from relet.app.limits import SharedLimits
-from relet.app.lines import OrderLines
 from relet.app.mocks import answered_by
-from relet.app.on_dead import DeadHooks, H
-from relet.app.operated import Operated
 from relet.app.options import TaskOptions, check_names
 from relet.app.other_queues import AppAdvice
-from relet.app.queues import Queue, Queues
-from relet.app.routine_class import Routine, RoutineDecorator, function_of, is_routine, name_of, options_in
-from relet.app.routine_options import RoutineOptions, definition_of, task_options
-from relet.app.routines import Routines
-from relet.app.schedules import Schedules
+from relet.app.subjects import Subjects
 from relet.app.task import AnyTask, Call, Task
-from relet.app.uptime import QueueUptime
 from relet.app.wasm import DeclaresModules
-from relet.app.webhooks import Webhooks
-from relet.app.workers import Leases, RecoveredWorker, Workers
 from relet.clock import Clock, Ids
 from relet.errors import DefinitionError
 from relet.events import tee
@@ -43,21 +23,28 @@ from relet.job.budget import BudgetOptions, budget_name
 from relet.job.budget import rule_of as rule_of_budget
 from relet.job.duration import Duration
 from relet.job.ids import as_uuid
-from relet.job.inbound import KnownBy, Style
 from relet.job.limits import rule_of
 from relet.job.shares import tenant_of, weight_of
 from relet.job.uptime import OBJECTIVE
-from relet.operations import why, workers
 from relet.operations.python import do
-from relet.records.health import Health
 from relet.settings import Settings
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp
 
-    from relet.app.access import Tokens
-    from relet.app.flows import Flows
+    from relet.app.batch import Batch
+    from relet.app.breakers import Circuit
+    from relet.app.budgets import Budget
+    from relet.app.inbound import Hook, Received
+    from relet.app.on_dead import H
+    from relet.app.queues import Queue
+    from relet.app.routine_class import Routine, RoutineDecorator
+    from relet.app.routine_options import RoutineOptions
+    from relet.job.inbound import KnownBy, Style
     from relet.records.access import AuditEntry
+    from relet.records.health import Health
+    from relet.records.uptime import QueueUptime
+    from relet.records.workers import RecoveredWorker
     from relet.testing import Harness
     from relet.web.auth import Identify
     from relet.work.worker import Worker
@@ -66,7 +53,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-class App(Emits, DeclaresModules, AppAdvice, Operated):
+class App(Emits, DeclaresModules, AppAdvice, Subjects):
     """Tasks, and the store where their jobs are kept.
 
         app = App("sqlite:///jobs.db")                 # or postgresql://…, sqlite+stdlib:///…
@@ -88,27 +75,10 @@ class App(Emits, DeclaresModules, AppAdvice, Operated):
         `settings` are then read at the first use. `clock` and `ids` are for tests.
         """
         super().__init__(url, settings, clock, ids)
-        self.jobs = Jobs(self)
-        self.batches = Batches(self)
-        self.dead = Dead(self)
-        self.hooks = DeadHooks(self.dead)
-        self.queues = Queues(self)
-        self.workers = Workers(self)
-        self.leases = Leases(self)
-        self.routines = Routines(self)
-        self.limits = SharedLimits(self)
-        self.lines = OrderLines(self)
-        self.keys = EncryptionKeys(self)
-        self.schedules = Schedules(self)
-        self.breakers = Breakers(self)
-        self.webhooks = Webhooks(self)
         self.inbound_hooks: dict[str, Hook] = {}
         """What `inbound` has declared, by name."""
         self.mocked: list[str] = []
         """Names of the functions that `mock` has given a stand-in."""
-        self.costs = Costs(self)
-        self.budgets = Budgets(self)
-        self.figures = Figures(self)
 
     @overload
     def job(self, job_id: UUID | str, task: Task[..., R]) -> Job[R]: ...
@@ -132,6 +102,8 @@ class App(Emits, DeclaresModules, AppAdvice, Operated):
         a job: `on_complete` when all jobs have ended, `on_success` when all have succeeded, `on_failure` when the first is
         dead or cancelled. One that cannot come true any more is cancelled.
         """
+        from relet.app.batch import Batch
+
         calls = {"on_complete": on_complete, "on_success": on_success, "on_failure": on_failure}
         return Batch(self, self.ids.job(), label, {name: call for name, call in calls.items() if call is not None})
 
@@ -147,6 +119,8 @@ class App(Emits, DeclaresModules, AppAdvice, Operated):
 
     def why(self, job_id: UUID | str) -> list[str]:
         """Why a job does not run now, or how it ended: sentences, the decisive one first. Raises NotFound."""
+        from relet.operations import why
+
         return do(self, why.why, id=as_uuid(job_id)).why
 
     def queue(
@@ -229,6 +203,8 @@ class App(Emits, DeclaresModules, AppAdvice, Operated):
         of this app writes the definition to the store when it starts; from then on any worker makes its jobs, each due time
         once in the whole cluster. `app.routines["fetch-data"]` steers it. Raises DefinitionError.
         """
+        from relet.app.routine_options import RoutineOptions
+
         check_names("app.routine()", RoutineOptions, given)
 
         def declare(fn: Callable[..., Any]) -> Task[..., Any]:
@@ -237,6 +213,9 @@ class App(Emits, DeclaresModules, AppAdvice, Operated):
         return declare if cls is None else declare(cls)
 
     def _routine(self, fn: Callable[..., Any], name: str | None, given: RoutineOptions) -> Task[..., Any]:
+        from relet.app.routine_class import function_of, is_routine, name_of, options_in
+        from relet.app.routine_options import definition_of, task_options
+
         if is_routine(fn):
             said = options_in(fn)
             said.update(given)
@@ -272,6 +251,8 @@ class App(Emits, DeclaresModules, AppAdvice, Operated):
         "plain" (HMAC-SHA256 of the body in `header`, X-Signature unless said). `known_by="delivery"`: GitHub's delivery id, which
         is not signed, tells events with equal bodies apart. Raises DefinitionError.
         """
+        from relet.app.inbound import hook_of, sender_of
+
         check_names("app.inbound()", TaskOptions, given)
         sender = sender_of(name, secret, style, header, known_by)
         if sender.name in self.inbound_hooks:
@@ -312,20 +293,6 @@ class App(Emits, DeclaresModules, AppAdvice, Operated):
 
         return do(self, health.uptime, objective=objective).queues
 
-    @property
-    def flows(self) -> Flows:
-        """Flows that are under way, and their steps."""
-        from relet.app.flows import Flows
-
-        return Flows(self)
-
-    @property
-    def tokens(self) -> Tokens:
-        """Who may use the HTTP API."""
-        from relet.app.access import Tokens
-
-        return Tokens(self)
-
     def audit(
         self,
         *,
@@ -343,6 +310,8 @@ class App(Emits, DeclaresModules, AppAdvice, Operated):
 
     def recover(self) -> list[RecoveredWorker]:
         """End every worker whose lease has lapsed, and give back what it held. Workers do that by themselves, too."""
+        from relet.operations import workers
+
         return do(self, workers.recover).recovered
 
     def on_dead(self, task: AnyTask | str | None = None) -> Callable[[H], H]:

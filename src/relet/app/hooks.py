@@ -7,15 +7,13 @@ sets is seen by the function.
 from __future__ import annotations
 
 import inspect
-import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Generator, Iterable
 from typing import Any, Protocol
 
 from relet.context import current
 from relet.errors import DefinitionError, UsageError, Verdict
+from relet.events import logger
 from relet.job.textsafe import describe
-
-_LOG = logging.getLogger("relet.hooks")
 
 
 class Runs(Protocol):
@@ -183,7 +181,7 @@ def _hear(hook: Hook, error: BaseException | None, said: BaseException) -> None:
 
 
 def _tell(hook: Hook, said: Exception) -> None:
-    _LOG.error(
+    logger("hooks").error(
         "hook %s failed after the work was done, whose outcome stands: %s",
         hook.name,
         describe(said),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 
@@ -18,6 +17,7 @@ from relet.app.rehearsal import (
     is_running,
 )
 from relet.clock import Clock, Ids
+from relet.events import logger
 from relet.settings import Settings
 from relet.store.foreign.django import open_atomic
 from relet.store.foreign.place import StorePlace
@@ -25,8 +25,6 @@ from relet.store.foreign.rollbacks import when_rolled_back
 from relet.store.port.records import Enqueued
 from relet.store.port.store import Store
 from relet.store.shared import SharedStore
-
-_LOG = logging.getLogger("relet.testing")
 
 
 class Moves(Connects):
@@ -51,7 +49,7 @@ class Moves(Connects):
             if self._moved or self._is_of_test or not is_of_program(settings.url, settings.source("url")):
                 return
             if ":memory:" not in settings.url:
-                _LOG.warning(ADVICE.format(url=settings.shown_url))
+                logger("testing").warning(ADVICE.format(url=settings.shown_url))
             url = f"sqlite:///:memory:?name=rehearsal-{Ids().session().hex()}"
             moved = self.moved(url, self.clock, mocks=False)
             self._rehearsal.stack.enter_context(moved)

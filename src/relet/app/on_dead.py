@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from uuid import UUID
 
 from relet.app.awaited import whole
-from relet.app.base import task_name_of
+from relet.app.base import Steered, task_name_of
 from relet.app.dead import Dead
 from relet.app.task import AnyTask
 from relet.errors import DefinitionError, NotFound, StoreError
@@ -26,8 +26,8 @@ _LOG = logging.getLogger("relet.on_dead")
 class DeadHooks:
     """The hooks of one app, and the thread that calls them. What a hook raises is logged, and costs nobody anything."""
 
-    def __init__(self, dead: Dead) -> None:
-        self._dead = dead
+    def __init__(self, app: Steered) -> None:
+        self._dead = Dead(app)
         self._hooks: list[tuple[str | None, Hook]] = []
         self._waiting: deque[UUID] = deque()
         self._lock = Lock()

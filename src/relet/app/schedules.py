@@ -7,8 +7,9 @@ app.schedules["tenant-7-report"].pause("they asked for it")
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
 from typing import Any, Unpack, cast
+
+from msgspec.structs import replace
 
 from relet.app.new_jobs import checked, named_job
 from relet.app.options import CallOptions, check_names

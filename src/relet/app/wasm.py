@@ -6,7 +6,6 @@ import functools
 import inspect
 from collections.abc import Callable, Iterator, Sequence
 from importlib.util import find_spec
-from logging import getLogger
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Unpack
 
@@ -15,6 +14,7 @@ from relet.app.declare import Declares, TaskDecorator
 from relet.app.options import TaskOptions, check_names
 from relet.app.task import AnyTask
 from relet.errors import DefinitionError, ModuleFailed, UsageError
+from relet.events import logger
 from relet.forksafe import cached_property
 from relet.job.duration import to_bytes
 
@@ -117,7 +117,7 @@ class _Body:
         try:
             self._command.compile()
         except ModuleFailed as error:  # this worker may serve other queues only
-            getLogger("relet.wasm").warning("jobs of %s will fail on this worker. %s", self._task.name, error)
+            logger("wasm").warning("jobs of %s will fail on this worker. %s", self._task.name, error)
         yield
 
     def run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:

@@ -1,7 +1,5 @@
 """The list of commands: name, module, sentence. `relet --help` reads this and imports none of them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -16,6 +16,7 @@ import msgspec
 
 from relet.cli.safe import safe
 from relet.cli.table import PLAIN, Column, Style, laid_out
+from relet.cli.width import width_of
 from relet.records.shown import shown
 
 Form = Literal["text", "json", "jsonl"]
@@ -47,7 +48,7 @@ class Output(msgspec.Struct, frozen=True):
             getattr(args, "form", "text"),
             getattr(args, "quiet", False),
             _style(sys.stdout, no_color=getattr(args, "no_color", False)),
-            _width(sys.stdout),
+            width_of(sys.stdout),
         )
 
     # ── data ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -122,14 +123,3 @@ def _style(stream: TextIO, *, no_color: bool) -> Style:
     plain = no_color or bool(os.environ.get("NO_COLOR")) or (dumb and not os.environ.get("FORCE_COLOR"))
     unicode = (stream.encoding or "").lower().replace("-", "") == "utf8"
     return Style(colour=not plain, glyphs=unicode and not dumb)
-
-
-def _width(stream: TextIO) -> int | None:
-    """Columns of the screen; off a terminal only if COLUMNS asks for it."""
-    asked = os.environ.get("COLUMNS", "")
-    if asked.isdecimal() and int(asked) > 0:
-        return int(asked)
-    try:
-        return os.get_terminal_size(stream.fileno()).columns or None if stream.isatty() else None
-    except (OSError, ValueError):
-        return None

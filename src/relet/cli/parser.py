@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import argparse
 import re
+import sys
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+
+from relet.cli.width import width_of
 
 if TYPE_CHECKING:
     from relet.cli.output import Output
@@ -134,7 +137,8 @@ _ALIKE = {
 
 def _formatter(prog: str) -> argparse.HelpFormatter:
     """Epilogs as they are written; room for the longest command beside its sentence."""
-    return argparse.RawDescriptionHelpFormatter(prog, max_help_position=30)
+    # argparse makes one for every flag, and would import shutil for the width.
+    return argparse.RawDescriptionHelpFormatter(prog, max_help_position=30, width=(width_of(sys.stdout) or 80) - 2)
 
 
 class Verbs:

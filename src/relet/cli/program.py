@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 import warnings
@@ -66,9 +67,23 @@ def run(argv: Sequence[str] | None) -> int:
     try:
         if arguments[:1] == ["--version"]:
             arguments = ["version"]
-        return _run(_parsed(arguments or ["--help"]))
+        try:
+            args = _parsed(arguments or ["--help"])
+        finally:
+            if argv is None:
+                _keep_what_is_imported()
+        status = _run(args)
+        if argv is None and "relet.app.app" not in sys.modules:  # objects of a user's code are finalized as usual
+            _keep_what_is_imported()
+        return status
     except SystemExit as ended:
         return ended.code if isinstance(ended.code, int) else 0 if ended.code is None else 1
+
+
+def _keep_what_is_imported() -> None:
+    """Our modules live as long as the process: the garbage collector need not search them, now or at the exit."""
+    gc.freeze()
+    gc.enable()
 
 
 def _parsed(arguments: list[str]) -> Namespace:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import platform
-import shutil
 import sqlite3
 import sys
 from pathlib import Path
@@ -100,6 +99,8 @@ def check_disk(settings: Settings, clock: Clock) -> Findings:
     if not folder.is_dir():
         yield bad("disk", f"directory {folder} does not exist", f"mkdir -p {folder}, or correct the URL")
         return
+    import shutil
+
     free = shutil.disk_usage(folder).free
     found = f"{size(free)} free in {folder}"
     yield warning("disk", found, "make room: a full disk refuses new jobs") if free < LEAST_FREE else ok("disk", found)

@@ -8,8 +8,6 @@ A breaker is half-open when its time has come: nobody has to write that down, so
 failure, never at a success. Times are microseconds since the epoch, of the store's clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum

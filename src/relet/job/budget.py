@@ -3,8 +3,6 @@
 Windows are those of the calendar in UTC: a day ends at midnight, a week on Sunday, a month with its last day.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from datetime import UTC, datetime

@@ -8,13 +8,16 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterator
 from datetime import date, datetime, timedelta
+from typing import TYPE_CHECKING
 
 import msgspec
-from cronsim import CronSim, CronSimError
 
 from relet.clock import DAY, HOUR, SECOND
 from relet.errors import UsageError
 from relet.job.textsafe import shown
+
+if TYPE_CHECKING:
+    from cronsim import CronSim
 
 MINUTE = 60 * SECOND
 
@@ -57,7 +60,7 @@ class Cron(msgspec.Struct, frozen=True):
     def named_from(self, local: int) -> Iterator[int]:
         """The local times that it names, not before `local`, rising. Ends where 50 years name none, or after the year 9900."""
         if local <= _LAST:
-            for found in CronSim(self.fields, _EPOCH + timedelta(microseconds=local - 1)):
+            for found in _sim(self.fields, _EPOCH + timedelta(microseconds=local - 1)):
                 yield (found - _EPOCH) // timedelta(microseconds=1)
 
     def count(self, low: int, top: int) -> int:
@@ -150,13 +153,23 @@ def _flaw_of_term(term: str, place: int) -> str | None:
     return None
 
 
+def _sim(fields: str, after: datetime) -> CronSim:
+    """The times that these fields name. Raises ValueError. Most programs read no expression, and do not import the library."""
+    from cronsim import CronSim, CronSimError
+
+    try:
+        return CronSim(fields, after)
+    except CronSimError as error:
+        raise ValueError(error) from None
+
+
 def _values_of(term: str, place: int) -> Collection[object] | None:
     """What one term of a field names; None if it cannot be read."""
     fields = ["*"] * len(_FIELDS)
     fields[place] = term
     try:
-        sim = CronSim(" ".join(fields), _PROBED_FROM)
-    except (CronSimError, ValueError):
+        sim = _sim(" ".join(fields), _PROBED_FROM)
+    except ValueError:
         return None
     return (sim.minutes, sim.hours, sim.days, sim.months, sim.weekdays)[place]
 
@@ -172,9 +185,9 @@ def _hint(term: str) -> str:
 def _sim_of(text: str, fields: str) -> CronSim:
     """Refuses what can be read, but names no time at all, such as 30 February."""
     try:
-        sim = CronSim(fields, _PROBED_FROM)
-        if next(CronSim(fields, _PROBED_FROM), None) is not None:
+        sim = _sim(fields, _PROBED_FROM)
+        if next(_sim(fields, _PROBED_FROM), None) is not None:
             return sim
-    except CronSimError:
+    except ValueError:
         pass
     raise UsageError(f"cron {shown(text)}: there is no such day, in 50 years. {_EXAMPLE}")

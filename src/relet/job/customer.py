@@ -1,7 +1,5 @@
 """Whose job it is, and holds: customers that are paused or throttled. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple, cast
 

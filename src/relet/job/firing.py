@@ -4,8 +4,6 @@ Whoever looks holds the schedule, so looks come one after the other, whichever w
 once, whatever the clock does: the store refuses a second firing of the same time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@ What is counted are runs that failed by themselves. One that a task has ended wi
 its data, or about somebody else, and counts neither way. A part of few runs says nothing: one failure of three is no trend.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

@@ -1,7 +1,5 @@
 """What a job is: the fact that is enqueued, the claim on it, and the counters that travel with its pointer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import IntFlag, StrEnum
 from typing import Literal, NamedTuple

@@ -8,8 +8,6 @@ window and one step more after it was used.
 Times are microseconds since the epoch, of the store's clock.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

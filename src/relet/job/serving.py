@@ -4,8 +4,6 @@ It is an outage when that would be noticed: a worker has died or hangs, or a job
 and left nothing behind, is none; nor is a queue that somebody has paused, and has said why, or until when.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """What becomes of a call whose unique key another job has: whether that job will still do the work, and what it takes over."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """For how much of the time something was there, and what that leaves of an objective's error budget. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Container, Mapping
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, Generic, Protocol, TypeVar, get_type_hints
 from uuid import UUID
@@ -98,8 +97,7 @@ class Host(Protocol):
         ...
 
 
-@dataclass(slots=True)
-class Trace:
+class Trace(msgspec.Struct):
     """What the audit log is told beside who and what."""
 
     done: int | None = None
@@ -108,8 +106,7 @@ class Trace:
     became: Any = None
 
 
-@dataclass(slots=True)
-class Call:
+class Call(msgspec.Struct):
     """One use of an operation."""
 
     app: Host
@@ -119,7 +116,7 @@ class Call:
     """The id for a job that this call makes: the same one, if the request is repeated under its key."""
     patience_us: int | None = None
     """How long an act on many things may take before it says that there are more of them; None: until all is done."""
-    trace: Trace = field(default_factory=Trace)
+    trace: Trace = msgspec.field(default_factory=Trace)
     held: ExitStack | None = None
     """What lets go of a connection that other threads wait for."""
     each: Callable[[Any], object] | None = None
@@ -170,8 +167,7 @@ class Call:
         return was
 
 
-@dataclass(frozen=True, slots=True)
-class Operation(Generic[R_co]):
+class Operation(msgspec.Struct, Generic[R_co], frozen=True):
     """One thing that can be asked or done. Its first sentence for people is that of its function's docstring."""
 
     name: str

@@ -62,8 +62,7 @@ def _new_cache(_session_id: bytes) -> SessionCache:
     return SessionCache()
 
 
-@dataclass(slots=True, kw_only=True)
-class RemoteCall(Call):
+class RemoteCall(Call, kw_only=True):
     """One request of a remote worker."""
 
     server: RemoteServer

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from urllib.parse import urlsplit
 
 from relet.store.open import is_cluster, need_psycopg
@@ -17,6 +16,8 @@ def has_nodes(url: str) -> bool:
 def survey(url: str) -> Survey:
     """Ask every node now. One that does not answer is reported as down. Raises SettingsError."""
     if not has_nodes(url):
+        import socket
+
         return Survey("sqlite", (NodeRow(1, socket.gethostname(), "leader"),))
     if is_cluster(url):
         from relet.store.cluster.survey import survey as of_cluster

@@ -1,7 +1,5 @@
 """How limits hold a job back, in sentences for people. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from shlex import quote
 from typing import NamedTuple

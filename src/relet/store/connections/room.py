@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, closing, contextmanager
@@ -11,6 +10,7 @@ from uuid import UUID
 
 from relet.clock import MS, pause
 from relet.errors import Contended, OutcomeUnknown, StoreFull, StoreUnavailable, UsageError
+from relet.events import logger
 from relet.store.connections.followers import Followers
 from relet.store.connections.writing import Ticket, write
 from relet.store.engine.link import GaveWay
@@ -19,8 +19,6 @@ from relet.store.port.store import Store
 
 TOGETHER = 2_000
 """About how many jobs share a commit; a single caller's jobs are never parted."""
-
-_LOG = logging.getLogger("relet.enqueue")
 
 
 SEARCH_S = 0.25
@@ -203,11 +201,13 @@ class Room:
         if isinstance(error, (StoreUnavailable, StoreFull, Contended, OutcomeUnknown)):
             again = self.leave(Ticket(ticket.jobs, ticket.batches))
             self._owed.append(again)
-            _LOG.warning(
+            logger("enqueue").warning(
                 "not written yet, kept for the next call: %s, enqueued by what interrupted a call: %s", jobs, error
             )
         else:
-            _LOG.error("not enqueued: %s, by what interrupted a call (a signal handler, say): %s", jobs, error)
+            logger("enqueue").error(
+                "not enqueued: %s, by what interrupted a call (a signal handler, say): %s", jobs, error
+            )
 
 
 def part_of(store: Store, place: str, connection: object, around: Room | None = None) -> Room:

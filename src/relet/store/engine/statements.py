@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_NAME = re.compile(r"^-- name: (\w+)\s*$", re.MULTILINE)
+_NAME = re.compile(r"\n-- name: (\w+)[ \t]*$", re.MULTILINE)
 _PARAM = re.compile(r"(?<![:\w]):([a-z_]\w*)")
 _COMMENT = re.compile(r"--[^\n]*")
 _LOCK = re.compile(
@@ -78,7 +78,7 @@ def folder(name: str) -> Traversable:
 
 def parse(text: str) -> dict[str, str]:
     """The blocks of one file, by name, without comments."""
-    parts = _NAME.split(text)[1:]
+    parts = _NAME.split(f"\n{text}")[1:]
     return {
         name: _COMMENT.sub("", body).strip().rstrip(";") for name, body in zip(parts[::2], parts[1::2], strict=True)
     }

@@ -4,8 +4,6 @@ A turn adds one row for each queue and task, and waits for nobody there. Whoever
 (`relet.store.measured.figures`). How long runs took is counted by the worker, and its last second may be lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """What people ask of costs, and what they see."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

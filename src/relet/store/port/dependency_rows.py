@@ -1,7 +1,5 @@
 """What ties jobs to each other, as people and children see it."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from relet.job.budget import Use
 from relet.job.state import State
-from relet.job.why.jobs import JobSituation
-from relet.job.why.schedule import ScheduleSituation
 from relet.store.port.cost_rows import BudgetRow, CostFilter, CostRow, UseRow
 from relet.store.port.dependency_rows import BatchRow, EdgeRow, ParentRow
 from relet.store.port.flows import FlowInsights
@@ -36,6 +34,10 @@ from relet.store.port.rows import (
     ShareRow,
 )
 from relet.store.port.webhooks import WebhookInsights
+
+if TYPE_CHECKING:
+    from relet.job.why.jobs import JobSituation
+    from relet.job.why.schedule import ScheduleSituation
 
 
 class Insights(FlowInsights, OrderInsights, OperatingInsights, MetricsInsights, WebhookInsights, Protocol):

@@ -1,7 +1,5 @@
 """The verbs and the reading of what is measured: figures of runs, events, how many jobs. See `store.py` for the rules."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Protocol
 

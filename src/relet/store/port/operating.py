@@ -1,7 +1,5 @@
 """What operators use: bulk actions, holds, the history of causes, saved views, releases. See `store.py` for the rules."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 

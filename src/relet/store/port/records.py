@@ -1,7 +1,5 @@
 """What the store's verbs take and give. The port says what becomes of it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 from uuid import UUID

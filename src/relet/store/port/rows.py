@@ -1,7 +1,5 @@
 """What people see of jobs, workers, queues, leases and dead letters, and how they choose what to see."""
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Webhooks, messages and attempts to send them, as people and workers see them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

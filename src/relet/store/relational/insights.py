@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from relet.job.why.jobs import JobSituation
-from relet.job.why.schedule import ScheduleSituation
 from relet.store.dependencies.reading import DependencyReading
 from relet.store.engine.link import Link, Tx
 from relet.store.flows.reading import FlowReading
@@ -14,7 +12,6 @@ from relet.store.jobs.dead import DeadReading
 from relet.store.jobs.line_reading import OrderReading
 from relet.store.jobs.listing import JobReading
 from relet.store.jobs.muting import MutedReading
-from relet.store.jobs.why_facts import situation_of
 from relet.store.limits.breakers import BreakerReading
 from relet.store.limits.budgets import BudgetReading
 from relet.store.limits.keyed_limit_reading import KeyedLimitReading
@@ -28,7 +25,10 @@ from relet.store.port.rows import SessionRow
 from relet.store.relational.operating import OperatingReading
 from relet.store.relational.webhooks import WebhookReading
 from relet.store.schedules.reading import ScheduleReading
-from relet.store.schedules.why_facts import schedule_situation_of
+
+if TYPE_CHECKING:
+    from relet.job.why.jobs import JobSituation
+    from relet.job.why.schedule import ScheduleSituation
 
 
 class RelationalInsights(
@@ -67,10 +67,14 @@ class RelationalInsights(
             return session_rows(tx, ended_within_us)
 
     def why(self, job_id: bytes) -> JobSituation | None:
+        from relet.store.jobs.why_facts import situation_of
+
         with self._link.read() as tx:
             return situation_of(tx, job_id)
 
     def why_schedule(self, schedule: str) -> ScheduleSituation | None:
+        from relet.store.schedules.why_facts import schedule_situation_of
+
         with self._link.read() as tx:
             return schedule_situation_of(tx, schedule)
 

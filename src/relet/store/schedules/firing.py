@@ -1,7 +1,5 @@
 """A look at schedules: what is due is fired, all in the transaction that holds them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 

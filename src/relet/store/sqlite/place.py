@@ -7,13 +7,13 @@ left there, SQLite would take it for that of the new file, and ruin that.
 from __future__ import annotations
 
 import fcntl
-import logging
 import os
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from relet.clock import MS, SECOND, SystemClock, pause
+from relet.events import logger
 from relet.store.sqlite.library import LIBRARIES
 
 PATIENCE_US = 2 * SECOND
@@ -23,8 +23,6 @@ ALONE_US = 10 * SECOND
 
 Identity = tuple[int, int]
 """Device and inode."""
-
-_LOG = logging.getLogger("relet.store")
 
 
 class FilePlace:
@@ -54,7 +52,7 @@ class FilePlace:
         self._discard_log()
         there = self._appears()
         if LIBRARIES.is_news(self.file, self._open):
-            _LOG.error(_REPLACED if there else _DELETED, self._url, jobs)
+            logger("store").error(_REPLACED if there else _DELETED, self._url, jobs)
 
     def _appears(self) -> bool:
         """Wait for another file, if there is none."""
