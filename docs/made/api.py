@@ -73,6 +73,7 @@ THINGS = (
     Thing("app.workers", type(_APP.workers), "Workers"),
     Thing("app.leases", type(_APP.leases), ""),
     Thing("worker", Worker, ""),
+    Thing("app.tokens", type(_APP.tokens), "Tokens", "http-api"),
     Thing("t", Harness, "Testing", "testing"),
 )
 

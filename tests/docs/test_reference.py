@@ -17,6 +17,7 @@ from docs.generate import PAGES, REFERENCE
 from docs.made.api import THINGS
 from docs.made.command_line import LIKE
 from relet.app.options import CallOptions, TaskOptions
+from relet.app.subjects import Subjects
 from relet.cli.program import build
 from relet.settings import table
 from relet.store.open import open_store
@@ -32,10 +33,7 @@ def test_a_generated_page_is_current(name: str) -> None:
 
 def test_the_reference_has_a_part_for_all_that_an_app_steers() -> None:
     app = relet.App("sqlite://")
-    steers = {
-        f"app.{name}": type(value) for name, value in vars(app).items() if type(value).__module__.startswith("relet")
-    }
-    public = {name: kind for name, kind in steers.items() if not name.startswith("app._") and hasattr(kind, "list")}
+    public = {f"app.{name}": type(getattr(app, name)) for name in Subjects.__annotations__ if name != "hooks"}
     assert public.items() <= {thing.name: thing.kind for thing in THINGS}.items()
     assert len(public) > 10
 

@@ -9,9 +9,12 @@ from uuid import UUID
 
 from relet.app.emit import Emits
 from relet.app.handles import Job
+from relet.app.inbound import Hook, Received, hook_of, sender_of
 from relet.app.mocks import answered_by
 from relet.app.options import TaskOptions, check_names
 from relet.app.other_queues import AppAdvice
+from relet.app.routine_class import Routine, RoutineDecorator, function_of, is_routine, name_of, options_in
+from relet.app.routine_options import RoutineOptions, definition_of, task_options
 from relet.app.subjects import Subjects
 from relet.app.task import AnyTask, Call, Task
 from relet.app.wasm import DeclaresModules
@@ -23,6 +26,7 @@ from relet.job.budget import BudgetOptions, budget_name
 from relet.job.budget import rule_of as rule_of_budget
 from relet.job.duration import Duration
 from relet.job.ids import as_uuid
+from relet.job.inbound import KnownBy, Style
 from relet.job.limits import rule_of
 from relet.job.shares import tenant_of, weight_of
 from relet.job.uptime import OBJECTIVE
@@ -35,12 +39,8 @@ if TYPE_CHECKING:
     from relet.app.batch import Batch
     from relet.app.breakers import Circuit
     from relet.app.budgets import Budget
-    from relet.app.inbound import Hook, Received
     from relet.app.on_dead import H
     from relet.app.queues import Queue
-    from relet.app.routine_class import Routine, RoutineDecorator
-    from relet.app.routine_options import RoutineOptions
-    from relet.job.inbound import KnownBy, Style
     from relet.records.access import AuditEntry
     from relet.records.health import Health
     from relet.records.uptime import QueueUptime
@@ -203,8 +203,6 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         of this app writes the definition to the store when it starts; from then on any worker makes its jobs, each due time
         once in the whole cluster. `app.routines["fetch-data"]` steers it. Raises DefinitionError.
         """
-        from relet.app.routine_options import RoutineOptions
-
         check_names("app.routine()", RoutineOptions, given)
 
         def declare(fn: Callable[..., Any]) -> Task[..., Any]:
@@ -213,9 +211,6 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         return declare if cls is None else declare(cls)
 
     def _routine(self, fn: Callable[..., Any], name: str | None, given: RoutineOptions) -> Task[..., Any]:
-        from relet.app.routine_class import function_of, is_routine, name_of, options_in
-        from relet.app.routine_options import definition_of, task_options
-
         if is_routine(fn):
             said = options_in(fn)
             said.update(given)
@@ -251,8 +246,6 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         "plain" (HMAC-SHA256 of the body in `header`, X-Signature unless said). `known_by="delivery"`: GitHub's delivery id, which
         is not signed, tells events with equal bodies apart. Raises DefinitionError.
         """
-        from relet.app.inbound import hook_of, sender_of
-
         check_names("app.inbound()", TaskOptions, given)
         sender = sender_of(name, secret, style, header, known_by)
         if sender.name in self.inbound_hooks:

@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import base64
 import binascii
-import hmac
 from collections.abc import Mapping, Sequence
-from hashlib import sha256
 from typing import Any, Literal, cast
 
 import msgspec
@@ -171,9 +169,11 @@ def _check_raw(keys: Sequence[SenderKey], signed: bytes, said: Sequence[str]) ->
 
 def _compare(keys: Sequence[bytes], signed: bytes, said: Sequence[str]) -> None:
     """One of the signatures was made with one of the keys. All are looked at, so that time tells nothing."""
+    import hmac  # it loads OpenSSL, which a program that only declares hooks does not need
+
     good = False
     for key in keys:
-        made = hmac.new(key, signed, sha256).digest()
+        made = hmac.new(key, signed, "sha256").digest()
         forms = (made.hex().encode(), base64.b64encode(made))
         for one in said:
             good |= any(hmac.compare_digest(form, one.encode("utf-8", "replace")) for form in forms)
