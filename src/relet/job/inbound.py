@@ -83,10 +83,10 @@ def verified(
     if style == "github":
         said, delivery = headers.get("x-hub-signature-256", ""), headers.get("x-github-delivery", "")
         _check(keys, body, [said.removeprefix("sha256=")] if said.startswith("sha256=") else [])
-        key = delivery if known_by == "delivery" and delivery else sha256(body).hexdigest()
+        key = delivery if known_by == "delivery" and delivery else _digest(body)
         return InboundEvent(key, delivery, headers.get("x-github-event", ""))
     _check(keys, body, [headers.get(header, "").removeprefix("sha256=")])
-    return InboundEvent(sha256(body).hexdigest(), "", headers.get("x-event-type", ""))
+    return InboundEvent(_digest(body), "", headers.get("x-event-type", ""))
 
 
 def _standard(keys: Sequence[SenderKey], headers: Mapping[str, str], body: bytes, now_s: int) -> InboundEvent:
@@ -133,7 +133,7 @@ def _named(body: bytes, name: str) -> InboundEvent:
     found = _object(body)
     event_id, kind = found.get(name), found.get("type")
     known = event_id if isinstance(event_id, str) else ""
-    return InboundEvent(known or sha256(body).hexdigest(), known, kind if isinstance(kind, str) else "")
+    return InboundEvent(known or _digest(body), known, kind if isinstance(kind, str) else "")
 
 
 def challenge_of(headers: Mapping[str, str], body: bytes) -> str | None:
@@ -159,6 +159,12 @@ def _check_time(at: str, now_s: int) -> None:
         )
 
 
+def _digest(body: bytes) -> str:
+    from hashlib import sha256  # it loads OpenSSL, which a program that only enqueues does not need
+
+    return sha256(body).hexdigest()
+
+
 def _check(keys: Sequence[SenderKey], signed: bytes, said: Sequence[str]) -> None:
     _compare([key.decoded for key in keys], signed, said)
 
@@ -169,7 +175,7 @@ def _check_raw(keys: Sequence[SenderKey], signed: bytes, said: Sequence[str]) ->
 
 def _compare(keys: Sequence[bytes], signed: bytes, said: Sequence[str]) -> None:
     """One of the signatures was made with one of the keys. All are looked at, so that time tells nothing."""
-    import hmac  # it loads OpenSSL, which a program that only declares hooks does not need
+    import hmac
 
     good = False
     for key in keys:
