@@ -205,7 +205,7 @@ ClaimKey = tuple[bytes, int]
 """(job, epoch): one claim."""
 
 
-class Claim(NamedTuple):
+class Claim(msgspec.Struct, frozen=True, gc=False):
     """A job let to a session. Every later write names job, session and epoch."""
 
     job_id: bytes

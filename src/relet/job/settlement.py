@@ -113,18 +113,9 @@ class SettleAnswer(StrEnum):
 def settle(claim: Claim, outcome: Outcome, policy: Policy, rng: Rng, ran: Ran | None = None) -> Settle:
     """Decide what becomes of the job. The single place where policy meets outcome."""
     if outcome.ended is _SUCCESS:  # most of them: no policy has a say
-        flags, result = claim.flags, outcome.result
+        job, flags, result, task = claim.job_id, claim.flags, outcome.result, claim.task
         return Settle(
-            claim.job_id,
-            claim.epoch,
-            _SUCCESS,
-            _SUCCEEDED,
-            claim.counters,
-            flags,
-            0,
-            result,
-            task=claim.task,
-            ran=ran,
+            job, claim.epoch, _SUCCESS, _SUCCEEDED, claim.counters, flags, 0, result, "", "", None, None, task, ran
         )
     counters = _count(claim.counters, outcome.ended)
     to, reason = _destination(counters, outcome, policy)

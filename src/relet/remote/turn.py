@@ -117,7 +117,7 @@ class RemoteTurn:
 
     def _remember(self, *, found: bool, first: bool) -> None:
         cache = self._cache
-        cache.claims = {key: run.claim._replace(args="") for key, run in self._runs.items()}
+        cache.claims = {key: replace(run.claim, args="") for key, run in self._runs.items()}
         cache.cancelled_at = self._cancelled_at
         asleep = bool(self._given.take and self._given.wait and not found)
         if first and (asleep or (found and cache.asleep)):

@@ -261,7 +261,7 @@ class ClerkThread:
             self._narrate(taken.start, zip(turn.settles, answer.answers, strict=True))
         if taken.soonest_us is not None:
             self.on_due(taken.soonest_us)
-        if any(settle.flags & _FIRED and settle.to is _SUCCEEDED for settle in turn.settles):
+        if [settle for settle in turn.settles if settle.flags & _FIRED and settle.to is _SUCCEEDED]:
             self.on_routine()
         if not taken.live and turn.session_id == self.clerk.session_id:
             self.on_doubt()

@@ -33,6 +33,7 @@ from relet.work.run_host import RunHost, RunStop
 from relet.work.verdicts import REASON_CHARS, failure, given_up, retries, unfit, verdict
 
 _LOG = getLogger("relet.results")
+_NO_KEYWORDS: Mapping[str, Any] = MappingProxyType({})
 
 
 class Executor(Protocol):
@@ -54,10 +55,10 @@ class Executor(Protocol):
 class Run(RunLine):
     """A claim and what has become of it so far."""
 
-    kwargs: Mapping[str, Any] = MappingProxyType({})
-    begun = False
+    kwargs: Mapping[str, Any]
+    begun: bool
     """True from the moment that its body may run."""
-    began = 0
+    began: int
     """When, by `ticks`; 0: it has not."""
     committed: tuple[LineKey, ...] = ()
     """Lines that were committed together with its effects."""
@@ -69,6 +70,11 @@ class Run(RunLine):
         self.host = host
         self.executor = executor
         self.key = (claim.job_id, claim.epoch)
+        self.args = ()
+        self.kwargs = _NO_KEYWORDS
+        self.begun = False
+        self.began = 0
+        self.stop = self.pace = self.handle = self.effects = self.on_leave = self.on_recorded = self._facts = None
 
     # ── the pipeline ──────────────────────────────────────────────────────────────────────────────────────────────
     def admit(self) -> Outcome | None:
@@ -194,7 +200,7 @@ class Run(RunLine):
         """A pass has ended well: failures are counted anew, and what is written about the next one says so."""
         pace.passed += 1
         if any(self.claim.counters):
-            self.claim = self.claim._replace(counters=Counters(releases=self.claim.counters.releases))
+            self.claim = replace(self.claim, counters=Counters(releases=self.claim.counters.releases))
         if self._facts is not None:
             self._facts.attempt, self._facts.crashes = 1, 0
 

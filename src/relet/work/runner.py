@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
+from itertools import groupby
+from operator import attrgetter
 from threading import Lock, Thread
 from typing import NamedTuple
 from uuid import UUID
@@ -16,7 +18,7 @@ from relet.clock import SECOND, Clock, Rng, ticks
 from relet.errors import UsageError
 from relet.events import Emitter
 from relet.job.customer import Holds
-from relet.job.job import SOLO_SUSPICIONS, Claim, ClaimKey
+from relet.job.job import SOLO_SUSPICIONS, Claim, ClaimKey, Counters
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Ran, Settle, SettleAnswer
 from relet.store.port.records import JobUsage, Note, Passes
@@ -128,24 +130,29 @@ class Runner:
             return
         self.known.look()
         sorted_runs: dict[Executor, list[Run]] = {}
-        for claim in claims:
-            known = self.known[claim.task]
-            executor = self._executor_for(claim, known)
-            run = Run(claim, known, session_id, self, executor)
-            self.runs[run.key] = run
-            if self.holds.known and (held := self.holds.outcome(claim)):
-                self.end(run, held)
-                continue
-            if self._leaving is not None:
-                run.leave(self._leaving)
-            sorted_runs.setdefault(executor, []).append(run)
+        for (task, counters), alike in groupby(claims, _KIND):
+            known = self.known[task]
+            executor = self._executor_for(known, counters)
+            sorted_runs.setdefault(executor, []).extend(
+                [Run(claim, known, session_id, self, executor) for claim in alike]
+            )
+        for runs in sorted_runs.values():
+            self.runs.update(zip(map(_KEY, runs), runs, strict=True))
         for executor, runs in sorted_runs.items():
-            executor.start(runs)
+            executor.start(self._not_held(runs) if self.holds.known or self._leaving is not None else runs)
 
-    def _executor_for(self, claim: Claim, known: Known) -> Executor:
+    def _not_held(self, runs: list[Run]) -> list[Run]:
+        """End those of a paused customer. Tell the others if the worker is leaving."""
+        for run in runs:
+            if held := self.holds.outcome(run.claim):
+                self.end(run, held)
+            elif self._leaving is not None:
+                run.leave(self._leaving)
+        return [run for run in runs if run.key in self.runs]
+
+    def _executor_for(self, known: Known, counters: Counters) -> Executor:
         """A process of its own where that was asked for, or for a suspect. A suspect that no child could import runs as usual."""
-        suspect = claim.counters.suspicions >= SOLO_SUSPICIONS
-        if known.apart or (suspect and place_of(known.task) is not None):
+        if known.apart or (counters.suspicions >= SOLO_SUSPICIONS and place_of(known.task) is not None):
             return self.executors.children
         return self.executors.loop if known.is_async else self.executors.threads
 
@@ -164,9 +171,7 @@ class Runner:
 
     def begin(self, run: Run) -> Outcome | None:
         """From here on the body may run, and its time is watched. An outcome: it was told to stop before."""
-        timed = run.pace is None and (run.known.timed or run.claim.options is not None)
-        left = run.time_left() if timed else None
-        if left is not None:
+        if (run.known.timed or run.claim.options is not None) and run.pace is None and (left := run.time_left()):
             self._watch(Watched(self._clock.steady() + left[0], run, left[1]))
         run.began = ticks()
         run.begun = True
@@ -316,7 +321,8 @@ class Runner:
             return False
         if self.watched:
             self.watched.pop(run.key, None)
-        self._spent(run)
+        if self.waits or self.ledger.open:
+            self._spent(run)
         if self.breakers.guarded:
             self._count(run, outcome)
         self.ended.append((run.session_id, run.settle(outcome, self._rng)))
@@ -324,8 +330,7 @@ class Runner:
         return True
 
     def _spent(self, run: Run) -> None:
-        if self.waits:
-            self.waits.pop(run.key, None)
+        self.waits.pop(run.key, None)
         if self.ledger.open:
             self.ledger.close(run.claim)
 
@@ -375,6 +380,7 @@ class Runner:
 
 
 _PASSED = Outcome(Ended.SUCCESS)
+_KIND, _KEY = attrgetter("task", "counters"), attrgetter("key")
 
 
 def _nothing() -> None:

@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from relet.clock import SECOND
 from relet.job.job import Counters, Options, decode_options
@@ -277,7 +278,7 @@ def test_lost_claims_can_be_asked_for_again(store: Store):
     found = store.claims(worker.id, [first.job_id, second.job_id, third.job_id, bytes(16)])
 
     assert {claim.job_id: claim for claim in found} == {
-        claim.job_id: claim._replace(seq=0, ready_at=0) for claim in (first, second)
+        claim.job_id: replace(claim, seq=0, ready_at=0) for claim in (first, second)
     }
 
 

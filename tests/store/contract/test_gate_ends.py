@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from relet.clock import SECOND
 from relet.job.job import After, Options, ParentEnd
@@ -55,7 +56,7 @@ def test_a_slot_whose_job_is_gone_is_found_and_given_to_the_next(store: Store, b
     claim = worker.take()
     put(store, *jobs)
     bed.rows(f"update relet.running set flags = 0 where job_id = {bed.literal(first.id)}")
-    worker.end(claim._replace(flags=0))
+    worker.end(replace(claim, flags=0))
     assert states(store, jobs) == "ww", "a flag that is lost leaves a slot behind"
 
     found = store.verify_slots(bytes(16), 10)

@@ -50,13 +50,13 @@ def plan_of(store: PostgresStore, statement: Prepared) -> str:
     return "\n".join(line for (line,) in lines)
 
 
-BY_KEY = {"running": "running_pkey", "unique_key": "unique_key_job", "tally": "tally_pkey"}
+BY_KEY = {"unique_key": "unique_key_job", "tally": "tally_pkey"}
 """Rows of these may be moved by an update while a turn waits for them: they are found by key, the others by place."""
 
 
 def assert_on_indexes(plan: str) -> None:
-    """No table is read whole, nothing is sorted, nothing is hashed; what is deleted is looked up row by row."""
-    assert not re.search(r"Seq Scan|Bitmap|Sort|Hash|Merge|Materialize|Memoize", plan), plan
+    """No table is read whole, nothing is sorted, no join is hashed; what is deleted is looked up row by row."""
+    assert not re.search(r"Seq Scan|Bitmap|Sort|Hash(?!Aggregate)|Merge|Materialize|Memoize", plan), plan
     for deleted in re.findall(r"Delete on (?:relet\.)?(\w+)", plan):
         by_key = (
             rf"Delete on {deleted}.*\s+->  Nested Loop\s(?s:.)*?Index Scan using {BY_KEY.get(deleted)} on {deleted}"
@@ -86,7 +86,7 @@ def test_a_turn_walks_indexes(statistics: str, store: PostgresStore, settles: Se
 def test_a_turn_reads_claims_by_their_job_and_ready_jobs_in_their_order(statistics: str, store: PostgresStore):
     plan = plan_of(store, composed("relet", b"\0" * 16, SETTLES, WANT)[0])
 
-    assert "Index Scan using running_pkey on running" in plan
+    assert re.search(r"Index Scan using running_pkey on running h\s+Index Cond", plan)
     assert "running_session" not in plan
     assert re.search(r"LockRows\s+->  Index Scan using ready_place on ready", plan)
     assert "Index Cond: ((queue = l" in plan

@@ -180,7 +180,8 @@ class Store(
 
     def turn(self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None) -> Turned:
         """Write what has been said and what has ended, and claim what fits: one transaction, one commit. What runs came to (those
-        with `Settle.ran`) is counted by it."""
+        with `Settle.ran`) is counted by it. An engine may commit hundreds of settles apart from the claim beside them: after
+        OutcomeUnknown either may be written, or both."""
         ...
 
     def claims(self, session_id: bytes, job_ids: Sequence[bytes]) -> tuple[Claim, ...]:

@@ -34,7 +34,8 @@ def integers(values: Sequence[int]) -> bytes:
 
 def texts(values: Sequence[str | None]) -> bytes:
     """Strings as text[]; None is null."""
-    return _head(_TEXT, len(values)) + b"".join([_text(value) for value in values])
+    distinct = {value: _text(value) for value in set(values)}
+    return _head(_TEXT, len(values)) + b"".join(map(distinct.__getitem__, values))
 
 
 _KINDS: dict[str, Callable[[Sequence[Any]], bytes]] = {"_ids": ids, "_integers": integers, "_texts": texts}

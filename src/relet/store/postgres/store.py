@@ -37,8 +37,9 @@ from relet.store.postgres.failures import AlreadyThere
 from relet.store.postgres.insights import PostgresInsights
 from relet.store.postgres.lease import look, look_for_all
 from relet.store.postgres.link import PostgresLink, PostgresTx
+from relet.store.postgres.overlap import Overlap
 from relet.store.postgres.tidy import make_room, prune_rows, retire, sweep
-from relet.store.postgres.turn import Fused, fused, plain, settle_special
+from relet.store.postgres.turn import Fused, all_plain, fused, settle_special
 from relet.store.relational.store import RelationalStore
 
 _FAIR, _ORDERED = int(Flag.FAIR), int(Flag.ORDERED)
@@ -55,6 +56,7 @@ class PostgresStore(RelationalStore):
         self._schema = link.address.schema
         self._bell: PostgresBell | None = None
         self._doze = Doze()
+        self._overlap = Overlap(link, self.real)
 
     @property
     def link(self) -> PostgresLink:
@@ -63,6 +65,7 @@ class PostgresStore(RelationalStore):
 
     def close(self) -> None:
         super().close()
+        self._overlap.close()
         if self._bell is not None:
             self._bell.close()
             self._bell = None
@@ -192,7 +195,7 @@ class PostgresStore(RelationalStore):
         self._link.notified = self._link.notified or asleep
 
     def _turn(self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None) -> Turned:
-        if not notes and all(map(plain, settles)):
+        if not notes and all_plain(settles):
             return self._turn_alone(session_id, settles, want)
         with self._link.write() as tx:
             # Held from here on: the statements that follow are many, and a reclaim must not come between them.
@@ -201,7 +204,7 @@ class PostgresStore(RelationalStore):
             if notes.usage:  # before sums and budgets are: effects have their own claim first, and then those
                 hold_claims(tx, session_id, settles)
             used = write_notes(tx, session_id, notes)
-            if all(map(plain, settles)) and not notes.limit_pauses and not used:
+            if all_plain(settles) and not notes.limit_pauses and not used:
                 done = fused(tx, self._schema, session_id, settles, want)
                 answers = _with_missing(tx, session_id, settles, done.missing)
                 if done.missing:  # else the one statement has counted them
@@ -214,9 +217,8 @@ class PostgresStore(RelationalStore):
             return replace(self._turned(tx, done, answers), recorded=recorded)
 
     def _turn_alone(self, session_id: bytes, settles: Sequence[Settle], want: Want | None) -> Turned:
-        """Successes and a claim: one statement, which is its own transaction."""
-        with self._link.alone() as tx:
-            done = fused(tx, self._schema, session_id, settles, want)
+        """Successes and a claim: one statement, which is its own transaction; two at once if both are large."""
+        done = self._overlap.turn(session_id, settles, want)
         if done.now is not None and not done.missing:
             answers = (SettleAnswer.ACCEPTED,) * len(settles)
             return Turned(done.live, done.now, answers, done.claims, done.limited, walk_us=done.walk_us)

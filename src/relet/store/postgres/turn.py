@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cache
-from operator import itemgetter
+from functools import cache, reduce
+from itertools import chain, starmap
+from operator import attrgetter, or_
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -23,7 +25,11 @@ from relet.store.postgres.arrays import ids, integers, texts
 from relet.store.postgres.link import PostgresTx, prepare
 from relet.store.postgres.wire import Prepared
 
+if TYPE_CHECKING:
+    from relet.store.engine.cipher import Cipher
+
 _FRESH = Counters()
+_JOB, _SEQ = attrgetter("job_id"), attrgetter("seq")
 _SUCCEEDED = State.SUCCEEDED
 _UNIQUE, _COUNTED = int(Flag.UNIQUE), int(Flag.COUNTED)
 _SPECIAL = ~(_UNIQUE | _COUNTED | int(Flag.FAIR | Flag.FLOW))
@@ -50,14 +56,15 @@ def _statement(schema: str, settles: bool, unique: bool, claims: bool, limited: 
     middle = [part["part_settle"], part["part_ran"]] * settles + [part["part_unique"]] * unique
     middle += [part["part_settle_none"]] * (limited and not settles)
     middle += [part["part_limited"], part["part_claim_limited" if limited else "part_claim"]] * claims
-    head = part["part_answer_settled" if settles else "part_answer"]
-    if claims:
-        head = head.replace("null::text, null::int8\n", f"{part['part_limits']}, {part['part_walk']}\n")
-    answers = (
-        [head] + [part["part_settled"]] * settles + [part["part_claimed"]] * claims + [part["part_left"]] * limited
+    answer = part["part_answer"].format(
+        accepted=part["part_accepted"] if settles else "null",
+        rung=part["part_rung_limited" if limited else "part_rung"] if rings else "null",
+        limits=part["part_limits"] if claims else "null",
+        left=part["part_left"] if limited else "null",
+        walk=part["part_walk"] if claims else "null",
+        kind="kind.*" if claims else "null",
     )
-    answers += [part["part_rung_limited" if limited else "part_rung"]] * rings
-    text = "with " + ",\n".join([part["part_me"], *middle]) + "\n" + "\nunion all\n".join(answers)
+    text = "with " + ",\n".join([part["part_me"], *middle]) + "\n" + answer + f"\n{part['part_claimed']}" * claims
     return prepare(f"turn_{settles:d}{unique:d}{claims:d}" + "_limited" * limited + "_rings" * rings, text, schema)
 
 
@@ -67,13 +74,14 @@ def load_parts() -> dict[str, str]:
     return {name: text for name, text in load("postgres").items() if name.startswith("part_")}
 
 
-def plain(settle: Settle) -> bool:
-    """Whether the one statement can write it: a success, as most are, of a job that nobody waits for."""
-    return settle.to is _SUCCEEDED and not settle.flags & _SPECIAL
+def all_plain(settles: Sequence[Settle]) -> bool:
+    """Whether the one statement can write them: successes, as most are, of different jobs that nobody waits for."""
+    jobs = {settle.job_id for settle in settles if settle.to is _SUCCEEDED and not settle.flags & _SPECIAL}
+    return len(jobs) == len(settles)
 
 
 def fused(tx: PostgresTx, schema: str, session_id: bytes, settles: Sequence[Settle], want: Want | None) -> Fused:
-    """Run it. All settles must be plain."""
+    """Run it. The settles must be `all_plain`."""
     if tx.cipher is not None:
         settles = tx.cipher.results(settles)
         want = want and replace(want, offers=(*want.offers, *tx.cipher.offers))
@@ -83,16 +91,23 @@ def fused(tx: PostgresTx, schema: str, session_id: bytes, settles: Sequence[Sett
         rows = tx.after("limit_claim", params, statement, values).rows
     else:
         rows = tx.execute(statement, values).rows
-    return _read(rows if tx.cipher is None else tx.cipher.rows("claim_lane", rows), settles, want)
+    now, live, accepted, _, limits, left, walk_us, kind, *_ = rows[0]
+    stood = None if accepted is None else set(accepted)
+    missing = [] if stood is None else [place for place, settle in enumerate(settles) if settle.job_id not in stood]
+    if want is None:
+        return Fused(now, bool(live), (), missing)
+    claims = () if kind is None else _claims(rows, now, want, tx.cipher)
+    return Fused(now, bool(live), claims, missing, _limited_queues(limits, left, want), walk_us)
 
 
 def composed(
     schema: str, session_id: bytes, settles: Sequence[Settle], want: Want | None
 ) -> tuple[Prepared, dict[str, object]]:
     """The statement for a turn, and its parameters."""
-    unique = any(settle.flags & _UNIQUE for settle in settles)
+    flags = reduce(or_, {settle.flags for settle in settles}, 0)
     params: dict[str, object] = {"session_id": session_id}
     if settles:
+        settles = sorted(settles, key=_JOB)
         params["settle_ids"] = ids([settle.job_id for settle in settles])
         params["epoch_integers"] = integers([settle.epoch for settle in settles])
         params["result_texts"] = texts([settle.result for settle in settles])
@@ -103,7 +118,7 @@ def composed(
     if want is not None:
         params |= _wanted(want)
     limited = want is not None and bool(want.limited)
-    rings = any(settle.flags & _COUNTED for settle in settles)
+    unique, rings = bool(flags & _UNIQUE), bool(flags & _COUNTED)
     return _statement(schema, bool(settles), unique, want is not None, limited, rings), params
 
 
@@ -124,36 +139,14 @@ def _wanted(want: Want) -> dict[str, object]:
     }
 
 
-def _read(rows: list[Row], settles: Sequence[Settle], want: Want | None) -> Fused:
-    _, accepted, _, _, _, now, live, *_, limits, walk_us = rows[0]
-    first, missing = 1, list[int]()
-    if settles and accepted < len(settles):
-        first = 1 + accepted
-        missing = _missing(settles, {(row[0], row[1]) for row in rows[1:first]})
-    if want is None:
-        return Fused(now, bool(live), (), missing)
-    last, limited = len(rows), ()
-    if limits is not None:
-        while last > first and rows[last - 1][0] is None:
-            last -= 1
-        limited = _limited_queues(rows[last:], limits, want)
-    claims = _claims(rows[first:last], now, want) if last > first else ()
-    return Fused(now, bool(live), claims, missing, limited, walk_us)
-
-
-def _limited_queues(rows: list[Row], limits: str, want: Want) -> tuple[LimitedQueue, ...]:
+def _limited_queues(limits: list[str] | None, left: str | None, want: Want) -> tuple[LimitedQueue, ...]:
     """The limited queues that were wanted; those that the turn was not made for are closed to it."""
+    if limits is None:
+        return ()
     if want.limited:
-        return tuple(map(_limited_queue, rows))
-    limited = frozenset(msgspec.json.decode(limits, type=tuple[str, ...]))
-    return tuple(
-        LimitedQueue(queue, False) for queue in dict.fromkeys(lane.queue for lane in want.lanes) if queue in limited
-    )
-
-
-def _limited_queue(row: Row) -> LimitedQueue:
-    _, held, _, queue, _, next_at, _, left, *_ = row
-    return LimitedQueue(queue, bool(held), left or 0, next_at)
+        return tuple(starmap(LimitedQueue, msgspec.json.decode(left or "[]")))
+    wanted, limited = dict.fromkeys(lane.queue for lane in want.lanes), frozenset(limits)
+    return tuple(LimitedQueue(queue, False) for queue in wanted if queue in limited)
 
 
 def _missing(settles: Sequence[Settle], accepted: set[tuple[bytes, int]]) -> list[int]:
@@ -168,24 +161,21 @@ def _missing(settles: Sequence[Settle], accepted: set[tuple[bytes, int]]) -> lis
     return places
 
 
-def _claims(rows: list[Row], now: int, want: Want) -> tuple[Claim, ...]:
-    """In the order of the lanes, and of the places in each: rows come as they lie on disk."""
-    if len({row[3] for row in rows}) == 1 == len({row[4] for row in rows}):
-        rows.sort(key=itemgetter(5))
-    else:
-        places = {(lane.queue, lane.rank): place for place, lane in enumerate(want.lanes)}
-        rows.sort(key=lambda row: (places[row[3], row[4]], row[5]))
-    return tuple([claim_of(row, now) for row in rows])
-
-
-def claim_of(row: Row, now: int) -> Claim:
-    """A row of the statement as a claim made at `now`."""
-    job_id, epoch, task, queue, rank, seq, flags, attempt, crashes, suspicions, releases, *facts = row
-    args, options, created_at, cancel, ready_at = facts
-    fresh = not (attempt or crashes or suspicions or releases)
-    counters = _FRESH if fresh else Counters(attempt, crashes, suspicions, releases)
-    fields = (job_id, epoch, task, queue, rank, seq, flags, counters, args, options, created_at, now, cancel, ready_at)
-    return Claim._make(fields)
+def _claims(rows: list[Row], now: int, want: Want, cipher: Cipher | None) -> tuple[Claim, ...]:
+    """In the order of the lanes, and of the places in each: jobs come as they lie on disk."""
+    lanes: dict[tuple[str, int], list[Claim]] = {(lane.queue, lane.rank): [] for lane in want.lanes}
+    for row in rows:
+        epoch, task, queue, rank, flags, *counts, cancel, job_ids, seqs, ready_at, args, options, created_at = row[7:]
+        if cipher is not None:
+            ((cancel, *args),) = cipher.rows("claim_lane", [(cancel, *args)])
+        counters = Counters(*counts) if any(counts) else _FRESH
+        lanes[queue, rank] += [
+            Claim(job_id, epoch, task, queue, rank, seq, flags, counters, given, chosen, created, now, cancel, ready)
+            for job_id, seq, given, chosen, created, ready in zip(
+                job_ids, seqs, args, options, created_at, ready_at, strict=True
+            )
+        ]
+    return tuple(chain.from_iterable(sorted(claims, key=_SEQ) for claims in lanes.values() if claims))
 
 
 def settle_special(

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from relet.job.job import Claim, Flag
 from relet.job.limits import STEPS, LimitRoom, QueueRule, next_at, room, rule_name
 from relet.store.limits.queue_limits import rule_of, tallies_of
@@ -47,7 +49,7 @@ class WantedLimits:
         queue = claims[0].queue
         self._rooms[queue] -= len(claims)
         self._tell(queue, len(claims))
-        return [claim._replace(flags=claim.flags | _COUNTED) for claim in claims]
+        return [replace(claim, flags=claim.flags | _COUNTED) for claim in claims]
 
     def passed(self) -> tuple[LimitedQueue, ...]:
         """How each of the limited queues is left. Of what this turn has freed and taken itself, nobody need be told."""

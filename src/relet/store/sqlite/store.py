@@ -153,7 +153,7 @@ class SqliteStore(RelationalStore):
                     claims_of(lane, take(tx, session_id, lane, room, may, now, limits.mark(lane.queue)), now)
                 )
         if claims and tx.all("control_any"):
-            claims = [claim._replace(cancel=_cancel_reason(tx, claim.job_id)) for claim in claims]
+            claims = [replace(claim, cancel=_cancel_reason(tx, claim.job_id)) for claim in claims]
         return tuple(claims), () if limits is None else limits.passed()
 
 

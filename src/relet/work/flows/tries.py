@@ -51,7 +51,7 @@ class StepTry(Run):
 
     def __init__(self, flow: Run, journal: Journal, work: StepWork, row: StepRow, rng: Rng) -> None:
         # With options, the policy is asked for (`_policy`) and not taken from the task.
-        claim = flow.claim._replace(task=work.known.task.name, counters=Counters(row.tries), options="{}")
+        claim = replace(flow.claim, task=work.known.task.name, counters=Counters(row.tries), options="{}")
         super().__init__(claim, work.known, flow.session_id, flow.host, flow.executor)
         self.row = row
         self.timeout_s = None if work.timeout_us is None else work.timeout_us / SECOND

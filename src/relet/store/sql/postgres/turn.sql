@@ -15,21 +15,23 @@ me as materialized (
 
 -- name: part_settle
 -- running -> succeeded, of claims that stand. What was deleted is what is written to `finished`: if somebody else deletes
--- one of these rows first (the same turn, sent twice), it counts there and not here. By key and not by ctid: a note that is
--- written meanwhile moves the row, and the claim stands all the same.
+-- one of these rows first (the same turn, sent twice), it counts there and not here. A row that a note moves meanwhile is passed
+-- by, and settled by the statements that follow. The ids come in order and each once: one walk of the primary key finds all rows
+-- (`order by` rules out the other index), and halving finds a job's place in the other arrays.
 gone as (
     delete from relet.running r
-    using (select me.id, me.now, e.job_id, e.epoch, e.result
-           from me cross join unnest(:settle_ids, :epoch_integers, :result_texts) as e(job_id, epoch, result)) m
-    where r.job_id = m.job_id and r.epoch = m.epoch
+    where r.ctid = any(array(select h.ctid from relet.running h where h.job_id = any(:settle_ids) order by h.job_id))
+      and r.epoch = (:epoch_integers)[width_bucket(r.job_id, :settle_ids)]
       -- Written so that no index answers it: a plan that began with all rows of the session would look at each for each.
-      and r.session_id is not distinct from m.id
+      and coalesce(r.session_id = (select me.id from me), false)
       -- Those with other flags than those of a unique key and of a share are passed by: more than this has to be written for them.
       and r.flags & ~577 = 0
-    returning r.job_id, r.session_id, r.epoch, r.attempt, r.claimed_at, r.flags, r.queue, r.counted, m.now, m.result),
+    returning r.job_id, r.epoch, r.attempt, r.claimed_at, r.flags, r.queue, r.counted),
 done as (
     insert into relet.finished (job_id, outcome, session_id, epoch, attempt, started_at, finished_at, result)
-    select g.job_id, 'succeeded', g.session_id, g.epoch, g.attempt, g.claimed_at, g.now, g.result
+    select g.job_id, 'succeeded', :session_id, g.epoch, g.attempt, g.claimed_at, (select me.now from me),
+           -- A subscript would walk the texts before it.
+           (select to_jsonb(:result_texts)) ->> (width_bucket(g.job_id, :settle_ids) - 1)
     from gone g)
 
 -- name: part_ran
@@ -169,66 +171,55 @@ swept as (
       and (t.step < e.step - 60 or t.step > e.step + 60))
 
 -- name: part_answer
--- The first row is about the turn: its time, whether the session lives.
-select null::uuid, null::int4, null::text, null::text, null::int4, me.now, me.live::int4,
-       null::int4, null::int4, null::int4, null::int4, null::text, null::text, null::int8, null::text, null::int8
+-- One row for each kind of claims, or one without any. Each begins with what there is to say of the turn as a whole; the parts
+-- below stand for the words in braces, or null does. Jobs that are alike come as arrays, for a row costs both sides more.
+select me.now, me.live, {accepted}, {rung}, {limits}, {left}, {walk}, {kind}
 from (values (1)) one left join me on true
-
--- name: part_limits
--- In its last column but one, in the first row of a turn that claims: the limited queues, as JSON.
-(select to_json(queues)::text from limited)
-
--- name: part_walk
--- And in its last one: microseconds until the claims were found, which leaves out the commit and the network.
-(select (extract(epoch from clock_timestamp() - statement_timestamp()) * 1000000)::int8 + 0 * count(*) from taken)
-
--- name: part_answer_settled
--- And how many settles were accepted.
-select null::uuid, (select count(*) from gone)::int4, null::text, null::text, null::int4, me.now, me.live::int4,
-       null::int4, null::int4, null::int4, null::int4, null::text, null::text, null::int8, null::text, null::int8
-from (values (1)) one left join me on true
-
--- name: part_settled
--- One row for each settle that was accepted; left out when all were.
-select g.job_id, g.epoch, null::text, null::text, null::int4, null::int8, null::int4,
-       null::int4, null::int4, null::int4, null::int4, null::text, null::text, null::int8, null::text, null::int8
-from gone g where (select count(*) from gone) < cardinality(:settle_ids)
 
 -- name: part_claimed
--- One row for each claim. Requests to cancel are few, and looked for only when there are any.
-select t.job_id, t.epoch, t.task, t.queue, t.rank, t.seq, t.flags, t.attempt, t.crashes, t.suspicions, t.releases,
-       j.args, j.options, j.created_at,
-       case when (select exists (select 1 from relet.control)) then (
-           select c.reason from relet.control c where c.job_id = t.job_id and c.verb = 'cancel') end, t.ready_at
-from taken t
-left join lateral (select j.args, j.options, j.created_at from relet.job j where j.id = t.job_id limit 1) j on true
+-- Requests to cancel are few, and looked for only when there are any.
+left join (
+    select t.epoch, t.task, t.queue, t.rank, t.flags, t.attempt, t.crashes, t.suspicions, t.releases,
+           case when (select exists (select 1 from relet.control)) then (
+               select c.reason from relet.control c where c.job_id = t.job_id and c.verb = 'cancel') end as cancel,
+           array_agg(t.job_id) as ids, array_agg(t.seq) as seqs, array_agg(t.ready_at) as ready,
+           array_agg(j.args) as args, array_agg(j.options) as options, array_agg(j.created_at) as created
+    from taken t
+    left join lateral (select j.args, j.options, j.created_at from relet.job j where j.id = t.job_id limit 1) j on true
+    group by 1, 2, 3, 4, 5, 6, 7, 8, 9, 10) kind on true
+
+-- name: part_accepted
+-- The jobs whose settles were accepted; null when all were.
+case when (select count(*) from gone) < cardinality(:settle_ids) then array(select g.job_id from gone g) end
 
 -- name: part_rung
--- Wakes who waits for the slots of limited queues that the turn has freed. No row.
-select null::uuid, null::int4, null::text, null::text, null::int4, null::int8, null::int4,
-       null::int4, null::int4, null::int4, null::int4, null::text, null::text, null::int8, null::text, null::int8
-from (select relet.ring_freed(array_agg(g.queue)) as rung from gone g where g.counted is not null) r where r.rung < 0
+-- Wakes who waits for the slots of limited queues that the turn has freed.
+(select relet.ring_freed(array_agg(g.queue)) from gone g where g.counted is not null)
 
 -- name: part_rung_limited
 -- But for those that it has taken itself.
-select null::uuid, null::int4, null::text, null::text, null::int4, null::int8, null::int4,
-       null::int4, null::int4, null::int4, null::int4, null::text, null::text, null::int8, null::text, null::int8
-from (select relet.ring_freed(array_agg(g.queue)) as rung from gone g
-      where g.counted is not null
-        and not exists (select 1 from room m join started s on s.queue = m.queue where m.queue = g.queue and m.most <= s.units)) r
-where r.rung < 0
+(select relet.ring_freed(array_agg(g.queue)) from gone g
+ where g.counted is not null
+   and not exists (select 1 from room m join started s on s.queue = m.queue where m.queue = g.queue and m.most <= s.units))
+
+-- name: part_limits
+(select queues from limited)
 
 -- name: part_left
--- One row for each limited queue that is wanted: whether its rule was held, how many may still start, and, where a rate is
--- used up, when the next may.
-select null::uuid, (m.queue is not null)::int4, null::text, d.queue, null::int4,
-       (select max(((e.oldest + 61) * e.window_us + 59) / 60) from rate e
-        where e.queue = d.queue and e.units - e.used <= s.units), null::int4,
-       (m.most - s.units)::int4, null::int4, null::int4, null::int4, null::text, null::text, null::int8, null::text, null::int8
-from unnest(:line_texts) d(queue)
-left join room m on m.queue = d.queue
-left join started s on s.queue = d.queue
-where d.queue = any((select queues from limited)::text[])
+-- For each limited queue that is wanted, as JSON: whether its rule was held, how many may still start, and, where a rate is used
+-- up, when the next may.
+(select json_agg(json_build_array(
+            d.queue, m.queue is not null, coalesce(m.most - s.units, 0),
+            (select max(((e.oldest + 61) * e.window_us + 59) / 60) from rate e
+             where e.queue = d.queue and e.units - e.used <= s.units)))::text
+ from unnest(:line_texts) d(queue)
+ left join room m on m.queue = d.queue
+ left join started s on s.queue = d.queue
+ where d.queue = any((select queues from limited)::text[]))
+
+-- name: part_walk
+-- Microseconds until the claims were found, which leaves out the commit and the network.
+(select (extract(epoch from clock_timestamp() - statement_timestamp()) * 1000000)::int8 + 0 * count(*) from taken)
 
 -- name: turn_flagged
 -- Successes of jobs with flags, in the order of their ids: as above, but in a transaction that goes on with what follows

@@ -1,0 +1,96 @@
+"""A large turn settles on a second connection while it claims on the first."""
+
+import pytest
+from msgspec.structs import replace
+from psycopg import sql
+
+from relet.clock import SECOND, ManualClock
+from relet.errors import OutcomeUnknown
+from relet.job.outcome import Ended
+from relet.job.settlement import SettleAnswer
+from relet.store.postgres.overlap import LARGE, REST_US, Overlap
+from tests.store.hands import Worker, decide, ids, news, put
+
+OTHERS = "select count(*) from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()"
+REFUSE = """
+create function refuse() returns trigger language plpgsql as $$ begin raise 'refused'; end $$;
+create trigger refuse before insert on relet.{} for each statement execute function refuse()
+"""
+
+
+def one(raw, query):
+    return raw.execute(query).fetchone()[0]
+
+
+@pytest.fixture
+def worker(store):
+    put(store, *news(3 * LARGE))
+    return Worker(store)
+
+
+def successes(claims):
+    """Not in the order of their ids, and each with a result of its own."""
+    return [
+        replace(decide(c, Ended.SUCCESS, result=f'"{c.job_id.hex()}"'), ran=("q", "t", 0, 0)) for c in reversed(claims)
+    ]
+
+
+def test_a_large_turn_is_two_transactions_with_one_answer(worker, raw):
+    first = worker.claim(LARGE)
+    worker.end(first[0], Ended.SNOOZE, delay_us=60 * SECOND)
+
+    turned = worker.turn(successes(first), want=worker.want(LARGE))
+
+    assert turned.answers == (SettleAnswer.ACCEPTED,) * (LARGE - 1) + (SettleAnswer.REPLAYED,)
+    assert ids(turned.claims) == sorted(ids(turned.claims))
+    assert len(turned.claims) == one(raw, "select count(*) from relet.running") == LARGE
+    assert dict(raw.execute("select replace(job_id::text, '-', ''), result from relet.finished").fetchall()) == {
+        claim.job_id.hex(): f'"{claim.job_id.hex()}"' for claim in first[1:]
+    }
+    assert one(raw, "select count(*) from relet.finished f join relet.running r on r.xmin = f.xmin") == 0
+
+
+def test_a_small_turn_needs_no_second_connection(worker, raw):
+    worker.turn(successes(worker.claim(LARGE - 1)), want=worker.want(LARGE))
+
+    assert one(raw, OTHERS) == 1
+
+
+@pytest.mark.parametrize(
+    ("table", "answer", "held"), [("finished", SettleAnswer.ACCEPTED, 2), ("running", SettleAnswer.REPLAYED, 1)]
+)
+def test_a_half_that_fails_leaves_the_outcome_unknown_and_the_repeat_is_whole(worker, raw, table, answer, held):
+    settles = successes(worker.claim(LARGE))
+    raw.execute(REFUSE.format(table))
+    with pytest.raises(OutcomeUnknown, match="refused"):
+        worker.turn(settles, want=worker.want(LARGE))
+    raw.execute("drop function refuse cascade")
+
+    turned = worker.turn(settles, want=worker.want(LARGE))
+
+    assert turned.answers == (answer,) * LARGE
+    assert len(worker.renew().held) == held * LARGE
+    assert one(raw, "select count(*) from relet.finished") == one(raw, "select sum(n) from relet.ran") == LARGE
+
+
+def test_a_server_without_a_connection_to_spare_costs_no_turn(worker, raw, pg):
+    settles = successes(worker.claim(LARGE))
+    with pg._admin() as admin:
+        admin.execute(sql.SQL("alter database {} allow_connections false").format(sql.Identifier(raw.info.dbname)))
+
+    turned = worker.turn(settles, want=worker.want(LARGE))
+
+    assert (turned.answers, len(turned.claims)) == ((SettleAnswer.ACCEPTED,) * LARGE, LARGE)
+
+
+def test_the_second_connection_is_closed_when_the_backlog_has_been_gone_for_a_while(worker, store):
+    clock = ManualClock()
+    overlap = Overlap(store.link, clock)
+    overlap.turn(worker.id, successes(worker.claim(LARGE)), worker.want(LARGE))
+    overlap.turn(worker.id, (), worker.want(1))
+    assert overlap._second.connected is not None
+
+    clock.advance(REST_US + 1)
+    overlap.turn(worker.id, (), worker.want(1))
+
+    assert overlap._second.connected is None
