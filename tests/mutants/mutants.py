@@ -134,7 +134,11 @@ STATEMENTS = (
     Mutant("retry_ready", "d.epoch, 0, 0, 0, 0", "0, 0, 0, 0, 0"),
     Mutant("cancel_unique", "where job_id = :job_id", "where false"),
     # ── the statements of PostgreSQL
-    _postgres("part_settle", " and r.epoch = (:epoch_integers)[width_bucket(r.job_id, :settle_ids)]", " and :epoch_integers is not null"),
+    _postgres(
+        "part_settle",
+        " and r.epoch = (:epoch_integers)[width_bucket(r.job_id, :settle_ids)]",
+        " and :epoch_integers is not null",
+    ),
     _postgres("part_settle", "r.session_id = (select me.id from me)", "true"),
     _postgres("part_me", "and s.ended_at is null", "and true"),
     _postgres("part_claim", "where me.live and", "where"),

@@ -145,7 +145,11 @@ class PostgresBed(Bed):
             *self.tables,
             "uncounted",
             "ran",
-        )  # their ids are the server's, so they cannot be restored as others can
+            "crowd",
+            "hold",
+            "bulk_action",
+            "bulk_item",
+        )  # not saved and restored
         self.rows("; ".join(f"delete from relet.{table}" for table in tables))
         self.rows(f"update relet.test_clock set wall = {BEGINNING}, lease = 0")
         self.rows("select setval('relet.ready_seq', 1, false)")

@@ -7,6 +7,7 @@ from relet.events import Emitter
 from relet.job.costs import decimal_of
 from relet.job.moment import from_at
 from relet.job.money import money_text
+from relet.store.port.outlook import Cue
 from relet.store.port.store import Store
 
 
@@ -15,6 +16,7 @@ class TellBudgets:
 
     name = "budgets"
     every_us = SECOND
+    cue = Cue.BUDGETS
 
     def __init__(self, emit: Emitter) -> None:
         self._emit = emit

@@ -11,14 +11,18 @@ from relet.errors import StoreError
 from relet.events import Emitter
 from relet.job.textsafe import describe
 from relet.maintain.chores import Chore
+from relet.maintain.lookout import Lookout
 from relet.store.connections.connectivity import Reach, be_prompt
 from relet.store.port.store import Store
 
 FIRST_RETRY_US, MOST_RETRY_US = SECOND // 5, 5 * SECOND
+UNCUED_US = 600 * SECOND
+"""A chore runs so often without its cue, too: then a cue that is wrong costs time, and no work."""
 
 
 class Caretaker:
-    """Runs each chore at once when started, then as often as it says, with some jitter."""
+    """Runs each chore at once when started, then as often as it says, with some jitter. Chores with a cue need a `Lookout`
+    among them."""
 
     def __init__(
         self,
@@ -36,6 +40,9 @@ class Caretaker:
         self._reach = reach
         self._emit = emit
         self._due: dict[str, int] = {}
+        self._cues = {chore.name: cue for chore in chores if (cue := getattr(chore, "cue", None))}
+        self._resting: dict[str, int] = {}
+        """Chores that wait for their cue, and when each may run at the earliest."""
         self._retry_us = FIRST_RETRY_US
         self._store: Store | None = None
         self._changed = Condition()
@@ -70,9 +77,20 @@ class Caretaker:
             chore = self._chores[name]
             again_us = self._run(chore)
             with self._changed:
-                hastened = self._due[name]
-                self._due[name] = min(hastened, self._clock.steady() + again_us)
+                self._plan(chore, again_us)
         self._close()
+
+    def _plan(self, chore: Chore, again_us: int | None) -> None:
+        """When it runs next, unless it was hastened meanwhile; and after a look, those whose cue was seen."""
+        name, now = chore.name, self._clock.steady()
+        at = now + (chore.every_us - self._rng.randint(0, chore.every_us // 10) if again_us is None else again_us)
+        if again_us is None and name in self._cues:
+            self._resting[name], at = at, now + UNCUED_US
+        self._due[name] = min(self._due[name], at)
+        if isinstance(chore, Lookout):
+            for cued, earliest in self._resting.items():
+                if self._cues[cued] in chore.cues:
+                    self._due[cued] = min(self._due[cued], max(earliest, now))
 
     def _next(self) -> str | None:
         """Wait for the next chore, and mark it as begun. None: the end."""
@@ -82,11 +100,12 @@ class Caretaker:
                 wait = self._due[name] - self._clock.steady()
                 if wait <= 0:
                     self._due[name] = 2**62
+                    self._resting.pop(name, None)
                     return name
                 self._changed.wait(wait / SECOND)
         return None
 
-    def _run(self, chore: Chore) -> int:
+    def _run(self, chore: Chore) -> int | None:
         began = self._clock.steady()
         try:
             if self._store is None:
@@ -101,9 +120,7 @@ class Caretaker:
             self._retry_us = min(self._retry_us * 2, MOST_RETRY_US)
             return self._rng.randint(self._retry_us // 2, self._retry_us)
         self._retry_us = FIRST_RETRY_US
-        if again_us is not None:
-            return again_us
-        return chore.every_us - self._rng.randint(0, chore.every_us // 10)
+        return again_us
 
     def _close(self) -> None:
         store, self._store = self._store, None

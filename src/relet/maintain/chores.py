@@ -7,11 +7,12 @@ from typing import Protocol
 
 from relet.clock import DAY, MS, SECOND
 from relet.events import Emitter
+from relet.maintain.lookout import BUSY_US, SOON_US
+from relet.store.port.outlook import Cue
 from relet.store.port.records import Reclaimed
 from relet.store.port.rows import SessionRow
 from relet.store.port.store import Store
 
-LOOK_US = 250 * MS
 WORD_US = 50 * MS
 """How long a supervisor may take to say how a process has ended."""
 BATCH = 500
@@ -26,7 +27,9 @@ MOST_BATCHES = 20
 
 
 class Chore(Protocol):
-    """Something that any worker does for all, whoever comes first. Harmless when done twice, or by two at once."""
+    """Something that any worker does for all, whoever comes first. Harmless when done twice, or by two at once.
+
+    One with a `cue` (a `Cue`) does not run every `every_us`, but at most so often, while the lookout sees that cue."""
 
     @property
     def name(self) -> str: ...
@@ -138,16 +141,16 @@ class Neighbours:
 class Promote:
     """Make due jobs ready, and let queues whose pause has an end go on.
 
-    Sleeps until the next one is due. A job that is put off for less than that meanwhile is found by a look four times a second:
-    one read. The rest is done when something is due, and once per `poll_us`.
+    Sleeps until the next one is due, if that is soon. The rest is done when something is due, and once per `poll_us`.
     """
 
     name = "promote"
+    cue = Cue.DUE
 
     def __init__(self, poll_us: int, work: Work, *, flows: bool = False) -> None:
         """`flows`: this worker runs flows, which return to the head of their lanes."""
         self._flows = flows
-        self.every_us = min(poll_us, LOOK_US)
+        self.every_us = min(poll_us, BUSY_US)
         self._poll_us = poll_us
         self._work = work
         self._promoted_at = -(2**62)
@@ -165,8 +168,8 @@ class Promote:
                 return self._until(store.next_due(), store.now())
         return MS
 
-    def _until(self, due: int | None, now: int) -> int:
-        return self.every_us if due is None else max(MS, min(self.every_us, due - now))
+    def _until(self, due: int | None, now: int) -> int | None:
+        return None if due is None or due - now > SOON_US else max(MS, min(self.every_us, due - now))
 
 
 class HonourCancels:
@@ -174,6 +177,7 @@ class HonourCancels:
 
     name = "honour cancels"
     every_us = SECOND
+    cue = Cue.CANCELS
 
     def run(self, store: Store) -> int | None:
         return MS if store.honour_cancels(BATCH) == BATCH else None
@@ -184,6 +188,7 @@ class Tie:
 
     name = "tie"
     every_us = SECOND
+    cue = Cue.UNTIED
 
     def run(self, store: Store) -> int | None:
         for _ in range(MOST_BATCHES):
@@ -197,6 +202,7 @@ class TellCrowds:
 
     name = "tell crowds"
     every_us = SECOND
+    cue = Cue.CROWDS
 
     def run(self, store: Store) -> int | None:
         return BREATH_US if store.tell_crowd() else None
@@ -238,6 +244,7 @@ class SweepLines:
 
     name = "sweep lines"
     every_us = 5 * SECOND
+    cue = Cue.LINES
 
     def __init__(self) -> None:
         self._after = ""
@@ -252,6 +259,7 @@ class Hush:
 
     name = "hush"
     every_us = 2 * SECOND
+    cue = Cue.DEAD
 
     def __init__(self) -> None:
         self._since = 0

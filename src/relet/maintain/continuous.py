@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 
 from relet.clock import SECOND
 from relet.events import Emitter
+from relet.store.port.outlook import Cue
 from relet.store.port.records import Passes, uuid_of
 from relet.store.port.store import Store
 
@@ -34,6 +35,7 @@ class Trim:
 
     name = "trim"
     every_us = 2 * SECOND
+    cue = Cue.CONTINUOUS
 
     def __init__(self, grace_us: int, emit: Emitter) -> None:
         self._grace_us = grace_us

@@ -7,21 +7,23 @@ from relet.events import Emitter
 from relet.job.firing import CLOSED
 from relet.job.moment import from_at
 from relet.maintain.chores import MOST_BATCHES, Work
+from relet.maintain.lookout import SOON_US
+from relet.store.port.outlook import Cue
 from relet.store.port.records import Declared, FiringRound, uuid_of
 from relet.store.port.store import Store
 
-LOOK_US = SECOND
 BATCH = 100
 
 
 class FireSchedules:
     """Make the jobs of schedules that are due.
 
-    Sleeps until the next due time, but looks each second, in one read, for what was triggered, changed or waited for.
+    Sleeps until the next due time, if that is soon.
     """
 
     name = "fire"
-    every_us = LOOK_US
+    every_us = SECOND
+    cue = Cue.SCHEDULES
 
     def __init__(self, ids: Ids, work: Work, emit: Emitter) -> None:
         self._ids = ids
@@ -35,7 +37,7 @@ class FireSchedules:
             return None
         early = due - store.now()
         if early > 0:
-            return min(early, self.every_us)
+            return None if early > SOON_US else min(early, self.every_us)
         unreadable: set[str] = set()
         left: set[str] = set()
         for _ in range(MOST_BATCHES):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from relet.clock import MS, SECOND
 from relet.maintain.chores import BATCH, Work
+from relet.store.port.outlook import Cue
 from relet.store.port.store import Store
 
 
@@ -12,6 +13,7 @@ class Deliver:
 
     name = "deliver"
     every_us = SECOND
+    cue = Cue.FLOWS
 
     def __init__(self, work: Work) -> None:
         self._work = work

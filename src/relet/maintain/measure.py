@@ -10,7 +10,9 @@ from relet.clock import SECOND, Clock
 from relet.errors import OutcomeUnknown
 from relet.events import Emitter
 from relet.job.health import HealthTally, Rules
+from relet.maintain.lookout import DEPTH_US, Lookout
 from relet.store.port.metrics import FigureNews, HealthChange, Hindrance
+from relet.store.port.outlook import Cue
 from relet.store.port.records import Beat
 from relet.store.port.store import Store
 
@@ -61,8 +63,10 @@ class Measure:
         clock: Clock,
         emit: Emitter,
         attendance: Attends | None = None,
+        lookout: Lookout | None = None,
     ) -> None:
-        """Without rules it counts, and judges nothing."""
+        """Without rules it counts, and judges nothing. Without a lookout it asks the store each time whether a look is due."""
+        self._lookout = lookout
         self._attendance = attendance
         self._counts = counts
         self._worker = worker
@@ -81,7 +85,7 @@ class Measure:
         return None
 
     def _judge(self, store: Store, rules: Rules) -> None:
-        due = store.take_depth(LOOK_US)
+        due = (self._lookout is None or Cue.DEPTH in self._lookout.cues) and store.take_depth(DEPTH_US)
         self._explain(store)  # before anybody else makes something of it
         if due:
             while store.count_ends(ENDS) == ENDS:

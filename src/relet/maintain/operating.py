@@ -5,6 +5,7 @@ from __future__ import annotations
 from relet.clock import DAY, SECOND, Ids
 from relet.job.customer import Holds
 from relet.maintain.chores import BATCH, BREATH_US
+from relet.store.port.outlook import Cue
 from relet.store.port.store import Store
 
 
@@ -13,13 +14,14 @@ class LearnHolds:
 
     name = "learn holds"
     every_us = SECOND
+    cue = Cue.HOLDS
 
     def __init__(self, holds: Holds) -> None:
         self._holds = holds
 
     def run(self, store: Store) -> int | None:
         self._holds.update(store.insights.holds())
-        return None
+        return self.every_us if self._holds.known else None  # no cue says that the last one is gone
 
 
 class WakeHeld:
@@ -27,6 +29,7 @@ class WakeHeld:
 
     name = "wake held"
     every_us = SECOND
+    cue = Cue.HOLDS
 
     def run(self, store: Store) -> int | None:
         return BREATH_US if store.wake_held(BATCH) >= BATCH else None
@@ -37,6 +40,7 @@ class AdvanceBulk:
 
     name = "bulk actions"
     every_us = 2 * SECOND
+    cue = Cue.BULK
 
     def __init__(self, ids: Ids) -> None:
         self._ids = ids
@@ -54,6 +58,7 @@ class TrackCauses:
 
     name = "causes"
     every_us = 5 * SECOND
+    cue = Cue.DEAD
 
     def __init__(self) -> None:
         self._seen = (0, 0)
@@ -63,7 +68,7 @@ class TrackCauses:
         if news != self._seen:
             store.track_causes()
             self._seen = news
-        return None
+        return self.every_us if any(news) else None  # no cue says that the last one is gone
 
 
 class PruneOperating:

@@ -8,20 +8,18 @@ from relet.clock import MS, SECOND, Ids
 from relet.job.limits import QueueRule
 from relet.job.webhook import LIMIT, MOST_AT_ONCE
 from relet.maintain.chores import MOST_BATCHES
+from relet.store.port.outlook import Cue
 from relet.store.port.store import Store
 
 BATCH = 200
-SOON_US = 250 * MS
 
 
 class TellWebhooks:
-    """Make messages, each with the job that sends it; and let this worker send them, once there is somebody to be told.
-
-    Looks each second, in one read, and four times a second while there is an active webhook.
-    """
+    """Make messages, each with the job that sends it; and let this worker send them, once there is somebody to be told."""
 
     name = "tell"
-    every_us = SECOND
+    every_us = 250 * MS
+    cue = Cue.WEBHOOKS
 
     def __init__(self, ids: Ids, send: Callable[[], None]) -> None:
         self._ids = ids
@@ -35,7 +33,7 @@ class TellWebhooks:
         full = news.told and self._told(store)
         if any(news):
             self._send()
-        return MS if full else SOON_US if news.listening else None
+        return MS if full else None
 
     def _declare(self, store: Store) -> None:
         """Before anybody has said what a limit is, it lets nobody in."""

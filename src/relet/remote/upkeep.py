@@ -9,6 +9,7 @@ from relet.clock import DAY, SECOND, Clock, SystemClock, jitter
 from relet.events import Emitter
 from relet.maintain.caretaker import Caretaker
 from relet.maintain.chores import Work, tell
+from relet.maintain.lookout import Lookout
 from relet.maintain.measure import Measure
 from relet.remote.server import RemoteServer
 from relet.remote.waiting import Waiters
@@ -30,12 +31,14 @@ class Upkeep:
         app, emit, settings, clock = server.app, server.emit, server.app.settings, SystemClock()
         self.waiters = Waiters(app.open_store)
         self._webhooks = WebhookWorker(Worker, settings, clock, emit)
+        lookout = Lookout(settings.poll_us, clock, server.figures.totals)
         chores = [
+            lookout,
             ReclaimWhenReachable(settings.heartbeat_us, clock, self.waiters.ring, emit),
             *common_duties(
                 _without_default_retention(settings), app.clock, self.waiters.ring, self._webhooks.start, emit
             ),
-            Measure(server.figures, settings.worker, settings.health_rules, clock, emit),
+            Measure(server.figures, settings.worker, settings.health_rules, clock, emit, lookout=lookout),
         ]
         self._caretaker = Caretaker(chores, app.open_store, clock, jitter(), Reach(clock, emit), emit)
         self._caretaker.start()

@@ -70,7 +70,7 @@ class Clerk:
         self.notes = Notebook()
         """Where the runner writes what jobs say."""
         self._ghosts, self.lending = Ghosts(terms.slots), Lending(terms)
-        self._rhythm = Rhythm(terms.poll_us, rng)
+        self.rhythm = Rhythm(terms.poll_us, rng)
         self._turned_at = -(2**62)
         self._wait_until = -(2**62)
         self._backoff_us = FIRST_BACKOFF_US
@@ -81,7 +81,7 @@ class Clerk:
         self._leave()
         self.session_id = session_id
         self._doubt, self.standby, self._wait_until = False, bool(self.terms.seat), -(2**62)
-        self._rhythm.again()
+        self.rhythm.again()
 
     def lapse(self) -> None:
         """The session is over, or may be: nothing is claimed until `open`."""
@@ -120,7 +120,7 @@ class Clerk:
 
     def ring(self, *, again: bool = False) -> None:
         """There may be work; with `again`, at the head of lanes that were passed already."""
-        self._rhythm.ring()
+        self.rhythm.ring()
         self.limits.ring()
         if again:
             self.lanes.look_back()
@@ -177,7 +177,7 @@ class Clerk:
         notes = self.notes.take(now - NOTE_US)
         if want is None and not settles and not notes:  # every queue is shut
             self.lanes.stayed_away()
-            self._rhythm.looked(0, dry=True, now=now)
+            self.rhythm.looked(0, dry=True, now=now)
             return None
         return Turn(self.session_id, settles, notes, want, look)
 
@@ -218,9 +218,9 @@ class Clerk:
 
     def _claim_at(self) -> int:
         """When a claim is due, if one may be made."""
-        if self._rhythm.dry:
+        if self.rhythm.dry:
             back = self.lanes.full_at() if self.lanes.looks_back else 2**62
-            return min(self._rhythm.due_at(), back, self.limits.opens_at())
+            return min(self.rhythm.due_at(), back, self.limits.opens_at())
         idle = len(self.held) <= len(self._ended)
         return -(2**62) if idle or self._free() * 2 >= self.terms.turn else self._turned_at + OLDEST_US
 
@@ -268,7 +268,7 @@ class Clerk:
             cut = self.limits.turned(turn.look.lanes, answer.limited, answer.claims, now, answer.now)
             self.lanes.came(turn.look, answer.claims, turn.want.limit, ends, now, took_us, cut)
             found = len(answer.claims)
-            self._rhythm.looked(found, dry=found < turn.want.limit and self.lanes.went_round, now=now)
+            self.rhythm.looked(found, dry=found < turn.want.limit and self.lanes.went_round, now=now)
         soonest = min((one.delay_us for one in others if one.to is State.SCHEDULED), default=None)
         return Taken(self._take(turn.session_id, answer.claims, now), refused, others, soonest, answer.live)
 
@@ -310,7 +310,7 @@ class Clerk:
     def failed(self, turn: Turn, failure: Failure, now: int) -> list[Settle]:
         """The turn failed. Returns settles that the store does not take and whose plain form is tried instead."""
         if turn.look is not None:
-            self._rhythm.again()
+            self.rhythm.again()
         self._back_off(now)
         if failure is Failure.DATA or failure is Failure.DEFECT:
             return self._divide(turn, now, of_data=failure is Failure.DATA)
@@ -380,7 +380,7 @@ class Clerk:
         """Which lanes have jobs."""
         if self.lanes.learn(pairs, now, took_us):
             self.limits.ring()
-            self._rhythm.again()
+            self.rhythm.again()
 
     # ── circuit breakers ──────────────────────────────────────────────────────────────────────────────────────────
     def probed(self, probe: Probe, answer: Probed, now: int, took_us: int) -> list[Claim]:

@@ -226,6 +226,7 @@ class ClerkThread:
         store = self._calls.store
         if self._bell is None or self._bell[0] is not store:
             self._bell = (store, store.bell())
+            self.clerk.rhythm.has_bell = self._bell[1] is not None and self.clerk.terms.is_rung_for
         return store
 
     def _turn(self, turn: Turn) -> None:

@@ -30,6 +30,7 @@ from relet.maintain.chores import (
 from relet.maintain.continuous import TellPasses, Trim
 from relet.maintain.fire import FireSchedules
 from relet.maintain.flows import Deliver, SweepFlows
+from relet.maintain.lookout import Lookout
 from relet.maintain.measure import Measure, Show
 from relet.maintain.operating import AdvanceBulk, LearnHolds, MarkRelease, PruneOperating, TrackCauses, WakeHeld
 from relet.maintain.seat import Sit
@@ -73,13 +74,15 @@ Duties = Callable[[WorkerParts], list[Chore]]
 def duties(house: WorkerParts) -> list[Chore]:
     """All chores of this worker."""
     settings, work, emit = house.settings, house.work, house.emit
+    lookout = _lookout(house)
     found: list[Chore] = [
+        lookout,
         Neighbours(house.locks.free, house.locks.dead, house.locks.forget, house.causes, work, emit),
         _reclaim(house),
         *common_duties(settings, house.clock, work, house.send, emit, flows=house.runner.known.has_flows),
         LearnHolds(house.runner.holds),
         TellPasses(house.runner.untold, house.runner.told),
-        _measure(house, settings.health_rules),
+        _measure(house, settings.health_rules, lookout),
         Show(lambda: house.keeper.session_id, house.beat),
     ]
     if settings.release:
@@ -138,11 +141,16 @@ def _sit(house: WorkerParts) -> Sit:
 def beside(house: WorkerParts) -> list[Chore]:
     """Those of a worker beside another one of the same process, which does the others. That its messages do not arrive says
     nothing of how healthy it is."""
-    return [Promote(house.settings.poll_us, house.work), _measure(house, None)]
+    return [_lookout(house), Promote(house.settings.poll_us, house.work), _measure(house, None)]
 
 
-def _measure(house: WorkerParts, rules: Rules | None) -> Measure:
-    return Measure(house.runner.figures, house.settings.worker, rules, house.clock, house.emit, house.attendance)
+def _lookout(house: WorkerParts) -> Lookout:
+    return Lookout(house.settings.poll_us, house.clock, house.runner.figures.totals)
+
+
+def _measure(house: WorkerParts, rules: Rules | None, lookout: Lookout | None = None) -> Measure:
+    figures, worker = house.runner.figures, house.settings.worker
+    return Measure(figures, worker, rules, house.clock, house.emit, house.attendance, lookout)
 
 
 def _reclaim(house: WorkerParts) -> Reclaim:

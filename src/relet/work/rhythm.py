@@ -5,6 +5,8 @@ from __future__ import annotations
 from relet.clock import MS, Rng
 
 FIRST_POLL_US = 5 * MS
+FIRST_POLL_BESIDE_BELL_US = 500 * MS
+"""After a look that found nothing, the store knows that this worker sleeps, and rings."""
 MOST_RING_GAP_US = 20 * MS
 """A bell that rings for nothing is heard less and less, down to once in so long."""
 
@@ -14,6 +16,8 @@ class Rhythm:
 
     def __init__(self, poll_us: int, rng: Rng) -> None:
         self.dry = False
+        self.has_bell = False
+        """A bell rings for any job that this worker may take."""
         self._most_us = poll_us
         self._rng = rng
         self._poll_us = FIRST_POLL_US
@@ -43,6 +47,8 @@ class Rhythm:
             self._gap_us, self._poll_us = 0, FIRST_POLL_US
         elif dry and self._rung:
             self._gap_us = min(max(MS, self._gap_us * 2), MOST_RING_GAP_US)
+        if dry and not found and self.has_bell and self._poll_us < min(FIRST_POLL_BESIDE_BELL_US, self._most_us):
+            self._poll_us, polled = min(FIRST_POLL_BESIDE_BELL_US, self._most_us), True
         if dry and (polled or found):
             self._poll_at = now + self._rng.randint(self._poll_us // 2, self._poll_us)
             self._poll_us = min(self._poll_us * 2, self._most_us)

@@ -44,6 +44,11 @@ class Terms(msgspec.Struct, frozen=True):
         return max(1, min(self.turn_size, self.slots // 2))
 
     @property
+    def is_rung_for(self) -> bool:
+        """Whether a bell wakes it for its jobs. A bell may wake others for a job that needs an offer, and knows no tiers."""
+        return not (self.offers or self.tier)
+
+    @property
     def margin_us(self) -> int:
         """How long before the lease can lapse a worker acts as if it had: the time to cancel what runs."""
         return self.lease_us // 10

@@ -70,6 +70,10 @@ class Link(Protocol):
         """A read-only transaction: one snapshot."""
         ...
 
+    def glance(self) -> AbstractContextManager[Tx]:
+        """For exactly one statement that only reads: one round trip."""
+        ...
+
     def lasting(self) -> AbstractContextManager[Tx]:
         """A write transaction for somebody who takes his time. Until it ends, each `write` and `read` of this link is a part of
         it, which is undone alone when it fails, and so is another `lasting`."""

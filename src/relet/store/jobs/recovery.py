@@ -110,7 +110,7 @@ class SessionVerbs:
             return _end(tx, session_id, cause, Ended.LOST, only_lapsed=False)
 
     def reclaim_expired(self, cause: str = "lease expired") -> list[Reclaimed]:
-        with self._link.read() as tx:
+        with self._link.glance() as tx:
             candidates: list[bytes] = [row[0] for row in tx.all("reclaim_candidates")]
         return [gone for session_id in candidates if (gone := self._reclaim_lapsed(session_id, cause)) is not None]
 

@@ -8,12 +8,14 @@ from collections.abc import Sequence
 from relet.clock import SECOND
 from relet.job.job import Flag
 from relet.job.state import State
+from relet.job.webhook import QUEUE
 from relet.store.dependencies.consequences import Moved, consequences
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Row, Tx
 from relet.store.limits.breakers import bring_back
 from relet.store.measured.costs import forget_spending
 from relet.store.measured.figures import forget_figures
+from relet.store.port.outlook import Cue
 
 IDLE_US = 3600 * SECOND
 """A tenant that had no new jobs for so long, and has none, is forgotten."""
@@ -59,8 +61,13 @@ class ChoreVerbs:
             tx.run("promote_clear")
         return promoted
 
+    def outlook(self, soon_us: int, depth_us: int) -> frozenset[Cue]:
+        with self._link.glance() as tx:
+            (seen,) = tx.all("outlook", soon_us=soon_us, depth_us=depth_us, webhook_queue=QUEUE)
+        return frozenset(cue for cue, there in zip(Cue, seen, strict=True) if there)
+
     def next_due(self) -> int | None:
-        with self._link.read() as tx:
+        with self._link.glance() as tx:
             due: int | None = tx.all("promote_next")[0][0]
             return due
 

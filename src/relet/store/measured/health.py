@@ -53,7 +53,7 @@ class HealthVerbs:
 
     def judge_worker(self, worker: str, tally: HealthTally, rules: Rules) -> HealthChange | None:
         subject = f"{WORKER}{worker}"
-        with self._link.read() as tx:
+        with self._link.glance() as tx:
             before = _row(tx, subject)
         standing = judge(rules, HEALTHY if before is None else before.standing, tally)
         if standing == (HEALTHY if before is None else before.standing):

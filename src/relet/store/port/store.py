@@ -25,6 +25,7 @@ from relet.store.port.limits import LimitPort
 from relet.store.port.metrics import MetricsPort
 from relet.store.port.operating import OperatingPort
 from relet.store.port.order import OrderPort
+from relet.store.port.outlook import Cue
 from relet.store.port.records import (
     Beat,
     Enqueued,
@@ -259,6 +260,10 @@ class Store(
         """Make due scheduled jobs ready: at most `limit`; returns (queue, count).
 
         At most as many that were put off by breakers which are closed now will be due soon."""
+        ...
+
+    def outlook(self, soon_us: int, depth_us: int) -> frozenset[Cue]:
+        """What may have to be tidied now or `soon_us` from now, in one statement. The depth is taken every `depth_us`."""
         ...
 
     def next_due(self) -> int | None:

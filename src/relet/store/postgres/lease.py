@@ -31,6 +31,13 @@ def look(tx: Tx, session_id: bytes, known: Known = None) -> Renewed:
     return Renewed(bool(live), now, stand, controls, verb, tripped(tx) if some else ())
 
 
+def look_idle(link: PostgresLink, session_id: bytes) -> Renewed | None:
+    """The same in one statement, for a live session that knows of no claim while no breaker is open. None: it takes more."""
+    with link.glance() as tx:
+        state = tx.all("session_state", session_id=session_id)
+    return next((Renewed(True, now, verb=verb) for verb, now, live, some in state if live and not some), None)
+
+
 def look_for_all(link: PostgresLink, session_id: bytes, known: Known) -> Renewed:
     """All that stands; where that takes too long, what is known to. A renewal has been accepted: this must not undo it."""
     try:

@@ -35,7 +35,7 @@ from relet.store.postgres.enqueue import (
 )
 from relet.store.postgres.failures import AlreadyThere
 from relet.store.postgres.insights import PostgresInsights
-from relet.store.postgres.lease import look, look_for_all
+from relet.store.postgres.lease import look, look_for_all, look_idle
 from relet.store.postgres.link import PostgresLink, PostgresTx
 from relet.store.postgres.overlap import Overlap
 from relet.store.postgres.tidy import make_room, prune_rows, retire, sweep
@@ -78,25 +78,11 @@ class PostgresStore(RelationalStore):
     def ring_for(self, session_id: bytes, waits: bool) -> None:
         self._tell(session_id, waits)
 
-    def now(self) -> int:
-        with self._link.glance() as tx:
-            return int(tx.all("session_now")[0][0])
-
     def lane_ends(self, lanes: Sequence[Lane]) -> list[int]:
         with self._link.glance() as tx:
             queues, ranks = texts([lane.queue for lane in lanes]), integers([lane.rank for lane in lanes])
             ends = tx.all("lane_ends", queue_texts=queues, rank_integers=ranks)
             return [lane.after if end is None else end for lane, (end,) in zip(lanes, ends, strict=True)]
-
-    def ranks(self, queues: Sequence[str]) -> list[tuple[str, int]]:
-        with self._link.glance() as tx:
-            found = [(queue, rank) for queue, rank in tx.all("lane_ranks")]
-            return [pair for pair in found if pair[0] in queues] if queues else found
-
-    def next_due(self) -> int | None:
-        with self._link.glance() as tx:
-            due: int | None = tx.all("promote_next")[0][0]
-            return due
 
     def _promote(self, tx: Tx, limit: int) -> list[Row]:
         return tx.all("promote_due", limit=limit)
@@ -114,6 +100,8 @@ class PostgresStore(RelationalStore):
         return look_for_all(self._link, session_id, known)
 
     def listen(self, session_id: bytes, known: Known = None) -> Renewed:
+        if known == () and (idle := look_idle(self._link, session_id)) is not None:
+            return idle
         with self._link.read() as tx:
             found = look(tx, session_id, known)
         if found.live or not self._link.pooled:

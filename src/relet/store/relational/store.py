@@ -96,7 +96,7 @@ class RelationalStore(
         self._link.close()
 
     def now(self) -> int:
-        with self._link.read() as tx:
+        with self._link.glance() as tx:
             return int(tx.all("session_now")[0][0])
 
     def enqueue(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
@@ -165,7 +165,7 @@ class RelationalStore(
             return [lane.after if end is None else end for lane, end in zip(lanes, ends, strict=True)]
 
     def ranks(self, queues: Sequence[str]) -> list[tuple[str, int]]:
-        with self._link.read() as tx:
+        with self._link.glance() as tx:
             found = [(queue, rank) for queue, rank in tx.all("lane_ranks")]
             return [pair for pair in found if pair[0] in queues] if queues else found
 

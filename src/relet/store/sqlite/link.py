@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable, Generator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from relet.clock import SECOND, Clock, SystemClock, jitter, pause
@@ -87,6 +87,9 @@ class SqliteLink:
     def write(self) -> Generator[SqliteTx]:
         with self._transaction("begin immediate") as tx:
             yield tx
+
+    def glance(self) -> AbstractContextManager[SqliteTx]:
+        return self.read()
 
     @contextmanager
     def read(self) -> Generator[SqliteTx]:

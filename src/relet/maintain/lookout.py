@@ -1,0 +1,39 @@
+"""The chore that asks, in one statement, which of the others have something to do. An idle worker asks little else."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from relet.clock import MS, SECOND, Clock
+from relet.store.port.outlook import Cue
+from relet.store.port.store import Store
+
+BUSY_US, IDLE_US = 250 * MS, SECOND
+"""Between two looks. Nobody rings for a job that is put off, so a short delay ends this much late at most."""
+SOON_US = BUSY_US + IDLE_US
+"""What is due within so long is seen by a look in time."""
+IDLE_AFTER_US = 30 * SECOND
+DEPTH_US = 5 * SECOND
+"""So often one of all workers counts the jobs, and judges health."""
+
+
+class Lookout:
+    """A chore with a `cue` rests until a look has shown it."""
+
+    name = "look out"
+
+    def __init__(self, poll_us: int, clock: Clock, progress: Callable[[], object]) -> None:
+        """`progress` gives another value whenever a job has ended here."""
+        self.every_us = min(poll_us, IDLE_US)
+        self.cues: frozenset[Cue] = frozenset(Cue)
+        """As of the last look."""
+        self._clock = clock
+        self._progress = progress
+        self._seen, self._busy_at = progress(), clock.steady()
+
+    def run(self, store: Store) -> int | None:
+        self.cues = store.outlook(SOON_US, DEPTH_US - IDLE_US)  # early, for this look is that old when it is used
+        now, progress = self._clock.steady(), self._progress()
+        if progress != self._seen or Cue.DUE in self.cues:
+            self._seen, self._busy_at = progress, now
+        return min(self.every_us, BUSY_US if now - self._busy_at < IDLE_AFTER_US else IDLE_US)

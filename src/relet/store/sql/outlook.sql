@@ -1,0 +1,42 @@
+-- name: outlook
+-- Which chores may have something to do, now or within `:soon_us`: one column for each `Cue`, in its order. Each is a look into an
+-- index or into a table that is mostly empty. A column may be true for nothing, and must not be false when there is work.
+with soon as (select relet.now_us() + :soon_us as at)
+select
+    -- DUE
+    exists (select 1 from relet.scheduled s where s.run_at <= (select at from soon))
+    or exists (select 1 from relet.gate g where g.next_at <= (select at from soon))
+    or exists (select 1 from relet.queue q where q.resume_at <= (select at from soon) or q.reopen_at <= (select at from soon))
+    or exists (select 1 from relet.breaker b where b.opened_at is null
+               and (select 1 from relet.scheduled s where s.breaker = b.name limit 1) = 1),
+    -- SCHEDULES. One that is settled for more than a minute ahead has seen the clock set back.
+    exists (select 1 from relet.schedule s where s.untold = 1)
+    or exists (select 1 from relet.schedule s where s.paused_at is null and s.disabled_at is null and (
+        s.pending_at is not null or s.next_at <= (select at from soon)
+        or s.next_at is not null and s.settled_until > (select at from soon) - :soon_us + 60000000)),
+    -- CONTINUOUS
+    exists (select 1 from relet.firing f where f.cause = 'kept up' and f.ended_at is null and f.job_id is not null),
+    -- CANCELS
+    exists (select 1 from relet.control),
+    -- UNTIED
+    exists (select 1 from relet.waiting w where w.told = 0) or exists (select 1 from relet.slot s where s.epoch < 0)
+    or exists (select 1 from relet.order_arrival),
+    -- CROWDS
+    exists (select 1 from relet.crowd),
+    -- LINES
+    exists (select 1 from relet.order_line),
+    -- FLOWS
+    exists (select 1 from relet.event e where e.told = 0) or exists (select 1 from relet.step s where s.pending > 0),
+    -- DEAD
+    exists (select 1 from relet.dead),
+    -- HOLDS
+    exists (select 1 from relet.hold),
+    -- BULK
+    exists (select 1 from relet.bulk_action a where a.ended_at is null),
+    -- BUDGETS
+    exists (select 1 from relet.budget),
+    -- WEBHOOKS
+    exists (select 1 from relet.outbox) or exists (select 1 from relet.ready r where r.queue = :webhook_queue),
+    -- DEPTH
+    not exists (select 1 from relet.done_last d where d.what = 'depth'
+                and d.at > (select at from soon) - :soon_us - :depth_us and d.at <= (select at from soon));

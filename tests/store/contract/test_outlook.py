@@ -1,0 +1,119 @@
+"""One statement says which chores have something to do. Work without its cue would lie for minutes."""
+
+import pytest
+
+from relet.clock import SECOND
+from relet.job.budget import rule_of
+from relet.job.job import After, Options
+from relet.job.recurrence import Recurrence
+from relet.job.schedule import Mode, Schedule, ScheduleKind
+from relet.job.webhook import webhook_of
+from relet.store.port.flows import NewEvent
+from relet.store.port.outlook import Cue
+from tests.store.hands import IDS, Worker, new, news, put, put_new
+
+SOON, DEPTH = SECOND, 5 * SECOND
+SECRET = "whsec_" + "A" * 32
+
+
+def cues(store):
+    return store.outlook(SOON, DEPTH) - {Cue.DEPTH}
+
+
+def taken(store):
+    put_new(store)
+    worker = Worker(store)
+    return worker, worker.take()
+
+
+def in_a_transaction(store, *jobs):
+    transaction = store.begin()
+    store.enqueue(jobs)
+    transaction.commit()
+
+
+def end_the_parent_of_a_crowd(store):
+    worker, claim = taken(store)
+    put(store, *news(1200, after=(After(claim.job_id),)))
+    worker.end(claim)
+
+
+def tell_a_webhook(store):
+    store.put_webhook(webhook_of("w", "https://w.example.com", ("*",)), SECRET, "ann")
+    assert cues(store) == set()
+    store.pause_queue("default", "ann", "", None)
+
+
+def keep_a_routine_up(store):
+    store.put_schedule(Schedule(name="r", kind=ScheduleKind.ROUTINE, mode=Mode.CONTINUOUS, task="t"), "ann")
+    assert cues(store) == {Cue.SCHEDULES}
+    store.fire_due(IDS.jobs, 10)
+
+
+def bury(store):
+    worker, claim = taken(store)
+    worker.bury(claim)
+
+
+WORK = {
+    "a job is due soon": (Cue.DUE, lambda s: put_new(s, delay_us=SOON)),
+    "a pause ends soon": (Cue.DUE, lambda s: s.pause_queue("default", "ann", "", s.now() + SOON)),
+    "a continuous run": (Cue.CONTINUOUS, keep_a_routine_up),
+    "a cancel": (Cue.CANCELS, lambda s: s.cancel(taken(s)[1].job_id, "", "ann", SECOND)),
+    "a child of a caller": (Cue.UNTIED, lambda s: in_a_transaction(s, new(after=(After(put_new(s)),)))),
+    "an ordered job of a caller": (Cue.UNTIED, lambda s: in_a_transaction(s, new(options=Options(order="k")))),
+    "a crowd": (Cue.CROWDS, end_the_parent_of_a_crowd),
+    "a line": (Cue.LINES, lambda s: put_new(s, options=Options(order="k"))),
+    "a dead letter": (Cue.DEAD, bury),
+    "a hold": (Cue.HOLDS, lambda s: s.put_hold("shop", "7", "", None, "ann", "")),
+    "a bulk action": (Cue.BULK, lambda s: s.begin_bulk(IDS.job(), "{}", "ann")),
+    "a budget": (Cue.BUDGETS, lambda s: s.set_budget("b", rule_of("b", "5 USD/day", queue="default"), "ann")),
+    "news for a webhook": (Cue.WEBHOOKS, tell_a_webhook),
+}
+
+
+@pytest.mark.parametrize("work", WORK)
+def test_each_kind_of_work_shows_its_cue(store, work):
+    cue, make = WORK[work]
+
+    make(store)
+
+    assert cue in cues(store)
+    while store.tell_crowd():
+        """Nothing is left half told."""
+
+
+def test_an_event_of_a_caller_shows_until_it_is_delivered(store):
+    transaction = store.begin()
+    store.emit(NewEvent(IDS.job(), "paid", "null", "ann"))
+    transaction.commit()
+    assert cues(store) == {Cue.FLOWS}
+
+    store.deliver(10)
+
+    assert cues(store) == set()
+
+
+def test_plain_work_and_what_is_due_later_show_nothing_until_it_is_soon(store, bed):
+    worker, claim = taken(store)
+    worker.end(claim)
+    put(store, new(), new(delay_us=60 * SECOND))
+    rule = Recurrence.of(every="1h")
+    store.put_schedule(Schedule(name="s", kind=ScheduleKind.SCHEDULE, mode=Mode.SCHEDULED, task="t", rule=rule), "ann")
+    store.fire_due(IDS.jobs, 10)
+    assert cues(store) == set()
+
+    bed.advance(60 * SECOND - SOON)
+    assert cues(store) == {Cue.DUE}
+    bed.advance(store.next_firing() - store.now() - SOON)
+    assert cues(store) == {Cue.DUE, Cue.SCHEDULES}
+
+
+def test_the_depth_is_due_until_it_is_taken_and_again_in_its_time(store, bed):
+    assert store.outlook(SOON, DEPTH) == {Cue.DEPTH}
+    assert store.take_depth(DEPTH)
+    assert store.outlook(SOON, DEPTH) == set()
+
+    bed.advance(DEPTH)
+
+    assert store.outlook(SOON, DEPTH) == {Cue.DEPTH}
