@@ -3,6 +3,8 @@
 from random import Random
 from typing import Any
 
+from msgspec.structs import replace
+
 from relet.clock import SECOND
 from relet.job.breaker import BreakerFacts, BreakerRule, forced
 from relet.job.job import Claim
@@ -133,7 +135,7 @@ def test_what_a_turn_brings_of_a_held_task_is_given_back_without_an_attempt() ->
     turn = wanted(clerk, 0)
     saw(clerk, 8, 0)
     saw(clerk, 9, 0)
-    taken = clerk.turned(turn, answer(turn, claim(1), claim(2)._replace(task="u")), 0, 100)
+    taken = clerk.turned(turn, answer(turn, claim(1), replace(claim(2), task="u")), 0, 100)
     assert [one.task for one in taken.start] == ["u"]
     assert isinstance(act(clerk, 0), Tell)
     back = wanted(clerk, 0)
@@ -206,8 +208,8 @@ def test_a_probe_that_was_not_had_is_asked_for_again_later() -> None:
 
 def test_no_probe_is_asked_for_without_a_free_slot_or_of_a_task_that_is_not_known() -> None:
     clerk = a_clerk(TASK, slots=2)
-    run(clerk, claim(1)._replace(task="u"))
-    clerk.turned(turn := wanted(clerk, 1), answer(turn, claim(2)._replace(task="u")), 1, 100)
+    run(clerk, replace(claim(1), task="u"))
+    clerk.turned(turn := wanted(clerk, 1), answer(turn, replace(claim(2), task="u")), 1, 100)
     clerk.breakers.told([opened(TASK), opened("task:other")], 0)
     assert not isinstance(act(clerk, 2 * COOL), Probe)
     assert clerk.breakers.probe_at(("u",)) == 2**62

@@ -4,6 +4,7 @@ from random import Random
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from relet import App
 from relet.clock import SECOND, ManualClock
@@ -43,7 +44,7 @@ class Hall:
 
     def begin(self, n: int, task: str = "plain", session: bytes = SESSION, *, flags: int = 0, **options: int) -> Run:
         """Start job number `n`, up to its body."""
-        given = claim(n, flags=flags)._replace(task=task, options=encode_options(Options(**options)))
+        given = replace(claim(n, flags=flags), task=task, options=encode_options(Options(**options)))
         self.runner.start(session, [given])
         run = self.runner.runs[given.job_id, given.epoch]
         assert self.runner.prepare(run) is None
@@ -158,10 +159,10 @@ def test_a_lost_session_ends_its_own_runs_and_none_of_the_next() -> None:
 
 def test_claims_are_given_back_when_their_session_or_its_lease_is_over() -> None:
     hall = Hall()
-    hall.runner.start(NEXT, [claim(1)._replace(task="plain")])
+    hall.runner.start(NEXT, [replace(claim(1), task="plain")])
     assert hall.outcome() == (Ended.RELEASE, "the lease was over before it could start")
     hall.runner.lease_deadline = hall.clock.steady
-    hall.runner.start(SESSION, [claim(2)._replace(task="plain")])
+    hall.runner.start(SESSION, [replace(claim(2), task="plain")])
     assert (len(hall.runner.ended), hall.runner.runs) == (2, {})
 
 
@@ -170,7 +171,7 @@ def test_claims_are_given_back_when_their_session_or_its_lease_is_over() -> None
 def test_a_claim_that_somebody_wants_cancelled_does_not_begin(task: str, options: Options | None) -> None:
     hall = Hall()
     said = None if options is None else encode_options(options)
-    asked, other = (claim(n)._replace(task=task, options=said) for n in (1, 2))
+    asked, other = (replace(claim(n), task=task, options=said) for n in (1, 2))
     hall.runner.start(SESSION, [asked._replace(cancel="not needed"), other])
     first, second = hall.runner.runs.values()
     outcome = hall.runner.prepare(first)

@@ -106,7 +106,7 @@ class RemoteTurn:
     def _read_runs(self, held: Sequence[ClaimKey]) -> dict[ClaimKey, RemoteRun]:
         cached = self._cache.claims
         claims = [cached[key] for key in held if key in cached]
-        claims += [one._replace(cancel=None) for one in self._read([key for key in held if key not in cached])]
+        claims += [replace(one, cancel=None) for one in self._read([key for key in held if key not in cached])]
         return {(claim.job_id, claim.epoch): self._run(claim) for claim in claims}
 
     def _read(self, keys: Sequence[ClaimKey]) -> Sequence[Claim]:

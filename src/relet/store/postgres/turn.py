@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cache, reduce
+from functools import cache
 from itertools import chain, starmap
-from operator import attrgetter, or_
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -104,7 +104,7 @@ def composed(
     schema: str, session_id: bytes, settles: Sequence[Settle], want: Want | None
 ) -> tuple[Prepared, dict[str, object]]:
     """The statement for a turn, and its parameters."""
-    flags = reduce(or_, {settle.flags for settle in settles}, 0)
+    kinds = {settle.flags for settle in settles}
     params: dict[str, object] = {"session_id": session_id}
     if settles:
         settles = sorted(settles, key=_JOB)
@@ -118,7 +118,7 @@ def composed(
     if want is not None:
         params |= _wanted(want)
     limited = want is not None and bool(want.limited)
-    unique, rings = bool(flags & _UNIQUE), bool(flags & _COUNTED)
+    unique, rings = any(flags & _UNIQUE for flags in kinds), any(flags & _COUNTED for flags in kinds)
     return _statement(schema, bool(settles), unique, want is not None, limited, rings), params
 
 
