@@ -99,6 +99,32 @@ def drain_figures(ground: Ground, scale: int) -> Iterator[Figure]:
         yield drained(ground, f"drain, {size} at a time", found, engine)
 
 
+def cost_figures(ground: Ground, scale: int) -> Iterator[Figure]:
+    """Processor time a job: of a worker and of its server beside a bare loop of the same statements, and of the server beside
+    eight workers. Medians of three rounds, in turn."""
+    total, engine = 10_000 * scale, ground.engine
+    rounds = [(bare_drain(ground, total), drain(ground, total, 1)) for _ in range(3)]
+    for side, name in enumerate(("worker", "server")[: 1 + bool(ground.server)], 1):
+        used = statistics.median(ours[side] for _, ours in rounds)
+        ratio = statistics.median(ours[side] / bare[side] for bare, ours in rounds)
+        yield Figure(engine, f"{name}'s CPU a job", used, "µs", ratio, "a bare loop")
+    if ground.server:
+        one, eight = (drain(ground, 4 * total, workers).server_us for workers in (1, 8))
+        yield Figure(engine, "server's CPU a job, eight workers", eight, "µs", eight / one, "one worker")
+    plain, spread = (drain_jobs(ground, ground.fresh(), jobs(3000), slots=100) for jobs in (raw.jobs, raw.in_queues))
+    used = spread.worker_us + spread.server_us
+    yield Figure(engine, "CPU a job, 3,000 queues", used, "µs", used / (plain.worker_us + plain.server_us), "one queue")
+
+
+def bare_drain(ground: Ground, total: int) -> Drain:
+    """A backlog, drained by a bare loop in this process."""
+    with ground.opened(ground.fresh()) as store:
+        store.enqueue(raw.jobs(total))
+        server = ground.server_cpu()
+        found = raw.bare_loop(store, 500, 60)
+        return Drain(found.rate, found.cpu_us, (ground.server_cpu() - server) / total * 1e6)
+
+
 def raw_drain(ground: Ground, total: int, size: int, most: float) -> raw.Drained:
     """The raw engine's."""
     with ground.opened(ground.fresh()) as store:
@@ -301,6 +327,7 @@ def snapshot_figures(ground: Ground, scale: int) -> Iterator[Figure]:
 FIGURES: dict[str, Measure] = {
     "enqueue": enqueue_figures,
     "drain": drain_figures,
+    "cost": cost_figures,
     "latency": latency_figures,
     "backlog": backlog_figures,
     "recovery": recovery_figures,

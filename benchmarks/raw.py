@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from functools import partial
+from itertools import repeat
+from operator import itemgetter
 from typing import NamedTuple
 
+import msgspec
+
+from benchmarks.tasks import noop
 from relet.clock import Ids
 from relet.job.job import Claim, NewJob, Options
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle
 from relet.job.state import State
-from relet.store.engine.link import Row
 from relet.store.port.records import Lane, SessionInfo, Want
 from relet.store.port.store import Store
 from relet.store.postgres import enqueue as pg
@@ -23,10 +28,16 @@ from relet.store.postgres.turn import composed
 from relet.store.sqlite import enqueue as lite
 from relet.store.sqlite.store import SqliteStore
 from relet.store.sqlite.turn import finish, take, takeable
+from relet.work.loop import new_loop
 
 IDS = Ids()
 LANES = (Lane("default", -1),)
 TASK = "benchmarks.tasks.noop"
+
+
+def in_queues(count: int) -> list[NewJob]:
+    """Jobs with a queue each."""
+    return [NewJob(job_id, TASK, f"q{n}", args='{"n":1}') for n, job_id in enumerate(IDS.jobs(count))]
 
 
 def jobs(count: int, task: str = TASK, needs: tuple[str, ...] = ()) -> list[NewJob]:
@@ -55,50 +66,71 @@ class Drained(NamedTuple):
     """CPU of this process, a job."""
 
 
-def drain(store: Store, size: int, most: float) -> Drained:
-    """Claim and settle, turn by turn, as fast as the engine goes. Ends when nothing is left, or in time."""
+Held = list[tuple[bytes, int, str]]
+"""Job, epoch and arguments of each claim."""
+
+
+def drain(store: Store, size: int, most: float, run: Callable[[Held], None] | None = None) -> Drained:
+    """Claim and settle, turn by turn, as fast as the engine goes; `run` is called between. Ends when nothing is left, or in time."""
     me, want = session(store), Want(size, LANES, (TASK,))
     turn = _turns_of(store, me, want)
-    held: list[tuple[bytes, int]] = []
+    held: Held = []
     done, used, began = 0, time.process_time(), time.perf_counter()
     while True:
-        rows = turn(held)
         done += len(held)
-        held = [(row[0], row[1]) for row in rows]
+        held = turn(held)
+        if run is not None:
+            run(held)
         took = time.perf_counter() - began
         if not held or took > most:
             return Drained(done / took, (time.process_time() - used) / done * 1e6)
 
 
-def _turns_of(store: Store, me: bytes, want: Want) -> Callable[[list[tuple[bytes, int]]], list[Row]]:
-    """One turn: settle what is held, claim as many; the rows of the claims, as the engine gives them."""
+def bare_loop(store: Store, size: int, most: float) -> Drained:
+    """The least that a worker can do: those statements, and for each job its arguments decoded and an asyncio task."""
+    loop, decode = new_loop(), msgspec.json.decode
+
+    def run(held: Held) -> None:
+        for _, _, args in held:
+            loop.create_task(noop.fn(**decode(args)))
+        loop.call_soon(loop.stop)
+        loop.run_forever()
+
+    with closing(loop):
+        return drain(store, size, most, run)
+
+
+def _turns_of(store: Store, me: bytes, want: Want) -> Callable[[Held], Held]:
+    """One turn: settle what is held, claim as many."""
     if isinstance(store, PostgresStore):
         return partial(_turn_postgres, store, me, want)
     assert isinstance(store, SqliteStore)
     return partial(_turn_sqlite, store, me, want)
 
 
-def _turn_postgres(store: PostgresStore, me: bytes, want: Want, held: list[tuple[bytes, int]]) -> list[Row]:
+def _turn_postgres(store: PostgresStore, me: bytes, want: Want, held: Held) -> Held:
     statement, params = composed("relet", me, [Settle(me, 1, Ended.SUCCESS, State.SUCCEEDED)], want)
+    held.sort()
     params |= {
-        "settle_ids": joined_ids([job_id for job_id, _ in held]),
-        "epoch_integers": integers([epoch for _, epoch in held]),
+        "settle_ids": joined_ids([job_id for job_id, _, _ in held]),
+        "epoch_integers": integers([epoch for _, epoch, _ in held]),
         "result_texts": texts(["null"] * len(held)),
     }
     with store.link.alone() as tx:
-        return tx.execute(statement, statement.values(params)).rows[1:]
+        kinds = [row[7:] for row in tx.execute(statement, statement.values(params)).rows if row[7] is not None]
+    return [one for epoch, *_, ids, _, _, args, _, _ in kinds for one in zip(ids, repeat(epoch), args)]
 
 
-def _turn_sqlite(store: SqliteStore, me: bytes, want: Want, held: list[tuple[bytes, int]]) -> list[Row]:
+def _turn_sqlite(store: SqliteStore, me: bytes, want: Want, held: Held) -> Held:
     with store.link.write() as tx:
         now = tx.clocks["now_us"]
         tx.all("session_hold", session_id=me)
         if held:
-            finish(tx, me, [(job_id, epoch, "null") for job_id, epoch in held])
+            finish(tx, me, [(job_id, epoch, "null") for job_id, epoch, _ in held])
         rows = take(tx, me, want.lanes[0], want.limit, takeable(want, now), now)
         if rows:
             tx.all("control_any")
-        return rows
+        return list(map(itemgetter(0, 1, 9), rows))
 
 
 def successes(claims: Sequence[Claim]) -> list[Settle]:
@@ -129,13 +161,13 @@ def starts(mine: Store, theirs: Store, count: int) -> list[float]:
     one commit, and nothing is in between."""
     me, took = session(theirs), list[float]()
     turn = _turns_of(theirs, me, Want(1, LANES, (TASK,)))
-    held: list[tuple[bytes, int]] = []
+    held: Held = []
     for _ in range(count):
         turn(held)
         (job,) = jobs(1)
         began = time.perf_counter()
         mine.enqueue([job])
-        held = [(row[0], row[1]) for row in turn([])]
+        held = turn([])
         took.append(time.perf_counter() - began)
     return sorted(took)
 

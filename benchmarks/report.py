@@ -39,6 +39,14 @@ SHOWN = {
         *HEADLINES[:1],
         Line("drain, two worker processes", "by two worker processes"),
         Line("drain, 1 at a time", "by a worker with one slot"),
+        Line("worker's CPU a job", "the worker's processor time for a job"),
+        Line("worker's CPU a job", "the same, of that of a bare loop", as_ratio=True),
+        Line("server's CPU a job", "the database server's processor time for a job"),
+        Line("server's CPU a job", "the same, of that for a bare loop", as_ratio=True),
+        Line("server's CPU a job, eight workers", "with eight workers on the queue, of that with one", as_ratio=True),
+        Line(
+            "CPU a job, 3,000 queues", "processor time for 3,000 jobs in as many queues, of that in one", as_ratio=True
+        ),
         *HEADLINES[1:2],
         Line("enqueue, one by one", "by `enqueue`, one call after the other"),
         Line("enqueue, 64 threads", "the same in 64 threads"),

@@ -172,7 +172,7 @@ def test_a_claim_that_somebody_wants_cancelled_does_not_begin(task: str, options
     hall = Hall()
     said = None if options is None else encode_options(options)
     asked, other = (replace(claim(n), task=task, options=said) for n in (1, 2))
-    hall.runner.start(SESSION, [asked._replace(cancel="not needed"), other])
+    hall.runner.start(SESSION, [replace(asked, cancel="not needed"), other])
     first, second = hall.runner.runs.values()
     outcome = hall.runner.prepare(first)
     assert outcome is not None

@@ -47,7 +47,7 @@ class Loop:
         future.result(timeout)
 
     def _open(self) -> asyncio.AbstractEventLoop:
-        self._loop = loop = _new_loop()
+        self._loop = loop = new_loop()
         self._thread = Thread(target=_serve, args=(loop,), name="relet-loop", daemon=True)
         self._thread.start()
         return loop
@@ -141,7 +141,8 @@ class Loop:
         self._loop = self._thread = None
 
 
-def _new_loop() -> asyncio.AbstractEventLoop:
+def new_loop() -> asyncio.AbstractEventLoop:
+    """uvloop where it is installed."""
     try:
         import uvloop  # pyright: ignore[reportMissingImports, reportMissingTypeStubs]  it is not on every platform
     except ImportError:
