@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from relet import App, Cancel, Context, Flow, Reject
+from relet.clock import DAY
 from relet.errors import Refused
 from relet.testing import Harness
 from tests.flows.conftest import postgres_in_ci
@@ -238,3 +239,27 @@ def test_a_flow_whose_undo_job_is_gone_is_retried_only_if_that_succeeded(
         with pytest.raises(Refused, match="its undo job was deleted"):
             app.dead.retry(job.id)
         assert store.delete_dead(job.id.bytes)
+
+
+@pytest.mark.parametrize("by_an_older_worker", [False, True])
+def test_a_flow_whose_undo_was_cancelled_is_not_charged_again_after_retention(
+    app: App, t: Harness, bed: Bed, shop: Shop, by_an_older_worker: bool
+):
+    shop.breaks(between=Reject())
+    store = bed.open()
+    store.prune(DAY, DAY, 10)  # on PostgreSQL the day gets its partition, which is dropped whole
+    job = shop.order.enqueue()
+    t.run_at_most({app.tasks["order.undo"]: 0})
+    t.advance("1d")
+    t.run_at_most({app.tasks["order.undo"]: 0})
+    undo = undo_job(app, job)
+    t.crash(app.tasks["order.undo"], at="refund")
+    undo.cancel()
+    if by_an_older_worker:
+        bed.rows("update relet.flow set released = 1 where undoes is null")
+        store.sweep_flows(bytes(16), 10)
+    t.advance("3d")
+    store.prune(DAY, DAY, 10)
+    assert (store.insights.job(undo.id.bytes), shop.money) == (None, 100)
+    with pytest.raises(Refused, match="its undo job was deleted or cancelled"):
+        app.dead.retry(job.id)

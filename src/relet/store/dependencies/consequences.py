@@ -40,7 +40,7 @@ _SAID = {
     State.CANCELLED: "schedule_cancelled",
 }
 
-OF_NOTE = int(Flag.PARENT | Flag.BATCH | Flag.FIRED | Flag.GATED | Flag.NOTIFY | Flag.ORDERED)
+OF_NOTE = int(Flag.PARENT | Flag.BATCH | Flag.FIRED | Flag.GATED | Flag.NOTIFY | Flag.ORDERED | Flag.UNDO)
 """A pointer without one of these flags leaves nothing behind."""
 
 _FAIR, _GATED, _ORDERED = int(Flag.FAIR), int(Flag.GATED), int(Flag.ORDERED)
@@ -78,6 +78,8 @@ def consequences(
         ended = [moved for moved in found if moved.flags & _OTHERS and moved.to.ended]
         fired += [moved for moved in ended if moved.flags & Flag.FIRED]
         notable += [moved for moved in ended if moved.flags & Flag.NOTIFY]
+        if undos := sorted(moved.job_id for moved in ended if moved.flags & Flag.UNDO and moved.to is State.CANCELLED):
+            yield Step("undo_abandoned", [{"job_id": job_id} for job_id in undos])
         closed, failing = yield from _count([moved for moved in ended if moved.flags & Flag.BATCH])
         parents = {moved.job_id: moved.to.value for moved in ended if moved.flags & Flag.PARENT}
         found = yield from tell_children(parents | closed, failing, crowds)

@@ -6,12 +6,17 @@ same time, the one who commits last finds the other; nobody waits for an open tr
     event.told = 0       a new event                             `tell`: answer the waits for it
     step.pending = 1     a new wait, or a child that has ended   `check`: look for its answer
     step.pending = 2     an answer                               `wake`: make its flow due, once that does not run
+
+Open rows have several writers, so each transaction locks them in one order: waits by their primary key, then the rows of child
+jobs by the ids of those. `check` and `wake` pass by rows that are locked, and wait for none.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from relet.job.steps import StepKind
-from relet.store.engine.link import Tx
+from relet.store.engine.link import Row, Tx
 from relet.store.engine.script import Step, Steps
 from relet.store.flows.reading import address
 from relet.store.port.flows import NewEvent
@@ -27,8 +32,8 @@ def keep_event(event: NewEvent) -> Steps[int]:
 
 def tell(tx: Tx, event_id: bytes, limit: int, *, committed: bool = True) -> tuple[int, int]:
     """Answer waits for an event. Returns how many were found, and for how many of them it was the first answer."""
-    waits = sorted(tx.all("event_waits", id=event_id, limit=limit))
-    answers = tx.each("step_answer_event", [address(row) | _ANSWERED for row in waits]) if waits else []
+    waits = tx.all("event_waits", id=event_id, limit=limit)
+    answers = _answer(tx, waits)
     if committed and len(waits) < limit:
         tx.run("event_told", id=event_id)
     return len(waits), sum(by == event_id for (by,) in answers)
@@ -36,12 +41,23 @@ def tell(tx: Tx, event_id: bytes, limit: int, *, committed: bool = True) -> tupl
 
 def tell_untold(tx: Tx, limit: int) -> int:
     """The same for events whose emitter could not. Returns how much there was to do."""
+    waits: list[Row] = []
+    told: list[bytes] = []
     done = 0
     for (event_id,) in tx.all("event_untold", limit=limit):
-        done += max(1, tell(tx, event_id, limit)[0])
-        if done >= limit:
+        found = tx.all("event_waits", id=event_id, limit=limit)
+        waits += found
+        told += [event_id] if len(found) < limit else []
+        if (done := done + max(1, len(found))) >= limit:
             break
+    _answer(tx, waits)
+    tx.many("event_told", [{"id": event_id} for event_id in told])
     return done
+
+
+def _answer(tx: Tx, waits: Sequence[Row]) -> list[Row]:
+    """Each by the first event that may; returns the ids of those."""
+    return tx.each("step_answer_event", [address(row) | _ANSWERED for row in sorted(set(waits))]) if waits else []
 
 
 def check(tx: Tx, limit: int) -> int:
@@ -49,8 +65,7 @@ def check(tx: Tx, limit: int) -> int:
     found = tx.all("step_unchecked", limit=limit)
     if found:
         tx.many("step_unmark", [address(row) for row in found])
-    if waits := [address(row) | _ANSWERED for row in found if row[4] == StepKind.WAIT]:
-        tx.each("step_answer_event", waits)
+    _answer(tx, [row for row in found if row[4] == StepKind.WAIT])
     if children := [address(row) | {"child_id": row[5]} for row in found if row[5] is not None]:
         tx.many("step_answer_child", children)
     return len(found)

@@ -51,8 +51,8 @@ def refuse_retry(flow: FlowRow, *, other_arguments: bool = False) -> None:
         )
     if flow.abandoned:
         raise Refused(
-            f"{name} cannot be retried: its undo job was deleted without having succeeded, so steps that still stand would "
-            "be done twice. Nothing was changed. Undo the rest by hand, then enqueue a new one."
+            f"{name} cannot be retried: its undo job was deleted or cancelled before it had succeeded, so steps that still "
+            "stand would be done twice. Nothing was changed. Undo the rest by hand, then enqueue a new one."
         )
     if flow.released and flow.undo_id is not None and flow.undo_state is not State.SUCCEEDED:
         raise Refused(
@@ -68,6 +68,7 @@ def reopen(tx: Tx, flow: FlowRow) -> list[bytes]:
         return []
     if flow.undo_state is not State.WAITING:  # somebody has cancelled it: the next record brings a new one
         tx.run("flow_without_undo", job_id=flow.job_id)
+    tx.all("step_hold_children", job_id=flow.job_id)
     children = [child for (child,) in tx.all("step_reopen", job_id=flow.job_id, round=flow.round) if child is not None]
     tx.run("step_undue", job_id=flow.job_id)
     return children

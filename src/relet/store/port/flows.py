@@ -32,7 +32,7 @@ class FlowRow(NamedTuple):
     released: bool
     """The flow is dead, and its undo job was let go."""
     abandoned: bool = False
-    """Its undo job was deleted without having succeeded: some of its steps may still stand."""
+    """Its undo job was cancelled or deleted before it had succeeded: some of its steps may still stand."""
 
 
 class FlowFilter(msgspec.Struct, frozen=True):

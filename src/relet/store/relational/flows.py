@@ -66,14 +66,11 @@ class FlowVerbs(ABC):
         with suppress(StoreError):  # what this cannot do now, the chore will
             found = TOLD
             while found == TOLD:
-                found, first = self._tell_more(event.id)
+                self._run_stage(wake, TOLD)
+                with self._link.write() as tx:
+                    found, first = tell(tx, event.id, TOLD)
                 answered += first
         return answered
-
-    def _tell_more(self, event_id: bytes) -> tuple[int, int]:
-        with self._link.write() as tx:
-            wake(tx, TOLD)  # first: it must see only answers that are committed
-            return tell(tx, event_id, TOLD)
 
     def deliver(self, limit: int) -> int:
         with self._link.read() as tx:
@@ -97,7 +94,7 @@ class FlowVerbs(ABC):
             if flow is None or not unhold(tx, job_id):
                 why = "is undone already, or is being undone" if flow and flow.released else "has nothing to undo"
                 if flow and flow.abandoned:
-                    why = "can only be undone by hand: its undo job was deleted"
+                    why = "can only be undone by hand: its undo job was deleted or cancelled"
                 raise Refused(f"Job {id_text(job_id)} {why}. Nothing was changed.")
             tx.many("retry_noted", [{"job_id": job_id, "message": storable(f"undone by {by}")}])
             drive(tx, consequences(drive(tx, tell_children({job_id: State.DEAD.value}))))
@@ -111,10 +108,16 @@ class FlowVerbs(ABC):
         with self._link.read() as tx:
             page = tx.all("flow_sweep", past=after, limit=limit)
             ended = tx.all("step_overlooked", past=after, least=page[-1][0]) if page else []
-        gone = [{"job_id": job_id} for job_id, there in page if not there]
+        gone = [{"job_id": job_id} for job_id, there, _ in page if not there]
+        cancelled = [{"job_id": undo} for _, _, undo in page if undo is not None]
         children = [{"child_id": child} for (child,) in sorted(ended)]
-        if gone or children:
-            with self._link.write() as tx:
-                for name, rows in (("erase_steps", gone), ("erase_flow", gone), ("step_child_ended", children)):
-                    tx.many(name, rows)
+        for names, rows in (
+            (("erase_steps", "erase_flow"), gone),
+            (("step_child_ended",), children),
+            (("undo_abandoned",), cancelled),
+        ):
+            if rows:
+                with self._link.write() as tx:
+                    for name in names:
+                        tx.many(name, rows)
         return page[-1][0] if len(page) == limit else None

@@ -32,6 +32,19 @@ set kind = excluded.kind, state = excluded.state, ended_at = excluded.ended_at, 
     error = excluded.error, stack = excluded.stack, pending = excluded.pending
 where relet.step.state = 'open';
 
+-- name: step_done
+-- The same for most records: a step without an undo has returned in its first try.
+insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, tries, doubt, task, value,
+                        error_kind, error, stack, pending)
+values (:job_id, :round, :name, :key, :seq, 'step', 'done', :started_at, :ended_at, 0, 0, :task, :value, '', '', '', 0)
+on conflict (job_id, round, name, key) do update
+set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, task = excluded.task, value = excluded.value
+where relet.step.state = 'open';
+
+-- name: step_hold
+select s.seq from relet.step s where s.job_id = :job_id and s.round = :round and s.name = :name and s.key = :key
+for update;
+
 -- name: step_blame
 update relet.step set fatal = 1 where job_id = :job_id and round = :round and name = :name and key = :key;
 
@@ -92,6 +105,12 @@ update relet.flow set round = round + 1, since_at = relet.now_us(), undo_id = nu
 -- name: flow_without_undo
 update relet.flow set undo_id = null where job_id = :job_id;
 
+-- name: step_hold_children
+-- The open rows of its child jobs, in the order in which ends of jobs lock them.
+select s.child_id from relet.step s
+where s.job_id = :job_id and s.state = 'open' and s.child_id is not null order by s.child_id
+for update;
+
 -- name: step_reopen
 -- What it died of, and child jobs that have failed since, with fresh tries. One that was cancelled, or is gone, is enqueued anew.
 update relet.step
@@ -119,7 +138,8 @@ order by d.job_id limit :limit
 for update skip locked;
 
 -- name: undo_abandoned
--- Before a job is erased. If it is an undo job that has not succeeded, its flow remembers that, as released = 2.
+-- A job is cancelled, or about to be erased. If it is an undo job that has not succeeded, its flow remembers that, as
+-- released = 2: retention may take the job away without a word.
 update relet.flow set released = 2
 where job_id = (select u.undoes from relet.flow u where u.job_id = :job_id) and undo_id = :job_id and released = 1
   and (select e.job_id from relet.finished e where e.job_id = :job_id and e.outcome = 'succeeded') is null;
@@ -131,8 +151,10 @@ delete from relet.step where job_id = :job_id;
 delete from relet.flow where job_id = :job_id;
 
 -- name: flow_sweep
--- A page of flows, and whether the job of each is still there.
-select f.job_id, (select count(*) from relet.job j where j.id = f.job_id)
+-- A page of flows, whether the job of each is still there, and its undo job if that was cancelled and the flow does not know.
+select f.job_id, (select count(*) from relet.job j where j.id = f.job_id),
+       case when f.released = 1 then (
+           select e.job_id from relet.finished e where e.job_id = f.undo_id and e.outcome = 'cancelled') end
 from relet.flow f where f.job_id > :past order by f.job_id limit :limit;
 
 -- name: step_overlooked
