@@ -1,6 +1,8 @@
 """What jobs say waits in a notebook until a turn takes it along."""
 
+from relet.job.steps import StepKind, StepRow
 from relet.store.port.records import JobProgress, JobUsage, LogLine, Notes
+from relet.store.port.step_records import StepRecord, Writing
 from relet.work.notebook import Notebook, key_of
 
 JOB = bytes(16)
@@ -31,3 +33,11 @@ def test_lines_of_other_runs_stay() -> None:
         notebook.write(note, 5)
     notebook.forget({key_of(line(0))})
     assert notebook.take().logs == [other]
+
+
+def test_only_steps_that_have_run_for_a_while_are_shown() -> None:
+    notebook = Notebook()
+    old, young = (StepRecord(1, StepRow(JOB, 1, name, "", 1, StepKind.STEP), Writing.SHOW) for name in "ab")
+    notebook.write(old, 5)
+    notebook.write(young, 9)
+    assert (notebook.take(4).records, notebook.take(8).records, notebook.since) == ((), (old,), 9)

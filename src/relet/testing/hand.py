@@ -20,7 +20,7 @@ from relet.job.settlement import SettleAnswer
 from relet.job.steps import StepRow
 from relet.store.foreign.django import has_django
 from relet.store.port.records import JobUsage, LogLine, Note
-from relet.store.port.step_records import StepRecord
+from relet.store.port.step_records import StepRecord, Writing
 from relet.store.port.store import Beat, Effects, Lane, Notes, SessionInfo, Store, Want
 from relet.testing.crashes import AtRecord
 from relet.work.libraries import RunLibraries
@@ -182,7 +182,7 @@ class Hand:
         return self._clock.now()
 
     def note(self, note: Note) -> None:
-        if isinstance(note, StepRecord) and note.awaited:
+        if isinstance(note, StepRecord) and note.writing is not Writing.SHOW:
             self._record(note)
         elif self.fragile and not isinstance(note, StepRecord):
             raise Killed

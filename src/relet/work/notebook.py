@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Sequence
+from itertools import takewhile
+
+from msgspec.structs import replace
 
 from relet.job.job import ClaimKey
 from relet.store.port.records import JobProgress, JobUsage, LimitPause, LogLine, Note, Notes, QueuePause
@@ -11,6 +14,8 @@ from relet.store.port.step_records import RecordKey, StepRecord, Writing
 
 Line = LogLine | JobUsage
 """What is kept of a run; progress is only shown."""
+
+_SHOW = Writing.SHOW
 
 LineKey = tuple[bytes, int, str, int]
 """Which line: its claim, its kind, and its number among those."""
@@ -36,48 +41,43 @@ class Notebook:
         self._lines: deque[Line] = deque()
         self._pauses: list[QueuePause | LimitPause] = []
         self._records: dict[RecordKey, StepRecord] = {}
-        self._begun: dict[RecordKey, StepRecord] = {}
-        """Steps that have begun. Most end before anybody could see that, and are written once."""
-        self._begun_since = 0
+        self._begun: dict[RecordKey, tuple[StepRecord, int]] = {}
+        """Steps that have begun, and when, the oldest first. Most end before anybody could see that, and are written once."""
 
     def write(self, note: Note, now: int) -> None:
         """One more note."""
         if self.since is None:
             self.since = now
-        if isinstance(note, JobProgress):
+        if isinstance(note, StepRecord):
+            self._begun.pop(key := note.key, None)
+            if note.writing is _SHOW:
+                self._begun[key] = note, now
+            else:
+                self._records[key] = note
+        elif isinstance(note, JobProgress):
             self._progress[note.job_id, note.epoch] = note
-        elif isinstance(note, StepRecord):
-            self._record(note, now)
         elif isinstance(note, QueuePause | LimitPause):
             self._pauses.append(note)
         else:
             self._lines.append(note)
-
-    def _record(self, record: StepRecord, now: int) -> None:
-        key = record.key
-        if record.writing is Writing.SHOW:
-            self._begun_since = self._begun_since if self._begun else now
-            self._begun[key] = record
-        else:
-            self._begun.pop(key, None)
-            self._records[key] = record
 
     def due(self, now: int, after_us: int) -> bool:
         """True when the oldest note has waited long enough. A pause does not wait, nor does a flow's record."""
         return self.since is not None and (now - self.since >= after_us or bool(self._pauses or self._records))
 
     def take(self, begun_by: int = 2**62) -> Notes:
-        """Everything that waits. That steps have begun goes only if one began by then, or with lines that were said before it."""
+        """Everything that waits. That a step has begun goes only if it began by then, or with lines that were said before it."""
         if self.since is None:
             return NOTHING
-        if self._begun and (self._begun_since <= begun_by or self._lines):
-            self._records, self._begun = self._records | self._begun, {}
-        notes = to_notes([*self._progress.values(), *self._lines, *self._pauses, *self._records.values()])
+        for record, _ in list(takewhile(lambda begun: self._lines or begun[1] <= begun_by, self._begun.values())):
+            self._records[record.key] = self._begun.pop(record.key)[0]
+        notes = to_notes([*self._progress.values(), *self._lines, *self._pauses])
+        notes = replace(notes, records=tuple(self._records.values()))
         self._records.clear()
         self._progress.clear()
         self._pauses.clear()
         self._lines.clear()
-        self.since = self._begun_since if self._begun else None
+        self.since = next((at for _, at in self._begun.values()), None)
         return notes
 
     def forget(self, written: Collection[LineKey]) -> None:

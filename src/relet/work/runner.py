@@ -22,7 +22,7 @@ from relet.job.job import SOLO_SUSPICIONS, Claim, ClaimKey, Counters
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Ran, Settle, SettleAnswer
 from relet.store.port.records import JobUsage, Note, Passes
-from relet.store.port.step_records import StepRecord
+from relet.store.port.step_records import StepRecord, Writing
 from relet.store.port.store import Effects
 from relet.work.breakers import FAILED, HELD, RunSeen, WorkerBreakers
 from relet.work.copies import Copies
@@ -357,7 +357,7 @@ class Runner:
         if isinstance(note, JobUsage):
             self.ledger.add(note)
         self.notes.append(note)
-        (self.on_record if isinstance(note, StepRecord) and note.awaited else self.on_note)()
+        (self.on_record if isinstance(note, StepRecord) and note.writing is not _SHOW else self.on_note)()
 
     def gone(self, lines: Iterable[Line]) -> None:
         """These lines need not be written any more."""
@@ -379,7 +379,7 @@ class Runner:
         return self.open_effects(session_id)
 
 
-_PASSED = Outcome(Ended.SUCCESS)
+_PASSED, _SHOW = Outcome(Ended.SUCCESS), Writing.SHOW
 _KIND, _KEY = attrgetter("task", "counters"), attrgetter("key")
 
 

@@ -102,6 +102,7 @@ def test_promotion_and_the_ranks_walk_indexes(statistics: str, store: PostgresSt
         "session_hold",
         "session_state",
         "session_held",
+        "step_returned",
     ):
         plan = plan_of(store, store._link._statements[name])
         assert not re.search(r"Seq Scan|Bitmap", plan), f"{name}: {plan}"

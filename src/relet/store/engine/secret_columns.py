@@ -81,7 +81,7 @@ TABLES = (
         "step",
         "job_id round name key",
         Column("args", "step_write step_refuse"),
-        Column("value", "step_write"),
+        Column("value", "step_write step_done"),
         Column("error", "step_write step_refuse"),
         Column("stack", "step_write"),
     ),

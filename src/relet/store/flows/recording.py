@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
 from typing import Any
 
 from msgspec.structs import asdict, replace
 
 from relet.job.job import Flag
 from relet.job.steps import StepKind, StepRow, StepState
-from relet.store.engine.link import Tx
+from relet.store.engine.link import Row, Tx
 from relet.store.flows.reading import step_of
 from relet.store.flows.undo import enqueue_undo
-from relet.store.port.step_records import Recorded, RecordKey, StepRecord, Writing
+from relet.store.port.step_records import Recorded, StepRecord, Writing
 
 _STATEMENTS = {
     Writing.SAVE: "step_write",
@@ -20,28 +21,39 @@ _STATEMENTS = {
     Writing.BLAME: "step_blame",
     Writing.REFUSE: "step_refuse",
 }
-_FENCED = Recorded()
+FENCED = Recorded()
+_STEP, _WAIT, _OPEN, _DONE, _SAVE = StepKind.STEP, StepKind.WAIT, StepState.OPEN, StepState.DONE, Writing.SAVE
+_ADDRESS = attrgetter("job_id", "round", "name", "key")
 
 
 def write_records(tx: Tx, session_id: bytes, records: Sequence[StepRecord]) -> list[Recorded]:
     """Write those whose claims stand; one answer for each, in order. No row may be there twice."""
-    claims = sorted({(one.row.job_id, one.epoch) for one in records})
-    held = tx.each("step_fence", [{"job_id": job, "session_id": session_id, "epoch": epoch} for job, epoch in claims])
+    claims = [(one.row.job_id, one.epoch) for one in records]
+    asked = [{"job_id": job, "session_id": session_id, "epoch": epoch} for job, epoch in sorted(set(claims))]
+    held = tx.each("step_fence", asked)
     if not held:
-        return [_FENCED] * len(records)
+        return [FENCED] * len(records)
     now: int = held[0][2]
     cancels = {(job_id, epoch): reason for job_id, epoch, _, reason in held}
-    standing = [one for one in records if (one.row.job_id, one.epoch) in cancels]
-    _write_jobs(tx, standing)
-    rows = _write_rows(tx, standing, now)
-    return [Recorded(rows[key], now, cancels[key[:2]]) if (key := one.key) in rows else _FENCED for one in records]
+    standing = [one for one, claim in zip(records, claims, strict=True) if claim in cancels]
+    _write_jobs(tx, [one for one in standing if one.first or one.resets or one.undo_id])
+    rows = iter(_write_rows(tx, standing, now))
+    return [Recorded(next(rows), now, cancels[claim]) if claim in cancels else FENCED for claim in claims]
+
+
+def has_just_returned(record: StepRecord) -> bool:
+    """Whether it is of a step without an undo that has returned in its first try, as most are."""
+    row = record.row
+    is_done = row.state is _DONE and row.kind is _STEP and record.writing is _SAVE
+    return is_done and not (row.undo or row.doubt or row.tries)
 
 
 def _write_jobs(tx: Tx, records: Sequence[StepRecord]) -> None:
     """What records say of their jobs."""
     if first := _jobs(one for one in records if one.first):
         tx.many("flow_begin", first)
-        tx.many("flow_flag", [row | {"flags": int(Flag.FLOW)} for row in first])
+        flags = {"flags": int(Flag.FLOW)}
+        tx.many("flow_flag", [row | flags for row in first])
     if reset := _jobs(one for one in records if one.resets):
         tx.many("flow_reset", reset)
     if undo := {one.row.job_id: one for one in records if one.undo_id is not None}:
@@ -52,31 +64,61 @@ def _jobs(records: Iterable[StepRecord]) -> list[dict[str, Any]]:
     return [{"job_id": job_id} for job_id in sorted({one.row.job_id for one in records})]
 
 
-def _write_rows(tx: Tx, records: Sequence[StepRecord], now: int) -> dict[RecordKey, StepRow]:
+def _write_rows(tx: Tx, records: Sequence[StepRecord], now: int) -> list[StepRow]:
     """Returns the rows as they stand now. Only a wait can differ from what was sent, for an event answers it too."""
-    rows: dict[RecordKey, StepRow] = {}
-    writes: dict[str, list[dict[str, Any]]] = {}
-    waits: dict[RecordKey, dict[str, Any]] = {}
+    rows: list[StepRow] = []
+    done: list[dict[str, Any]] = []
+    others: list[tuple[StepRow, str]] = []
     for one in records:
-        row = rows[one.key] = _stamped(one, now)
-        writes.setdefault(_STATEMENTS[one.writing], []).append(params := _params(row))
-        if row.kind is StepKind.WAIT:
-            waits[one.key] = params | {"pending": 0}
-    if timed_out := [params for params in waits.values() if params["ended_at"]]:
-        tx.each("step_answer_event", timed_out)  # what was said in time counts, however late the flow wakes
-    for name, some in writes.items():
-        tx.many(name, some)
-    if waits:
-        tx.each("step_answer_event", [*waits.values()])
-        rows.update(zip(waits, map(step_of, tx.each("step_one", [*waits.values()])), strict=True))
+        row = one.row
+        if one.delay_us is not None:
+            row = replace(row, due_at=now + one.delay_us)
+        if row.state is not _OPEN:
+            row = replace(row, ended_at=now)
+        rows.append(row)
+        if has_just_returned(one):
+            done.append(_done(row))
+        else:
+            others.append((row, _STATEMENTS[one.writing]))
+    if done:
+        tx.many("step_done", done)
+    if others and (waits := _write_others(tx, others)):
+        return [waits.get(_ADDRESS(row), row) for row in rows]
     return rows
 
 
-def _stamped(record: StepRecord, now: int) -> StepRow:
-    row = record.row
-    if record.delay_us is not None:
-        row = replace(row, due_at=now + record.delay_us)
-    return row if row.state is StepState.OPEN else replace(row, ended_at=now)
+def _write_others(tx: Tx, rows: Sequence[tuple[StepRow, str]]) -> dict[Row, StepRow]:
+    """Each row by its statement. Returns the waits as they stand now. For the order of locks, see `delivery`."""
+    waits = [
+        _params(row) | {"pending": 0} for row in sorted((row for row, _ in rows if row.kind is _WAIT), key=_ADDRESS)
+    ]
+    if len(waits) > 1:
+        tx.each("step_hold", waits)
+    if timed_out := [params for params in waits if params["ended_at"]]:
+        tx.each("step_answer_event", timed_out)  # what was said in time counts, however late the flow wakes
+    writes: dict[str, list[dict[str, Any]]] = {}
+    for row, name in sorted(rows, key=lambda pair: pair[0].child_id or b""):
+        writes.setdefault(name, []).append(_params(row))
+    for name, some in writes.items():
+        tx.many(name, some)
+    if not waits:
+        return {}
+    tx.each("step_answer_event", waits)
+    return {row[:4]: step_of(row) for row in tx.each("step_one", waits)}
+
+
+def _done(row: StepRow) -> dict[str, Any]:
+    return {
+        "job_id": row.job_id,
+        "round": row.round,
+        "name": row.name,
+        "key": row.key,
+        "seq": row.seq,
+        "started_at": row.started_at,
+        "ended_at": row.ended_at,
+        "task": row.task,
+        "value": row.value,
+    }
 
 
 def _params(row: StepRow) -> dict[str, Any]:

@@ -25,9 +25,6 @@ class Writing(StrEnum):
     """The value of the event that answered this wait does not fit: wait for the next."""
 
 
-_AWAITED = (Writing.SAVE, Writing.REFUSE)
-
-
 class StepRecord(msgspec.Struct, frozen=True, gc=False):
     """A row to be written under the fence of its claim. Writing it twice changes nothing."""
 
@@ -45,14 +42,10 @@ class StepRecord(msgspec.Struct, frozen=True, gc=False):
     undo_options: str | None = None
 
     @property
-    def awaited(self) -> bool:
-        """Whether its flow waits for the answer."""
-        return self.writing in _AWAITED
-
-    @property
     def key(self) -> RecordKey:
         """Which row of which claim."""
-        return self.row.job_id, self.epoch, self.row.name, self.row.key
+        row = self.row
+        return row.job_id, self.epoch, row.name, row.key
 
 
 class Recorded(msgspec.Struct, frozen=True, gc=False):

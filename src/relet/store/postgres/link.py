@@ -110,9 +110,29 @@ class PostgresTx:
         """Run a composed statement behind a named one, in one transaction: alone, that takes one round trip."""
         first = self._statements[name]
         if self._alone:
-            return self.wire.both_alone(first, first.values(params), statement, values)
+            return self.wire.both_alone(first, first.values(params), statement, values)[1]
         self.execute(first, first.values(params))
         return self.execute(statement, values)
+
+    @contextmanager
+    def behind(self, name: str, params: Params) -> Generator[list[Row]]:
+        """The one statement that the block executes goes behind this named one, as in `after`. Yields the rows of the named one,
+        which are there afterwards."""
+        first, execute, rows = self._statements[name], self.execute, list[Row]()
+
+        def both(statement: Prepared, values: Sequence[bytes | None]) -> Result:
+            if self._alone:
+                before, result = self.wire.both_alone(first, first.values(params), statement, values)
+            else:
+                before, result = execute(first, first.values(params)), execute(statement, values)
+            rows.extend(self._plain(name, before.rows))
+            return result
+
+        self.execute = both
+        try:
+            yield rows
+        finally:
+            self.execute = execute
 
     def all(self, name: str, **params: object) -> list[Row]:
         statement = self._statements[name]

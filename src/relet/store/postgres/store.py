@@ -38,6 +38,7 @@ from relet.store.postgres.insights import PostgresInsights
 from relet.store.postgres.lease import look, look_for_all, look_idle
 from relet.store.postgres.link import PostgresLink, PostgresTx
 from relet.store.postgres.overlap import Overlap
+from relet.store.postgres.returned_steps import fit_one_statement, fused_with_steps
 from relet.store.postgres.tidy import make_room, prune_rows, retire, sweep
 from relet.store.postgres.turn import Fused, all_plain, fused, settle_special
 from relet.store.relational.store import RelationalStore
@@ -185,6 +186,10 @@ class PostgresStore(RelationalStore):
     def _turn(self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None) -> Turned:
         if not notes and all_plain(settles):
             return self._turn_alone(session_id, settles, want)
+        if fit_one_statement(notes, want) and all_plain(settles):
+            with self._link.alone() as tx:
+                done, recorded = fused_with_steps(tx, self._schema, session_id, settles, notes, want)
+            return replace(self._ended(session_id, settles, done), recorded=recorded)
         with self._link.write() as tx:
             # Held from here on: the statements that follow are many, and a reclaim must not come between them.
             tx.all("session_hold", session_id=session_id)
@@ -207,6 +212,10 @@ class PostgresStore(RelationalStore):
     def _turn_alone(self, session_id: bytes, settles: Sequence[Settle], want: Want | None) -> Turned:
         """Successes and a claim: one statement, which is its own transaction; two at once if both are large."""
         done = self._overlap.turn(session_id, settles, want)
+        return self._ended(session_id, settles, done)
+
+    def _ended(self, session_id: bytes, settles: Sequence[Settle], done: Fused) -> Turned:
+        """The turn, when its one statement has committed."""
         if done.now is not None and not done.missing:
             answers = (SettleAnswer.ACCEPTED,) * len(settles)
             return Turned(done.live, done.now, answers, done.claims, done.limited, walk_us=done.walk_us)

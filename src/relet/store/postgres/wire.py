@@ -134,8 +134,8 @@ class Wire:
 
     def both_alone(
         self, first: Prepared, first_values: Sequence[bytes | None], second: Prepared, values: Sequence[bytes | None]
-    ) -> Result:
-        """Run two statements that are a transaction of their own, in one round trip; what the second one gave. It sees what
+    ) -> list[Result]:
+        """Run two statements that are a transaction of their own, in one round trip; what each gave. The second sees what
         was committed until the first one had its locks."""
         for statement in (first, second):
             if self._keep and statement.name not in self._kept:
@@ -146,7 +146,7 @@ class Wire:
         commands.append(partial(self._send, first, first_values))
         commands.append(partial(self._send, second, values))
         commands.append(self._pg.pipeline_sync)
-        return [self._result(answer) for answer in self._pipeline(commands)][-1]
+        return [self._result(answer) for answer in self._pipeline(commands)][-2:]
 
     def begin(self, sql: str, limit: str = "") -> None:
         """Open a transaction; behind a pooler with its settings, for the server may be one that has not seen them. `limit` is a

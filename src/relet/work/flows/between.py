@@ -16,7 +16,7 @@ class BetweenSteps:
     def __init__(self, run: Run, journal: Journal) -> None:
         self._run = run
         self._journal = journal
-        self._held: list[Note] = []
+        self.held: list[Note] = []
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._run, name)
@@ -24,13 +24,13 @@ class BetweenSteps:
     def note(self, note: Note) -> None:
         """Costs always wait, to be written with the next record."""
         if self._journal.unasked or isinstance(note, JobUsage):
-            self._held.append(note)
+            self.held.append(note)
         else:
             self._run.note(note)
 
     def passed(self, *, new: bool) -> None:
         """The code has come to a verb, or to its end: for the first time, or again."""
-        held, self._held = self._held, []
+        held, self.held = self.held, []
         for note in held if new else ():
             self._run.note(note)
 

@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
+from threading import get_ident
 from typing import Any, TypeVar
 
 from relet.app import App
 from relet.app.awaited import wait_by
 from relet.clock import SECOND
-from relet.errors import StoreError
+from relet.errors import StoreError, UsageError
 from relet.job.outcome import Ended, Outcome
 from relet.job.steps import StepKind, StepRow, StepState
+from relet.store.connections.within import RUNNING
 from relet.store.port.step_records import Recorded, StepRecord
 from relet.work.flows.journal import Journal
 from relet.work.flows.tries import TIMED_OUT, StepTry
-from relet.work.flows.waiting import Waiter
+from relet.work.flows.waiting import OTHER_THREAD, Waiter
 from relet.work.run import Run
 
 T = TypeVar("T")
@@ -35,12 +37,17 @@ THREADS = 32
 """Plain steps of one flow that run at a time. Each takes a thread, and may take a connection."""
 
 _FLOW: ContextVar[LoopWaiter | None] = ContextVar("relet_flow", default=None)
-"""The flow whose own code this is. Tasks that a step starts are no branches."""
+"""The flow whose code, or step, this is."""
+
+
+def _own_flow() -> LoopWaiter | None:
+    """The flow whose own code this is. Tasks that a step starts are no branches."""
+    return None if isinstance(RUNNING.get(None), StepTry) else _FLOW.get()
 
 
 def onlooker() -> None:
     """The current task only waits for other branches, as helper tasks of libraries do: it keeps no flow on its worker."""
-    if (flow := _FLOW.get()) is not None:
+    if (flow := _own_flow()) is not None:
         flow.onlookers.add(asyncio.current_task())
 
 
@@ -76,7 +83,7 @@ class _OfLoop:
 
     def __call__(self, loop: asyncio.AbstractEventLoop, coro: Any, /, **given: Any) -> Any:
         task = self._former(loop, coro, **given) if self._former else asyncio.Task[Any](coro, loop=loop, **given)
-        if (flow := _FLOW.get()) is not None:
+        if (flow := _own_flow()) is not None:
             flow.adopt(task)
         return task
 
@@ -98,7 +105,7 @@ class LoopWaiter(Waiter):
         self._parked: dict[Branch | None, tuple[asyncio.Future[None], Sequence[StepRow]]] = {}
         self._shielded: set[Branch] = set()
         self._spared: set[Branch] = set()
-        self.threads = asyncio.Semaphore(THREADS)
+        self._threads: asyncio.Semaphore | None = None
         self.onlookers: set[Branch | None] = set()
         self._verbs = 0
         """Verbs that have begun and not ended, parked or at work."""
@@ -107,7 +114,8 @@ class LoopWaiter(Waiter):
         self._look_at = self._loop.time() + LOOK_S
 
     def __enter__(self) -> None:
-        super().__enter__()
+        if get_ident() != self._thread:
+            raise UsageError(OTHER_THREAD)
         self._verbs += 1
         self._stuck = False
 
@@ -115,6 +123,14 @@ class LoopWaiter(Waiter):
         self._verbs -= 1
         if self._parked or self.over:
             self._news.set()
+
+    @property
+    def threads(self) -> asyncio.Semaphore:
+        self._threads = self._threads or asyncio.Semaphore(THREADS)
+        return self._threads
+
+    def let_go(self) -> None:
+        self._parents.clear()
 
     def adopt(self, task: Branch) -> None:
         """The code of the flow has started this task."""
@@ -261,20 +277,16 @@ class LoopWaiter(Waiter):
         finally:
             del self._parked[me]
 
-    async def send(self, journal: Journal, record: StepRecord) -> Recorded | None:
+    def send(self, journal: Journal, record: StepRecord) -> Awaitable[Recorded | None]:
         answer: asyncio.Future[Recorded | None] = self._loop.create_future()
         journal.send(record, partial(self._shared.answer, answer))
-        return await answer
+        return answer
 
     async def blocking(self, verb: Callable[[], T]) -> T:
         return await self._app.threads.run(verb)
 
-    async def call(self, step: StepTry) -> Outcome:
-        token = _FLOW.set(None)
-        try:
-            return await (step.call_on_loop() if step.known.is_async else self._in_thread(step))
-        finally:
-            _FLOW.reset(token)
+    def call(self, step: StepTry) -> Awaitable[Outcome]:
+        return step.call_on_loop() if step.known.is_async else self._in_thread(step)
 
     async def _in_thread(self, step: StepTry) -> Outcome:
         def bring(body: Coroutine[Any, Any, Any]) -> Any:

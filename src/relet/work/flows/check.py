@@ -122,8 +122,11 @@ class _DryRecorder(Recorder):
         self._next: list[StepRow] = []
         self._new: set[str] = set()
 
-    async def ask(self, kind: StepKind, name: str, key: str) -> tuple[StepRow, bool]:
-        row, new = await super().ask(kind, name, key)
+    def may_begin(self) -> bool:
+        return False
+
+    def ask(self, kind: StepKind, name: str, key: str, task: str | None = None) -> tuple[StepRow, bool]:
+        row, new = super().ask(kind, name, key, task)
         if new:
             self._new.add(row.label)
         return row, new
@@ -134,6 +137,9 @@ class _DryRecorder(Recorder):
 
     async def save(self, row: StepRow, delay_us: int | None = None, writing: Writing = Writing.SAVE) -> StepRow:  # noqa: ARG002  nothing is written
         return self.journal.keep(row)
+
+    async def blame(self, rows: Sequence[StepRow]) -> None:
+        """Nothing is written."""
 
     def findings(self, app: App, error: str) -> Checked:
         rows = self.journal.rows

@@ -16,7 +16,6 @@ from relet.job.outcome import Ended, Left, Outcome
 from relet.job.raised import causes
 from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
 from relet.store.connections.within import RUNNING
-from relet.store.port.step_records import Writing
 from relet.work.flows.branches import LoopWaiter
 from relet.work.flows.journal import Journal
 from relet.work.flows.recorder import OUTAGES, Recorder, store_away
@@ -70,10 +69,13 @@ class Driver:
         try:
             value = await flow.waiter.drive(self._body(flow, args, kwargs))
         except Exception as error:
-            _ended_with(flow, error)
+            await _ended_with(flow, error)
+            if flow.waiter.halted is not None:
+                return Left(flow.waiter.halted)
             raise
         finally:
             flow.run.show_as(None)
+            flow.waiter.let_go()
         if flow.waiter.awaited is not None:
             return Left(flow.waiter.halted or _waiting(flow, flow.waiter.awaited))
         _returned(flow)
@@ -91,19 +93,19 @@ class Driver:
 
 def _returned(flow: Recorder) -> None:
     flow.between.passed(new=True)
-    if unasked := [row.label for key, row in flow.journal.rows.items() if key in flow.journal.unasked]:
+    if flow.journal.unasked:
+        unasked = [row.label for key, row in flow.journal.rows.items() if key in flow.journal.unasked]
         flow.run.warn(
             f"This flow has ended without asking for these of its records: {_some(unasked)}. Its code has changed, or decides "
             "by something that is not recorded (the clock, chance, a read outside of a step)."
         )
 
 
-def _ended_with(flow: Recorder, error: Exception) -> None:
+async def _ended_with(flow: Recorder, error: Exception) -> None:
     """Mark what it dies of, for a retry to open again. What it has caught stays as it is."""
     flow.between.passed(new=True)
-    if flow.failures and flow.run.is_final(error):
-        for row in (*_uncaught(flow, error), *_unraised(flow)):
-            flow.journal.tell(row, Writing.BLAME)
+    if flow.failures and flow.run.is_final(error) and (rows := _uncaught(flow, error) + _unraised(flow)):
+        await flow.blame(rows)
 
 
 def _uncaught(flow: Recorder, error: Exception) -> list[StepRow]:

@@ -23,6 +23,7 @@ Answer = Callable[[Recorded | None], None]
 """Called once, from any thread; with None if the turn was refused for what was in it."""
 
 _CALLS = (StepKind.STEP, StepKind.RUN)
+_OPEN, _SAVE, _SHOW = StepState.OPEN, Writing.SAVE, Writing.SHOW
 _LAG_US = 60 * SECOND
 """Allows for `Journal.now`, which stamps the start of a row, being behind the store's time."""
 
@@ -42,6 +43,7 @@ class Journal:
         self._app = app
         self._seq = self._chars = 0
         self._known = self._warned = self._needs_undo = False
+        self._has_failed = any(run.claim.counters[:3])
         self._has_undo = run.known.spec.flow == "undo"
         self._steady = app.clock.steady
         self._shift = run.claim.claimed_at - self._steady()
@@ -77,14 +79,16 @@ class Journal:
 
     # ── asking ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def ask(self, kind: StepKind, name: str, key: str) -> tuple[StepRow, bool]:
-        """The row of this name and key, and whether it is new. Raises UsageError."""
+    def ask(self, kind: StepKind, name: str, key: str, task: str | None = None) -> tuple[StepRow, bool]:
+        """The row of this name and key, and whether it is new; a new one is of this task. Raises UsageError."""
         row = self.rows.get((name, key))
         if row is None:
-            self._check_size()
-            self._seq += 1
-            row = StepRow(self._run.claim.job_id, self.round, name, key, self._seq, kind, started_at=self.now())
-            return self.keep(row), True
+            if len(self.rows) >= MOST_RECORDS // 10 or self._chars >= MOST_CHARS // 10:
+                self._check_size()
+            self._seq = seq = self._seq + 1
+            job_id, now = self._run.claim.job_id, self._steady() + self._shift
+            self.rows[name, key] = row = StepRow(job_id, self.round, name, key, seq, kind, _OPEN, now, task=task)
+            return row, True
         if (name, key) not in self.unasked:
             raise UsageError(
                 f"This flow asks for {row.label!r} a second time, and would get the record of the first. Say which one it "
@@ -130,9 +134,9 @@ class Journal:
     ) -> StepRecord:
         """The record that writes this row. `own`: how many of the tries under way are of this row."""
         claim = self._run.claim
-        ahead = row.state is not StepState.OPEN or row.kind not in _CALLS or row.child_id is not None
+        ahead = row.state is not _OPEN or row.kind not in _CALLS or row.child_id is not None
         # Beside another step it proves nothing: that one may be what takes workers down.
-        resets = ahead and writing is Writing.SAVE and self.trying <= own and any(claim.counters[:3])
+        resets = ahead and self._has_failed and writing is _SAVE and self.trying <= own
         wants_undo = not self._has_undo and (self._needs_undo or row.undo is not None or row.child_id is not None)
         record = StepRecord(claim.epoch, row, writing, delay_us, not self._known, resets)
         if not wants_undo:
@@ -140,16 +144,19 @@ class Journal:
         options = Options(tags=self._run.options.tags, trace=self._run.options.trace)  # hooks may need them
         return replace(record, undo_id=self._app.ids.job(), undo_options=encode_options(options))
 
-    def tell(self, row: StepRow, writing: Writing) -> None:
-        """Hand a record to the next turn, and do not wait for it."""
-        self._run.note(self.record(row, writing))
+    def show(self, row: StepRow) -> None:
+        """Tell those who watch that a try of this row begins."""
+        run = self._run
+        run.host.note(StepRecord(run.claim.epoch, row, _SHOW, None, not self._known))
 
     def send(self, record: StepRecord, answer: Answer) -> None:
         """Hand a record to the next turn."""
-        if self.passes(record, written=False):
-            self._sent[record.row.name, record.row.key] = answer
-            self._run.note(record)
-            self._stop_waiting()
+        run, row = self._run, record.row
+        if run.at_record is None or run.at_record(row, False):
+            self._sent[row.name, row.key] = answer
+            run.host.note(record)
+            if run.stop is not None:
+                self._stop_waiting()
         else:
             answer(Recorded())
 
@@ -157,25 +164,29 @@ class Journal:
         self, records: Sequence[StepRecord], jobs: Sequence[NewJob] = (), batches: Sequence[NewBatch] = ()
     ) -> list[Recorded]:
         """Write records in a transaction of their own, with these jobs. Blocks; raises what an enqueue raises."""
-        if not self.passes(records[0], written=False):
+        if not self.passes(records[0]):
             return [Recorded()] * len(records)
         with self._app.shared.use() as store:
             return store.record_steps(self._run.session_id, records, jobs, batches)
 
-    def written(self, record: StepRecord, answers: Sequence[Recorded]) -> bool:
-        """Take in the answers to one write, of which this was the first record. False: the claim does not stand."""
-        rows = [self.keep(answer.row) for answer in answers if answer.row is not None]
-        if not rows:
+    def written(self, record: StepRecord, answer: Recorded) -> bool:
+        """Take in the answer to a record. False: the claim does not stand."""
+        if answer.row is None:
             return False
-        self._known, self._has_undo = True, self._has_undo or record.undo_id is not None
-        self._shift = max(self._shift, answers[0].now - self._steady())
+        self.keep(answer.row)
+        self._known = True
+        if record.undo_id is not None:
+            self._has_undo = True
+        if (shift := answer.now - self._steady()) > self._shift:
+            self._shift = shift
         if record.resets:
+            self._has_failed = False
             self._run.made_progress()
-        return self.passes(record, written=True)
+        return self._run.at_record is None or self._run.at_record(record.row, True)
 
-    def passes(self, record: StepRecord, *, written: bool) -> bool:
-        """False: a test kills the worker here."""
-        return self._run.at_record is None or self._run.at_record(record.row, written)
+    def passes(self, record: StepRecord) -> bool:
+        """False: a test kills the worker before this record is written."""
+        return self._run.at_record is None or self._run.at_record(record.row, False)
 
     def _answered(self, key: StepKey, answer: Recorded | None) -> None:
         if (sent := self._sent.pop(key, None)) is not None:

@@ -49,21 +49,25 @@ class Recorder:
 
     def may_begin(self) -> bool:
         """The same before an effect: the lease stands, and the worker is not about to go."""
-        if self.may_go_on():
-            self.waiter.halted = self.run.over() or (None if self.run.lease_left_us() > 0 else LOST)
-        return self.may_go_on()
+        run, waiter = self.run, self.waiter
+        if waiter.halted is not None or waiter.over:
+            return False
+        if run.stop is None and run.leaving is None and run.host.lease_left_us(run.session_id) > 0:
+            return True
+        waiter.halted = run.over() or LOST
+        return False
 
     async def go_on(self) -> None:
         """Return only if the run may."""
         if not self.may_go_on():
             await self.waiter.halt()
 
-    async def ask(self, kind: StepKind, name: str, key: str) -> tuple[StepRow, bool]:
-        """The row of a verb, and whether it is new."""
-        await self.go_on()
-        row, new = self.journal.ask(kind, name, key)
-        self.between.passed(new=new)
-        return row, new
+    def ask(self, kind: StepKind, name: str, key: str, task: str | None = None) -> tuple[StepRow, bool]:
+        """The row of a verb, and whether it is new. Only if the run may go on."""
+        asked = self.journal.ask(kind, name, key, task)
+        if self.between.held:
+            self.between.passed(new=asked[1])
+        return asked
 
     def verb(self) -> Waiter:
         """To go around a verb. Raises UsageError within a step."""
@@ -96,7 +100,7 @@ class Recorder:
         if answer is None:  # alone, so that a record which the store refuses fails no flow but its own
             await self.save_apart([record])
         else:
-            self.written(record, [answer])
+            self.written(record, answer)
         return self.journal.rows[row.name, row.key]
 
     async def save_apart(
@@ -104,16 +108,23 @@ class Recorder:
     ) -> None:
         """Write records in a transaction of their own, with these jobs."""
         try:
-            self.written(records[0], await self.waiter.blocking(lambda: self.journal.write(records, jobs, batches)))
+            first, *others = await self.waiter.blocking(lambda: self.journal.write(records, jobs, batches))
         except OUTAGES as error:
-            self.halt(store_away(error))
+            return self.halt(store_away(error))
+        for row in filter(None, (answer.row for answer in others)):
+            self.journal.keep(row)
+        return self.written(records[0], first)
 
-    def written(self, record: StepRecord, answers: Sequence[Recorded]) -> None:
+    async def blame(self, rows: Sequence[StepRow]) -> None:
+        """The flow dies of these rows. Not with a turn, which locks the rows of child jobs that end in it after its records."""
+        await self.save_apart([self.journal.record(row, Writing.BLAME) for row in rows])
+
+    def written(self, record: StepRecord, answer: Recorded) -> None:
         """The store has answered."""
-        if not self.journal.written(record, answers):
+        if not self.journal.written(record, answer):
             self.halt(LOST)
-        elif answers[0].cancel is not None:
-            self.halt(Outcome(Ended.CANCEL, error=answers[0].cancel))
+        elif answer.cancel is not None:
+            self.halt(Outcome(Ended.CANCEL, error=answer.cancel))
 
     def halt(self, outcome: Outcome) -> None:
         """The run comes to this, unless it was halted before."""

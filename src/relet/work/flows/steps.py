@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Callable
+from contextlib import nullcontext
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -10,7 +12,6 @@ from relet.clock import Rng
 from relet.job.outcome import Ended, Outcome
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState
-from relet.store.port.step_records import Writing
 from relet.work.flows.recorder import Recorder
 from relet.work.flows.tries import StepTry
 from relet.work.flows.work import StepWork
@@ -21,46 +22,74 @@ _KINDS = {
     Ended.CANCEL: "Cancel",
     Ended.RETRY_LATER: "RetryLater",
 }
+_STEP, _OPEN, _DONE, _SUCCESS = StepKind.STEP, StepState.OPEN, StepState.DONE, Ended.SUCCESS
+
+Undoes = Callable[[], dict[str, Any]]
+"""Gives the fields of a row by which any worker can undo it."""
 
 
-async def perform(flow: Recorder, row: StepRow, work: StepWork, rng: Rng) -> StepRow:
-    """Bring an open row to its end."""
-    while row.state is StepState.OPEN:
-        if row.due_at is not None:
-            await flow.wait([row])
-        await flow.before([row])
-        attempt = partial(_try, flow, replace(row, kind=StepKind.STEP, due_at=None), work, rng)
-        if work.known.is_async:
-            row = await (flow.waiter.to_its_end(attempt(), spared=True) if row.undo else attempt())
-        else:  # no cancel stops its thread: without a record, it would be done again at each wake-up
-            async with flow.waiter.threads:
-                row = await flow.waiter.to_its_end(attempt(), spared=row.undo is not None)
-        await flow.go_on()
-    return row
+async def perform(
+    flow: Recorder, work: StepWork, name: str, key: str, rng: Rng, undoes: Undoes | None = None
+) -> StepRow:
+    """The row of a step, done or failed."""
+    with flow.verb():
+        if not flow.may_go_on():
+            await flow.waiter.halt()
+        task = work.call and work.call.task.name
+        row, new = flow.ask(_STEP, name, key, task)
+        if row.state is not _OPEN:
+            return row
+        if row.child_id is not None:  # it was a `run` before a deploy
+            return (await flow.wait([row]))[0]
+        if undoes or not new:
+            row = replace(row, kind=_STEP, **(undoes() if undoes else {"task": task}))
+        while row.state is _OPEN:
+            if row.due_at is not None:
+                await flow.wait([row])
+                row = replace(row, due_at=None)
+            if not flow.may_begin():
+                await flow.before([row])
+            elif row.undo is None and (work.known.is_async or not flow.run.known.is_async):
+                row = await _try(flow, row, work, rng)
+            else:
+                row = await _try_to_its_end(flow, row, work, rng)
+            if not flow.may_go_on():
+                await flow.waiter.halt()
+        return row
+
+
+async def _try_to_its_end(flow: Recorder, row: StepRow, work: StepWork, rng: Rng) -> StepRow:
+    """Of a step with an undo, or in a thread. No cancel stops that: without a record, it would be done again at each wake-up."""
+
+    async def attempt() -> StepRow:
+        if not flow.may_begin():
+            return row
+        if row.undo is not None:  # whoever undoes the flow must know that this may have happened
+            await flow.save(row)
+            if not flow.may_begin():
+                return await flow.save(row, 0)
+        return await _try(flow, row, work, rng)
+
+    async with nullcontext() if work.known.is_async else flow.waiter.threads:
+        return await flow.waiter.to_its_end(attempt(), spared=row.undo is not None)
 
 
 async def _try(flow: Recorder, row: StepRow, work: StepWork, rng: Rng) -> StepRow:
-    if not flow.may_begin():
-        return row
+    journal = flow.journal
     if row.undo is None:
-        flow.journal.tell(row, Writing.SHOW)
-    else:  # whoever undoes the flow must know that this may have happened
-        await flow.save(row)
-        if not flow.may_begin():
-            return await flow.save(row, 0)
-    step = StepTry(flow.run, flow.journal, work, row, rng)
-    flow.journal.trying += 1
+        journal.show(row)
+    step = StepTry(flow.run, journal, work, row, rng)
+    journal.trying += 1
     try:
         outcome = await flow.waiter.call(step)
     finally:
-        flow.journal.trying -= 1
+        journal.trying -= 1
         step.let_go()
     if step.recorded is not None:
-        record, answer = step.recorded
-        flow.written(record, [answer])
-        return answer.row or row
-    if outcome.ended is Ended.SUCCESS:
-        return await flow.save(step.done(outcome.result))
+        flow.written(*step.recorded)
+        return step.recorded[1].row or row
+    if outcome.ended is _SUCCESS:
+        return await flow.save(replace(row, state=_DONE, value=outcome.result))
     if outcome.ended is Ended.RELEASE or (step.stop is None and step.asked() is not None):
         flow.halt(outcome)  # not the step's own end: it stays under way
         return row

@@ -6,7 +6,6 @@ import asyncio
 import json
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import nullcontext
 from contextvars import copy_context
 from threading import Lock, Thread
 from typing import Any
@@ -100,8 +99,7 @@ class StepTry(Run):
         """Run an async function within its timeout, and end its transaction."""
         token, limit = RUNNING.set(self), None if self.timeout_s is None else asyncio.timeout(self.timeout_s)
         try:
-            async with limit or nullcontext():
-                value = await self._begin()
+            value = await (self._begin() if limit is None else self._within(limit))
             outcome = self.returned(value)
         except (Exception, SystemExit) as error:  # noqa: BLE001  whatever a step raises is its outcome
             self.stop = TIMED_OUT if limit and limit.expired() else None
@@ -114,6 +112,10 @@ class StepTry(Run):
             RUNNING.reset(token)
         return outcome if self.effects is None else await ended(lambda: self._end(outcome))
 
+    async def _within(self, limit: asyncio.Timeout) -> Any:
+        async with limit:
+            return await self._begin()
+
     def abandon(self, stop: RunStop) -> Outcome | None:
         """Its thread goes on, but commits nothing. None: too late, it is ending just now."""
         if not self._decided.acquire(blocking=False):
@@ -125,13 +127,9 @@ class StepTry(Run):
             Thread(target=self.undo, name="relet-undo", daemon=True).start()
         return self.over()
 
-    def done(self, result: str | None) -> StepRow:
-        """Its row when it has returned this."""
-        return replace(self.row, state=StepState.DONE, value=result)
-
     def returned(self, value: Any) -> Outcome:
         self.has_returned = not isinstance(value, Verdict)
-        return super().returned(value)
+        return Run.returned(self, value)
 
     def _begin(self) -> Any:
         fn, call = self._work.fn, self._work.call
@@ -153,9 +151,10 @@ class StepTry(Run):
 
     def _commit(self, effects: Effects, settle: Settle) -> SettleAnswer:
         """With its record in the place of a settle: the flow's claim stands on."""
-        record, answer = self._journal.record(self.done(settle.result), own=1), Recorded()
+        done = replace(self.row, state=StepState.DONE, value=settle.result)
+        record, answer = self._journal.record(done, own=1), Recorded()
         try:
-            if self._journal.passes(record, written=False):
+            if self._journal.passes(record):
                 (answer,) = effects.store.record_steps(self.session_id, [record])
         finally:
             if answer.row is None:

@@ -15,6 +15,7 @@ from relet.job.ids import id_text
 from relet.job.outcome import Reject
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.work.flows.recorder import OUTAGES, store_away
+from relet.work.flows.steps import perform
 from relet.work.flows.tries import idempotency_key
 from relet.work.flows.verbs import Verbs
 from relet.work.flows.work import name_of, queue_option
@@ -87,7 +88,7 @@ class Undo:
         if queue_option(task):
             (undone,) = await self._verbs.run_jobs([(row.label, call)], name)
         else:
-            undone = await self._verbs.perform(self._verbs.workshop.of_call(call), name, row.label)
+            undone = await perform(self._flow, self._verbs.workshop.of_call(call), name, row.label, self._verbs.rng)
         if undone.state is StepState.FAILED and undone.error_kind != "Cancel":
             self._failed.append(undone)
 
@@ -103,8 +104,8 @@ class Undo:
             return None
         # Nobody knows whether it has happened. With the same key it has, once, when this succeeds.
         key = idempotency_key(row) if row.child_id is None else id_text(row.child_id)
-        work = self._verbs.workshop.of_call(_call(task, row.args or "{}"))._replace(idempotency_key=key)
-        again = await self._verbs.perform(work, "repeat", row.label)
+        work = replace(self._verbs.workshop.of_call(_call(task, row.args or "{}")), idempotency_key=key)
+        again = await perform(self._flow, work, "repeat", row.label, self._verbs.rng)
         if again.state is StepState.FAILED and again.error_kind not in ("Reject", "Cancel"):
             self._failed.append(again)
         return again.value
@@ -114,7 +115,8 @@ class Undo:
         if row.state is StepState.DONE and ("await", row.label) not in self._flow.journal.rows:
             return row
         with self._flow.verb():
-            mine, new = await self._flow.ask(StepKind.RUN, "await", row.label)
+            await self._flow.go_on()
+            mine, new = self._flow.ask(StepKind.RUN, "await", row.label)
             if new:
                 await self._flow.save(replace(mine, task=row.task, child_id=row.child_id))
             (ended,) = await self._flow.wait([mine])

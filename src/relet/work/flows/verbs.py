@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -21,7 +22,7 @@ from relet.store.port.step_records import Writing
 from relet.work.flows.jobs import run_jobs
 from relet.work.flows.recorder import Recorder
 from relet.work.flows.steps import perform
-from relet.work.flows.work import StepWork, Workshop, name_of
+from relet.work.flows.work import Workshop, name_of
 
 _OPEN, _DONE, _FAILED = StepState.OPEN, StepState.DONE, StepState.FAILED
 
@@ -32,26 +33,17 @@ class Verbs:
     def __init__(self, flow: Recorder, workshop: Workshop, rng: Rng) -> None:
         self.flow = flow
         self.workshop = workshop
-        self._rng = rng
+        self.rng = rng
 
     async def step(
         self, what: object, name: str | None, key: str, undo: AnyTask | None, retry: Retry | int | None
     ) -> Any:
         name, work = self.workshop.step(what, name, retry)
-        row = await self.perform(work, name, key, undo)
+        undoes = None if undo is None else partial(self.workshop.undo, undo, work.call)
+        row = await perform(self.flow, work, name, key, self.rng, undoes)
         if row.state is _FAILED:
             self.flow.fail([row])
         return work.known.codec.decode_result(row.value or "null")
-
-    async def perform(self, work: StepWork, name: str, key: str, undo: AnyTask | None = None) -> StepRow:
-        """The row of a step, done or failed."""
-        with self.flow.verb():
-            row, _ = await self.flow.ask(StepKind.STEP, name, key)
-            if row.state is not _OPEN:
-                return row
-            if row.child_id is not None:  # it was a `run` before a deploy
-                return (await self.flow.wait([row]))[0]
-            return await perform(self.flow, replace(row, **self.workshop.undo(undo, work.call)), work, self._rng)
 
     async def run(self, calls: list[tuple[str, Call[Any]]], name: str | None, undo: AnyTask | None) -> list[Any]:
         rows = await self.run_jobs(calls, name, undo)
@@ -66,19 +58,19 @@ class Verbs:
         with self.flow.verb():
             asked: list[tuple[StepRow, Call[Any]]] = []
             for key, call in calls:
-                row, _ = await self.flow.ask(StepKind.RUN, name_of(self.workshop.call(call).task.fn, name), key)
+                row, _ = await self._ask(StepKind.RUN, name_of(self.workshop.call(call).task.fn, name), key)
                 asked.append((replace(row, **self.workshop.undo(undo, call)) if row.state is _OPEN else row, call))
             return await run_jobs(self.flow, self.workshop.app, asked)
 
     async def sleep(self, until: datetime | Duration, key: str) -> None:
         with self.flow.verb():
-            row, new = await self.flow.ask(StepKind.SLEEP, "sleep", key)
+            row, new = await self._ask(StepKind.SLEEP, "sleep", key)
             await self._ended(await self._opened(row, until, "sleep") if new else row)
 
     async def wait_for(self, event: str, hint: Any, timeout: datetime | Duration | None, key: str) -> Any:
         codec, schema = self.workshop.event(hint)
         with self.flow.verb():
-            row, new = await self.flow.ask(StepKind.WAIT, checked_name(event, "The name of an event"), key)
+            row, new = await self._ask(StepKind.WAIT, checked_name(event, "The name of an event"), key)
             if new:
                 row = await self._opened(replace(row, args=schema), timeout, "timeout")
             while (row := await self._ended(row)).value is not None:
@@ -96,11 +88,15 @@ class Verbs:
 
     async def now(self, key: str) -> datetime:
         with self.flow.verb():
-            row, new = await self.flow.ask(StepKind.NOW, "now", key)
+            row, new = await self._ask(StepKind.NOW, "now", key)
             if new:
                 row = await self.flow.save(replace(row, state=_DONE))
                 await self.flow.go_on()
             return from_at(row.ended_at or row.started_at)
+
+    async def _ask(self, kind: StepKind, name: str, key: str) -> tuple[StepRow, bool]:
+        await self.flow.go_on()
+        return self.flow.ask(kind, name, key)
 
     async def _opened(self, row: StepRow, until: datetime | Duration | None, name: str) -> StepRow:
         delay_us, due_at = (None, None) if until is None else span_or_at(until, name=name)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import wait
 from contextlib import AbstractAsyncContextManager, nullcontext
 from queue import SimpleQueue
@@ -20,6 +20,11 @@ from relet.work.flows.tries import TIMED_OUT, StepTry
 
 T = TypeVar("T")
 
+OTHER_THREAD = (
+    "A verb of a flow was called from another thread. For steps side by side, write the flow `async def` and use "
+    "asyncio.gather, or use flow.run_all."
+)
+
 
 class Leaving(BaseException):
     """Unwinds a plain flow that leaves its worker. To catch it changes nothing: every later verb raises it again."""
@@ -35,19 +40,22 @@ class Waiter(ABC):
         """What it has left for. None: it has not left."""
         self.over = False
         """Its function has ended, or is being unwound."""
-        self.threads: AbstractAsyncContextManager[None] = nullcontext()
-        """Goes around each try of a step that is a plain function."""
         self._thread = get_ident()
 
     def __enter__(self) -> None:
         if get_ident() != self._thread:
-            raise UsageError(
-                "A verb of a flow was called from another thread. For steps side by side, write the flow `async def` and use "
-                "asyncio.gather, or use flow.run_all."
-            )
+            raise UsageError(OTHER_THREAD)
 
     def __exit__(self, *_error: object) -> None:
         return None
+
+    @property
+    def threads(self) -> AbstractAsyncContextManager[None]:
+        """Goes around each try of a step that is a plain function."""
+        return nullcontext()
+
+    def let_go(self) -> None:  # noqa: B027  a plain flow has nothing to drop
+        """The run is over: drop what leads back here, or all of it would wait for the garbage collector."""
 
     def branch_errors(self) -> list[BaseException]:
         """What its branches have ended with."""
@@ -68,7 +76,7 @@ class Waiter(ABC):
         """Wait for these open rows: returns when one may be answered or due, unless the flow leaves meanwhile."""
 
     @abstractmethod
-    async def send(self, journal: Journal, record: StepRecord) -> Recorded | None:
+    def send(self, journal: Journal, record: StepRecord) -> Awaitable[Recorded | None]:
         """Hand a record to the next turn, and wait for its answer."""
 
     @abstractmethod
@@ -76,7 +84,7 @@ class Waiter(ABC):
         """Call the store."""
 
     @abstractmethod
-    async def call(self, step: StepTry) -> Outcome:
+    def call(self, step: StepTry) -> Awaitable[Outcome]:
         """Run one try of a step."""
 
     @abstractmethod

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -30,7 +30,7 @@ _FIT_A_STEP = ("retry", "timeout_us", "priority", "expires_us", "deadline_us", "
 """Options that a step keeps, or that mean nothing to it. All others need a queue."""
 
 
-class StepWork(NamedTuple):
+class StepWork(msgspec.Struct, frozen=True):
     """What a step does."""
 
     known: Known
@@ -50,14 +50,19 @@ class Workshop:
         self.app = app
         self._known: dict[Hashable, Known] = {}
         self._events: dict[Hashable, tuple[Codec, str | None]] = {}
-        self._fit: set[str] = set()
+        self._fit: dict[AnyTask, tuple[str, Known, Policy, int | None]] = {}
+        """Tasks as they were declared, without `options`, that have been steps."""
 
     def step(self, what: object, name: str | None, retry: Retry | int | None) -> tuple[str, StepWork]:
         """Name and work of a step. Raises UsageError."""
-        if isinstance(what, (Call, Task)):
+        given: Any = what
+        if type(what) is Call and (fit := self._fit.get(given.task)):
+            own, known, policy, timeout_us = fit
+            name = own if name is None else name_of(known.fn, name)
+            work = StepWork(known, known.fn, policy, timeout_us, given)
+        elif isinstance(what, (Call, Task)):
             call = self.call(cast("AnyTask", what).call() if isinstance(what, Task) else cast("object", what))
-            self._refuse_queued(call.task)
-            name, work = name_of(call.task.fn, name), self.of_call(call)
+            name, work = self._of_task(call, name)
         elif callable(what):
             name = name_of(what, name)
             work = self._of_function(what, name)
@@ -67,7 +72,7 @@ class Workshop:
             )
         if retry is None:
             return name, work
-        return name, work._replace(policy=Policy(Retry(retry) if isinstance(retry, int) else retry))
+        return name, replace(work, policy=Policy(Retry(retry) if isinstance(retry, int) else retry))
 
     def call(self, given: object) -> Call[Any]:
         """A call of a task of this app. Raises UsageError."""
@@ -89,13 +94,15 @@ class Workshop:
         policy = known.policy if said.max_attempts is None else replace(known.policy, max_attempts=said.max_attempts)
         return StepWork(known, known.fn, policy, said.timeout_us or task.spec.timeout_us, call)
 
-    def _refuse_queued(self, task: AnyTask) -> None:
-        if task.name in self._fit and task.said == _PLAIN_CALL:
-            return
+    def _of_task(self, call: Call[Any], given: str | None) -> tuple[str, StepWork]:
+        task = call.task
         if option := queue_option(task):
             has = "is a flow" if option == "flow" else f"has the option {option}, and a step passes by every queue"
             raise UsageError(f"{task.name} cannot be a step: it {has}. Run it as a job of its own: flow.run(…).")
-        self._fit.add(task.name)
+        name, work = name_of(task.fn, given), self.of_call(call)
+        if self.app.tasks.get(task.name) is task and (own := _own_name(task.fn)):
+            self._fit[task] = own, work.known, work.policy, work.timeout_us
+        return name, work
 
     def _of_function(self, fn: Callable[..., Any], name: str) -> StepWork:
         inner = inspect.unwrap(_unbound(fn))
@@ -149,10 +156,14 @@ def name_of(fn: Callable[..., Any], given: str | None) -> str:
     """The name of a step: the given one, or the function's own. Raises UsageError."""
     if given is not None:
         return checked_name(given, "The name of a step")
-    name: str = getattr(_unbound(fn), "__name__", "<")
-    if name.startswith("<"):
+    if not (name := _own_name(fn)):
         raise UsageError("A step is found by its name, and this function has none. Give one: flow.step(…, name='…').")
     return name
+
+
+def _own_name(fn: Callable[..., Any]) -> str:
+    name: str = getattr(_unbound(fn), "__name__", "<")
+    return "" if name.startswith("<") else name
 
 
 def queue_option(task: AnyTask) -> str:

@@ -2,7 +2,8 @@
 
 -- name: step_fence
 select r.job_id, r.epoch, (select relet.now_us()),
-       (select c.reason from relet.control c where c.job_id = r.job_id and c.verb = 'cancel')
+       case when (select exists (select 1 from relet.control)) then (
+           select c.reason from relet.control c where c.job_id = r.job_id and c.verb = 'cancel') end
 from unnest(:job_ids, :session_ids, :epoch_integers) as w(job_id, session_id, epoch)
 cross join lateral (select h.job_id, h.session_id, h.epoch from relet.running h where h.job_id = w.job_id offset 0 for update) r
 where r.session_id = w.session_id and r.epoch = w.epoch;
@@ -25,3 +26,63 @@ set kind = excluded.kind, state = excluded.state, ended_at = excluded.ended_at, 
     child_id = excluded.child_id, batch_id = excluded.batch_id, value = excluded.value, error_kind = excluded.error_kind,
     error = excluded.error, stack = excluded.stack, pending = excluded.pending
 where relet.step.state = 'open';
+
+-- name: step_done
+insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, tries, doubt, task, value,
+                        error_kind, error, stack, pending)
+select w.job_id, w.round, w.name, w.key, w.seq, 'step', 'done', w.started_at, w.ended_at, 0, 0, w.task, w.value, '', '', '', 0
+from unnest(:job_ids, :round_integers, :name_texts, :key_texts, :seq_integers, :started_at_integers, :ended_at_integers,
+            :task_texts, :value_texts) as w(job_id, round, name, key, seq, started_at, ended_at, task, value)
+on conflict (job_id, round, name, key) do update
+set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, task = excluded.task, value = excluded.value
+where relet.step.state = 'open';
+
+-- name: flow_begin
+insert into relet.flow (job_id, round, since_at, released)
+select w.job_id, 1, j.created_at, 0
+from unnest(:job_ids) as w(job_id) cross join lateral (select j.created_at from relet.job j where j.id = w.job_id limit 1) j
+on conflict do nothing;
+
+-- name: flow_flag
+update relet.running r set flags = r.flags | w.flags
+from unnest(:job_ids, :flags_integers) as w(job_id, flags) where r.job_id = w.job_id;
+
+-- name: step_returned
+-- `session_hold`, `step_fence`, `flow_begin`, `flow_flag` and `step_done` in one. The first row has the time; the others are of
+-- claims that do not stand, or whose jobs are to be cancelled.
+with me as materialized (
+    select relet.now_us() as now, count(*) as sessions
+    from (select 1 from relet.session s where s.id = :session_id and s.ended_at is null for key share) s),
+asked as materialized (
+    select w.*, me.now, coalesce(r.session_id = :session_id and r.epoch = w.epoch, false) as stands
+    from me cross join lateral unnest(
+        -- Only after the session's row is held.
+        case when me.sessions >= 0 then :job_ids end, :epoch_integers, :first_integers, :round_integers, :name_texts,
+        :key_texts, :seq_integers, :started_at_integers, :task_texts, :value_texts)
+        as w(job_id, epoch, first, round, name, key, seq, started_at, task, value)
+    left join lateral (select h.session_id, h.epoch from relet.running h where h.job_id = w.job_id offset 0 for update) r on true),
+firsts as materialized (
+    select array_agg(a.job_id) as job_ids from asked a where a.stands and a.first = 1),
+begun as (
+    insert into relet.flow (job_id, round, since_at, released)
+    select f.job_id, 1, j.created_at, 0
+    from unnest((select job_ids from firsts)) as f(job_id)
+    cross join lateral (select j.created_at from relet.job j where j.id = f.job_id limit 1) j
+    on conflict do nothing),
+flagged as (
+    update relet.running r set flags = r.flags | 512 where r.job_id = any((select job_ids from firsts)::uuid[])),
+done as (
+    insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, tries, doubt, task, value,
+                            error_kind, error, stack, pending)
+    select a.job_id, a.round, a.name, a.key, a.seq, 'step', 'done', a.started_at, a.now, 0, 0, a.task, a.value, '', '', '', 0
+    from asked a where a.stands
+    on conflict (job_id, round, name, key) do update
+    set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, task = excluded.task, value = excluded.value
+    where relet.step.state = 'open')
+select me.now, null::uuid, null::int8, null::boolean, null::text from me
+union all
+select null, u.job_id, u.epoch, u.stands, u.reason from (
+    select a.job_id, a.epoch, a.stands, case when (select exists (select 1 from relet.control)) then (
+        select c.reason from relet.control c where c.job_id = a.job_id and c.verb = 'cancel') end as reason
+    from asked a offset 0) u
+where not u.stands or u.reason is not null;

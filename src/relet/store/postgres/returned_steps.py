@@ -1,0 +1,60 @@
+"""The turn of flows in one round trip: a statement for steps that have returned, and the usual one behind it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from relet.job.settlement import Settle
+from relet.store.flows.recording import FENCED, has_just_returned
+from relet.store.port.records import Notes, Want
+from relet.store.port.step_records import Recorded, StepRecord
+from relet.store.postgres.arrays import ids, integers, texts
+from relet.store.postgres.link import PostgresTx
+from relet.store.postgres.turn import Fused, fused
+
+
+def fit_one_statement(notes: Notes, want: Want | None) -> bool:
+    """Whether all notes are of steps that have just returned, and no other statement has to go before the turn's."""
+    if not notes.records or replace(notes, records=()) or (want is not None and want.limited):
+        return False
+    return all(has_just_returned(one) and not (one.resets or one.undo_id) for one in notes.records)
+
+
+def fused_with_steps(
+    tx: PostgresTx, schema: str, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None
+) -> tuple[Fused, list[Recorded]]:
+    """Run both as a transaction of their own; one answer for each record, in order."""
+    with tx.behind("step_returned", _params(tx, session_id, notes.records)) as rows:
+        done = fused(tx, schema, session_id, settles, want)
+    (now, *_), *unusual = rows
+    fenced = {(job_id, epoch) for _, job_id, epoch, stands, _ in unusual if not stands}
+    cancels = {job_id: reason for _, job_id, _, _, reason in unusual}
+    return done, [
+        FENCED
+        if fenced and (one.row.job_id, one.epoch) in fenced
+        else Recorded(replace(one.row, ended_at=now), now, cancels.get(one.row.job_id))
+        for one in notes.records
+    ]
+
+
+def _params(tx: PostgresTx, session_id: bytes, records: Sequence[StepRecord]) -> dict[str, object]:
+    records = sorted(records, key=lambda one: one.row.job_id)  # the order in which claims are locked
+    rows = [one.row for one in records]
+    values = [row.value for row in rows]
+    if tx.cipher is not None:
+        values = [tx.cipher.parameters("step_done", {"value": value})["value"] for value in values]
+    return {
+        "session_id": session_id,
+        "job_ids": ids([row.job_id for row in rows]),
+        "epoch_integers": integers([one.epoch for one in records]),
+        "first_integers": integers([one.first for one in records]),
+        "round_integers": integers([row.round for row in rows]),
+        "name_texts": texts([row.name for row in rows]),
+        "key_texts": texts([row.key for row in rows]),
+        "seq_integers": integers([row.seq for row in rows]),
+        "started_at_integers": integers([row.started_at for row in rows]),
+        "task_texts": texts([row.task for row in rows]),
+        "value_texts": texts(values),
+    }

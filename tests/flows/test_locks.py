@@ -1,0 +1,71 @@
+"""On PostgreSQL, all who wait for rows of steps lock them in one order: held up at the first, none holds the second."""
+
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+from msgspec.structs import replace
+
+from relet import App, Flow
+from relet.job.steps import StepKind, StepRow, StepState
+from relet.store.port.records import Lane, Notes, SessionInfo, Want
+from relet.store.port.step_records import StepRecord, Writing
+from relet.store.port.store import Store
+from relet.testing import Harness
+from tests.store.beds import Bed
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.parametrize("bed", ["postgres"], indirect=True)
+
+WAITS = "select 1 from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'"
+ME = b"m" * 16
+
+
+def free_while_it_waits(bed: Bed, first: str, verb: Callable[[], object]) -> list[str]:
+    """The names of the rows that are not locked while the verb waits for the row `first`."""
+    with ThreadPoolExecutor(1) as pool, psycopg.connect(bed.url) as other:
+        other.execute("select 1 from relet.step where name = %s for update", [first])
+        done = pool.submit(verb)
+        until(lambda: done.done() or bed.rows(WAITS))
+        free = bed.rows("select name from relet.step for update skip locked")
+        other.rollback()
+        done.result()
+    return [name for (name,) in free]
+
+
+def claimed(app: App, store: Store) -> bytes:
+    @app.task(name="any")
+    def any_flow(flow: Flow) -> None: ...
+
+    any_flow.enqueue()
+    store.open_session(SessionInfo(ME, "w", "test", 1, (), ("any",), ()), 10**9)
+    return store.turn(ME, (), Notes(), Want(1, (Lane(*store.ranks(())[0]),), ("any",))).claims[0].job_id
+
+
+@pytest.mark.usefixtures("t")
+@pytest.mark.parametrize("kind", [StepKind.WAIT, StepKind.RUN])
+def test_records_lock_waits_by_their_names_and_child_jobs_by_their_ids(app: App, bed: Bed, kind: StepKind):
+    job_id, first, second = claimed(app, store := bed.open()), *("ab" if kind is StepKind.WAIT else "ba")
+    rows = [StepRow(job_id, 1, name, "", 1, kind) for name in (second, first)]
+    if kind is StepKind.RUN:
+        rows = [replace(row, child_id=bytes([9 - n]) * 16) for n, row in enumerate(rows)]
+        records = [StepRecord(1, row, Writing.BLAME) for row in rows]
+    else:  # one has timed out
+        records = [StepRecord(1, replace(rows[0], state=StepState.DONE)), StepRecord(1, rows[1])]
+    store.record_steps(ME, [StepRecord(1, row, first=True) for row in rows])
+    assert free_while_it_waits(bed, first, lambda: store.record_steps(ME, records)) == [second]
+
+
+def test_events_that_are_told_together_lock_their_waits_by_flow(app: App, t: Harness, bed: Bed):
+    @app.task
+    def waits(flow: Flow, event: str) -> None:
+        flow.wait_for(event)
+
+    jobs = [waits.enqueue(event) for event in "ab"]
+    t.run_until_idle()
+    with app.transaction():
+        assert [app.emit(event) for event in "ba"] == [1, 1]
+    assert free_while_it_waits(bed, "a", lambda: bed.open().deliver(10)) == ["b"]
+    t.run_until_idle()
+    assert [job.state for job in jobs] == ["succeeded"] * 2

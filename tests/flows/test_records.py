@@ -1,0 +1,40 @@
+"""The records of many flows in one turn."""
+
+import pytest
+
+from relet.job.job import Flag
+from relet.job.steps import StepKind, StepRow, StepState
+from relet.store.port.records import Lane, Notes, SessionInfo, Want
+from relet.store.port.step_records import Recorded, StepRecord
+from tests.store.beds import Bed
+from tests.store.hands import news
+
+ME = b"m" * 16
+
+
+@pytest.mark.parametrize("tries", [0, 1], ids=["the short way", "the long way"])
+def test_each_record_gets_its_own_answer(bed: Bed, tries: int):
+    store = bed.open()
+    store.enqueue(news(3, task="t"))
+    store.open_session(SessionInfo(ME, "w", "test", 1, (), ("t",), ()), 10**9)
+    claims = store.turn(ME, (), Notes(), Want(3, (Lane(*store.ranks(())[0]),), ("t",))).claims
+    overtaken, cancelled, usual = (claim.job_id for claim in claims)
+    store.cancel(cancelled, "not wanted", "ann", 10**9)
+
+    def turn(*asked: tuple[bytes, int, str], value: str = "7") -> list[Recorded]:
+        rows = [
+            StepRow(job, 1, "pay", key, 1, StepKind.STEP, StepState.DONE, tries=tries, value=value)
+            for job, _, key in asked
+        ]
+        records = [StepRecord(epoch, row, first=True) for row, (_, epoch, _) in zip(rows, asked, strict=True)]
+        return list(store.turn(ME, (), Notes(records=records), None).recorded)
+
+    answers = turn((usual, 1, "a"), (overtaken, 0, "b"), (bytes(16), 1, "c"), (cancelled, 1, "d"), (usual, 1, "e"))
+    turn((usual, 1, "a"), value="8")
+
+    assert [one.row and one.row.key for one in answers] == ["a", None, None, "d", "e"]
+    assert [one.cancel for one in answers] == [None, None, None, "not wanted", None]
+    stored = [row for job in (overtaken, cancelled, usual) for row in store.insights.steps(job)]
+    assert {row.key: row for row in stored} == {one.row.key: one.row for one in answers if one.row}
+    assert bed.rows("select flags from relet.running order by job_id") == [(0,), (Flag.FLOW,), (Flag.FLOW,)]
+    assert bed.rows("select count(*) from relet.flow") == [(2,)]
