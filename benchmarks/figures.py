@@ -165,11 +165,11 @@ def drain_jobs(
     total = len(jobs)
     ground.forget_runs()
     with ground.opened(url) as store:
-        store.enqueue(jobs)
-        server = ground.server_cpu()
         started = [ground.worker(url, slots=slots, turn_size=turn_size) for _ in range(workers)]
-        wait_for(lambda: ground.runs()[0] > 0, 30, 0.001)
-        used = sum(map(ground.cpu, started))
+        wait_for(lambda: len(store.insights.sessions()) >= workers, 60, 0.05)
+        time.sleep(1)  # their start is no part of it
+        store.enqueue(jobs)
+        used, server = sum(map(ground.cpu, started)), ground.server_cpu()
         wait_for(lambda: ground.runs()[0] >= total, 120)
         ended = settled_at(store)
         _, first, _ = ground.runs()

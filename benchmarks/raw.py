@@ -71,7 +71,7 @@ Held = list[tuple[bytes, int, str]]
 
 
 def drain(store: Store, size: int, most: float, run: Callable[[Held], None] | None = None) -> Drained:
-    """Claim and settle, turn by turn, as fast as the engine goes; `run` is called between. Ends when nothing is left, or in time."""
+    """Claim and settle as fast as the engine goes, with `run` between two turns. Ends when nothing is left, or in time."""
     me, want = session(store), Want(size, LANES, (TASK,))
     turn = _turns_of(store, me, want)
     held: Held = []
