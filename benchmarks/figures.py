@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from subprocess import Popen
 from typing import NamedTuple
 
 import psutil
@@ -197,18 +198,32 @@ def latency_figures(ground: Ground, scale: int) -> Iterator[Figure]:
     idle = (ground.cpu(process) - used) / (time.monotonic() - began)
     yield Figure(ground.engine, "idle worker", idle * 100, "% CPU")
     yield Figure(ground.engine, "idle worker's memory", psutil.Process(process.pid).memory_info().rss / 2**20, "MB RSS")
-    for _ in range(50 * scale):
-        stamp.enqueue(time.monotonic())
-        time.sleep(0.02)
-    time.sleep(0.5)
-    ground.end(process)
-    waits = sorted(float(line) * 1000 for line in (ground.home / "latencies").read_text().split())
+    waits = starts(ground, process, 50 * scale)
+    quick = starts(ground, ground.worker(url, claims="quick"), 50 * scale)
     url = ground.fresh()
     with ground.opened(url) as mine, ground.opened(url) as theirs:
         engine = [seconds * 1000 for seconds in raw.starts(mine, theirs, len(waits))]
     for name, part in (("p50", 0.5), ("p99", 0.99)):
         found, least = (values[int(len(values) * part) - 1] for values in (waits, engine))
         yield Figure(ground.engine, f"start on an idle system, {name}", found, "ms", found / least)
+    found, usual = map(statistics.median, (quick, waits))
+    yield Figure(ground.engine, "start with quick claims, p50", found, "ms", found / usual, "durable claims")
+
+
+def starts(ground: Ground, worker: Popen[bytes], count: int) -> list[float]:
+    """Milliseconds until the first line of so many jobs, in order; then the worker is ended."""
+    seen = ground.home / "latencies"
+    stamp.enqueue(0.0)
+    wait_for(lambda: seen.exists() and seen.read_text(), 60)
+    seen.unlink()
+    for _ in range(count):
+        time.sleep(0.02)
+        stamp.enqueue(time.monotonic())
+    time.sleep(0.5)
+    ground.end(worker)
+    waits = sorted(float(line) * 1000 for line in seen.read_text().split())
+    seen.unlink()
+    return waits
 
 
 def backlog_figures(ground: Ground, scale: int) -> Iterator[Figure]:

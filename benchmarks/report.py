@@ -52,6 +52,7 @@ SHOWN = {
         Line("enqueue, 64 threads", "the same in 64 threads"),
         *HEADLINES[2:3],
         Line("start on an idle system, p99", "the same, p99"),
+        Line("start with quick claims, p50", 'the median with `claims = "quick"`'),
         Line(
             "claim of 100, 1,000,000 waiting",
             "claim of 100 jobs while 1,000,000 wait, of one while 5,000 do",

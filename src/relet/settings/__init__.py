@@ -39,6 +39,7 @@ class Settings(msgspec.Struct, frozen=True):
     """What queues are held to, unless a person has said something else."""
     slots: int
     turn_size: int
+    claims: str
     lease_us: int
     heartbeat_us: int
     hold_lease_us: int

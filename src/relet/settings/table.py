@@ -90,6 +90,13 @@ TABLE: tuple[Setting, ...] = (
         between(1, 1000, "has to be from 1 to 1000: larger transactions hold locks for too long"),
     ),
     Setting(
+        "claims",
+        kinds.one_of("durable", "quick"),
+        "durable",
+        "`quick`: a job starts without waiting for the disk; after a crash of the database its token may come twice.",
+        "quick",
+    ),
+    Setting(
         "lease",
         kinds.DURATION,
         90 * SECOND,

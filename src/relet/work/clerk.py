@@ -235,7 +235,7 @@ class Clerk:
         if not look.lanes or not tasks:
             return None, None
         limited = self.limits.limited(lane.queue for lane in look.lanes)
-        return Want(limit, look.lanes, tasks, terms.offers, terms.younger_than_us, limited), look
+        return Want(limit, look.lanes, tasks, terms.offers, terms.younger_than_us, limited, terms.durable_claims), look
 
     def _sleep(self, now: int) -> Sleep:
         missing = max(1, self._enough() - len(self._ended)) if self._ended else 1

@@ -37,6 +37,7 @@ class Terms(msgspec.Struct, frozen=True):
     """What it takes turns at: it claims when it has been told to."""
     breakers: Mapping[str, BreakerRule] = msgspec.field(default_factory=dict[str, BreakerRule])
     """Those that its code declares, by name."""
+    durable_claims: bool = True
 
     @property
     def turn(self) -> int:
@@ -75,6 +76,7 @@ def terms_of(settings: Settings, tasks: Registry, breakers: Mapping[str, Breaker
         settings.tier_wait_us,
         settings.seat,
         rules_of(breakers),
+        settings.claims == "durable",
     )
 
 

@@ -64,6 +64,8 @@ class Want(msgspec.Struct, frozen=True):
     limited: tuple[str, ...] = ()
     """Those of its queues that the worker knows to be limited. From one that is and is not named here, nothing is let where
     workers could be in each other's way; the answer names it."""
+    durable: bool = True
+    """False: a turn that writes nothing but claims may be answered before its commit is on the disk."""
 
 
 class ReadyPlace(NamedTuple):

@@ -95,7 +95,8 @@ class PostgresTx:
         self.cipher = cipher
         self.wire = wire
         self._statements = known
-        self._alone = alone
+        self.alone = alone
+        """Each statement is a transaction of its own."""
         self.execute = wire.execute_alone if alone else wire.execute
         """Runs a statement that its verb has composed."""
         self.stream = wire.stream
@@ -109,7 +110,7 @@ class PostgresTx:
     def after(self, name: str, params: Params, statement: Prepared, values: Sequence[bytes | None]) -> Result:
         """Run a composed statement behind a named one, in one transaction: alone, that takes one round trip."""
         first = self._statements[name]
-        if self._alone:
+        if self.alone:
             return self.wire.both_alone(first, first.values(params), statement, values)[1]
         self.execute(first, first.values(params))
         return self.execute(statement, values)
@@ -121,7 +122,7 @@ class PostgresTx:
         first, execute, rows = self._statements[name], self.execute, list[Row]()
 
         def both(statement: Prepared, values: Sequence[bytes | None]) -> Result:
-            if self._alone:
+            if self.alone:
                 before, result = self.wire.both_alone(first, first.values(params), statement, values)
             else:
                 before, result = execute(first, first.values(params)), execute(statement, values)

@@ -50,22 +50,22 @@ class Fused(msgspec.Struct, frozen=True):
 
 
 @cache
-def _statement(schema: str, settles: bool, unique: bool, claims: bool, limited: bool, rings: bool) -> Prepared:
-    """The statement with the parts that are wanted."""
+def _statement(schema: str, settles: bool, unique: bool, claims: bool, limited: bool, effect: str) -> Prepared:
+    """The statement with the parts that are wanted. `effect` names one that is there for what it does, or is empty."""
     part = load_parts()
     middle = [part["part_settle"], part["part_ran"]] * settles + [part["part_unique"]] * unique
     middle += [part["part_settle_none"]] * (limited and not settles)
     middle += [part["part_limited"], part["part_claim_limited" if limited else "part_claim"]] * claims
     answer = part["part_answer"].format(
         accepted=part["part_accepted"] if settles else "null",
-        rung=part["part_rung_limited" if limited else "part_rung"] if rings else "null",
+        effect=part[f"part_{effect}"] if effect else "null",
         limits=part["part_limits"] if claims else "null",
         left=part["part_left"] if limited else "null",
         walk=part["part_walk"] if claims else "null",
         kind="kind.*" if claims else "null",
     )
     text = "with " + ",\n".join([part["part_me"], *middle]) + "\n" + answer + f"\n{part['part_claimed']}" * claims
-    return prepare(f"turn_{settles:d}{unique:d}{claims:d}" + "_limited" * limited + "_rings" * rings, text, schema)
+    return prepare(f"turn_{settles:d}{unique:d}{claims:d}{limited:d}{effect}", text, schema)
 
 
 @cache
@@ -85,7 +85,8 @@ def fused(tx: PostgresTx, schema: str, session_id: bytes, settles: Sequence[Sett
     if tx.cipher is not None:
         settles = tx.cipher.results(settles)
         want = want and replace(want, offers=(*want.offers, *tx.cipher.offers))
-    statement, params = composed(schema, session_id, settles, want)
+    quick = tx.alone and not settles and want is not None and not want.durable
+    statement, params = composed(schema, session_id, settles, want, quick=quick)
     values = statement.values(params)
     if want is not None and want.limited:
         rows = tx.after("limit_claim", params, statement, values).rows
@@ -101,7 +102,7 @@ def fused(tx: PostgresTx, schema: str, session_id: bytes, settles: Sequence[Sett
 
 
 def composed(
-    schema: str, session_id: bytes, settles: Sequence[Settle], want: Want | None
+    schema: str, session_id: bytes, settles: Sequence[Settle], want: Want | None, *, quick: bool = False
 ) -> tuple[Prepared, dict[str, object]]:
     """The statement for a turn, and its parameters."""
     kinds = {settle.flags for settle in settles}
@@ -118,8 +119,11 @@ def composed(
     if want is not None:
         params |= _wanted(want)
     limited = want is not None and bool(want.limited)
-    unique, rings = any(flags & _UNIQUE for flags in kinds), any(flags & _COUNTED for flags in kinds)
-    return _statement(schema, bool(settles), unique, want is not None, limited, rings), params
+    effect = "quick" if quick else ""
+    if any(flags & _COUNTED for flags in kinds):
+        effect = "rung_limited" if limited else "rung"
+    unique = any(flags & _UNIQUE for flags in kinds)
+    return _statement(schema, bool(settles), unique, want is not None, limited, effect), params
 
 
 def _wanted(want: Want) -> dict[str, object]:

@@ -24,6 +24,9 @@ LONG_US = SECOND
 MOST_DELAYS = 100
 """Of a connection that nobody asks for them."""
 
+_NORMAL = 1
+"""Of `pragma synchronous`."""
+
 
 class SqliteLink:
     """See `relet.store.engine.link.Link`. Every write begins as a writer (BEGIN IMMEDIATE): no upgrade, no deadlock."""
@@ -123,6 +126,21 @@ class SqliteLink:
             raise translate(error, self.url, committing=False) from error
         finally:
             self._busy.release()
+
+    @contextmanager
+    def unsynced(self) -> Generator[None]:
+        """Commits in this block do not wait for the disk. The next one that does takes them along."""
+        with self.alone() as driver:
+            ((level,),) = driver.execute("pragma synchronous")
+            driver.execute(f"pragma synchronous = {min(level, _NORMAL)}")
+        try:
+            yield
+        finally:
+            try:
+                with self.alone() as driver:  # if it is another one by now, it has this level already
+                    driver.execute(f"pragma synchronous = {level}")
+            except StoreError:
+                self.close()
 
     @contextmanager
     def _transaction(self, begin: str) -> Generator[SqliteTx]:

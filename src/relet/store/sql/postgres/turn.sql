@@ -173,7 +173,7 @@ swept as (
 -- name: part_answer
 -- One row for each kind of claims, or one without any. Each begins with what there is to say of the turn as a whole; the parts
 -- below stand for the words in braces, or null does. Jobs that are alike come as arrays, for a row costs both sides more.
-select me.now, me.live, {accepted}, {rung}, {limits}, {left}, {walk}, {kind}
+select me.now, me.live, {accepted}, {effect}, {limits}, {left}, {walk}, {kind}
 from (values (1)) one left join me on true
 
 -- name: part_claimed
@@ -201,6 +201,10 @@ case when (select count(*) from gone) < cardinality(:settle_ids) then array(sele
 (select relet.ring_freed(array_agg(g.queue)) from gone g
  where g.counted is not null
    and not exists (select 1 from room m join started s on s.queue = m.queue where m.queue = g.queue and m.most <= s.units))
+
+-- name: part_quick
+-- For a turn that only claims: its commit waits neither for the disk nor for a standby.
+set_config('synchronous_commit', 'off', true)
 
 -- name: part_limits
 (select queues from limited)

@@ -1,0 +1,58 @@
+"""A claim need not wait for the disk if its worker says so. Whatever is acknowledged to others always does."""
+
+from contextlib import contextmanager
+
+import pytest
+
+from relet.job.outcome import Ended
+from relet.store.port.records import JobProgress, Notes
+from tests.store.hands import Worker, decide, news, put
+
+TRIGGER = """
+create function relet.say_level() returns trigger language plpgsql as $$
+begin insert into relet.level values (current_setting('synchronous_commit') <> 'off'); return null; end $$;
+create table relet.level (synced boolean);
+create constraint trigger say_level after insert on relet.running deferrable initially deferred
+for each row execute function relet.say_level()
+"""
+
+
+@contextmanager
+def commits(bed, store, engine, monkeypatch):
+    """Whether each commit that claimed a job waited for the disk, once the block has ended."""
+    synced = []
+    if engine == "postgres":
+        bed.rows(TRIGGER)
+        try:
+            yield synced
+            synced += [row[0] for row in bed.rows("select synced from relet.level")]
+        finally:
+            bed.rows("drop function relet.say_level cascade; drop table relet.level")
+        return
+    store.link.driver.execute("pragma synchronous = full")
+    commit = store.link._commit
+
+    def watched(driver):
+        synced.append(driver.execute("pragma synchronous") == [(2,)])
+        commit(driver)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(store.link, "_commit", watched)
+        yield synced
+
+
+def test_only_a_turn_that_writes_nothing_but_quick_claims_is_not_synced(bed, store, engine, monkeypatch):
+    if engine == "cluster":
+        pytest.skip("a cluster always waits for its log")
+    put(store, *news(5))
+    worker = Worker(store)
+    quick = worker.want(1, durable=False)
+
+    with commits(bed, store, engine, monkeypatch) as synced:
+        (first,) = worker.turn(want=quick).claims
+        (second,) = worker.claim(1)
+        worker.turn([decide(first, Ended.SUCCESS)], want=quick)
+        worker.turn(notes=Notes(progress=[JobProgress(second.job_id, second.epoch, 50.0, "half")]), want=quick)
+        worker.turn([decide(second, Ended.FAILURE)], want=quick)
+
+    assert synced == [False, True, True, True, True]
