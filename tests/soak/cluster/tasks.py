@@ -37,7 +37,7 @@ def lines(ledger: Path) -> list[list[str]]:
 
 
 def produce(machine: str) -> None:
-    """Enqueue what is due, each job until it is acknowledged and never after that. A backlog is sent by threads, which share commits."""
+    """Enqueue what is due, each job until it is acknowledged and never after that. Threads send a backlog together."""
     ordered, acknowledged = Path(f"../ordered{machine}"), Path(f"../acknowledged{machine}")
     with ThreadPoolExecutor(THREADS) as pool:
         while True:

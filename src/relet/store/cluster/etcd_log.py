@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, suppress
 
 from relet.clock import SECOND
 from relet.store.cluster.etcd import Etcd, Pair, Reply, Request, delete, has_version, look, put
-from relet.store.cluster.log import Logged, Queued, Ticket
+from relet.store.cluster.log import Logged, NoAnswer, Queued, Ticket
 
 LOG = b"log"
 LINE = b"line/"
 """Tickets are `line/NODE/NAME`. They sort just before the log, so that one watch has both in their order."""
+MEAN_BYTES = 24_000
+"""etcd keeps its last 5,500 requests in memory, whatever their size. Empty ones follow a larger one, to keep this mean."""
 
 
 def logged(pair: Pair) -> Logged:
@@ -42,6 +44,9 @@ class EtcdLog:
         still_in_line: Request = {"key": key, "target": "CREATE", "create_revision": ticket.place}
         when = (has_version(LOG, after), *((still_in_line,) if ticket.place else self._nobody_waits))
         reply = self._etcd.transact(put(LOG, data), delete(key), when=when, otherwise=self._joining(ticket))
+        with suppress(NoAnswer):
+            for _ in range(len(data) // MEAN_BYTES):
+                self._etcd.transact(delete(b"nothing"))
         return Logged(after + 1, reply.header.revision, data) if reply.succeeded else self._queued(reply, ticket)
 
     def head(self) -> int:

@@ -139,7 +139,7 @@ def _flags(program: EtcdProgram, cluster: Cluster, folder: NodeFolder) -> dict[s
         # A peer is known by its certificate; it may call from another of its machine's addresses.
         f"{'experimental-' if program.version < (3, 6) else ''}peer-skip-client-san-verification": "true",
         "pre-vote": "true",  # a node that returns does not depose the leader
-        "snapshot-count": 5_000,  # etcd keeps so many entries in memory, and 5,000 more
+        "snapshot-count": 500,  # etcd keeps so many entries in memory, and 5,000 more
         "quota-backend-bytes": 4 * 2**30,
         "max-request-bytes": 9_000_000,
         "logger": "zap",
@@ -150,4 +150,5 @@ def _flags(program: EtcdProgram, cluster: Cluster, folder: NodeFolder) -> dict[s
 def _environment() -> dict[str, str]:
     """Without the settings of another etcd on this machine, and without proxies, through which etcd would call its peers."""
     kept = {name: value for name, value in os.environ.items() if not re.fullmatch("ETCD_.*|.*_PROXY", name.upper())}
+    kept["GOMEMLIMIT"] = "200MiB"  # else Go lets as much garbage lie as there is live data
     return kept | ({"ETCD_UNSUPPORTED_ARCH": "arm64"} if platform.machine() in ("aarch64", "arm64") else {})
