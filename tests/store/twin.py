@@ -18,7 +18,7 @@ from relet.store.cluster.copy import Copy
 from relet.store.cluster.folder import NodeState
 from relet.store.cluster.leases import LeaseWatch
 from relet.store.cluster.link import ClusterLink
-from relet.store.cluster.log import Entry, Logged, NoAnswer, Queued, Ticket
+from relet.store.cluster.log import FORMAT, Entry, Logged, NoAnswer, Queued, Ticket
 from relet.store.cluster.store import ClusterStore
 from relet.store.cluster.writer import Writer
 from relet.store.sqlite.driver import ApswDriver
@@ -98,7 +98,7 @@ class TwinLink(ClusterLink):
         target = f"file:/twin-{uuid4().hex}?vfs=memdb"
         self.number, self.log, self.copy = number, log, _cloned(_first_copy().raw, target)
         self.copy._checked = self.copy.cookie(), self.copy.position().layout  # saves milliseconds for each test
-        self.told: NodeState | None = NodeState(barrier=2)
+        self.told: NodeState | None = NodeState(barrier=2, format=FORMAT)
         self.reads_lag = False
         super().__init__("cluster:///twin", lambda: ApswDriver(target), clock, "twin", Writer(log, self))
         self.follow()

@@ -1,5 +1,6 @@
 """Faults of real nodes while all three are written to. Afterwards every acknowledged job is in every copy, and all are equal."""
 
+import json
 import resource
 import signal
 import ssl
@@ -23,9 +24,9 @@ from relet.store.cluster.channel import Channel
 from relet.store.cluster.config import NODES
 from relet.store.cluster.copy import connect
 from relet.store.cluster.etcd import Etcd
-from relet.store.cluster.etcd_log import EtcdLog
+from relet.store.cluster.etcd_log import MEAN_BYTES, EtcdLog
 from relet.store.cluster.local import LocalCluster
-from relet.store.cluster.log import NoAnswer, Ticket, Trimmed
+from relet.store.cluster.log import FORMAT, NoAnswer, Ticket, Trimmed
 from relet.store.cluster.members import make_room
 from relet.store.open import open_store
 from tests.store.hands import Worker, new, put_new
@@ -284,6 +285,25 @@ def test_a_transaction_of_nearly_8_mb_gets_through_and_survives_a_restart(nodes:
     nodes.start(2)
     nodes.wait()
     assert rows(nodes.folder(2).copy, "select length(data) from large") == [7_950_000]
+
+
+def test_empty_requests_push_a_large_entry_out_of_the_memory_of_etcd(nodes: LocalCluster):
+    def requests() -> int:
+        channel = Channel(nodes.cluster.addresses[1].client, visitor(nodes.cluster))
+        with closing(channel), channel.post("/v3/maintenance/status", b"{}", 30 * SECOND) as response:
+            return int(json.load(response)["raftIndex"])
+
+    def write() -> bool:
+        before = requests()
+        with closing(open_store(nodes.url(1))) as store:
+            put_new(store, queue="idle", args=f'"{Random(1).randbytes(200 * MEAN_BYTES).hex()}"')
+        return requests() - before > 200
+
+    eventually(write)
+
+
+def test_nodes_agree_on_the_newest_format(nodes: LocalCluster):
+    until(lambda: all((state := nodes.folder(node).state()) and state.format == FORMAT for node in NODES), 60, 0.2)
 
 
 TEN_MINUTES_AHEAD = """

@@ -6,7 +6,7 @@ from relet.clock import HOUR, SECOND, ManualClock
 from relet.store.cluster.etcd import Event, Pair
 from relet.store.cluster.node.clocks import ClockWatch
 from relet.store.cluster.node.line import Line
-from relet.store.cluster.reports import KEEP_BYTES, Report, is_outvoted, trim_point
+from relet.store.cluster.reports import KEEP_BYTES, Report, common_format, is_outvoted, trim_point
 
 
 @pytest.mark.parametrize(("revisions", "small", "large"), [((5, 9, 7), 5, 7), ((9, 7), 0, 7), ((9,), 0, 0)])
@@ -62,3 +62,8 @@ def test_a_turn_has_an_end_only_if_another_node_waits():
     clock.advance(SECOND)
     line.note(Event(ticket(3, 6)))
     assert line.holder() == (2, SECOND, 1000, [ticket(2, 5)])
+
+
+@pytest.mark.parametrize(("formats", "common"), [((2, 2, 2), 2), ((2, 1, 2), 1), ((2, 2), 1)])
+def test_a_new_format_is_written_only_when_all_three_nodes_read_it(formats: tuple[int, ...], common: int):
+    assert common_format({node: Report(1, 1, format=one) for node, one in enumerate(formats, 1)}) == common

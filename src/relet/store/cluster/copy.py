@@ -14,7 +14,7 @@ import apsw
 import msgspec
 
 from relet.errors import UsageError
-from relet.store.cluster.log import Entry, Logged
+from relet.store.cluster.log import Entry, Logged, Replayed
 from relet.store.sqlite.driver import ApswDriver, Driver
 from relet.store.sqlite.open import COPY_ID
 from relet.store.sqlite.tx import SqliteTx, statements
@@ -134,9 +134,20 @@ class Copy:
         for statement in entry.statements:
             self.raw.config(apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER, 1)
             self.driver.execute(statement)
-        if entry.patchset:
-            self.raw.config(apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER, 0)  # what triggers wrote is in the patchset
-            apsw.Changeset.apply(entry.patchset, self.raw)  # pyright: ignore[reportUnknownMemberType]  its stub needs 3.12
+        self.raw.config(apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER, 0)  # what triggers wrote is in the patchsets
+        for part in (*entry.earlier, entry.patchset):
+            if isinstance(part, Replayed):
+                self.driver.execute(part.sql, part.values)
+                if self.driver.changes() != part.rows:
+                    raise Damaged(f"a statement of the log has written {self.driver.changes()} rows, not {part.rows}")
+            elif part:
+                apsw.Changeset.apply(part, self.raw)  # pyright: ignore[reportUnknownMemberType]  its stub needs 3.12
+
+    def fires_triggers(self) -> bool:
+        """Whether a replayable statement might. What a trigger writes may depend on clock and chance."""
+        return bool(
+            self.raw.execute(self._sql.sql("copy_replay_triggers")).fetchall()
+        )  # the driver's cursor may be in use
 
     def sync(self) -> Position:
         """Bring all commits so far onto the disk; returns how far these go."""

@@ -15,8 +15,8 @@ from typing import NamedTuple
 from relet.clock import MS, pause
 from relet.errors import Refused
 
-_BARRIER, _OBSTACLE = 8, 2_000
-"""Sizes of the two fields of the state file. They are overwritten in place, which works on a full disk too."""
+_BARRIER, _OBSTACLE, _FORMAT = 8, 2_000, 1
+"""Sizes of the fields of the state file. They are overwritten in place, which works on a full disk too."""
 
 
 class NodeState(NamedTuple):
@@ -28,6 +28,8 @@ class NodeState(NamedTuple):
     """Why the node takes no writes, as what follows "node 2"; empty if it takes them."""
     is_full: bool = False
     """The obstacle is a lack of room."""
+    format: int = 0
+    """The newest format of entries that all three nodes can read; 0: not known."""
 
 
 class NodeFolder:
@@ -54,9 +56,9 @@ class NodeFolder:
         """None: the node is not running. It holds a lock on the file for as long as it lives."""
         with suppress(OSError), self._state.open("rb", buffering=0) as file:
             if not _try_lock(file.fileno(), fcntl.LOCK_SH):
-                data = file.read(_BARRIER + _OBSTACLE)
+                data, format_ = file.read(_BARRIER + _OBSTACLE), int.from_bytes(file.read(_FORMAT))
                 full, text = data[_BARRIER : _BARRIER + 1], data[_BARRIER + 1 :].partition(b"\0")[0]
-                return NodeState(int.from_bytes(data[:_BARRIER]), text.decode(errors="replace"), any(full))
+                return NodeState(int.from_bytes(data[:_BARRIER]), text.decode(errors="replace"), any(full), format_)
             fcntl.flock(file, fcntl.LOCK_UN)  # closing would not release it if another thread has just forked
         return None
 
@@ -82,10 +84,13 @@ class StateWriter:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        os.pwrite(descriptor, bytes(_BARRIER + _OBSTACLE), 0)
+        os.pwrite(descriptor, bytes(_BARRIER + _OBSTACLE + _FORMAT), 0)
 
     def set_barrier(self, barrier: int) -> None:
         os.pwrite(self._descriptor, barrier.to_bytes(_BARRIER), 0)
+
+    def set_format(self, format_: int) -> None:
+        os.pwrite(self._descriptor, format_.to_bytes(_FORMAT), _BARRIER + _OBSTACLE)
 
     def set_obstacle(self, text: str, is_full: bool) -> None:
         data = bytes([is_full]) + text.encode(errors="replace")

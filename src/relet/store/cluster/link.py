@@ -10,7 +10,7 @@ from relet.clock import SECOND, Clock, Ids
 from relet.errors import Contended, ReletError, StoreError, Unstorable, UsageError
 from relet.store.cluster.copy import Copy, Damaged, Position
 from relet.store.cluster.folder import NodeState
-from relet.store.cluster.log import Entry, Logged, NoAnswer, Queued
+from relet.store.cluster.log import FORMAT, Entry, Logged, NoAnswer, Queued
 from relet.store.cluster.recorder import Recorder
 from relet.store.cluster.writer import Writer
 from relet.store.connections.open_transactions import WAIT_US
@@ -183,12 +183,12 @@ class ClusterLink(SqliteLink):
 
     @contextmanager
     def _replicated(self, *, compare: bool = False) -> Generator[SqliteTx]:
-        self.writer.state()
+        replays = self.writer.state().format >= FORMAT
         attempt: _Attempt | None = None
         try:
             with super().write() as tx:
                 attempt = _Attempt(self._writable_position(), self._real.steady())
-                with self._recorder.recording():
+                with self._recorder.recording(replays=replays):
                     yield tx
                     entry = self._entry(tx, attempt.after, compare)
                 self._publish(attempt, entry)
@@ -222,12 +222,14 @@ class ClusterLink(SqliteLink):
     def _entry(self, tx: SqliteTx, after: Position, compare: bool) -> Entry:
         if not tx.driver.in_transaction():
             raise UsageError(ENDED_EARLY)
-        statements, patchset = self._recorder.changes()
-        if not (statements or patchset or compare):
+        statements, earlier, patchset = self._recorder.changes()
+        if not (statements or earlier or patchset or compare):
             raise _RollBack
         layout = self._recorder.copy.layout() if statements else after.layout
         wakes = tx.made_work or bool(tx.freed)
-        return Entry(self.writer.node.number, self._ids.session(), layout, statements, patchset, wakes, compare)
+        return Entry(
+            self.writer.node.number, self._ids.session(), layout, statements, patchset, wakes, compare, earlier
+        )
 
     def _publish(self, attempt: _Attempt, entry: Entry) -> None:
         """Append, and allow the local commit. A comparison is left to the follower, which has to see the copy at that entry."""

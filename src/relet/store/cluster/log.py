@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 import zlib
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
 from relet.errors import SchemaMismatch, Unstorable
 
-FORMAT = b"\x01"
+FORMAT = 2
+"""The newest that can be read here. An entry has format 1 unless it has `earlier` parts."""
 MOST_BYTES = 8_000_000
 """Of an encoded entry. etcd accepts larger ones, and then cannot read its own write-ahead log again."""
+
+
+class Replayed(msgspec.Struct, frozen=True, array_like=True):
+    """A statement that every node runs itself, and how many rows it has to write."""
+
+    sql: str
+    values: tuple[Any, ...]
+    rows: int
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
@@ -28,10 +37,12 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     """It made jobs ready."""
     compare: bool = False
     """Every node is to hash its copy as it is at this entry."""
+    earlier: tuple[bytes | Replayed, ...] = ()
+    """What it wrote before `patchset`, in order: other patchsets, and statements."""
 
     def encode(self) -> bytes:
         """Raises Unstorable if it is too large for the log."""
-        data = FORMAT + zlib.compress(msgspec.msgpack.encode(self), 1)
+        data = bytes([FORMAT if self.earlier else 1]) + zlib.compress(msgspec.msgpack.encode(self), 1)
         if len(data) > MOST_BYTES:
             raise Unstorable(
                 f"This transaction has {len(data) / 1e6:.1f} MB after compression, and a cluster takes at most "
@@ -42,7 +53,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     @staticmethod
     def decode(data: bytes) -> Entry:
         """Raises SchemaMismatch for a format of a later version."""
-        if not data.startswith(FORMAT):
+        if data[0] > FORMAT:
             raise SchemaMismatch("the log has an entry of a newer Relet: install that version here")
         return msgspec.msgpack.decode(zlib.decompress(data[1:]), type=Entry)
 

@@ -31,6 +31,8 @@ class Report(msgspec.Struct, frozen=True):
     compared: int = 0
     digest: str = ""
     """The hash of its copy at the entry `compared`."""
+    format: int = 1
+    """The newest format of entries that it can read."""
 
 
 def report_key(node: int) -> bytes:
@@ -47,6 +49,11 @@ def trim_point(reports: Mapping[int, Report], log_bytes: int) -> int:
     """The revision up to which the log may go: what all three disks have, or what two have once it has grown large."""
     revisions = sorted(reports[node].revision if node in reports else 0 for node in NODES)
     return revisions[1 if log_bytes > KEEP_BYTES else 0]
+
+
+def common_format(reports: Mapping[int, Report]) -> int:
+    """The newest format of entries that all nodes are known to read."""
+    return min(reports[node].format if node in reports else 1 for node in NODES)
 
 
 def is_outvoted(node: int, reports: Mapping[int, Report]) -> bool:

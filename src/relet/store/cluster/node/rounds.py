@@ -12,11 +12,11 @@ from relet.store.cluster.copy import Copy, connect
 from relet.store.cluster.etcd import has_version, put
 from relet.store.cluster.etcd_log import LOG
 from relet.store.cluster.leases import LeaseWatch
-from relet.store.cluster.log import Entry
+from relet.store.cluster.log import FORMAT, Entry
 from relet.store.cluster.node.clocks import MOST_US, ClockWatch
 from relet.store.cluster.node.situation import Obstacle, Situation
 from relet.store.cluster.open import open_link
-from relet.store.cluster.reports import Report, is_outvoted, read_reports, report_key, trim_point
+from relet.store.cluster.reports import Report, common_format, is_outvoted, read_reports, report_key, trim_point
 from relet.store.engine.migrate import newest
 
 ROUND_US = SECOND
@@ -44,6 +44,7 @@ class Rounds:
         looked_at, self._looked_at = self._looked_at, None
         reports = read_reports(self._etcd)
         self._check_clock(reports)
+        node.state.set_format(common_format(reports))
         if node.status.applied is None:
             return
         if not node.status.obstacle:
@@ -67,7 +68,7 @@ class Rounds:
             with closing(Copy(connect(node.folder.copy))) as copy:
                 number, revision, *_ = copy.sync()
             compared = status.compared if status.digest else 0
-            report = Report(number, revision, node.clock.now(), newest("sqlite"), compared, status.digest)
+            report = Report(number, revision, node.clock.now(), newest("sqlite"), compared, status.digest, FORMAT)
             self._etcd.transact(put(report_key(node.number), msgspec.json.encode(report)))
             node.note(synced=number)
             self._reported_at, reports = node.clock.steady(), read_reports(self._etcd)

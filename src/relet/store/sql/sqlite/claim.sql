@@ -24,6 +24,7 @@ limit :limit;
 
 -- name: claim_running
 -- ready -> running: all places of the lane from the first to the last; if some between them are passed by, those in `seqs`.
+/* replayable */
 insert into relet.running (job_id, session_id, epoch, queue, rank, flags, attempt, crashes, suspicions, releases, claimed_at,
                            counted)
 select r.job_id, :session_id, r.epoch + 1, r.queue, r.rank, r.flags, r.attempt, r.crashes, r.suspicions, r.releases, :claimed_at,
@@ -34,6 +35,7 @@ where r.queue = :queue and r.rank = :rank and r.seq between :first and :last
 
 -- name: claim_taken
 -- The same places, out of `ready`.
+/* replayable */
 delete from relet.ready
 where queue = :queue and rank = :rank and seq between :first and :last
   and (:seqs is null or seq in (select value from json_each(:seqs)));
@@ -87,6 +89,7 @@ on conflict (scope, key) do nothing;
 -- name: succeed_finished
 -- By place: rows of job_id, epoch, result; then finished_at, session_id, flags. Only of claims that stand, and have no other flags
 -- than these, for more than this has to be written for those: how many rows are written says how many did.
+/* replayable */
 with e(job_id, epoch, result) as (values (?, ?, ?))
 insert into relet.finished (job_id, outcome, session_id, epoch, attempt, started_at, finished_at, result)
 select r.job_id, 'succeeded', r.session_id, r.epoch, r.attempt, r.claimed_at, ?, e.result
@@ -95,6 +98,7 @@ where r.job_id = e.job_id and r.epoch = e.epoch and r.session_id = ? and r.flags
 
 -- name: succeed_running
 -- By place: rows of job_id. Those that all have just been finished.
+/* replayable */
 delete from relet.running where job_id in (values (?));
 
 -- name: fresh_placed

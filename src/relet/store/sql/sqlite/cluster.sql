@@ -42,6 +42,12 @@ order by t.name;
 -- Tables whose definition may have a conflict clause, which no pragma shows.
 select name, sql from sqlite_master where type = 'table' and sql like '%conflict%' order by name;
 
+-- name: copy_replay_triggers
+-- Triggers that a replayable statement might fire. None of these statements inserts into `ready`.
+select 1 from sqlite_master
+where type = 'trigger' and lower(tbl_name) in ('relet_ready', 'relet_running', 'relet_finished')
+  and name <> 'relet_ready_numbered';
+
 -- name: leases_held
 select id, renewed_at, lease_us, host, host_boot from relet.session
 where ended_at is null and boot = relet.boot() and lease_until > relet.lease_clock();

@@ -1,0 +1,84 @@
+"""The statements of a turn travel as text and values. The bed checks after each test that all copies are equal."""
+
+from collections.abc import Iterator
+from contextlib import closing, suppress
+
+import apsw
+import pytest
+
+from relet.job.outcome import Ended
+from relet.store.cluster.copy import Damaged
+from relet.store.cluster.folder import NodeState
+from relet.store.cluster.log import Entry, Replayed
+from relet.store.cluster.recorder import REPLAYABLE
+from relet.store.cluster.store import ClusterStore
+from tests.store.hands import Worker, decide, news
+from tests.store.twin import ClusterBed, TwinLink
+
+DOUBLE = f"{REPLAYABLE} update t set n = 2 * n"
+
+
+@pytest.fixture
+def bed() -> Iterator[ClusterBed]:
+    with closing(ClusterBed()) as made:
+        made.rows("create table t (id integer primary key, n integer); insert into t values (1, 1)")
+        yield made
+
+
+def turn(bed: ClusterBed, link: TwinLink) -> tuple[int, int]:
+    """Ends 16 jobs and claims 16. The format of its entry, and the rows that statements in it write."""
+    worker = Worker(store := ClusterStore(link, ""))
+    store.enqueue(news(32))
+    worker.turn([decide(claim, Ended.SUCCESS, result="7") for claim in worker.claim(16)], want=worker.want(16))
+    data = bed.log.entries[-1].data
+    assert bed.rows("select count(*) from relet_finished where result = '7'") == [(16,)]
+    return data[0], sum(part.rows for part in Entry.decode(data).earlier if isinstance(part, Replayed))
+
+
+def write(link: TwinLink, *statements: str) -> None:
+    with link.write() as tx:
+        for sql in statements:
+            with suppress(apsw.ConstraintError):
+                tx.driver.execute(sql)
+
+
+def test_a_turn_is_sent_as_statements(bed: ClusterBed):
+    assert turn(bed, bed.link()) == (2, 4 * 16)
+
+
+def test_a_turn_is_sent_as_rows_while_some_node_reads_only_those(bed: ClusterBed):
+    link = bed.link()
+    link.told = NodeState(barrier=2, format=1)
+    assert turn(bed, link) == (1, 0)
+
+
+def test_a_turn_that_fires_a_trigger_is_sent_as_rows(bed: ClusterBed):
+    bed.rows("create trigger dice after insert on relet_finished begin insert into t (n) values (random()); end")
+    assert turn(bed, bed.link()) == (1, 0)
+    assert bed.rows("select count(*) from t") == [(17,)]
+
+
+@pytest.mark.parametrize(
+    ("statements", "result"),
+    [
+        (("update t set n = n + 2", DOUBLE, "update t set n = n + 1", DOUBLE, "update t set n = n + 1"), 15),
+        (("update t set n = 5", DOUBLE, "update t set n = 1"), 1),
+        ((DOUBLE, "savepoint s", DOUBLE, "rollback to s", DOUBLE), 4),
+        ((f"{REPLAYABLE} insert into t values (2, 9), (1, 9)", "update t set n = 3"), 3),
+        ((DOUBLE, "create trigger more after update on t begin insert into t (n) values (9); end"), 2),
+    ],
+)
+def test_statements_and_rows_arrive_in_order_and_only_if_they_took_effect(
+    bed: ClusterBed, statements: tuple[str, ...], result: int
+):
+    write(bed.link(), *statements)
+    assert bed.rows("select n from t") == [(result,)]
+
+
+def test_a_copy_on_which_a_statement_writes_other_rows_is_damaged(bed: ClusterBed):
+    other = bed.link()
+    other.copy.driver.execute("insert into t values (2, 1)")
+    write(bed.link(), DOUBLE)
+    with pytest.raises(Damaged, match="2 rows, not 1"):
+        other.follow()
+    other.copy.driver.execute("delete from t where id = 2")
