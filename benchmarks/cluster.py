@@ -24,10 +24,17 @@ from tests.store.hands import Worker, decide, news, put_new
 ROUND = 20_000
 
 
-def drain(url: str) -> float:
-    """Jobs a second that are claimed and settled in turns of 500."""
+def await_copies(nodes: LocalCluster) -> None:
+    """Until all three have applied the same entries."""
+    while len(found := nodes.statuses()) < len(NODES) or len({status.applied for status in found.values()}) > 1:
+        time.sleep(0.05)
+
+
+def drain(nodes: LocalCluster, url: str) -> float:
+    """Jobs a second that are claimed and settled in turns of 500. No node is still busy with earlier work when it begins."""
     with closing(open_store(url)) as store:
         store.enqueue(news(ROUND))
+        await_copies(nodes)
         worker, began = Worker(store, lease_us=HOUR), time.monotonic()
         claims = worker.claim(500)
         while claims:
@@ -86,12 +93,12 @@ def main(jobs: int) -> None:
         print(f"single enqueues, three nodes: {sum(rates):.0f}/s, busiest to idlest {max(rates) / min(rates):.2f}")
         for fault in (nodes.kill_etcd, nodes.kill, nodes.freeze):
             print(f"longest pause of 3, {fault.__name__}: {max(pause_s(nodes, fault) for _ in range(3)):.1f} s")
-        pairs = [(drain(nodes.url(1)), drain(f"sqlite:///{folder}/plain.db")) for _ in range(3)]
+        pairs = [(drain(nodes, nodes.url(1)), drain(nodes, f"sqlite:///{folder}/plain.db")) for _ in range(3)]
         print(
             f"turns of 500: {median(a for a, _ in pairs):.0f} jobs/s, {median(a / b for a, b in pairs):.2f} of SQLite"
         )
         for _ in range(3, jobs // ROUND):
-            drain(nodes.url(1))
+            drain(nodes, nodes.url(1))
         memory = psutil.Process(int(nodes.folder(1).etcd_pid.read_text())).memory_info().rss
         disk = sum(file.stat().st_size for file in nodes.folder(1).etcd.rglob("*"))
         print(f"etcd after {jobs:,} jobs: {memory / 1e6:.0f} MB of memory, {disk / 1e6:.0f} MB of disk")
