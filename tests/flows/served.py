@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, cast
@@ -20,6 +21,7 @@ def dies(ctx: Context) -> Iterator[None]:
         with passed.open("a") as file:
             file.write(".")
         if passed.stat().st_size == int(ctx.tags["kill"]):
+            passed.with_suffix(".killed").touch()
             os.kill(int(os.environ["WORKER_PID"]), signal.SIGKILL)
             os._exit(1)
         return True
@@ -67,5 +69,13 @@ FLOWS = {
 
 
 def serve() -> None:
+    """One worker after the other, until SIGTERM. They are forked, so that Python starts only once."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    while worker := os.fork():
+        try:
+            os.waitpid(worker, 0)
+        except SystemExit:
+            os.kill(worker, signal.SIGKILL)
+            raise
     os.environ["WORKER_PID"] = str(os.getpid())
     app.run()

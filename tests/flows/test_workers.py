@@ -19,8 +19,10 @@ from tests.flows.looking import row, steps, undo_job
 from tests.support.sqlite import put_database
 from tests.support.waiting import until
 
-KILLS = range(1, 15) if os.environ.get("RELET_TEST_EVERY_KILL") else (4,)
-"""The harness kills at every boundary in each run of the suite; real processes take a second for each."""
+BOUNDARIES, OF_ITS_UNDO = 14, 4
+KILLS = range(1, BOUNDARIES + OF_ITS_UNDO + 2) if os.environ.get("RELET_TEST_EVERY_KILL") else (4, BOUNDARIES + 2)
+"""The harness kills at every boundary in each run of the suite; real processes take a second for each. The last of all is
+beyond the end."""
 
 on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
 
@@ -69,19 +71,22 @@ def test_flows_end_and_are_undone_on_every_executor(shop: App, kinds: tuple[str,
 @pytest.mark.parametrize("kind", served.FLOWS)
 def test_a_flow_goes_on_after_its_worker_was_killed(shop: App, url: str, tmp_path: Path, kind: str):
     command = [sys.executable, "-c", "from tests.flows.served import serve; serve()"]
-    start = partial(subprocess.Popen, command, env={**os.environ, "RELET_URL": url}, cwd=Path(__file__).parents[2])
-    worker = start()
-    try:
-        for kill in KILLS:
-            job = served.FLOWS[kind].options(tags={"kill": str(kill), "count": str(tmp_path / str(kill))}).enqueue()
-            shop.emit(f"go:{job.id}")
-            assert worker.wait(60) == -9
-            worker = start()
-            assert job.result(120) == -7
-    finally:
-        worker.kill()
-        worker.wait()
-    assert sales(shop) == (11 * len(KILLS), 2 * len(KILLS))
+    with subprocess.Popen(command, env={**os.environ, "RELET_URL": url}, cwd=Path(__file__).parents[2]) as parent:
+        try:
+            for kill in KILLS:
+                count, approved = tmp_path / str(kill), kill <= BOUNDARIES
+                job = served.FLOWS[kind].options(tags={"kill": str(kill), "count": str(count)}).enqueue()
+                shop.emit(f"go:{job.id}", approved)
+                if approved:
+                    assert job.result(120) == -7
+                else:
+                    until(lambda job=job: row(shop, job).state == "cancelled", 120)
+                    undo_job(shop, job).result(120)
+                assert count.with_suffix(".killed").exists() is (kill <= BOUNDARIES + OF_ITS_UNDO)
+        finally:
+            parent.terminate()
+    kept = sum(kill <= BOUNDARIES for kill in KILLS)
+    assert sales(shop) == (11 * kept, 2 * kept + 4 * (len(KILLS) - kept))
 
 
 @on_sqlite
