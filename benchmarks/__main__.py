@@ -39,7 +39,7 @@ def main() -> int:
     much.add_argument(
         "--long",
         action="store_true",
-        help="two million jobs under the held snapshot, a million sleeping flows; takes long",
+        help="two million jobs under the held snapshot; takes long",
     )
     parser.add_argument("--json", metavar="FILE", help="write the figures there")
     parser.add_argument(

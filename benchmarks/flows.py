@@ -2,32 +2,77 @@
 
 from __future__ import annotations
 
+import asyncio
 import statistics
+import time
 from collections.abc import Iterator
+from contextlib import closing
+from typing import Any
+
+from msgspec import json
 
 from benchmarks import raw
-from benchmarks.figures import Drain, Figure, drain, drain_jobs, killed
+from benchmarks.figures import Drain, Figure, drain_jobs, killed
 from benchmarks.ground import Ground
 from benchmarks.peers.adapters.probe import STEPS
-from benchmarks.tasks import hold_in_flow, sleeper, steps
+from benchmarks.tasks import hold_in_flow, sleeper, step, steps
+from relet import App
 from relet.app.task import AnyTask
+from relet.job.job import Claim
 from relet.job.state import State
+from relet.job.steps import StepKind, StepRow, StepState
+from relet.store.port.records import Notes, Want
+from relet.store.port.step_records import StepRecord
+from relet.work.loop import new_loop
 
-AT_ONCE = 50_000
+KILLS = 3
+OF_A_SLEEPER = ("job", "scheduled", "flow", "step", "attempt")
+"""The tables in which a flow has a row when it has run to its sleep."""
 
 
 def flow_figures(ground: Ground, scale: int) -> Iterator[Figure]:
-    """All of them."""
-    plain = drain(ground, 10_000 * scale, 1)
-    flows = _flows(ground, ground.fresh(), steps, 1_000 * scale, State.SUCCEEDED)
-    rate, cpu_us = flows.rate * STEPS, flows.worker_us / STEPS
-    yield Figure(ground.engine, "steps, one worker process", rate, "steps/s", rate / plain.rate, "plain jobs")
-    yield Figure(ground.engine, "worker's CPU a step", cpu_us, "µs", cpu_us / plain.worker_us, "a plain job")
-    yield _beside_sleepers(ground, 10_000 * scale, 10_000 * scale)
-    if ground.long:
-        yield _beside_sleepers(ground, 1_000_000, 10_000 * scale)
-    again = [killed(ground, f"flow{number}", hold_in_flow) for number in range(scale)]
-    yield Figure(ground.engine, "step of a killed process runs again", max(again), "s", note=f"worst of {scale}")
+    """All of them. A store with sleeping flows and one without take turns at plain jobs, three times."""
+    sleepers, empty = 10_000 * scale**2, ground.fresh()
+    crowded = _with_sleepers(ground, sleepers)
+    turns = [[drain_jobs(ground, url, raw.jobs(5_000 * scale)) for url in (crowded, empty)] for _ in range(3)]
+    beside, plain = (Drain(*map(statistics.median, zip(*each, strict=True))) for each in zip(*turns, strict=True))
+    flows = _flows(ground, ground.fresh(), steps, 600 * scale, State.SUCCEEDED)
+    rate, cpu_us, engine = flows.rate * STEPS, flows.worker_us / STEPS, ground.engine
+    server = f"server {flows.server_us / STEPS:.1f} µs, for a plain job {plain.server_us:.1f}" if ground.server else ""
+    yield Figure(engine, "steps, one worker process", rate, "steps/s", rate / plain.rate, "plain jobs")
+    yield Figure(engine, "worker's CPU a step", cpu_us, "µs", cpu_us / plain.worker_us, "a plain job", server)
+    bare_us = _bare_us(ground, 10 + 3 * scale)
+    yield Figure(engine, "CPU a step of a bare loop", bare_us, "µs", bare_us / plain.worker_us, "a plain job")
+    yield Figure(
+        engine, f"drain beside {sleepers:,} sleeping flows", beside.rate, "jobs/s", beside.rate / plain.rate, "none"
+    )
+    again = [killed(ground, f"flow{number}", hold_in_flow) for number in range(min(scale, KILLS))]
+    yield Figure(engine, "step of a killed process runs again", max(again), "s", note=f"worst of {len(again)}")
+
+
+def _bare_us(ground: Ground, count: int) -> float:
+    """The least processor time of a step: a coroutine calls a function, and waits until the store has written its result."""
+    waiting: list[tuple[StepRecord, asyncio.Future[None]]] = []
+
+    async def flow(claim: Claim) -> None:
+        for n in range(count):
+            value = json.encode(await step.fn(n)).decode()
+            row = StepRow(claim.job_id, 1, "step", str(n), n, StepKind.STEP, StepState.DONE, value=value)
+            waiting.append((StepRecord(claim.epoch, row), written := loop.create_future()))
+            await written
+            json.decode(value)
+
+    with ground.opened(ground.fresh()) as store, closing(new_loop()) as loop:
+        store.enqueue(raw.jobs(500))
+        claims = store.turn(me := raw.session(store), (), Notes(), Want(500, raw.LANES, (raw.TASK,))).claims
+        began, flows = time.process_time(), [loop.create_task(flow(claim)) for claim in claims]
+        while not flows[-1].done():
+            loop.run_until_complete(asyncio.sleep(0))
+            store.turn(me, (), Notes(records=[record for record, _ in waiting]), None)
+            for _, written in waiting:
+                written.set_result(None)
+            waiting.clear()
+        return (time.process_time() - began) / (len(claims) * count) * 1e6
 
 
 def _flows(ground: Ground, url: str, task: AnyTask, count: int, state: State) -> Drain:
@@ -41,11 +86,33 @@ def _flows(ground: Ground, url: str, task: AnyTask, count: int, state: State) ->
     return found
 
 
-def _beside_sleepers(ground: Ground, sleepers: int, total: int) -> Figure:
-    """Each flow has really run to its sleep. The store with them and one without take turns, three times."""
-    crowded, empty = ground.fresh(), ground.fresh()
-    for made in range(0, sleepers, AT_ONCE):
-        _flows(ground, crowded, sleeper, min(AT_ONCE, sleepers - made), State.SCHEDULED)
-    rates = [[drain_jobs(ground, url, raw.jobs(total)).rate for url in (crowded, empty)] for _ in range(3)]
-    beside, alone = map(statistics.median, zip(*rates, strict=True))
-    return Figure(ground.engine, f"drain beside {sleepers:,} sleeping flows", beside, "jobs/s", beside / alone, "none")
+def _with_sleepers(ground: Ground, count: int) -> str:
+    """A store in which one flow has really run to its sleep, and the others are copies of its rows under other ids."""
+    url = ground.fresh()
+    _flows(ground, url, sleeper, 1, State.SCHEDULED)
+    if ground.server is None:
+        with App(url) as app, app.transaction() as db:
+            _copy(db, "relet_", "cast(substr({}, 1, 10) || printf('%06x', n.n) as blob)", count)
+    else:
+        import psycopg
+
+        with psycopg.connect(url, autocommit=True) as db:
+            _copy(db, "relet.", "(left({}::text, 30) || lpad(to_hex(n.n), 6, '0'))::uuid", count)
+            db.execute("vacuum analyze")  # else the server does both while plain jobs are measured
+            db.execute("checkpoint")
+    return url
+
+
+def _copy(db: Any, prefix: str, new_id: str, count: int) -> None:
+    """`new_id` makes the id of copy `n.n` from a column."""
+    numbers = f"with recursive n(n) as (select 1 union all select n + 1 from n where n < {count - 1})"
+    for table in (prefix + name for name in OF_A_SLEEPER):
+        found = db.execute(f"select * from {table}")
+        names = [column[0] for column in found.description]
+        if len(found.fetchall()) != 1:
+            raise RuntimeError(f"a sleeping flow is not one row of {table}")
+        values = [new_id.format(f"t.{name}") if name in ("id", "job_id") else f"t.{name}" for name in names]
+        one = f"(select * from {table} limit 1)"
+        db.execute(
+            f"{numbers} insert into {table} ({', '.join(names)}) select {', '.join(values)} from {one} t cross join n"
+        )

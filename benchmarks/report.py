@@ -74,12 +74,13 @@ SHOWN = {
         Line("steps, one worker process", "steps run by one worker process"),
         Line("worker's CPU a step", "the worker's processor time for a step"),
         Line("worker's CPU a step", "the same, of that for a plain job", as_ratio=True),
+        Line("CPU a step of a bare loop", "a bare loop's for a step, of the worker's for a plain job", as_ratio=True),
         Line(
-            "drain beside 100,000 sleeping flows",
-            "plain jobs run beside 100,000 sleeping flows, of those beside none",
+            "drain beside 1,000,000 sleeping flows",
+            "plain jobs run beside 1,000,000 sleeping flows, of those beside none",
             as_ratio=True,
         ),
-        Line("step of a killed process runs again", "from `kill -9` to the next run of its step, worst of 10"),
+        Line("step of a killed process runs again", "from `kill -9` to the next run of its step, worst of 3"),
     ),
     "web": (
         Line("a page over 2,000,000 jobs, p95 of all", "a page over 2,000,000 jobs, p95"),

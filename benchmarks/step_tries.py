@@ -1,0 +1,66 @@
+"""How many paid orders are refunded because a service is away for ten minutes: `python -m benchmarks.step_tries [FLOWS]`.
+
+The orders come evenly during the outage, under the manual clock of the test harness.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from relet import App, Cancel, Flow
+from relet.clock import SECOND
+from relet.errors import StepFailed
+from relet.testing import relet_test
+
+OUTAGE_S = 600
+TRIALS = {
+    "3 tries": (3, False),
+    "3 tries, and the undo an hour later": (3, True),
+    "the default: 10 tries in an outage": (None, False),
+    "20 tries": (20, False),
+}
+
+
+def refunded(flows: int, retry: int | None, patient: bool) -> list[int]:
+    """Of each order that was refunded, how many seconds before the end of the outage it came."""
+    app, refunds = App("sqlite:///:memory:"), list[int]()
+
+    @app.task(name="charge")
+    def charge(early_s: int) -> int:
+        return early_s
+
+    @app.task(name="ship")
+    def ship() -> None:
+        if t.clock.now() < back_at:
+            raise ConnectionRefusedError
+
+    @app.task(name="refund")
+    def refund(early_s: int) -> None:
+        refunds.append(early_s)
+
+    @app.task(name="order")
+    def order(flow: Flow, early_s: int) -> None:
+        flow.step(charge.call(early_s), undo=refund)
+        try:
+            flow.step(ship.call(), retry=retry)
+        except StepFailed:
+            flow.sleep("1h" if patient else 0)
+            raise Cancel from None
+
+    with relet_test(app) as t:
+        back_at = t.clock.now() + OUTAGE_S * SECOND
+        starts = [OUTAGE_S * n / flows for n in range(flows)]
+        app.enqueue_many(order.options(delay=at).call(round(OUTAGE_S - at)) for at in starts)
+        while t.run_until_idle(skip_ahead=True):
+            pass
+    return refunds
+
+
+if __name__ == "__main__":
+    count = int(sys.argv[1]) if sys.argv[1:] else 1_000
+    for words, trial in TRIALS.items():
+        found = refunded(count, *trial)
+        print(
+            f"{words}: {len(found)} of {count}; the shortest outage that undid one: {min(found, default='-')} s",
+            flush=True,
+        )
