@@ -59,6 +59,12 @@ def problems_of_schedules(counts: ScheduleCounts) -> Iterator[ProblemInfo]:
         yield ProblemInfo(what=f"{kind} {name} is disabled: {reason}", next=f"relet {kind}s enable {quote(name)}")
 
 
+def problems_of_node(store: Store) -> Iterator[ProblemInfo]:
+    """In a cluster, why this machine takes no writes."""
+    if store.url.startswith("cluster:") and (facts := store.insights.engine_facts())["obstacle"]:
+        yield ProblemInfo(what=f"node {facts['node']} {facts['obstacle']}", next="relet cluster health")
+
+
 def _of_queue(queue: QueueInfo, workers: Sequence[WorkerInfo], remote: RemoteTasks) -> Iterator[ProblemInfo]:
     name, ready = queue.name, queue.ready
     waiting = "1 job waits" if ready == 1 else f"{ready:,} jobs wait"

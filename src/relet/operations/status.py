@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from relet.doctor.problems import open_breakers, problems, problems_of_breakers, problems_of_schedules
+from relet.doctor.problems import open_breakers, problems, problems_of_breakers, problems_of_node, problems_of_schedules
 from relet.job.moment import from_at
 from relet.job.schemas import schema_of
 from relet.job.state import State
@@ -41,6 +41,7 @@ def status_of(store: Store, cap: int = CAP, declared: Mapping[str, Any] | None =
         breakers=breakers,
         schedules=ScheduleCounts(schedules.total, schedules.disabled, schedules.paused, schedules.waiting),
         problems=[
+            *problems_of_node(store),
             *problems(queues, workers, RemoteTasks(insights, declared), now),
             *problems_of_breakers(breakers),
             *problems_of_schedules(schedules),

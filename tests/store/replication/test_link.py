@@ -13,6 +13,7 @@ import relet.store
 from relet.clock import HOUR, SECOND, ManualClock
 from relet.errors import Contended, OutcomeUnknown, Refused, StoreFull, StoreUnavailable, Unstorable, UsageError
 from relet.job.state import State
+from relet.operations.status import status_of
 from relet.store.cluster.folder import NodeState
 from relet.store.cluster.leases import LeaseWatch
 from relet.store.cluster.log import Entry, Logged, NoAnswer, NotSent
@@ -90,6 +91,15 @@ def test_an_obstacle_refuses_writes_and_not_reads(bed: ClusterBed):
         put_new(store)
     assert store.insights.job(job) is not None
     assert store.insights.job(IDS.job()) is None
+
+
+def test_an_obstacle_needs_a_person(bed: ClusterBed):
+    store = ClusterStore(link := bed.link(), "")
+    assert status_of(store).problems == []
+    link.told = NodeState(obstacle="sees no majority")
+    assert [(one.what, one.next) for one in status_of(store).problems] == [
+        ("node 1 sees no majority", "relet cluster health")
+    ]
 
 
 def test_a_copy_that_is_behind_does_not_say_no(bed: ClusterBed):
