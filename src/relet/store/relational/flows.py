@@ -67,10 +67,13 @@ class FlowVerbs(ABC):
             found = TOLD
             while found == TOLD:
                 self._run_stage(wake, TOLD)
-                with self._link.write() as tx:
-                    found, first = tell(tx, event.id, TOLD)
+                found, first = self._tell_more(event.id)
                 answered += first
         return answered
+
+    def _tell_more(self, event_id: bytes) -> tuple[int, int]:
+        with self._link.write() as tx:
+            return tell(tx, event_id, TOLD)
 
     def deliver(self, limit: int) -> int:
         with self._link.read() as tx:
