@@ -1,13 +1,16 @@
 """Enqueues inside Django's atomic blocks join them, by themselves, when the database is the app's."""
 
+import asyncio
 from collections.abc import Iterator
+from contextlib import closing
+from contextvars import Context, copy_context
 from pathlib import Path
 from threading import Barrier, get_ident
 from typing import Any
 
 import django
 import pytest
-from asgiref.sync import sync_to_async
+from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 from django.conf import settings
 from django.db import connection as default_connection
 from django.db import connections, transaction
@@ -265,3 +268,88 @@ def test_with_autocommit_off_a_job_follows_the_transaction(app: App, add: Task[[
 def test_a_connection_that_was_never_opened_is_not_joined(add: Task[[int], int]) -> None:
     use_database(**connections["default"].settings_dict)
     assert add.enqueue(1).info().args == {"n": 1}
+
+
+def without_autocommit() -> None:
+    use_database(**connections["default"].settings_dict | {"AUTOCOMMIT": False, "CONN_MAX_AGE": None})
+
+
+@pytest.mark.parametrize("kept", [0, 1])
+def test_with_the_setting_off_an_enqueue_may_begin_the_transaction(app: App, add: Task[[int], int], kept: int) -> None:
+    without_autocommit()
+    add.enqueue(1)
+    place_order()
+    (transaction.commit if kept else transaction.rollback)()
+    assert (work_off(app), orders()) == (kept, kept)
+
+
+def test_with_the_setting_off_commands_and_requests_write_at_once(app: App, add: Task[[int], int]) -> None:
+    without_autocommit()
+    with closing(app.open_store()) as store, app.shared.through(store):
+        app.enqueue_by_name("add", {"n": 1})
+    assert work_off(app) == 1
+
+
+def test_what_a_task_or_hook_has_not_committed_is_rolled_back_aloud(
+    app: App, add: Task[[int], int], caplog: pytest.LogCaptureFixture
+) -> None:
+    @app.task(name="pass_on", retry=1)
+    def pass_on(n: int) -> None:
+        if n < 0:
+            raise ValueError(orders())  # to read is not worth a warning
+        add.enqueue(n)
+        if n == 2:
+            transaction.commit()
+
+    def warnings() -> int:
+        return caplog.text.count("nobody had committed")
+
+    app.on_dead()(lambda _letter: add.enqueue(3))
+    *_, last = app.enqueue_many(map(pass_on.call, (1, 2, -1)))
+    without_autocommit()
+    with app.worker(slots=1, poll="50ms"):
+        until(lambda: last.state == "dead" and warnings() == 2, 30)
+    assert ([job.args for job in app.jobs.list(task="add")], warnings()) == ([{"n": 2}], 2)
+
+
+async def enqueue_in_every_way(app: App, add: Task[[int], int]) -> None:
+    await add.aenqueue(1)
+    await app.aenqueue_many([add.call(2)])
+    async with app.batch() as batch:
+        batch.add(add.call(3))
+    await sync_to_async(place_order)()
+
+
+@pytest.mark.parametrize("kept", [0, 1])
+def test_async_code_below_an_atomic_block_joins_it(app: App, add: Task[[int], int], kept: int) -> None:
+    with transaction.atomic():
+        async_to_sync(enqueue_in_every_way)(app, add)
+        transaction.set_rollback(not kept)
+    assert (work_off(app), orders()) == (3 * kept, kept)
+
+
+@pytest.mark.parametrize("kept", [0, 1])
+def test_an_async_view_joins_the_transaction_of_its_queries(app: App, add: Task[[int], int], kept: int) -> None:
+    async def view() -> None:
+        async with ThreadSensitiveContext():
+            await enqueue_in_every_way(app, add)
+            await sync_to_async(transaction.commit if kept else transaction.rollback)()
+            await sync_to_async(connections.close_all)()
+
+    without_autocommit()
+    asyncio.run(view())
+    assert (work_off(app), orders()) == (3 * kept, kept)
+
+
+def test_async_code_without_a_transaction_writes_at_once(app: App, add: Task[[int], int]) -> None:
+    async def view() -> None:
+        async with ThreadSensitiveContext():
+            await add.aenqueue(1)
+            await sync_to_async(lambda: asyncio.run(add.aenqueue(2)))()  # its loop holds up the thread of the ORM
+
+    async def leave_behind() -> Context:
+        return copy_context()
+
+    asyncio.run(view())
+    async_to_sync(leave_behind)().run(asyncio.run, add.aenqueue(3))  # the thread that it came from waits no more
+    assert work_off(app) == 3

@@ -7,6 +7,7 @@ from relet.job.payload import encode
 from relet.job.steps import checked_name
 from relet.job.textsafe import kept_text
 from relet.store.flows.delivery import keep_event
+from relet.store.foreign.django import in_orm
 from relet.store.port.flows import NewEvent
 
 
@@ -25,6 +26,8 @@ class Emits(Produces):
 
     async def aemit(self, event: str, value: object = True, *, tx: object | None = None, by: str = "") -> int:
         """`emit` from async code."""
+        if await self._joins_orm(tx):
+            return await in_orm(lambda: self.emit(event, value, by=by))
         new, tx = self._event(event, value, by), self._transaction(tx)
         if tx is None:
             return await self.threads.run(lambda: self._emit(new))

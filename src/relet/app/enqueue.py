@@ -28,8 +28,9 @@ from relet.job.job import NewBatch, NewJob, ParentEnd
 from relet.job.state import State
 from relet.settings import Settings
 from relet.store.connections.asker import loop_runs_here
-from relet.store.foreign.django import open_atomic
+from relet.store.foreign.django import has_django, in_orm, is_open_in_orm, open_atomic
 from relet.store.foreign.enlist import Transactions, kind_of
+from relet.store.foreign.place import StorePlace
 from relet.store.port.dependency_rows import ParentRow
 from relet.store.port.records import Enqueued
 
@@ -144,6 +145,8 @@ class Produces(Declares, Moves):
         return self._handles(calls, self._write(jobs, tx), tx)
 
     async def _asubmit(self, calls: Sequence[Call[R]], given_tx: object | None) -> list[Job[R]]:
+        if await self._joins_orm(given_tx):
+            return await in_orm(lambda: self._submit(calls, given_tx))
         jobs = self._jobs(calls)
         tx = self._transaction(given_tx)
         return self._handles(calls, await self._awrite(jobs, tx), tx)
@@ -176,7 +179,10 @@ class Produces(Declares, Moves):
     ) -> list[Job[Any]]:
         """The same from async code."""
         every, jobs = self._batched(calls, batch, callbacks)
-        tx = self._transaction(_one_tx(every, tx))
+        tx = _one_tx(every, tx)
+        if await self._joins_orm(tx):
+            return await in_orm(lambda: self.submit_batch(calls, batch, callbacks, None))
+        tx = self._transaction(tx)
         return self._handles(every, await self._awrite(jobs, tx, (batch,)), tx)
 
     def _batched(
@@ -295,7 +301,21 @@ class Produces(Declares, Moves):
             return None
         if self._moved:
             return given if kind_of(given) == "apsw" else None
-        return given if given is not None else open_atomic(lambda: self.transactions.place)
+        if given is not None:
+            return given
+        # Commands and requests bring a store of their own, and nobody would commit Django's connection after them.
+        return open_atomic(lambda: self.transactions.place, manual=not self.shared.is_brought)
+
+    async def _joins_orm(self, given: object | None) -> bool:
+        """Whether async code writes in a transaction of Django's. That belongs to the thread of the ORM, not to the loop's."""
+        if given is not None or not has_django():
+            return False
+        if not self._moved and is_running():
+            self.rehearse()
+        here = self._ambient.get()
+        if (here is not None and not here.over) or self.shared.is_brought:
+            return False
+        return await is_open_in_orm(StorePlace(self._program_url or self.url), in_test=self._moved)
 
     def warn_on_loop(self, said: str, better: str, level: int) -> None:
         """Warn, once, if an event loop runs in this thread."""

@@ -16,6 +16,7 @@ from relet.app.dead import Dead
 from relet.app.task import AnyTask
 from relet.errors import DefinitionError, NotFound, StoreError
 from relet.records import DeadJob
+from relet.store.foreign.django import close_connections
 
 Hook = Callable[[DeadJob], Any]
 H = TypeVar("H", bound=Hook)
@@ -75,6 +76,7 @@ class DeadHooks:
         while True:
             while self._waiting:
                 self.call(self._waiting.popleft())
+                close_connections()
             with self._lock:
                 if not self._waiting:
                     self._runs = False

@@ -53,6 +53,11 @@ class SharedStore:
             yield
 
     @property
+    def is_brought(self) -> bool:
+        """Whether the calling code is within `through`, or within a transaction of this store."""
+        return self._brought() is not None
+
+    @property
     def transaction(self) -> Room | None:
         """The transaction of this store that the calling code is within, opened by `app.transaction()` or `ctx.transaction()`."""
         room = self._brought()

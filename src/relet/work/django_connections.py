@@ -3,26 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import Any, cast
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from django.db import connections
 
+from relet.store.foreign.django import close_connections, roll_back_manual
+
 
 def tidy() -> None:
     """Close those of this thread that are broken, or older than CONN_MAX_AGE; the others are tried before they are used again.
-    One in a transaction is left alone."""
+    One in an `atomic()` block is left alone."""
     for each in cast("list[Any]", connections.all()):
         if not each.in_atomic_block:
+            roll_back_manual(each)
             each.close_if_unusable_or_obsolete()
             each.health_check_enabled = True
-
-
-def close() -> None:
-    """Close those of this thread."""
-    with suppress(Exception):  # one that is broken is gone anyway
-        connections.close_all()
 
 
 @asynccontextmanager
@@ -41,5 +38,5 @@ async def in_own_thread() -> AsyncGenerator[None]:
         thread = threads.pop(context, None)
         await context.__aexit__(None, None, None)
         if thread is not None:
-            thread.submit(close)
+            thread.submit(close_connections)
             thread.shutdown(wait=False)

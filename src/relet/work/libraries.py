@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Callable, Generator
 from typing import TYPE_CHECKING
 
 from relet.app.hooks import Hook
-from relet.store.foreign.django import has_django
+from relet.store.foreign.django import close_connections, has_django
 
 if TYPE_CHECKING:
     from relet.work.sqlalchemy_sessions import Earlier
@@ -46,10 +46,7 @@ class RunLibraries:
 
 def leave_thread() -> None:
     """This thread of ours ends: so do the connections that belong to it."""
-    if has_django():
-        from relet.work.django_connections import close
-
-        close()
+    close_connections()
 
 
 # What follows is imported by the first run, in its own thread: the library may be half loaded until then.

@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
+import logging
 import sys
 from collections.abc import Callable
-from typing import Any
+from contextlib import suppress
+from functools import partial
+from traceback import walk_stack
+from typing import Any, TypeVar
 
 from relet.errors import UsageError
 from relet.store.foreign.place import StorePlace
+
+T = TypeVar("T")
+
+_LOG = logging.getLogger("relet.hooks")
+_IDLE = 0
+"""The status of libpq while no transaction is open."""
 
 
 def has_django() -> bool:
@@ -28,21 +38,78 @@ def driver_connection(wrapper: Any) -> object:
     )
 
 
-def open_atomic(place: Callable[[], StorePlace], *, in_test: bool = False) -> object | None:
+def open_atomic(place: Callable[[], StorePlace], *, in_test: bool = False, manual: bool = True) -> object | None:
     """The connection that is in `transaction.atomic()` or has autocommit off, if its database is the app's; None otherwise.
 
     Cheap where Django is not used: `place` is asked only inside of a transaction. `in_test`: the database may be the one that
-    tests have in the place of the app's.
+    tests have in the place of the app's. Without `manual`, only `atomic()` counts.
     """
     if not has_django():
         return None
     connections = sys.modules["django.db"].connections
     for alias in connections:
         wrapper = connections[alias]
-        manual = wrapper.connection is not None and not wrapper.autocommit  # the flag is False before it connects
-        if not (wrapper.in_atomic_block or manual):
-            continue
-        matches = place().stands_for if in_test else place().is_django
-        if matches(wrapper.vendor, wrapper.settings_dict):
+        autocommit = wrapper.settings_dict["AUTOCOMMIT"] if wrapper.connection is None else wrapper.autocommit
+        if (wrapper.in_atomic_block or (manual and not autocommit)) and _is_at(wrapper, place(), in_test):
             return wrapper
     return None
+
+
+async def is_open_in_orm(place: StorePlace, *, in_test: bool = False) -> bool:
+    """Whether the thread in which the ORM works for this async code has what `open_atomic` looks for."""
+    if _holds_up_orm() or not any(_is_at(one, place, in_test) for one in sys.modules["django.db"].connections.all()):
+        return False
+    try:
+        return await in_orm(partial(open_atomic, lambda: place, in_test=in_test)) is not None
+    except RuntimeError:  # this code has outlived its request, and so that thread
+        return False
+
+
+async def in_orm(call: Callable[[], T]) -> T:
+    """Call this in the thread in which the ORM works for this async code."""
+    from asgiref.sync import sync_to_async
+
+    return await sync_to_async(call)()
+
+
+def _holds_up_orm() -> bool:
+    """Whether the event loop runs in that very thread, as after `asyncio.run` in a plain view: to wait for it would never end."""
+    frames = walk_stack(sys._getframe())  # pyright: ignore[reportPrivateUsage]  the one way to see who calls
+    return any(frame.f_code.co_qualname == "SyncToAsync.thread_handler" for frame, _ in frames)
+
+
+def _is_at(wrapper: Any, place: StorePlace, in_test: bool) -> bool:
+    matches = place.stands_for if in_test else place.is_django
+    return matches(wrapper.vendor, wrapper.settings_dict)
+
+
+def close_connections() -> None:
+    """Close those of this thread, if there is a Django project."""
+    if has_django():
+        for wrapper in sys.modules["django.db"].connections.all():
+            roll_back_manual(wrapper)
+            with suppress(Exception):  # one that is broken is gone anyway
+                wrapper.close()
+
+
+def roll_back_manual(wrapper: Any) -> None:
+    """With autocommit off, what a task has not committed must neither hold locks nor be committed by the next task."""
+    if wrapper.connection is None or wrapper.autocommit or wrapper.in_atomic_block:
+        return
+    with suppress(Exception):  # broken, or in a transaction that has failed
+        if _has_written(wrapper):
+            _LOG.warning(
+                "a task or hook has left rows or jobs in Django's database %r that nobody had committed: they are rolled "
+                "back. Autocommit is off, so call transaction.commit() in it.",
+                wrapper.alias,
+            )
+    with suppress(Exception):
+        wrapper.rollback()
+
+
+def _has_written(wrapper: Any) -> bool:
+    raw = wrapper.connection
+    if wrapper.vendor != "postgresql":
+        return wrapper.vendor == "sqlite" and raw.in_transaction  # sqlite3 begins with the first write
+    asked = "select pg_current_xact_id_if_assigned() is not null"
+    return raw.info.transaction_status != _IDLE and raw.execute(asked).fetchone()[0]

@@ -64,8 +64,8 @@ class StorePlace:
     def _is_path(self, file: str) -> bool:
         try:
             return bool(file) and Path(file).samefile(self._path)
-        except OSError:
-            return False
+        except OSError:  # it is yet to be made
+            return not self.in_memory and Path(file).resolve() == self.file.resolve()
 
     def _is_database(self, settings: Mapping[str, Any]) -> bool:
         name, servers = _servers(self.url)
