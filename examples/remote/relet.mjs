@@ -1,70 +1,67 @@
-// A Relet worker for Node 18 or newer, without packages. Copy it into your project.
+// A Relet client for Node 18 or newer, without packages. Copy it into your project.
 import { format } from "node:util";
-const { RELET_SERVER = "http://127.0.0.1:8700", RELET_TOKEN } = process.env;
-const headers = { "content-type": "application/json", ...(RELET_TOKEN && { authorization: `Bearer ${RELET_TOKEN}` }) };
-const MOST_BYTES = 1_200_000; // two reports of this size fit into one request, also under Django's limit of 2.5 MiB
-const keyOf = ({ job, claim }) => `${job}/${claim}`;
-const sizeOf = (value) => Buffer.byteLength(JSON.stringify(value));
 
-// Repeats a request until it is answered. Null: the lease is lost, or has run out meanwhile.
-async function send(method, path, body, until) {
-  while (performance.now() < until) {
-    const signal = AbortSignal.timeout(Math.ceil(Math.max(1, Math.min(15_000, until - performance.now()))));
-    const [status, text] = await fetch(`${RELET_SERVER}/api/v1${path}`, { method, headers, signal, body: JSON.stringify(body) })
+const { RELET_SERVER = "http://127.0.0.1:8700", RELET_TOKEN = "" } = process.env;
+const headers = { "content-type": "application/json", authorization: `Bearer ${RELET_TOKEN}` };
+const MOST_BYTES = 1_200_000; // two reports of this size fit into one request, also under Django's limit of 2.5 MiB
+
+// Repeats a request until it is answered, or until the answer is no longer `needed`.
+async function post(turn, needed) {
+  const body = JSON.stringify(turn);
+  do {
+    const request = { method: "POST", headers, body, signal: AbortSignal.timeout(15_000) };
+    const [status, text] = await fetch(`${RELET_SERVER}/api/v1/work`, request)
       .then(async (response) => [response.status, await response.text()])
       .catch((error) => [503, String(error.cause ?? error)]);
     if (status < 300) return JSON.parse(text);
-    if (status === 409) break;
     if (status < 500 && status !== 429) throw new Error(`relet: ${text}`);
     console.error(`relet: trying again: ${text}`);
     await new Promise((resolve) => setTimeout(resolve, 500));
-  }
-  return null;
+  } while (needed());
+  return { go: "stop", jobs: [], leases: {} };
 }
 
-async function run(task, job, signal) {
+// Calls a task, and returns the fields of its report with their size.
+async function run(task, job, control) {
   try {
-    const result = (await task(job.args, { ...job, signal })) ?? null;
-    if (sizeOf(result) > MOST_BYTES) return { error: "the result is too large", retry: false };
-    return { result };
-  } catch (error) {
-    const retry = ["boolean", "number", "string"].includes(typeof error?.retry) ? error.retry : undefined; // false, or a delay
-    return { error: (error instanceof Error ? String(error) : format(error)).slice(0, 4000), stack: String(error?.stack ?? "").slice(0, 16_000), retry };
+    const result = (await task(job.args, { ...job, get signal() { return control.signal; } })) ?? null;
+    const bytes = Buffer.byteLength(JSON.stringify(result));
+    return bytes > MOST_BYTES ? [{ error: "the result is too large", retry: false }, 0] : [{ result }, bytes];
+  } catch (thrown) {
+    const error = (thrown instanceof Error ? String(thrown) : format(thrown)).slice(0, 4000);
+    const stack = String(thrown?.stack ?? "").slice(0, 16_000);
+    const retry = ["boolean", "number", "string"].includes(typeof thrown?.retry) ? thrown.retry : undefined;
+    return [{ error, stack, retry }, Buffer.byteLength(JSON.stringify(error + stack))];
   }
 }
 
-// Runs `tasks`, functions by name, until it is drained or stopped. SIGTERM and SIGINT drain it.
-export async function work(worker, tasks, { slots = 10, ...options } = {}) {
-  let go = null;
-  for (const name of ["SIGTERM", "SIGINT"]) process.once(name, () => (go ??= "drain"));
-  while (!go) {
-    const hello = { worker, tasks: Object.keys(tasks), slots, ...options };
-    const { session, lease } = (await send("POST", "/turns", hello, performance.now() + 5000)) ?? {};
-    if (!session) continue;
-    const running = new Map(), ended = [];
-    let renewed = performance.now(), wake = () => {};
-    while (go !== "stop" && (!go || running.size || ended.length)) {
-      const done = [], sent = performance.now();
-      for (let bytes = 0; ended.length && bytes < MOST_BYTES; bytes += sizeOf(done.at(-1))) done.push(ended.shift());
-      const holding = [...running.values(), ...ended].map(({ job, claim }) => [job, claim]);
-      const turn = { done, holding, take: go ? 0 : slots - holding.length, wait: go || holding.length ? 0 : 5 };
-      const answer = await send("POST", `/turns/${session}`, turn, renewed + lease * 1000);
-      if (!answer) break;
-      [renewed, go] = [sent, answer.go ?? go];
-      for (const job of answer.jobs) {
-        const claim = { job: job.job, claim: job.claim }, control = new AbortController();
-        running.set(keyOf(job), { ...claim, control });
-        run(tasks[job.task], job, control.signal).then((outcome) => {
-          running.delete(keyOf(job));
-          ended.push({ ...claim, ...outcome });
-          wake();
-        });
-      }
-      for (const stop of answer.cancel) running.get(keyOf(stop))?.control.abort(new Error(stop.reason));
-      if (running.size && !ended.length) await new Promise((resolve) => setTimeout((wake = resolve), 250));
-      await new Promise(setImmediate); // runs that end together share a turn
+// Runs `tasks`, functions by name, until the server says stop. SIGTERM and SIGINT drain it.
+export async function work(worker, tasks, options = {}) {
+  const turn = { worker, tasks: Object.keys(tasks), ...options }, running = new Map(), ended = [];
+  let wake = () => {};
+  for (const name of ["SIGTERM", "SIGINT"]) process.once(name, () => (turn.drain = true));
+  while (true) {
+    turn.done = [];
+    for (let bytes = 0; ended.length && bytes < MOST_BYTES; bytes += ended.shift()[1]) turn.done.push(ended[0][0]);
+    const needed = () => !turn.drain || running.size || ended.length || turn.done.length;
+    const { cursor, jobs, leases, go } = await post(turn, needed);
+    turn.cursor = cursor;
+    for (const job of jobs) {
+      const key = `${job.job}/${job.claim}`, control = new AbortController();
+      running.set(key, { control });
+      run(tasks[job.task], job, control).then(([fields, bytes]) => {
+        clearTimeout(running.get(key).timer);
+        running.delete(key);
+        ended.push([{ job: job.job, claim: job.claim, ...fields }, bytes]);
+        wake();
+      });
     }
-    for (const { control } of running.values()) control.abort(new Error("the session is over"));
-    await send("DELETE", `/turns/${session}`, undefined, performance.now() + 5000);
+    await new Promise(setImmediate); // runs that end together share a turn
+    for (const [key, one] of running) {
+      clearTimeout(one.timer);
+      one.timer = setTimeout(() => one.control.abort(), (leases[key] ?? 0) * 1000);
+    }
+    if (go === "stop") return;
+    if (running.size && !ended.length) await new Promise((resolve) => setTimeout((wake = resolve), 250));
   }
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -8,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"runtime/debug"
 	"syscall"
 	"time"
 )
@@ -31,8 +33,20 @@ func digest(ctx context.Context, job Job) (any, error) {
 	}
 }
 
+// run calls the function of a job's task. A panic fails that job, and not the process.
+func run(ctx context.Context, job Job) (result any, err error) {
+	defer func() {
+		if cause := recover(); cause != nil {
+			err = fmt.Errorf("panic: %v\n%s", cause, debug.Stack())
+		}
+	}()
+	return digest(ctx, job) // with several tasks, switch on job.Task
+}
+
 func main() {
 	ctx, restore := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	context.AfterFunc(ctx, restore) // a second signal ends the process
-	Work(ctx, fmt.Sprint("go-", os.Getpid()), 100, map[string]Task{"text.digest": digest})
+	server := cmp.Or(os.Getenv("RELET_SERVER"), "http://127.0.0.1:8700")
+	me := map[string]any{"worker": fmt.Sprint("go-", os.Getpid()), "tasks": []string{"text.digest"}, "slots": 100}
+	Work(ctx, server, os.Getenv("RELET_TOKEN"), me, run)
 }

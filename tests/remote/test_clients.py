@@ -33,8 +33,8 @@ def client(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     program = shutil.which(request.param) or pytest.skip(f"{request.param} is not installed")
     if request.param == "node":
         return [program, str(EXAMPLE / "worker.mjs")]
-    if int(subprocess.check_output([program, "env", "GOVERSION"], text=True).split(".")[1][:2]) < 23:
-        pytest.skip("the example needs Go 1.23")
+    if int(subprocess.check_output([program, "env", "GOVERSION"], text=True).split(".")[1][:2]) < 22:
+        pytest.skip("the example needs Go 1.22")
     folder = tmp_path_factory.mktemp("go")
     env = {"HOME": str(folder), **os.environ, "CGO_ENABLED": "0"}
     subprocess.run(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from argparse import Namespace
 from importlib.util import find_spec
 
@@ -11,6 +12,9 @@ from relet.cli.output import Output
 from relet.cli.parser import Parser, add_store_flags, add_talk_flags
 
 NEEDED = ("starlette", "uvicorn", "jinja2", "prometheus_client")
+
+GC_THRESHOLD = 20_000
+"""A turn of a remote worker makes thousands of small objects; at the default of 700 they are looked through several times."""
 
 
 def configure(parser: Parser) -> None:
@@ -70,7 +74,10 @@ def run(args: Namespace, out: Output) -> int:
 
     with logging_to(app.settings, out) as edge:
         try:
-            serve(app.open(), place, edge, out.say, hand)
+            app.open()
+            gc.freeze()
+            gc.set_threshold(GC_THRESHOLD)
+            serve(app, place, edge, out.say, hand)
         finally:
             app.close()
     return Exit.OK

@@ -153,6 +153,10 @@ class Codec:
         readable(text, "The result")
         return self._decode(self._result_decoder, text, self._of_result, None, consequence=STAYS)
 
+    def check_args(self, text: str) -> None:
+        """Raise `PayloadError` unless this JSON fits the parameters."""
+        self._decode(self._decoder, text, self._of_arguments, None)
+
     def check_result(self, text: str) -> None:
         """Raise `PayloadError` unless this JSON fits the hint of the result."""
         self._decode(self._result_decoder, text, self._of_result, None)

@@ -1,9 +1,19 @@
-"""The three requests of remote workers. They are no acts of people: HTTP alone offers them, and they are not audited."""
+"""The requests of remote workers. They are no acts of people: HTTP alone offers them, and they are not audited."""
 
 from __future__ import annotations
 
 from relet.operations.operation import AnyOperation, Call, act
-from relet.remote.protocol import ClosedSession, NewSession, OfSession, OpenedSession, TurnAnswer, TurnRequest
+from relet.remote.cursor import Work
+from relet.remote.protocol import (
+    ClosedSession,
+    NewSession,
+    OfSession,
+    OpenedSession,
+    TurnAnswer,
+    TurnRequest,
+    WorkAnswer,
+    WorkRequest,
+)
 from relet.remote.server import RemoteCall
 from relet.remote.sessions import close_session, open_session
 from relet.remote.turn import RemoteTurn
@@ -27,9 +37,15 @@ def end(call: Call, given: OfSession) -> ClosedSession:
     return close_session(_remote(call), given.session)
 
 
+@act("turns.work", "/work")
+def work(call: Call, given: WorkRequest) -> WorkAnswer:
+    """Take a turn in a session that the server opens, replaces and ends: the only request that a remote worker needs."""
+    return Work(given).anew(_remote(call), None)  # web/turns.py takes the turn, which may wait, if there is a session
+
+
 def _remote(call: Call) -> RemoteCall:
     assert isinstance(call, RemoteCall), "only web/turns.py calls these"
     return call
 
 
-TURNS: tuple[AnyOperation, ...] = (begin, take, end)
+TURNS: tuple[AnyOperation, ...] = (begin, take, end, work)

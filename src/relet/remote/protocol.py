@@ -129,6 +129,17 @@ class TurnRequest(OfSession):
             raise ValueError("With take, give holding: the [job, claim] pairs that the worker has, or []")
 
 
+class WorkRequest(NewSession):
+    """A worker that says who it is, and what has ended. The server keeps its session."""
+
+    cursor: str = ""
+    """That of the last answer."""
+    done: Annotated[list[RunReport], Meta(max_length=MOST_SLOTS)] = field(default_factory=list[RunReport])
+    say: Annotated[list[RunNote], Meta(max_length=MOST_SLOTS)] = field(default_factory=list[RunNote])
+    drain: bool = False
+    """It wants no more jobs, and is told to stop once it has reported the last."""
+
+
 class RemoteParent(Record, frozen=True):
     """A job or batch that a job came after."""
 
@@ -172,6 +183,18 @@ class TurnAnswer(Record, frozen=True):
     """One for each entry of `done`."""
     cancel: list[StopRun]
     go: Literal["drain", "stop"] | None
+
+
+class WorkAnswer(Record, frozen=True):
+    """What a worker is to start, and how long its runs may go on."""
+
+    cursor: str
+    jobs: list[RemoteJob]
+    leases: dict[str, float]
+    """For each run that it has yet to report, by "JOB/CLAIM": abort it after so long, unless the next answer gives more."""
+    answers: list[SettleAnswer]
+    """One for each entry of `done`; none if the session was over."""
+    go: Literal["stop"] | None
 
 
 class ClosedSession(Record, frozen=True):

@@ -45,6 +45,9 @@ class RemoteTask:
     def __init__(self, task: AnyTask) -> None:
         self.known = Known(task, RunLibraries())
         self.codec = task.codec
+        self.of_result = f"the result of task {task.name!r}"
+        self.bounded = task.spec.expires_us is not None or task.spec.deadline_us is not None
+        """Whether its jobs can be too late to start."""
         self._defaults: dict[str, Raw] = {}
         for name, parameter in task.codec.signature.parameters.items():
             if parameter.default is not parameter.empty and (default := _as_json(parameter.default)) is not None:
@@ -77,17 +80,15 @@ class RemoteRun(Run):
     def __init__(self, claim: Claim, task: RemoteTask, session_id: bytes, host: TurnHost) -> None:
         super().__init__(claim, task.known, session_id, cast("RunHost", host), _NOWHERE)
         self._task = task
-        self._refusal = self.admit()
-
-    @property
-    def age_us(self) -> int:
+        if claim.options is not None:
+            self.admit()  # reads them
+        self.age_us = max(0, host.at - claim.claimed_at)
         """Time since the claim."""
-        return max(0, self.host.now() - self.claim.claimed_at)
 
     @property
     def ran(self) -> Ran:
-        queue, task, waited, _ = super().ran
-        return queue, task, waited, self.age_us
+        claim = self.claim
+        return claim.queue, claim.task, claim.claimed_at - claim.ready_at if claim.ready_at else -1, self.age_us
 
     def overdue(self, grace_us: int = 0) -> Outcome | None:
         """Its outcome, if its timeout or deadline has passed by so much."""
@@ -100,15 +101,23 @@ class RemoteRun(Run):
         """What the worker is sent; or its outcome, if it must not start."""
         if (key_id := key_of(self.claim.args)) is not None:
             return verdict(Snooze(UNREADABLE_S, f"this server cannot decrypt its arguments (key {key_id})"))
+        plain = self.claim.cancel is None and self.claim.options is None and not self._task.bounded
         try:
-            return self._refusal or self.decode() or self._job()
+            return (None if plain else self.admit()) or self._unfit() or self._job()
         except PayloadError as error:  # the result of a parent
             return self.raised(error)
+
+    def _unfit(self) -> Outcome | None:
+        try:
+            self._task.codec.check_args(self.claim.args)
+        except BaseException:  # noqa: BLE001  a user's own types may raise anything
+            return self.decode()
+        return None
 
     def _job(self) -> RemoteJob:
         claim, left = self.claim, self.time_left()
         return RemoteJob(
-            UUID(bytes=claim.job_id),
+            msgspec.convert(claim.job_id, UUID),  # faster than UUID(bytes=…)
             claim.epoch,
             claim.task,
             claim.queue,
@@ -149,7 +158,7 @@ class RemoteRun(Run):
     def _result(self, value: Any) -> Outcome:
         codec, text = self._task.codec, None
         try:
-            text = encode(value, f"the result of task {self.claim.task!r}", max_bytes=codec.max_bytes)
+            text = encode(value, self._task.of_result, max_bytes=codec.max_bytes, scalars=isinstance(value, str))
             codec.check_result(text)
         except PayloadError as error:
             error.stored = text

@@ -5,7 +5,8 @@ Every step may be repeated, so a request whose answer was lost is simply sent ag
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Generator, Iterable, Sequence
+from contextlib import contextmanager, nullcontext
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -23,7 +24,9 @@ from relet.remote.protocol import RemoteJob, RunReport, StopRun, TurnAnswer, Tur
 from relet.remote.run import RemoteRun, TurnHost
 from relet.remote.server import RemoteCall
 from relet.remote.sessions import lease_lost, session_of
+from relet.store.open import is_cluster
 from relet.store.port.records import Beat, Lane, Renewed, Turned, Want
+from relet.store.port.store import Store
 from relet.work.breakers import FAILED
 from relet.work.clerk_thread import tell_end
 from relet.work.figures import CLAIMED
@@ -36,6 +39,7 @@ LOOK_US = SECOND
 CONTENDED_US = 50 * MS
 """How soon to try again at a limited queue from which another worker was claiming."""
 
+_ACCEPTED, _SUCCEEDED = SettleAnswer.ACCEPTED, State.SUCCEEDED
 _IMPOSED = (Ended.TIMEOUT, Ended.DEADLINE, Ended.CANCEL)
 
 
@@ -50,36 +54,52 @@ class RemoteTurn:
         """How soon another look may find more, even if no bell rings."""
         self._cache = call.server.cache_of(self.session.id)
         self._accepted: list[Settle] = []
+        self._renews = False
+        self.renewed_at = self.session.renewed_at
         self._state = state = self._standing()
         self._host = TurnHost(self.session.worker, state.now)
         self._breakers = TurnBreakers(call.app.breakers_of_code, state.breakers)
         self._cancels = {one.job_id: one for one in state.controls if one.verb == "cancel"}
         self._cancelled_at = {job_id: self._cache.cancelled_at.get(job_id, state.now) for job_id in self._cancels}
         self._runs = self._read_runs(state.held)
-        self._holding = {(job.bytes, claim) for job, claim in given.holding or ()} - {one.key for one in given.done}
+        self._done = [(one.key, one) for one in given.done]
+        self._holding = {(job.bytes, claim) for job, claim in given.holding or ()}.difference(dict(self._done))
+
+    @property
+    def now(self) -> int:
+        """The store's time when the turn began."""
+        return self._host.at
+
+    def time_left(self, job_id: bytes, claim: int) -> float | None:
+        """After `take`: for how many seconds a run may go on. 0: it is to be aborted; None: it has no time limit."""
+        run = self._runs.get((job_id, claim))
+        if run is None or job_id in self._cancels:
+            return 0
+        left = run.time_left()
+        return None if left is None else max(0, left[0] - run.age_us) / SECOND
 
     def take(self, *, renew: bool = True) -> TurnAnswer:
         """Do it."""
-        given = self._given
-        for note in given.say:
+        self._renews = renew
+        for note in self._given.say:
             if note.key in self._runs:
                 self._runs[note.key].hear(note)
         ends = self._ends()
         lanes = {(self._runs[key].claim.queue, self._runs[key].claim.rank) for key in ends}
         self._breakers.report(self._store, ((self._runs[key].claim, outcome) for key, outcome in ends.items()))
         settles = {key: self._runs.pop(key).settle(outcome, self._server.rng) for key, outcome in ends.items()}
-        reports = [settles.pop(one.key, None) or _inquiry(one) for one in given.done]
+        reports = [settles.pop(key, None) or _inquiry(one) for key, one in self._done]
         lost = self._undelivered()
         answers, claims = self._exchange([*reports, *settles.values()], self._want(len(lost), lanes))
         jobs = self._deliver([*lost, *claims])
-        if renew or self._accepted:
+        if self._renews:
             self._renew(self._host.at, len(self._runs))
         self._remember(found=bool(jobs), first=renew)
         verb = self._state.verb
         return TurnAnswer(
             jobs,
-            [self._answer(one, answer) for one, answer in zip(given.done, answers, strict=False)],
-            list(self._stops()),
+            [self._answer(one, answer) for one, answer in zip(self._given.done, answers, strict=False)],
+            list(self._stops({(one.job_id, one.epoch) for one in claims})),
             "stop" if verb == "stop" else "drain" if verb else None,
         )
 
@@ -90,17 +110,18 @@ class RemoteTurn:
         return state if state.live else self._renew(state.now, len(state.held))
 
     def _renew(self, now: int, busy: int) -> Renewed:
-        row, ends = self.session, self._accepted
+        row, others = self.session, [one for one in self._accepted if one.to is not _SUCCEEDED]
         beat = Beat(
             busy,
-            done=row.done + sum(one.to is State.SUCCEEDED for one in ends),
-            failed=row.failed + sum(one.ended in FAILED for one in ends),
-            dead=row.dead + sum(one.to is State.DEAD for one in ends),
+            done=row.done + len(self._accepted) - len(others),
+            failed=row.failed + sum(one.ended in FAILED for one in others),
+            dead=row.dead + sum(one.to is State.DEAD for one in others),
             turned_at=now,
         )
         state = self._store.renew(row.id, row.lease_us, beat)
         if not state.live:
             raise lease_lost()
+        self._renews, self.renewed_at = False, now
         return state
 
     def _read_runs(self, held: Sequence[ClaimKey]) -> dict[ClaimKey, RemoteRun]:
@@ -128,9 +149,9 @@ class RemoteTurn:
     def _ends(self) -> dict[ClaimKey, Outcome]:
         """What the worker reports, and what it has not aborted within the grace. A result counts while its claim stands."""
         ends: dict[ClaimKey, Outcome] = {}
-        for report in self._given.done:
-            if (run := self._runs.get(report.key)) is not None and run.key not in ends:
-                ends[run.key] = (None if report.succeeded else self._imposed(run)) or run.reported(report)
+        for key, report in self._done:
+            if (run := self._runs.get(key)) is not None and key not in ends:
+                ends[key] = (None if report.succeeded else self._imposed(run)) or run.reported(report)
         for key, run in self._runs.items():
             if key not in ends and (outcome := self._imposed(run, after_grace=True)) is not None:
                 ends[key] = outcome
@@ -143,9 +164,9 @@ class RemoteTurn:
             return Outcome(Ended.CANCEL, error=cancel.reason)
         return run.overdue(self._server.app.settings.cancel_grace_us if after_grace else 0)
 
-    def _stops(self) -> Iterable[StopRun]:
+    def _stops(self, new: set[ClaimKey]) -> Iterable[StopRun]:
         for (job_id, claim), run in self._runs.items():
-            if (outcome := self._imposed(run)) is not None:
+            if (job_id, claim) not in new and (outcome := self._imposed(run)) is not None:
                 yield StopRun(UUID(bytes=job_id), claim, outcome.error or "cancelled")
         for job_id, claim in sorted(self._holding - self._runs.keys()):
             yield StopRun(UUID(bytes=job_id), claim, "this claim has ended")
@@ -208,7 +229,8 @@ class RemoteTurn:
         refused: list[Settle] = []
         holds = Holds(self._store.insights.holds() if claims else ())
         for run in map(self._run, claims):
-            if isinstance(made := holds.outcome(run.claim) or run.delivery(), RemoteJob):
+            made = (holds.outcome(run.claim) if holds.known else None) or run.delivery()
+            if isinstance(made, RemoteJob):
                 self._runs[run.key] = run
                 jobs.append(made)
             else:
@@ -223,12 +245,18 @@ class RemoteTurn:
         said, self._host.notes = self._host.notes, []
         if not (settles or said or want):
             return Turned(True, self._host.at)
-        turned = self._store.turn(self.session.id, settles, to_notes(said) if said else NOTHING, want)
-        accepted = [one for one, answer in zip(settles, turned.answers, strict=True) if answer is SettleAnswer.ACCEPTED]
-        self._accepted += accepted
-        self._server.figures.settled(accepted, [SettleAnswer.ACCEPTED] * len(accepted), written=True)
+        # In a SQLite file, a renewal of its own would wait for the disk a second time. On PostgreSQL it does not wait.
+        together = self._store.alone_writes and not is_cluster(self._store.url)
+        with _one_commit(self._store) if together else nullcontext():
+            turned = self._store.turn(self.session.id, settles, to_notes(said) if said else NOTHING, want)
+            accepted = [one for one, answer in zip(settles, turned.answers, strict=True) if answer is _ACCEPTED]
+            self._accepted += accepted
+            self._renews |= bool(accepted)
+            if self._renews and turned.live and together:
+                self._renew(self._host.at, len(self._runs) + len(turned.claims))
+        self._server.figures.settled(accepted, [_ACCEPTED] * len(accepted), written=True)
         for one in accepted:
-            if one.to is not State.SUCCEEDED:
+            if one.to is not _SUCCEEDED:
                 tell_end(one, self._server.emit)
         if want is not None:
             self._learn(want, turned)
@@ -244,6 +272,17 @@ class RemoteTurn:
                 self.again_us = min(self.again_us, CONTENDED_US)
             elif one.next_at is not None:
                 self.again_us = min(self.again_us, max(MS, one.next_at - turned.now))
+
+
+@contextmanager
+def _one_commit(store: Store) -> Generator[None]:
+    whole = store.begin()
+    try:
+        yield
+    except BaseException:
+        whole.roll_back()
+        raise
+    whole.commit()
 
 
 def _inquiry(report: RunReport) -> Settle:

@@ -175,7 +175,7 @@ def _behind_stranger(request: Request) -> bool:
 def bearer(request: Request) -> str | None:
     """The token that a request bears; None: it bears none."""
     scheme, _, text = request.headers.get("authorization", "").partition(" ")
-    return text.strip() if scheme.lower() == "bearer" else None
+    return (text.strip() or None) if scheme.lower() == "bearer" else None
 
 
 def _by_tls(request: Request) -> bool:

@@ -18,13 +18,15 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from relet.clock import SECOND
-from relet.errors import OutcomeUnknown
+from relet.errors import LeaseLost, OutcomeUnknown
 from relet.events import Emitter
 from relet.job.payload import MAX_DEPTH
+from relet.operations.operation import AnyOperation
 from relet.operations.perform import taken
 from relet.operations.visitor import Visitor
 from relet.remote import operations
-from relet.remote.protocol import TurnAnswer, TurnRequest
+from relet.remote.cursor import Work
+from relet.remote.protocol import TurnAnswer, TurnRequest, WorkAnswer, WorkRequest
 from relet.remote.server import RemoteCall, RemoteServer
 from relet.remote.turn import LOOK_US, RemoteTurn
 from relet.store.port.store import Store
@@ -60,6 +62,7 @@ class Turns:
     def routes(self) -> list[Route]:
         """Theirs."""
         return [
+            Route(ROOT + operations.work.path, self._handle, methods=["POST"], name=operations.work.name),
             Route(ROOT + operations.begin.path, self._handle, methods=["POST"], name=operations.begin.name),
             Route(ROOT + operations.take.path, self._handle, methods=["POST", "DELETE"], name=operations.take.name),
         ]
@@ -72,17 +75,27 @@ class Turns:
         self._desk.close()
 
     async def _handle(self, request: Request) -> Response:
-        of_session = operations.end if request.method == "DELETE" else operations.take
-        operation = of_session if request.path_params else operations.begin
-        visitor = await self._auth.admitted(request, operations.take)  # one scope for all three
+        operation = _operation_of(request)
+        visitor = await self._auth.admitted(request, operations.take)  # one scope for all
         given = taken(await _fields(request), operation.takes)
-        if isinstance(given, TurnRequest) and given.wait:
-            answer = await self._long_poll(request, visitor, given)
+        if isinstance(given, WorkRequest) and given.cursor:
+            answer = await self._work(request, visitor, Work(given))
+        elif isinstance(given, TurnRequest) and given.wait:
+            _, answer = await self._long_poll(request, visitor, given)
         else:
             answer = await self._call(visitor, lambda call: operation.run(call, given))
         if operation is not operations.end:
             self._keep_up()
         return Response(msgspec.json.encode(answer), operation.status, {"cache-control": "no-store"}, JSON)
+
+    async def _work(self, request: Request, visitor: Visitor, work: Work) -> WorkAnswer:
+        answer = None
+        if (given := work.turn) is not None:
+            with suppress(LeaseLost):
+                turn, answer = await self._long_poll(request, visitor, given)
+                if (going_on := work.going_on(turn, answer)) is not None:
+                    return going_on
+        return await self._call(visitor, lambda call: work.anew(call, answer))
 
     async def _call(self, visitor: Visitor, work: Callable[[RemoteCall], T]) -> T:
         def with_store(store: Store) -> T:
@@ -101,13 +114,13 @@ class Turns:
             self._upkeep = upkeep, weakref.finalize(self, upkeep.close)  # nobody closes a mounted application
         return self._upkeep[0]
 
-    async def _long_poll(self, request: Request, visitor: Visitor, given: TurnRequest) -> TurnAnswer:
+    async def _long_poll(self, request: Request, visitor: Visitor, given: TurnRequest) -> tuple[RemoteTurn, TurnAnswer]:
         """Take the turn, then look again until there is something to tell, or the time is up."""
         now = asyncio.get_running_loop().time
         began = now()
         turn, first = await self._call(visitor, partial(_take, given, renew=True))
-        if first.jobs:
-            return first
+        if first.jobs or not given.wait:
+            return turn, first
         # `cancel` and `go` are repeated until they are obeyed: answered at once, they would make a worker spin.
         most_s = LOOK_US / SECOND if first.cancel or first.go else LONGEST_WAIT_S
         until = began + min(given.wait, most_s, turn.session.lease_us / 3 / SECOND)
@@ -121,7 +134,13 @@ class Turns:
                 if answer.jobs or (answer.cancel, answer.go) != (first.cancel, first.go):
                     break
                 await asyncio.sleep(REST_S if rang else 0)
-        return replace(answer, answers=first.answers)
+        return turn, replace(answer, answers=first.answers)
+
+
+def _operation_of(request: Request) -> AnyOperation:
+    if request.path_params:
+        return operations.end if request.method == "DELETE" else operations.take
+    return operations.work if request.scope["path"].endswith(operations.work.path) else operations.begin
 
 
 def _take(given: TurnRequest, call: RemoteCall, *, renew: bool) -> tuple[RemoteTurn, TurnAnswer]:

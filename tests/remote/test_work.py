@@ -1,0 +1,104 @@
+"""`POST /work`: the server keeps the session, and the worker only a cursor. Requests alternate between two servers."""
+
+from typing import Any
+
+import pytest
+
+from tests.remote.test_turns import Site, of, site  # noqa: F401  a fixture
+from tests.store.conftest import *  # noqa: F403  the fixtures of beds
+
+pytestmark = [pytest.mark.by_turns(2), pytest.mark.parametrize("engine", ["file", "postgres"])]
+
+
+class Client:
+    """A worker with two slots and a lease of 100 s."""
+
+    def __init__(self, at: Site) -> None:
+        self.site, self.cursor = at, ""
+        assert self.ask()["jobs"] == []
+
+    def ask(self, *done: Any, lost: bool = False, **more: Any) -> Any:
+        me = {"worker": "go", "tasks": ["resize"], "slots": 2, "lease": 100}
+        answer = self.site.post("/work", **me, cursor=self.cursor, done=done, **more)
+        self.cursor = self.cursor if lost else answer["cursor"]
+        return answer
+
+
+@pytest.fixture
+def client(site: Site, monkeypatch: pytest.MonkeyPatch) -> Client:  # noqa: F811
+    monkeypatch.setattr("relet.remote.cursor.IDLE_WAIT_S", 0)
+    return Client(site)
+
+
+def leases(answer: Any, *jobs: Any) -> list[int]:
+    assert len(answer["leases"]) == len(jobs)
+    return [round(answer["leases"][f"{one['job']}/{one['claim']}"], -1) for one in jobs]
+
+
+def test_a_lost_answer_comes_again_and_a_repeated_report_counts_once(client: Client):
+    app = client.site.app
+    first, *_ = app.enqueue_many([client.site.resize.call(str(n)) for n in range(3)])
+    lost = client.ask(lost=True)["jobs"]
+    one, two = client.ask()["jobs"]
+    assert ([one, two], client.ask()["jobs"]) == (lost, [])
+    answer = client.ask(of(one, result="a"), lost=True)
+    again = client.ask(of(one, result="b"))
+    assert (answer["answers"], again["answers"], first.result(1)) == (["accepted"], ["replayed"], "a")
+    assert again["jobs"] == answer["jobs"]
+    assert leases(again, two, *again["jobs"]) == [90, 90]
+    assert [(each.done, each.held) for each in app.workers.list()] == [(1, 2)]
+
+
+def test_a_lease_ends_with_the_timeout_and_with_a_cancel(client: Client):
+    timed, cancelled = (client.site.resize.options(timeout=t, max_attempts=1).enqueue("a") for t in (50, 500))
+    one, two = (answer := client.ask())["jobs"]
+    assert leases(answer, one, two) == [50, 90]
+    cancelled.cancel()
+    client.site.advance(20)
+    assert leases(client.ask(), one, two) == [30, 0]
+    client.site.advance(31)
+    assert leases(client.ask(of(one, error="aborted"), of(two, error="aborted"))) == []
+    assert (timed.attempts[0].outcome, cancelled.state) == ("timeout", "cancelled")
+
+
+def test_runs_that_were_aborted_for_want_of_an_answer_cost_no_attempt(client: Client):
+    ended, aborted = (client.site.resize.options(max_attempts=1).enqueue(path) for path in "ab")
+    one, two = client.ask()["jobs"]
+    client.site.advance(95)
+    assert leases(client.ask(of(one, result="a")), two) == [0]
+    (anew,) = client.ask()["jobs"]
+    assert client.ask(of(two, error="aborted"), of(anew, result="b"))["answers"][1] == "accepted"
+    assert (ended.result(1), aborted.result(1), aborted.attempts[0].outcome) == ("a", "b", "release")
+
+
+def test_a_worker_whose_jobs_were_taken_writes_nothing_and_gets_a_new_session(client: Client):
+    job = client.site.resize.enqueue("a")
+    (late,) = client.ask()["jobs"]
+    client.site.advance(101)
+    assert client.site.store.reclaim_expired()
+    assert (client.ask(of(late, result="late"))["answers"], job.state) == ([], "ready")
+    (anew,) = client.ask()["jobs"]
+    assert (client.ask(of(anew, result="a"))["answers"], job.result(1)) == (["accepted"], "a")
+
+
+@pytest.mark.parametrize("how", ["itself", "drain", "stop"])
+def test_a_worker_is_told_to_stop_also_if_that_answer_is_lost(client: Client, how: str):
+    app, more = client.site.app, {"drain": how == "itself"}
+    job = client.site.resize.enqueue("a")
+    (held,) = client.ask()["jobs"]
+    waiting, done = client.site.resize.enqueue("b"), []
+    if how != "itself":
+        getattr(app.workers, how)(app.workers.list()[0].id)
+    if how != "stop":
+        answer, done = client.ask(**more), [of(held, result="a")]
+        assert (answer["go"], leases(answer, held)) == (None, [90])
+    assert [client.ask(*done, lost=True, **more)["go"] for _ in range(2)] == ["stop", "stop"]
+    assert (job.state, waiting.state) == ("ready" if how == "stop" else "succeeded", "ready")
+    assert client.site.bed.rows("select count(*), count(ended_at) from relet.session")[0] == (1, 1)
+
+
+def test_a_cursor_that_is_none_is_refused_and_an_empty_token_is_no_token(client: Client):
+    for cursor in ("é", "abc", "abcd"):
+        assert "cursor" in client.site.post("/work", 400, worker="go", tasks=["resize"], cursor=cursor)["detail"]
+    client.site.headers = {"authorization": "Bearer"}  # as the clients send it without RELET_TOKEN
+    assert client.ask()["go"] is None
