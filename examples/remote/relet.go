@@ -1,5 +1,4 @@
-// A Relet client for Go 1.22 or newer, without modules. Copy it into your project.
-package main
+package main // A Relet client for Go 1.22 or newer, without modules. Copy it into your project.
 
 import (
 	"bytes"
@@ -23,7 +22,7 @@ func Work(ctx context.Context, server, token string, turn map[string]any, task f
 		for _, job := range got.Jobs {
 			ctx, abort := context.WithCancel(context.Background())
 			leases[job.Job+"/"+string(job.Claim)] = time.AfterFunc(time.Hour, abort)
-			go func(job Job) { ended <- job.report(task(ctx, job)) }(job)
+			go func(job Job) { ended <- report(ctx, job, task) }(job)
 		}
 		for run, timer := range leases {
 			if timer.Reset(time.Duration(got.Leases[run] * 1e9)); got.Leases[run] == 0 {
@@ -41,11 +40,12 @@ func Work(ctx context.Context, server, token string, turn map[string]any, task f
 	}
 }
 
-func (job Job) report(result any, failure error) json.RawMessage {
+func report(ctx context.Context, job Job, task func(context.Context, Job) (any, error)) json.RawMessage {
+	result, failure := task(ctx, job)
 	end, err := json.Marshal(map[string]any{"job": job.Job, "claim": job.Claim, "result": result})
 	if failure != nil || err != nil || len(end) > 1_200_000 {
 		text := fmt.Sprintf("%.4000v", cmp.Or[any](failure, err, "the result is too large"))
-		end, _ = json.Marshal(map[string]any{"job": job.Job, "claim": job.Claim, "error": text})
+		end, _ = json.Marshal(map[string]any{"job": job.Job, "claim": job.Claim, "error": text, "aborted": ctx.Err() != nil})
 	}
 	return end
 }

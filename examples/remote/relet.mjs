@@ -31,7 +31,7 @@ async function run(task, job, control) {
     const error = (thrown instanceof Error ? String(thrown) : format(thrown)).slice(0, 4000);
     const stack = String(thrown?.stack ?? "").slice(0, 16_000);
     const retry = ["boolean", "number", "string"].includes(typeof thrown?.retry) ? thrown.retry : undefined;
-    return [{ error, stack, retry }, Buffer.byteLength(JSON.stringify(error + stack))];
+    return [{ error, stack, retry, aborted: control.signal.aborted }, Buffer.byteLength(JSON.stringify(error + stack))];
   }
 }
 

@@ -57,7 +57,7 @@ def test_a_lease_ends_with_the_timeout_and_with_a_cancel(client: Client):
     client.site.advance(20)
     assert leases(client.ask(), one, two) == [30, 0]
     client.site.advance(31)
-    assert leases(client.ask(of(one, error="aborted"), of(two, error="aborted"))) == []
+    assert leases(client.ask(*(of(each, error="aborted", aborted=True) for each in (one, two)))) == []
     assert (timed.attempts[0].outcome, cancelled.state) == ("timeout", "cancelled")
 
 
@@ -65,9 +65,9 @@ def test_runs_that_were_aborted_for_want_of_an_answer_cost_no_attempt(client: Cl
     ended, aborted = (client.site.resize.options(max_attempts=1).enqueue(path) for path in "ab")
     one, two = client.ask()["jobs"]
     client.site.advance(95)
-    assert leases(client.ask(of(one, result="a")), two) == [0]
-    (anew,) = client.ask()["jobs"]
-    assert client.ask(of(two, error="aborted"), of(anew, result="b"))["answers"][1] == "accepted"
+    answer = client.ask(of(one, result="a"), of(two, error="aborted", aborted=True))
+    (anew,) = answer["jobs"] or client.ask()["jobs"]
+    assert client.ask(of(anew, result="b"))["answers"] == ["accepted"]
     assert (ended.result(1), aborted.result(1), aborted.attempts[0].outcome) == ("a", "b", "release")
 
 

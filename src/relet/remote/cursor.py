@@ -26,8 +26,6 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True):
 
     session: UUID | None = None
     holding: list[tuple[UUID, ClaimNumber]] = []
-    until: int = 0
-    """When the worker aborts those runs, unless another answer has come. By the store's time; 0: none goes on."""
 
     def __str__(self) -> str:
         return b64encode(_ENCODER.encode(self)).decode()
@@ -59,11 +57,10 @@ class Work:
         return TurnRequest(session, given.done, given.say, self._holding, take, wait)
 
     def going_on(self, turn: RemoteTurn, answer: TurnAnswer) -> WorkAnswer | None:
-        """The answer, if the session goes on. It does not when the worker has aborted its runs for want of an answer: to end
-        the session gives their jobs back at no attempt's cost."""
+        """The answer, if the session goes on."""
         holding = [*self._holding, *((one.job, one.claim) for one in answer.jobs)]
         drained = (self._given.drain or answer.go == "drain") and not holding
-        if drained or answer.go == "stop" or (self._holding and 0 < self._cursor.until <= turn.now):
+        if drained or answer.go == "stop":
             return None
         until = turn.renewed_at + round(turn.session.lease_us * GRANTED)
         most = max(0, until - turn.now) / SECOND
@@ -72,7 +69,7 @@ class Work:
             *(one.timeout for one in answer.jobs),
         ]
         leases = [most if left is None or left > most else left for left in lefts]
-        cursor = Cursor(self._cursor.session, holding, until if any(leases) else 0)
+        cursor = Cursor(self._cursor.session, holding)
         return WorkAnswer(str(cursor), answer.jobs, _by_claim(holding, leases), answer.answers, None)
 
     def anew(self, call: RemoteCall, answer: TurnAnswer | None) -> WorkAnswer:

@@ -65,12 +65,14 @@ class RunReport(OfClaim):
     """With `error`. False: never again; a duration: then, in place of the back-off."""
     snooze: float | str | None = None
     release: bool = False
+    aborted: bool = False
+    """With `error`: the worker has aborted the run. Unless it was cancelled or timed out, that costs no attempt."""
 
     def __post_init__(self) -> None:
         if sum((self.result is not None, self.error is not None, self.snooze is not None, self.release)) > 1:
             raise ValueError("Give only one of result, error, snooze and release")
-        if self.error is None and (self.stack or self.retry):
-            raise ValueError("Give error together with stack and retry")
+        if self.error is None and (self.stack or self.retry or self.aborted):
+            raise ValueError("Give error together with stack, retry and aborted")
 
     @property
     def succeeded(self) -> bool:

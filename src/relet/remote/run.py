@@ -148,7 +148,7 @@ class RemoteRun(Run):
         """The outcome that a report means. One that cannot be used fails its own job, not the turn."""
         if report.succeeded:
             return self._result(report.result)
-        if report.release:
+        if report.release or report.aborted:
             return Outcome(Ended.RELEASE, error="given back by its worker")
         try:
             return _failure(report) if report.snooze is None else verdict(Snooze(report.snooze))

@@ -287,4 +287,4 @@ def _one_commit(store: Store) -> Generator[None]:
 
 def _inquiry(report: RunReport) -> Settle:
     """A settle of a claim that no longer stands. It writes nothing; the store answers whether it is a repeat, or late."""
-    return Settle(*report.key, Ended.RELEASE if report.release else Ended.FAILURE, State.READY)
+    return Settle(*report.key, Ended.RELEASE if report.release or report.aborted else Ended.FAILURE, State.READY)
