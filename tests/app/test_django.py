@@ -25,11 +25,13 @@ from tests.support.waiting import until
 
 
 @pytest.fixture(scope="module", autouse=True)
-def project() -> None:
-    """One Django project for this process."""
+def project() -> Iterator[None]:
+    """One Django project for this process. Other tests find it without a database, so that none of their jobs joins it."""
     if not settings.configured:
         settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
         django.setup()
+    yield
+    use_database(ENGINE="django.db.backends.dummy")
 
 
 def use_database(**said: object) -> None:
@@ -61,7 +63,7 @@ def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[App]:
         with default_connection.cursor() as cursor:
             cursor.execute("create table orders (id integer)")
         yield made
-    default_connection.close()
+    use_database(ENGINE="django.db.backends.dummy")
 
 
 @pytest.fixture
