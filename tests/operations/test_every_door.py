@@ -11,7 +11,9 @@ import pytest
 from relet.operations import every
 from relet.operations.every import OPERATIONS
 from relet.operations.operation import Operation
+from relet.records import DeadJob, QueueInfo, ShareInfo
 from relet.records.record import Record
+from relet.store.port import rows
 
 PACKAGE = Path(every.__file__).parents[1]
 
@@ -42,15 +44,46 @@ def used_in(room: str) -> set[tuple[str, str]]:
     return found
 
 
+BY_ANOTHER_WAY = {
+    "app": {
+        "jobs.enqueue": "task.enqueue",
+        "jobs.show": "job.info, job.history, job.logs",
+        "jobs.search": "app.jobs.list(text=…)",
+        "tasks.list": "app.tasks",
+        "status.whoami": "app.who",
+    },
+    "cli": {
+        "jobs.search": "relet jobs ls --text",
+        "queues.show": "relet queues limit, without a limit",
+        "health.doctor": "relet doctor, which also answers without a store",
+        "cluster.health": "relet cluster health, which also answers without a store",
+        "tasks.list": "nothing to ask: it lists the code around a server",
+        "status.whoami": "nothing to ask: nobody signs in",
+    },
+}
+"""What a door offers without that operation."""
+
+
 @pytest.mark.parametrize("room", ["app", "cli"])
-def test_every_act_can_be_done_from_python_and_by_a_command(room: str) -> None:
+def test_every_operation_is_offered_by_python_and_by_a_command(room: str) -> None:
     used = used_in(room)
     offered = {one.name for place, name, one in homes() if (place, name) in used}
-    acts = {one.name for _, _, one in homes() if one.changes}
-    if room == "app":
-        acts.remove("jobs.enqueue")  # a program enqueues by its tasks
-    assert len(acts) > 50
-    assert [name for name in sorted(acts) if not {name, f"{name}-matching"} & offered] == []
+    names = {one.name for _, _, one in homes()}
+    assert len(names) > 100
+    assert {name for name in names if not {name, f"{name}-matching"} & offered} == set(BY_ANOTHER_WAY[room])
+
+
+@pytest.mark.parametrize(
+    ("row", "record", "renamed"),
+    [
+        (rows.QueueRow, QueueInfo, {"resume_at"}),
+        (rows.ShareRow, ShareInfo, set[str]()),
+        (rows.DeadRow, DeadJob, {"job_id", "epoch", "attempt"}),
+    ],
+    ids=["queue", "share", "dead"],
+)
+def test_no_field_of_a_row_is_missing_from_its_record(row: type, record: type[Record], renamed: set[str]) -> None:
+    assert set(row.__annotations__) - set(record.__struct_fields__) == renamed
 
 
 def records(kind: type[Record] = Record) -> Iterator[type[Record]]:

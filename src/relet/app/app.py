@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, overload
 from uuid import UUID
 
+from relet.app.budgets import Budget
 from relet.app.emit import Emits
 from relet.app.handles import Job
 from relet.app.inbound import Hook, Received, hook_of, sender_of
@@ -38,11 +39,12 @@ if TYPE_CHECKING:
 
     from relet.app.batch import Batch
     from relet.app.breakers import Circuit
-    from relet.app.budgets import Budget
     from relet.app.on_dead import H
     from relet.app.queues import Queue
     from relet.records.access import AuditEntry
+    from relet.records.cluster import ClusterHealth
     from relet.records.health import Health
+    from relet.records.status import Checkup, Status
     from relet.records.uptime import QueueUptime
     from relet.records.workers import RecoveredWorker
     from relet.testing import Harness
@@ -271,6 +273,24 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
             return answered_by(stand_in, lambda: self.settings.mock != "0", real)
 
         return declare
+
+    def status(self) -> Status:
+        """Jobs by state, queues, workers, and what needs a person: what `relet status` shows."""
+        from relet.operations import status
+
+        return do(self, status.show)
+
+    def doctor(self, checklist: Literal["", "daily", "weekly", "monthly"] = "") -> Checkup:
+        """What is wrong with this host, the store and the jobs, and what to do about it: what `relet doctor` shows."""
+        from relet.operations import health
+
+        return do(self, health.doctor, checklist=checklist)
+
+    def nodes(self) -> ClusterHealth:
+        """Which nodes of the store answer, and which one leads: what `relet cluster health` shows."""
+        from relet.operations import cluster
+
+        return do(self, cluster.health)
 
     def health(self) -> Health:
         """How healthy queues and workers are, and for how much of the time all was: judged by the workers, as the settings

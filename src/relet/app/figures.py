@@ -12,6 +12,9 @@ from relet.errors import UsageError
 from relet.job.duration import Duration, to_us
 from relet.job.figures import MINUTE, Came, Figure, Times
 from relet.job.moment import from_at, from_at_or_none
+from relet.operations import task_stats
+from relet.operations.python import do
+from relet.records.operating import TaskStats
 from relet.store.port.metrics import DepthRow
 
 
@@ -123,6 +126,10 @@ class Figures:
         """How many jobs each queue had, by minutes, the oldest first; known for a day."""
         with self._app.shared.use() as store:
             return [DepthInfo.of(row) for row in store.insights.depths(moment_of(store, since, "since") or 0, queue)]
+
+    def tasks(self, *, since: datetime | Duration = "24h", queue: str = "") -> list[TaskStats]:
+        """Runs, failures, wait times and durations of each task, the slowest first."""
+        return do(self._app, task_stats.stats, since=since, queue=queue).tasks
 
     def events(self) -> dict[str, int]:
         """How often workers have told of each event (`job.claimed`, `session.reclaimed`, `job.fenced`), since ever."""

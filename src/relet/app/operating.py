@@ -13,7 +13,7 @@ from relet.job.priority import Priority
 from relet.operations import bulk_actions, customers, views
 from relet.operations.bulk_verbs import VerbName
 from relet.operations.python import do
-from relet.records.operating import BulkAction, BulkPreview, CustomerInfo, HoldInfo, SavedView
+from relet.records.operating import BulkAction, BulkJob, BulkPreview, CustomerInfo, HoldInfo, SavedView
 
 
 class BulkActions:
@@ -46,6 +46,12 @@ class BulkActions:
     def get(self, action_id: UUID | str) -> BulkAction:
         """Its progress. Raises NotFound."""
         return do(self._app, bulk_actions.show, id=action_id)
+
+    def jobs(
+        self, action_id: UUID | str, outcome: str = "done", *, after: UUID | str | None = None, limit: int = 50
+    ) -> list[BulkJob]:
+        """A page of its jobs that are "pending", "done", "skipped", "undone" or "kept". Raises NotFound."""
+        return do(self._app, bulk_actions.jobs, id=action_id, outcome=outcome, after=after, limit=limit).jobs
 
     def stop(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
         """Stop it after its current step. Raises NotFound, and Refused if it is not running."""

@@ -8,14 +8,13 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from relet.app.continuous import idle_us
 from relet.app.limit import Limit
 from relet.app.options import Executor, TaskOptions, check_names
 from relet.app.task import Task
 from relet.app.timing import WhenOptions, names_in, rule_options, schedule_of
 from relet.errors import DefinitionError, UsageError
 from relet.job.breaker import Breaker
-from relet.job.duration import Duration
+from relet.job.duration import Duration, to_us
 from relet.job.names import task_name
 from relet.job.priority import Priority
 from relet.job.requirements import Scalar
@@ -100,3 +99,27 @@ def _schedule(task: Task[..., Any], name: str, given: RoutineOptions) -> Schedul
         blocks=names_in("blocks", given.get("blocks", ())),
         max_failures=given.get("max_consecutive_failures", MAX_FAILURES),
     )
+
+
+IDLE = "1s"
+"""Between two passes, unless the routine says otherwise."""
+
+_OF_IT = frozenset({"idle", "replicas", "standby"})
+_AGAINST_IT = ("every", "cron", "tz", "catchup", "jitter", "overlap", "depends_on", "deadline", "cpu")
+
+
+def idle_us(given: Mapping[str, Any]) -> int | None:
+    """The pause between two passes of a routine with these options; None: it is not continuous. Raises UsageError for options
+    that do not go together."""
+    if not given.get("continuous"):
+        if strange := sorted(_OF_IT & given.keys()):
+            raise UsageError(f"{', '.join(strange)} is for a routine with continuous=True, and this one is not.")
+        return None
+    if against := [name for name in _AGAINST_IT if name in given]:
+        raise UsageError(
+            f"{', '.join(against)}: a continuous routine runs all the time, so this says nothing of it. Leave it out, or let it "
+            "run by every= or cron= instead."
+        )
+    if given.get("standby", 0) < 0:
+        raise UsageError(f"standby={given['standby']} is below 0.")
+    return to_us(given.get("idle", IDLE), name="idle")

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from uuid import UUID
 
-from relet.job.duration import Duration
+from relet.job.duration import Duration, exact_us, to_us
 from relet.operations import workers
 from relet.operations.python import Steered, do
+from relet.records.health import ScaleHint
 from relet.records.workers import LeaseInfo, RecoveredWorker, WorkerInfo
 
 __all__ = ["LeaseInfo", "Leases", "RecoveredWorker", "WorkerInfo", "Workers"]
@@ -21,6 +22,12 @@ class Workers:
     def list(self, *, ended_within: Duration = 0) -> list[WorkerInfo]:
         """Living and lapsed ones, and those that ended lately."""
         return do(self._app, workers.ls, ended_within=ended_within).workers
+
+    def wanted(self, queue: str = "", *, within: Duration = "30s", slots: int = 0) -> ScaleHint:
+        """How many workers a queue needs, or all queues, so that no job waits longer than `within`."""
+        from relet.operations import health
+
+        return do(self._app, health.scale, queue=queue, within=exact_us(to_us(within, name="within")), slots=slots)
 
     def drain(self, worker: UUID | str, *, by: str = "") -> list[UUID]:
         """Ask a worker, by id or name, to claim no more, finish what it runs, and go.

@@ -82,13 +82,12 @@ def _many(
     return [made for part in parts for made in at.each(act.many, agreed, ids=part, **given)]
 
 
-def _would(out: Output, act: Act, would: Sequence[Change]) -> int:
+def _would(out: Output, act: Act, would: Sequence[Change]) -> None:
     """What a dry run found."""
     if not would:
         raise nothing_matches(act.noun)
     columns = [Column("would " + act.verb, lambda one: one.id), Column("but", lambda one: one.why, flexible=True)]
     out.records("changes", would, columns if any(one.why for one in would) else columns[:1], dry_run=True)
-    return Exit.OK
 
 
 def _report(out: Output, act: Act, changes: list[Change]) -> tuple[int, list[Change]]:

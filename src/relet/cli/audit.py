@@ -4,34 +4,30 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags, count
+from relet.cli.parser import Parser, count
 from relet.cli.table import Column
 from relet.operations import access
 from relet.records.words import ago
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
+    parser.uses_store(run)
     parser.add_argument("--who", metavar="NAME", help="only what somebody of this name did")
     parser.add_argument("--act", metavar="ACT", help='only this act, such as "queues.pause"')
     parser.add_argument("--subject", metavar="NAME", help="only what was done to this")
     parser.add_argument("--limit", type=count, default=50, help="how many (50, at most 1000)")
     parser.add_argument("--before", metavar="ID", help="only what was done before this: the next page")
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     asked = {name: getattr(args, name) for name in ("who", "act", "subject", "before", "limit")}
     with host(args, out) as at:
         now, found = at.store.now(), at.do(access.audit, **asked)
     out.records("audit", found.audit, _columns(now), "nobody has done anything yet", next=found.next)
     if found.next and out.form == "text":
         out.say(f"there may be more: --before {found.next}")
-    return Exit.OK
 
 
 def _columns(now: int) -> list[Column]:

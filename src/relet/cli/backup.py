@@ -10,7 +10,7 @@ from pathlib import Path
 
 from relet.cli.exits import Exit, Problem
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags, count
+from relet.cli.parser import Parser, count
 from relet.cli.target import opened, resolved
 from relet.cli.who import operator
 from relet.clock import SECOND, Ids, SystemClock, pause
@@ -26,14 +26,12 @@ _NAME = re.compile(r"relet-\d{8}T\d{6}Z\.(db|dump)")
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
+    parser.uses_store(run)
     parser.add_argument("folder", help="where to write it; it is made if need be")
     parser.add_argument(
         "--keep", metavar="N", type=count, default=0, help="remove all copies there but the last so many"
     )
     parser.add_argument("--every", metavar="DURATION", help="go on, and write another one each time this has passed")
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
 def run(args: Namespace, out: Output) -> int:

@@ -12,7 +12,7 @@ from relet.cli.host import host
 from relet.cli.jobs import bond_lines
 from relet.cli.named import batch_named
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, count
+from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
 from relet.job.ids import id_text
 from relet.operations import batches
@@ -25,12 +25,12 @@ MEMBERS = 50
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    ls = verbs.add("ls", "list batches with their counts, newest first").runs(run_ls)
+    ls = verbs.add("ls", "list batches with their counts, newest first", run_ls)
     ls.add_argument("--label", help="only batches with this label")
     ls.add_argument("--open", dest="only_open", action="store_true", help="only batches that have not ended")
     ls.add_argument("--limit", type=count, default=50, metavar="N", help="at most N batches (50)")
     ls.add_argument("--before", metavar="ID", help="only batches older than this one: the next page")
-    show = verbs.add("show", "how far a batch is, what comes after it, and its jobs").runs(run_show)
+    show = verbs.add("show", "how far a batch is, what comes after it, and its jobs", run_show)
     show.add_argument("id", help="batch id, or its first digits")
     show.add_argument(
         "--state",
@@ -39,12 +39,9 @@ def configure(parser: Parser) -> None:
         help="list its jobs of which this became (dead)",
     )
     show.add_argument("--jobs", type=int, default=MEMBERS, metavar="N", help=f"at most N of them ({MEMBERS})")
-    for verb in (ls, show):
-        add_store_flags(verb)
-        add_output_flags(verb)
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         before = id_text(batch_named(at.store, args.before).id) if args.before else None
@@ -54,7 +51,6 @@ def run_ls(args: Namespace, out: Output) -> int:
     out.records("batches", found, columns(now), "no batches match", next=more)
     if more and out.form == "text":
         out.say(f"there may be more: --before {more}")
-    return Exit.OK
 
 
 def columns(now: int) -> list[Column]:

@@ -6,10 +6,9 @@ from argparse import Namespace
 from collections.abc import Iterator
 from typing import Any
 
-from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags
+from relet.cli.parser import Parser, Verbs
 from relet.cli.table import Column
 from relet.job.duration import to_us
 from relet.operations import breakers
@@ -20,27 +19,23 @@ from relet.records.words import ago, clock, plural
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    ls = verbs.add("ls", "list circuit breakers, and how they stand").runs(run_ls)
-    show = verbs.add("show", "one breaker").runs(run_show)
+    verbs.add("ls", "list circuit breakers, and how they stand", run_ls)
+    show = verbs.add("show", "one breaker", run_show)
     show.add_argument("name", help="name of a breaker: stripe, task:shop.charge, queue:billing")
-    opens = verbs.add("open", "let nothing pass until they are closed").runs(run_open)
+    opens = verbs.add("open", "let nothing pass until they are closed", run_open)
     opens.add_argument("--for", dest="duration", metavar="DURATION", help="so long only; then probes may try")
     opens.add_argument("--reason", default="", help="said to whoever asks why a job does not run")
-    closes = verbs.add("close", "let everything pass again").runs(run_close)
-    reset = verbs.add("reset", "close them, and forget how often they have opened").runs(run_reset)
+    closes = verbs.add("close", "let everything pass again", run_close)
+    reset = verbs.add("reset", "close them, and forget how often they have opened", run_reset)
     for verb in (opens, closes, reset):
         verb.add_argument("names", nargs="+", metavar="NAME", help="name of a breaker")
-    for verb in (ls, show, opens, closes, reset):
-        add_store_flags(verb)
-        add_output_flags(verb)
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         found = at.do(breakers.ls).breakers
     out.records("breakers", found, columns(now), "no worker has declared a circuit breaker")
-    return Exit.OK
 
 
 def columns(now: int) -> list[Column]:
@@ -71,11 +66,10 @@ def _why(breaker: BreakerStatus) -> str:
     return ": ".join(filter(None, (by, breaker.because, breaker.last_error)))
 
 
-def run_show(args: Namespace, out: Output) -> int:
+def run_show(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         breaker, now = at.do(breakers.show, name=args.name), at.store.now()
     out.record(breaker, lambda: _shown(out, breaker, now))
-    return Exit.OK
 
 
 def _shown(out: Output, breaker: BreakerStatus, now: int) -> Iterator[str]:
@@ -94,21 +88,21 @@ def _shown(out: Output, breaker: BreakerStatus, now: int) -> Iterator[str]:
     )
 
 
-def run_open(args: Namespace, out: Output) -> int:
+def run_open(args: Namespace, out: Output) -> None:
     if args.duration is not None:
         to_us(args.duration, name="--for")
-    return _each(args, out, "opened", breakers.trip, reason=args.reason, until=args.duration)
+    _each(args, out, "opened", breakers.trip, reason=args.reason, until=args.duration)
 
 
-def run_close(args: Namespace, out: Output) -> int:
-    return _each(args, out, "closed", breakers.close)
+def run_close(args: Namespace, out: Output) -> None:
+    _each(args, out, "closed", breakers.close)
 
 
-def run_reset(args: Namespace, out: Output) -> int:
-    return _each(args, out, "reset", breakers.reset)
+def run_reset(args: Namespace, out: Output) -> None:
+    _each(args, out, "reset", breakers.reset)
 
 
-def _each(args: Namespace, out: Output, verbed: str, act: Operation[BreakerStatus], **given: Any) -> int:
+def _each(args: Namespace, out: Output, verbed: str, act: Operation[BreakerStatus], **given: Any) -> None:
     """Do it to each breaker; all of them have to be there, or nothing is done."""
     with host(args, out) as at:
         for name in args.names:
@@ -117,4 +111,3 @@ def _each(args: Namespace, out: Output, verbed: str, act: Operation[BreakerStatu
         now = at.store.now()
     out.records("breakers", found, columns(now), "")
     out.say(f"{verbed} {plural(len(found), 'breaker')}; workers hear of it within a second")
-    return Exit.OK

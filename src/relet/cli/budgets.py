@@ -5,10 +5,9 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Iterator
 
-from relet.cli.exits import Exit
 from relet.cli.host import CommandHost, host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, count
+from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
 from relet.job.money import money_text
 from relet.operations import budgets
@@ -23,20 +22,17 @@ _NAMES = ("queue", "task", "model", "tenant", "limit", "warn")
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    ls = verbs.add("ls", "list budgets, and what is spent of them").runs(run_ls)
-    show = verbs.add("show", "one budget, with its tenants").runs(run_show)
+    verbs.add("ls", "list budgets, and what is spent of them", run_ls)
+    show = verbs.add("show", "one budget, with its tenants", run_show)
     show.add_argument("--after", metavar="KEY", help="the page behind this key")
     show.add_argument("--keys", type=count, default=KEYS, metavar="N", help=f"at most N keys ({KEYS})")
-    change = verbs.add("set", "change a budget, or make one; what is not given stays as it is").runs(run_set)
-    lift = verbs.add("lift", "open what a budget has closed, until its window ends").runs(run_lift)
+    change = verbs.add("set", "change a budget, or make one; what is not given stays as it is", run_set)
+    lift = verbs.add("lift", "open what a budget has closed, until its window ends", run_lift)
     lift.add_argument("--key", default="", metavar="KEY", help="the tenant, where each has an amount of its own")
-    forget = verbs.add("forget", "end a budget, until a worker starts whose code declares it").runs(run_forget)
+    forget = verbs.add("forget", "end a budget, until a worker starts whose code declares it", run_forget)
     for verb in (show, change, lift, forget):
         verb.add_argument("name", help="name of a budget")
     _configure_set(change)
-    for verb in (ls, show, change, lift, forget):
-        add_store_flags(verb)
-        add_output_flags(verb)
 
 
 def _configure_set(parser: Parser) -> None:
@@ -52,12 +48,11 @@ def _configure_set(parser: Parser) -> None:
     parser.add_argument("--on-exceeded", choices=("pause", "reject"), help="pause queues, or refuse new jobs in them")
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         found = at.do(budgets.ls).budgets
     out.records("budgets", found, _columns(now), "no worker has declared a budget, and nobody has set one")
-    return Exit.OK
 
 
 def _columns(now: int) -> list[Column]:
@@ -80,10 +75,9 @@ def _closes(budget: BudgetInfo) -> str:
     return ", ".join([*budget.closes, *words])
 
 
-def run_show(args: Namespace, out: Output) -> int:
+def run_show(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         _say(out, at, args.name, args.after, page_size(args.keys))
-    return Exit.OK
 
 
 def _say(out: Output, at: CommandHost, name: str, after: str | None = None, keys: int = KEYS) -> None:
@@ -110,25 +104,22 @@ def _shown(out: Output, found: ShownBudget, now: int) -> Iterator[str]:
         yield from (f"  {out.plain(each.key)}  {_spent(each)}, {each.state}" for each in found.keys)
 
 
-def run_set(args: Namespace, out: Output) -> int:
+def run_set(args: Namespace, out: Output) -> None:
     given = {name: getattr(args, name) for name in (*_NAMES, "per", "closes", "on_exceeded")}
     with host(args, out) as at:
         at.do(budgets.change, name=args.name, amount=args.amount, **given)
         _say(out, at, args.name)
-    return Exit.OK
 
 
-def run_lift(args: Namespace, out: Output) -> int:
+def run_lift(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         lifted = at.traced(budgets.lift, name=args.name, key=args.key)[1].done
         _say(out, at, args.name)
     what = f"budget {args.name}{f' of {args.key}' if args.key else ''}"
     out.say(f"lifted {what} until its window ends" if lifted else f"{what} has closed nothing")
-    return Exit.OK
 
 
-def run_forget(args: Namespace, out: Output) -> int:
+def run_forget(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         at.do(budgets.forget, name=args.name)
     out.say(f"forgot budget {args.name}")
-    return Exit.OK

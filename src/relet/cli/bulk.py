@@ -12,7 +12,7 @@ from relet.cli.flags import JOB_FILTERS, add_choice, add_job_filter, said
 from relet.cli.host import CommandHost, host
 from relet.cli.named import job_named
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, count
+from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
 from relet.clock import SECOND, pause
 from relet.job.ids import id_text
@@ -27,27 +27,22 @@ from relet.records.words import ago, plural
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    ls = verbs.add("ls", "list bulk actions, newest first").runs(run_ls)
+    ls = verbs.add("ls", "list bulk actions, newest first", run_ls)
     ls.add_argument("--limit", type=count, default=20, help="how many (20)")
-    start = verbs.add("start", "change all jobs that match; if it is interrupted, workers go on with it").runs(
-        run_start
-    )
+    start = verbs.add("start", "change all jobs that match; if it is interrupted, workers go on with it", run_start)
     start.add_argument("action", choices=get_args(VerbName), help="what to do")
     start.add_argument("--due", metavar="WHEN", help='for snooze: "2h" from now on, an ISO 8601 time, or now')
     start.add_argument("--priority", help="for prioritize: low, normal, high, critical, or a number")
     start.add_argument("--note", default="", help="why")
     add_choice(start, add_job_filter)
-    show = verbs.add("show", "the progress of one, and why jobs were left as they were").runs(run_show)
-    stop = verbs.add("stop", "stop one; what it has changed stays so").runs(run_stop)
-    undo = verbs.add("undo", "undo one; cancelled jobs come back as copies").runs(run_undo)
+    show = verbs.add("show", "the progress of one, and why jobs were left as they were", run_show)
+    stop = verbs.add("stop", "stop one; what it has changed stays so", run_stop)
+    undo = verbs.add("undo", "undo one; cancelled jobs come back as copies", run_undo)
     for verb in (show, stop, undo):
         verb.add_argument("id", help="its id in `relet bulk ls`")
-    for verb in (ls, show, stop, undo):
-        add_store_flags(verb)
-        add_output_flags(verb)
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         found, now = at.do(bulk_actions.ls, limit=args.limit).actions, at.store.now()
     columns = [
@@ -58,7 +53,6 @@ def run_ls(args: Namespace, out: Output) -> int:
         Column("query", lambda one: compact(shown(one)["query"]), flexible=True),
     ]
     out.records("actions", found, columns, "no bulk actions yet")
-    return Exit.OK
 
 
 def run_start(args: Namespace, out: Output) -> int:
@@ -77,16 +71,14 @@ def run_start(args: Namespace, out: Output) -> int:
         return _finish(at, out, at.do(bulk_actions.start, **given, as_of=found.at.isoformat()))
 
 
-def run_show(args: Namespace, out: Output) -> int:
+def run_show(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         _tell(at, out, at.do(bulk_actions.show, id=args.id))
-    return Exit.OK
 
 
-def run_stop(args: Namespace, out: Output) -> int:
+def run_stop(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         _tell(at, out, at.do(bulk_actions.stop, id=args.id))
-    return Exit.OK
 
 
 def run_undo(args: Namespace, out: Output) -> int:

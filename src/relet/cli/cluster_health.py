@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 from relet.cli.exits import Exit
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags
+from relet.cli.parser import Parser
 from relet.cli.safe import safe
 from relet.cli.table import Column, laid_out
 from relet.cli.target import opened, resolved
@@ -20,9 +20,7 @@ CANNOT_WRITE = 1
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
-    add_store_flags(parser)
-    add_output_flags(parser)
+    parser.uses_store(run)
 
 
 def run(args: Namespace, out: Output) -> int:

@@ -55,7 +55,7 @@ def add_verbs(verbs: Verbs) -> None:
         add_output_flags(verb)
 
 
-def run_init(args: Namespace, out: Output) -> int:
+def run_init(args: Namespace, out: Output) -> None:
     from relet.store.cluster import config, members
 
     file, before = Path(args.file) if args.file else home(Path.cwd()) / FILE, sqlite_file(Settings.load().url)
@@ -79,7 +79,6 @@ def run_init(args: Namespace, out: Output) -> int:
     out.say(
         f"next: copy {file.name} to {others} (it holds a private key, so keep it out of git), then on all three: relet up"
     )
-    return Exit.OK
 
 
 def _refuse_replacing(old: Cluster, args: Namespace) -> None:
@@ -102,7 +101,7 @@ def _refuse_replacing(old: Cluster, args: Namespace) -> None:
         )
 
 
-def run_node(args: Namespace, out: Output) -> int:
+def run_node(args: Namespace, out: Output) -> None:
     from relet.cli.lines import logging_to
     from relet.store.cluster.config import read
     from relet.store.cluster.node import run
@@ -118,7 +117,6 @@ def run_node(args: Namespace, out: Output) -> int:
         Thread(target=_await_eof, args=(stop,), daemon=True).start()
     with _writing(), logging_to(Settings.load({"url": args.url}), out) as emit:
         run.run_node(read(cluster.file, args.node) if args.node else cluster, __version__, emit, stop)
-    return Exit.OK
 
 
 def _await_eof(stop: Event) -> None:
@@ -129,7 +127,7 @@ def _await_eof(stop: Event) -> None:
     stop.set()
 
 
-def run_replace(args: Namespace, out: Output) -> int:
+def run_replace(args: Namespace, out: Output) -> None:
     from relet.store.cluster.members import make_room
 
     with _writing():
@@ -139,7 +137,6 @@ def run_replace(args: Namespace, out: Output) -> int:
     if args.address:
         out.say(f"{cluster.file} has changed: copy it to both other machines")
     out.say("next: relet up on that machine; if its node is waiting already, it joins by itself")
-    return Exit.OK
 
 
 def run_compare(args: Namespace, out: Output) -> int:

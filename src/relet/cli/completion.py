@@ -7,7 +7,6 @@ from importlib.resources import files
 from itertools import dropwhile
 from pathlib import Path
 
-from relet.cli.exits import Exit
 from relet.cli.output import Output
 from relet.cli.parser import Parser, add_talk_flags
 
@@ -24,11 +23,10 @@ def configure(parser: Parser) -> None:
     add_talk_flags(parser)
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     out.stdout.write(shipped(args.shell))
     if out.stdout.isatty():
         out.say(_INSTALL[args.shell])
-    return Exit.OK
 
 
 def shipped(shell: str) -> str:

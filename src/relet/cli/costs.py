@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags
+from relet.cli.parser import Parser
 from relet.cli.table import Column
 from relet.job.money import money_text
 from relet.operations import costs
@@ -15,7 +14,7 @@ from relet.records.costs import NAMES, TIMES, Cost
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
+    parser.uses_store(run)
     parser.add_argument(
         "--by",
         default="task",
@@ -26,17 +25,14 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--until", metavar="WHEN", help="the same; by default, now")
     for name in ("task", "queue", "model", "tenant"):
         parser.add_argument(f"--{name}", default="", metavar="NAME", help=f"only of this {name}")
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     by = [name.strip() for name in args.by.split(",") if name.strip()]
     names = {name: getattr(args, name) for name in ("task", "queue", "model", "tenant")}
     with host(args, out) as at:
         found = at.do(costs.add_up, by=by, since=args.since, until=args.until, **names).costs
     out.records("costs", found, _columns(by), "no costs yet: record them with ctx.cost(), ctx.llm() or ctx.usage()")
-    return Exit.OK
 
 
 def _columns(by: list[str]) -> list[Column]:

@@ -5,10 +5,9 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Sequence
 
-from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, count
+from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
 from relet.job.money import spent_text
 from relet.operations import customers
@@ -18,14 +17,14 @@ from relet.records.words import clock
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    ls = verbs.add("ls", "waiting, running and dead jobs and costs of each customer").runs(run_ls)
+    ls = verbs.add("ls", "waiting, running and dead jobs and costs of each customer", run_ls)
     ls.add_argument("--since", default="24h", metavar="WHEN", help="dead letters and costs since then (24h)")
     ls.add_argument("--limit", type=count, default=50, help="how many (50)")
-    holds = verbs.add("holds", "the customers that are paused or throttled").runs(run_holds)
-    pause = verbs.add("pause", "start none of a customer's jobs; running ones go on").runs(run_hold)
-    throttle = verbs.add("throttle", "start a customer's jobs at a rate").runs(run_hold)
+    verbs.add("holds", "the customers that are paused or throttled", run_holds)
+    pause = verbs.add("pause", "start none of a customer's jobs; running ones go on", run_hold)
+    throttle = verbs.add("throttle", "start a customer's jobs at a rate", run_hold)
     throttle.add_argument("--rate", required=True, help='such as "10/min"')
-    resume = verbs.add("resume", "end the pause or the throttle").runs(run_resume)
+    resume = verbs.add("resume", "end the pause or the throttle", run_resume)
     for verb in (pause, throttle):
         verb.add_argument("--until", metavar="WHEN", help='resume by itself: "2h" from now on, or an ISO 8601 time')
         verb.add_argument("--reason", default="", help="why")
@@ -35,12 +34,9 @@ def configure(parser: Parser) -> None:
         verb.add_argument(
             "--field", default="customer", help="customer (the default), tenant, or an argument: args.shop"
         )
-    for verb in (ls, holds, pause, throttle, resume):
-        add_store_flags(verb)
-        add_output_flags(verb)
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         found = at.do(customers.ls, field=args.field, since=args.since, limit=args.limit)
     columns = [
@@ -56,28 +52,30 @@ def run_ls(args: Namespace, out: Output) -> int:
     out.records("customers", found.customers, columns, empty, total=found.total, capped=found.capped)
     if found.capped:
         out.say(f"only the newest {customers.LOOKED_AT:,} were counted of: {', '.join(found.capped)}")
-    return Exit.OK
 
 
-def run_holds(args: Namespace, out: Output) -> int:
+def run_holds(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
-        return _tell(out, at.do(customers.holds).holds)
+        _tell(out, at.do(customers.holds).holds)
+        return
 
 
-def run_hold(args: Namespace, out: Output) -> int:
+def run_hold(args: Namespace, out: Output) -> None:
     given = {name: getattr(args, name, None) for name in ("value", "field", "rate", "until", "reason")}
     with host(args, out) as at:
-        return _tell(out, [at.do(customers.hold, **given)])
+        _tell(out, [at.do(customers.hold, **given)])
+        return
 
 
-def run_resume(args: Namespace, out: Output) -> int:
+def run_resume(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         at.do(customers.resume, value=args.value, field=args.field)
         out.say(f"resumed {args.value}")
-        return _tell(out, at.do(customers.holds).holds)
+        _tell(out, at.do(customers.holds).holds)
+        return
 
 
-def _tell(out: Output, holds: Sequence[HoldInfo]) -> int:
+def _tell(out: Output, holds: Sequence[HoldInfo]) -> None:
     columns = [
         Column("field", lambda one: one.field),
         Column("value", lambda one: one.value, flexible=True),
@@ -87,4 +85,3 @@ def _tell(out: Output, holds: Sequence[HoldInfo]) -> int:
         Column("reason", lambda one: one.reason, flexible=True),
     ]
     out.records("holds", holds, columns, "no customer is paused or throttled")
-    return Exit.OK

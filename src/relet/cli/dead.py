@@ -3,25 +3,25 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from relet.cli import dead_args, dead_causes
 from relet.cli.acts import Act, change
-from relet.cli.exits import Exit
+from relet.cli.arguments import object_of
 from relet.cli.flags import DEAD_FILTERS, add_choice, add_dead_filter
 from relet.cli.host import CommandHost, host
 from relet.cli.named import dead_named
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, count
+from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
-from relet.errors import PayloadError, Refused
+from relet.errors import NotFound, PayloadError, Refused, UsageError
 from relet.job.ids import id_text
-from relet.operations import dead, flows
+from relet.job.payload import parse_json
+from relet.operations import causes, dead, flows
 from relet.operations.bulk import Changes
 from relet.operations.operation import Operation
-from relet.records.dead import DeadJob
+from relet.records.dead import DeadJob, MutedCause
 from relet.records.jobs import Change
 from relet.records.shown import compact, shown
 from relet.records.words import ago, clock, plural
@@ -31,21 +31,18 @@ from relet.store.port.store import Store
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     _configure_ls(verbs.add("ls", "list dead letters, newest first"))
-    show = verbs.add("show", "one dead letter with its stack").runs(run_show)
+    show = verbs.add("show", "one dead letter with its stack", run_show)
     show.add_argument("id", help="job id, or its first digits")
-    stats = verbs.add("stats", "how many there are in each queue").runs(run_stats)
-    undo = verbs.add("undo", "give up a dead flow, and undo its steps").runs(run_undo)
+    verbs.add("stats", "how many there are in each queue", run_stats)
+    undo = verbs.add("undo", "give up a dead flow, and undo its steps", run_undo)
     undo.add_argument("id", help="job id, or its first digits")
-    for verb in (show, stats, undo):
-        add_store_flags(verb)
-        add_output_flags(verb)
-    dead_causes.configure(verbs)
-    retry = _changing(verbs.add("retry", "run them again, with fresh counters").runs(run_retry))
-    dead_args.configure(retry)
-    resolve = _changing(verbs.add("resolve", "mark as resolved, with who and when").runs(run_resolve))
+    _configure_causes(verbs)
+    retry = _changing(verbs.add("retry", "run them again, with fresh counters", run_retry))
+    _configure_args(retry)
+    resolve = _changing(verbs.add("resolve", "mark as resolved, with who and when", run_resolve))
     resolve.add_argument("--notes", default="", help="what was done about it")
     resolve.add_argument("--reopen", action="store_true", help="the other way: mark as not resolved")
-    remove = _changing(verbs.add("rm", "remove them and their jobs, for good").runs(run_rm))
+    remove = _changing(verbs.add("rm", "remove them and their jobs, for good", run_rm))
     remove.add_argument("--resolved", action="store_true", help="with a filter: only resolved ones")
 
 
@@ -54,19 +51,17 @@ def _changing(parser: Parser) -> Parser:
 
 
 def _configure_ls(parser: Parser) -> None:
-    parser.runs(run_ls)
+    parser.uses_store(run_ls)
     add_dead_filter(parser)
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--resolved", action="store_true", help="only resolved ones")
     which.add_argument("--all", action="store_true", help="open and resolved ones")
     parser.add_argument("--limit", type=count, default=50, help="how many (50)")
     parser.add_argument("--before", metavar="ID", help="only letters of jobs older than this one: the next page")
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
 # ── reading ───────────────────────────────────────────────────────────────────────────────────────────────────────────
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         resolved = "any" if args.all else args.resolved
@@ -79,7 +74,6 @@ def run_ls(args: Namespace, out: Output) -> int:
             f"{len(found):,} of {total:,}"
             + (f"; the next page: --before {more}" if more and total > len(found) else "")
         )
-    return Exit.OK
 
 
 def _page(at: CommandHost, most: int, **asked: Any) -> tuple[list[DeadJob], int]:
@@ -113,12 +107,11 @@ def columns(now: int) -> list[Column]:
     ]
 
 
-def run_show(args: Namespace, out: Output) -> int:
+def run_show(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         found = at.do(dead.show, id=id_text(dead_named(at.store, args.id).job_id))
     out.record(found, lambda: _shown(out, found, now))
-    return Exit.OK
 
 
 def _shown(out: Output, one: DeadJob, now: int) -> Iterator[str]:
@@ -139,7 +132,7 @@ def _shown(out: Output, one: DeadJob, now: int) -> Iterator[str]:
     yield from (f"  {out.plain(line)}" for line in one.stack.splitlines())
 
 
-def run_stats(args: Namespace, out: Output) -> int:
+def run_stats(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         found = at.do(dead.stats).queues
     columns = [
@@ -149,12 +142,11 @@ def run_stats(args: Namespace, out: Output) -> int:
         Column("total", lambda row: f"{row.total:,}", right=True),
     ]
     out.records("queues", found, columns, "no dead letters")
-    return Exit.OK
 
 
 # ── changing ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 def run_retry(args: Namespace, out: Output) -> int:
-    given = dead_args.new_arguments(args)
+    given = new_arguments(args)
     try:
         return _change(args, out, _act("retry", "retried", dead.retry_many, dead.retry), **given)
     except PayloadError as error:
@@ -190,9 +182,126 @@ def _change(args: Namespace, out: Output, act: Act, /, **given: Any) -> int:
         return change(at, args, out, act, **given)[0]
 
 
-def run_undo(args: Namespace, out: Output) -> int:
+def run_undo(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         found = at.do(flows.undo, id=id_text(dead_named(at.store, args.id).job_id))
     out.record(found, lambda: [str(found.undo_id)])
     out.say(f"this job undoes it; follow it: relet flows watch {found.id}")
-    return Exit.OK
+
+
+def _configure_causes(verbs: Verbs) -> None:
+    """The verbs on causes, beside those on single dead letters."""
+    causes = verbs.add("causes", "why they are dead: the newest 10,000, grouped by task and error", run_causes)
+    causes.add_argument("--task", default="", help="only of this task, by its whole name")
+    causes.add_argument("--queue", default="", help="only of this queue")
+    verbs.add("muted", "causes that are muted", run_muted)
+    mute = verbs.add("mute", "resolve dead letters of a cause, now and whenever they come", run_mute)
+    mute.add_argument("--notes", default="", help="why nobody has to look at them")
+    unmute = verbs.add("unmute", "let later ones wait for somebody again", run_unmute)
+    for verb in (mute, unmute):
+        verb.add_argument("causes", nargs="+", metavar="CAUSE", help="its name in `relet dead causes`")
+    note = verbs.add("note", "write the note of a cause; it is still there when the cause comes back", run_note)
+    note.add_argument("cause", metavar="CAUSE", help="its name in `relet dead causes`")
+    note.add_argument("note", help='the text; "" removes it')
+
+
+def run_causes(args: Namespace, out: Output) -> None:
+    with host(args, out) as at:
+        now = at.store.now()
+        asked = {"task": args.task or None, "queue": args.queue or None, "limit": causes.MOST_FAILURES}
+        found = at.do(causes.ls, **asked).causes
+    columns = [
+        Column("cause", lambda cause: cause.key),
+        Column("jobs", lambda cause: f"{cause.jobs:,}", right=True),
+        Column("last", lambda cause: ago(cause.last_at, now), right=True),
+        Column("task", lambda cause: cause.task, flexible=True),
+        Column("error", lambda cause: cause.line, flexible=True),
+        Column("came back", lambda cause: ago(cause.returned_at, now), right=True, spare=True),
+        Column("note", lambda cause: cause.note, flexible=True, spare=True),
+    ]
+    out.records("causes", found, columns, "nothing to review")
+
+
+def run_note(args: Namespace, out: Output) -> None:
+    with host(args, out) as at:
+        found = at.do(causes.note, cause=args.cause, note=args.note)
+    out.record(found, lambda: [f"note of cause {found.cause} {'saved' if found.note else 'removed'}"])
+
+
+def run_muted(args: Namespace, out: Output) -> None:
+    with host(args, out) as at:
+        found, now = at.do(causes.muted).muted, at.store.now()
+    _tell(out, now, found, "no cause is muted")
+
+
+def run_mute(args: Namespace, out: Output) -> None:
+    with host(args, out) as at:
+        done = at.do(causes.mute, causes=args.causes, note=args.notes).jobs
+        found, now = at.do(causes.muted).muted, at.store.now()
+    _tell(out, now, [one for one in found if one.key in args.causes])
+    out.say(f"muted; {plural(done, 'dead letter')} resolved")
+
+
+def run_unmute(args: Namespace, out: Output) -> None:
+    with host(args, out) as at:
+        found, now = {one.key: one for one in at.do(causes.muted).muted}, at.store.now()
+        if strange := [cause for cause in args.causes if cause not in found]:
+            raise NotFound(
+                f"The cause {strange[0]!r} is not muted. Nothing was changed. See those that are: relet dead muted"
+            )
+        at.do(causes.unmute, causes=args.causes)
+    _tell(out, now, [found[cause] for cause in args.causes])
+    out.say("not muted any more; what was resolved stays so")
+
+
+def _tell(out: Output, now: int, found: Sequence[MutedCause], empty: str = "") -> None:
+    columns = [
+        Column("cause", lambda muted: muted.key),
+        Column("jobs", lambda muted: f"{muted.jobs:,}", right=True),
+        Column("last", lambda muted: ago(muted.last_at, now), right=True),
+        Column("task", lambda muted: muted.task, flexible=True),
+        Column("error", lambda muted: muted.line, flexible=True),
+        Column("by", lambda muted: muted.muted_by, flexible=True, spare=True),
+        Column("notes", lambda muted: muted.notes, flexible=True, spare=True),
+    ]
+    out.records("muted", found, columns, empty)
+
+
+def _configure_args(parser: Parser) -> None:
+    parser.add_argument("--args", metavar="JSON", help="for one id: run it with these arguments instead")
+    parser.add_argument(
+        "--set",
+        action="append",
+        default=[],
+        metavar="NAME=VALUE",
+        help="with this argument besides its own; for each of them, and as often as you like",
+    )
+    parser.add_argument("--unset", action="append", default=[], metavar="NAME", help="without this argument of its own")
+
+
+def new_arguments(args: Namespace) -> dict[str, Any]:
+    """What the flags say, in the words of operations. Raises UsageError."""
+    if args.args is None:
+        return {"unset": args.unset, **_changes(args.set)} if args.set or args.unset else {}
+    if len(args.ids) != 1:
+        raise UsageError("--args is for exactly one dead letter. For several, change what they have: --set NAME=VALUE.")
+    if args.set or args.unset:
+        raise UsageError("--args gives all arguments, --set and --unset change some. Give one of them.")
+    return {"args": object_of(args.args, "--args")}
+
+
+def _changes(said: list[str]) -> dict[str, dict[str, Any]]:
+    """`name=value` is read as the task takes it, `name:=value` as JSON."""
+    words, patch = dict[str, str](), dict[str, Any]()
+    for each in said:
+        name, equals, value = each.partition("=")
+        bare = name.removesuffix(":")
+        if not equals or not bare.isidentifier():
+            raise UsageError(f"--set: {each!r} does not say which argument. Write it like currency=EUR.")
+        if bare in words or bare in patch:
+            raise UsageError(f"--set: argument {bare!r} was given twice.")
+        if name == bare:
+            words[bare] = value
+        else:
+            patch[bare] = parse_json(value, bare)
+    return {"words": words, "patch": patch}

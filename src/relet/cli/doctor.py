@@ -11,7 +11,7 @@ from relet.app.task import AnyTask
 from relet.cli.exits import Exit, Problem, tell
 from relet.cli.lookup import find_app
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags
+from relet.cli.parser import Parser
 from relet.cli.target import resolved
 from relet.clock import Clock, SystemClock
 from relet.doctor.engine import of_schema
@@ -38,7 +38,7 @@ _SHOWN = {
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
+    parser.uses_store(run)
     parser.add_argument(
         "--checklist",
         metavar="LIST",
@@ -46,8 +46,6 @@ def configure(parser: Parser) -> None:
         help="what to look at each day, week or month instead: daily, weekly, monthly",
     )
     parser.add_argument("--strict", action="store_true", help="warnings make the exit status 6 too")
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
 def run(args: Namespace, out: Output) -> int:

@@ -12,7 +12,7 @@ from relet.cli.exits import Exit, Problem
 from relet.cli.host import CommandHost
 from relet.cli.named import batch_named, job_named
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags
+from relet.cli.parser import Parser
 from relet.cli.safe import safe
 from relet.cli.target import opened, resolved
 from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout, UsageError
@@ -47,7 +47,7 @@ OPTIONS = (
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
+    parser.uses_store(run)
     parser.epilog = HELP
     parser.add_argument("task", help="name of the task; its last part is enough")
     parser.add_argument("arguments", nargs="*", metavar="ARG", help="arguments of the task; see below")
@@ -71,8 +71,6 @@ def configure(parser: Parser) -> None:
     )
     parser.add_argument("--wait", action="store_true", help="wait for the end, and print the result")
     parser.add_argument("--timeout", metavar="DURATION", help="with --wait: no longer than this (exit status 124)")
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
 def _configure_unique(parser: Parser) -> None:
@@ -89,7 +87,7 @@ def _configure_unique(parser: Parser) -> None:
     parser.add_argument("--rerun", action="store_true", help="when the job with this key runs already, run once more")
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     with _host(args, out) as at:
         task = None if at.app is None else task_of(at.app, args.task)
         given = read_arguments(args.arguments, task.codec.signature if task else None, out.stdin)
@@ -100,10 +98,10 @@ def run(args: Namespace, out: Output) -> int:
             enqueue, task=name, by_name=task is None, args=given, **options, rerun=args.rerun or None, tags=_tags(args)
         )
         if args.wait:
-            return _wait(at, made.id, args, out)
+            _wait(at, made.id, args, out)
+            return
     out.record(made, lambda: [str(made.id)])
     out.say("enqueued" if made.created else "no new job: this one, which has the unique key, stands for the call")
-    return Exit.OK
 
 
 @contextmanager
@@ -163,17 +161,18 @@ def _tags(args: Namespace) -> dict[str, str] | None:
     return dict(tag.split("=", 1) for tag in args.tag) or None
 
 
-def _wait(at: CommandHost, of: Any, args: Namespace, out: Output) -> int:
+def _wait(at: CommandHost, of: Any, args: Namespace, out: Output) -> None:
     from relet.app import App
 
     app = at.app or App(settings=at.settings)
     with app.shared.through(at.store):
         job = app.job(of)
         _warn_unserved(at, job, out)
-        return _ended(at, job, args, out)
+        _ended(at, job, args, out)
+        return
 
 
-def _ended(at: CommandHost, job: Job[Any], args: Namespace, out: Output) -> int:
+def _ended(at: CommandHost, job: Job[Any], args: Namespace, out: Output) -> None:
     try:
         job.result(args.timeout)
     except JobFailed as error:
@@ -194,7 +193,6 @@ def _ended(at: CommandHost, job: Job[Any], args: Namespace, out: Output) -> int:
     if out.form == "text":
         out.line(safe(compact(shown(job.info())["result"])))
     _print_job(at, job, out)
-    return Exit.OK
 
 
 def _print_job(at: CommandHost, job: Job[Any], out: Output) -> None:

@@ -6,7 +6,7 @@ from argparse import Namespace
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from relet.cli.parser import Arguments, Parser, add_change_flags, add_output_flags, add_store_flags
+from relet.cli.parser import Arguments, Parser, add_change_flags
 from relet.job.state import State
 
 JOB_FILTERS = (
@@ -70,6 +70,4 @@ def add_choice(parser: Parser, add_filter: Callable[[Arguments], None]) -> Parse
     add_filter(parser)
     parser.add_argument("--all", action="store_true", help="all of them")
     add_change_flags(parser)
-    add_store_flags(parser)
-    add_output_flags(parser)
     return parser

@@ -6,11 +6,10 @@ from argparse import Namespace
 from typing import Any
 
 from relet.cli import flows_check, flows_watch
-from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.named import job_named
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, count
+from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
 from relet.errors import PayloadError, UsageError
 from relet.job.ids import id_text
@@ -23,26 +22,23 @@ from relet.records.words import ago, plural
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    ls = verbs.add("ls", "list flows that are under way or dead, with what each waits for").runs(run_ls)
+    ls = verbs.add("ls", "list flows that are under way or dead, with what each waits for", run_ls)
     ls.add_argument("--task", help="only flows of this task, by its whole name")
     ls.add_argument("--waiting-for", metavar="EVENT", help="only flows that wait for this event; * stands for any text")
     ls.add_argument("--all", action="store_true", help="also those that succeeded or were cancelled")
     ls.add_argument("--limit", type=count, default=50, metavar="N", help="at most N flows (50)")
     ls.add_argument("--before", metavar="ID", help="only flows older than this one: the next page")
-    watch = verbs.add("watch", "follow the steps of a flow until it has ended").runs(flows_watch.run)
+    watch = verbs.add("watch", "follow the steps of a flow until it has ended").uses_store(flows_watch.run)
     watch.add_argument("id", help="job id, or its first digits")
     watch.add_argument("--once", action="store_true", help="draw the timeline once, and end")
-    emit = verbs.add("emit", "emit an event to the flows that wait for it").runs(run_emit)
+    emit = verbs.add("emit", "emit an event to the flows that wait for it", run_emit)
     emit.add_argument("event", help="its name")
     emit.add_argument("value", nargs="?", default="true", help="JSON, or - to read it from stdin (true)")
     check = verbs.add("check", "whether unfinished flows can continue with this code; exit status 6 if not")
-    check.runs(flows_check.run).add_argument("--task", help="only flows of this task")
-    for verb in (ls, watch, emit, check):
-        add_store_flags(verb)
-        add_output_flags(verb)
+    check.uses_store(flows_check.run).add_argument("--task", help="only flows of this task")
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         before = id_text(job_named(at.store, args.before).id) if args.before else None
@@ -59,7 +55,6 @@ def run_ls(args: Namespace, out: Output) -> int:
     out.records("flows", found, columns, "no flows match", next=more)
     if more and out.form == "text":
         out.say(f"there may be more: --before {more}")
-    return Exit.OK
 
 
 def _at(flow: FlowInfo) -> str:
@@ -68,14 +63,13 @@ def _at(flow: FlowInfo) -> str:
     return "; ".join(f"{step.label} {step.detail}".strip() for step in flow.open_steps)
 
 
-def run_emit(args: Namespace, out: Output) -> int:
+def run_emit(args: Namespace, out: Output) -> None:
     value = flows.plain(args.event, _value(args.value, out))
     with host(args, out) as at:
         found = at.do(flows.emit, event=args.event, value=value)
     out.record(found, lambda: [f"answered {plural(found.answered, 'waiting flow')}"])
     if not found.answered:
         out.say("it is kept for flows that exist now and wait for it later; see who waits: relet flows ls")
-    return Exit.OK
 
 
 def _value(text: str, out: Output) -> Any:

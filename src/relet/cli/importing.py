@@ -22,7 +22,7 @@ def configure(parser: Parser) -> None:
     add_talk_flags(celery.add_argument_group("output"))
 
 
-def run_celery(args: Namespace, out: Output) -> int:
+def run_celery(args: Namespace, out: Output) -> None:
     with redirect_stdout(sys.stderr):  # what the project prints is no part of the source
         celery = _loaded(args.app)
         found = list(entries(celery))
@@ -37,7 +37,6 @@ def run_celery(args: Namespace, out: Output) -> int:
     out.say("schedules that are kept in a database (django-celery-beat, RedBeat) are not read")
     if refused:
         raise Problem(Exit.REFUSED, f"not imported: {', '.join(refused)}", "Next: the comments in the output say why.")
-    return Exit.OK
 
 
 def _loaded(name: str) -> Any:

@@ -53,7 +53,7 @@ def configure(parser: Parser) -> None:
     add_output_flags(parser)
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     folder = Path(args.directory)
     tasks, toml = folder / "tasks.py", folder / "relet.toml"
     new = _write(tasks, _TASKS)
@@ -69,7 +69,6 @@ def run(args: Namespace, out: Output) -> int:
     go = "" if folder == Path() else f"cd {folder} && "
     job = "greet name=World" if new else "TASK"
     out.say(f"next: {go}relet worker, and in another terminal: relet enqueue {job} --wait")
-    return Exit.OK
 
 
 def _write(file: Path, text: str) -> bool:

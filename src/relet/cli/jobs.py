@@ -7,12 +7,11 @@ from collections.abc import Callable, Iterable, Iterator
 from datetime import timedelta
 from functools import partial
 
-from relet.cli.exits import Exit
 from relet.cli.flags import JOB_FILTERS, add_choice, add_job_filter, said
 from relet.cli.host import host
 from relet.cli.named import job_named
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, count
+from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
 from relet.job.costs import summed, unit_of
 from relet.job.duration import format_us
@@ -31,10 +30,8 @@ def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     _configure_ls(verbs.add("ls", "list jobs, newest first"))
     _configure_show(verbs.add("show", "everything about one job: facts, history, log lines, usage"))
-    why = verbs.add("why", "why a job is not running, or what became of it").runs(run_why)
+    why = verbs.add("why", "why a job is not running, or what became of it", run_why)
     why.add_argument("id", help="job id, or its first digits")
-    add_store_flags(why)
-    add_output_flags(why)
     cancel = _acting(verbs, "cancel", "cancel jobs that wait, and ask running ones to end")
     cancel.add_argument("--reason", default="", help="said to the job and kept in its history")
     cancel.add_argument("--grace", help="how long a running job may take to end (the setting cancel_grace: 20s)")
@@ -49,7 +46,7 @@ def configure(parser: Parser) -> None:
 
 
 def _acting(verbs: Verbs, verb: str, sentence: str) -> Parser:
-    return add_choice(verbs.add(verb, sentence).runs(partial(_run_act, verb)), add_job_filter)
+    return add_choice(verbs.add(verb, sentence, partial(_run_act, verb)), add_job_filter)
 
 
 def _run_act(verb: str, args: Namespace, out: Output) -> int:
@@ -59,23 +56,19 @@ def _run_act(verb: str, args: Namespace, out: Output) -> int:
 
 
 def _configure_ls(parser: Parser) -> None:
-    parser.runs(run_ls)
+    parser.uses_store(run_ls)
     add_job_filter(parser)
     parser.add_argument("--limit", type=count, default=50, help="how many (50)")
     parser.add_argument("--before", metavar="ID", help="only jobs older than this one: the next page")
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
 def _configure_show(parser: Parser) -> None:
-    parser.runs(run_show)
+    parser.uses_store(run_show)
     parser.add_argument("id", help="job id, or its first digits")
     parser.add_argument("--logs", type=count, default=LOG_LINES, metavar="N", help=f"at most N log lines ({LOG_LINES})")
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         before = id_text(job_named(at.store, args.before).id) if args.before else None
@@ -84,7 +77,6 @@ def run_ls(args: Namespace, out: Output) -> int:
     out.records("jobs", found, columns(now), "no jobs match", next=more)
     if more and out.form == "text":
         out.say(f"there may be more: --before {more}")
-    return Exit.OK
 
 
 def columns(now: int) -> list[Column]:
@@ -116,12 +108,11 @@ def note_of(now: int) -> Callable[[JobInfo], str]:
     return note
 
 
-def run_show(args: Namespace, out: Output) -> int:
+def run_show(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         found = at.do(jobs.show, id=id_text(job_named(at.store, args.id).id), logs=args.logs)
     out.record(found, lambda: _shown(out, found, now))
-    return Exit.OK
 
 
 def _shown(out: Output, found: jobs.ShownJob, now: int) -> Iterator[str]:
@@ -201,11 +192,10 @@ def bond_lines(bonds: list[BondInfo]) -> list[str]:
     return [f"{bond.id}  {bond.state or 'gone'}  {bond.name or ''}".rstrip() for bond in bonds]
 
 
-def run_why(args: Namespace, out: Output) -> int:
+def run_why(args: Namespace, out: Output) -> None:
     from relet.operations.why import why
 
     with host(args, out) as at:
         found = at.do(why, id=id_text(job_named(at.store, args.id).id))
     out.record(found, lambda: map(out.plain, found.why))
     at.say_store()
-    return Exit.OK

@@ -7,7 +7,7 @@ from argparse import Namespace
 from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags
+from relet.cli.parser import Parser, Verbs, add_output_flags
 from relet.clock import SECOND, Clock, secret
 from relet.operations import keys
 from relet.records.keys import EncryptionKey, KeyReport
@@ -17,25 +17,20 @@ from relet.store.port.encryption import Scanned
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    ls = verbs.add("ls", "count the stored values of each key").runs(run_ls)
+    verbs.add("ls", "count the stored values of each key", run_ls)
     add_output_flags(verbs.add("new", "print a new key, for RELET_KEYS").runs(run_new))
-    rotate = verbs.add("rotate", "encrypt all stored values anew with the first key").runs(run_rotate)
+    rotate = verbs.add("rotate", "encrypt all stored values anew with the first key", run_rotate)
     rotate.add_argument("--force", action="store_true", help="also while live workers do not have that key")
-    for verb in (ls, rotate):
-        add_store_flags(verb)
-        add_output_flags(verb)
 
 
-def run_new(_args: Namespace, out: Output) -> int:
+def run_new(_args: Namespace, out: Output) -> None:
     key = secret(32)
     out.record({"key": key}, lambda: [key])
-    return Exit.OK
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         _show(out, at.watched(keys.ls, _Progress(out, at.clock)))
-    return Exit.OK
 
 
 def run_rotate(args: Namespace, out: Output) -> int:

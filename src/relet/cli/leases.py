@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags, count
+from relet.cli.parser import Parser, count
 from relet.cli.table import Column
 from relet.operations import workers
 from relet.records.words import ago
@@ -17,21 +16,18 @@ MOST = 1_000
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
+    parser.uses_store(run)
     parser.add_argument("--limit", type=count, default=200, help="how many (200, at most 1000)")
     parser.add_argument("--expired", action="store_true", help="only those whose lease has lapsed")
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now, leases = at.store.now(), at.do(workers.leases, limit=min(args.limit, MOST)).leases
     found = [lease for lease in leases if lease.expired or not args.expired]
     out.records("leases", found, columns(now), "no job is held now")
     if not args.expired and any(lease.expired for lease in found):
         out.say("some leases have lapsed; live workers give those jobs back by themselves, or: relet recover")
-    return Exit.OK
 
 
 def columns(now: int) -> list[Column]:

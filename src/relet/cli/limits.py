@@ -7,10 +7,9 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import Any
 
-from relet.cli.exits import Exit
 from relet.cli.host import CommandHost, host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, count, near
+from relet.cli.parser import Parser, Verbs, count, near
 from relet.cli.table import Column
 from relet.job.duration import to_us
 from relet.operations import limits
@@ -25,36 +24,32 @@ KEYS = 20
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    ls = verbs.add("ls", "list limits, and what is used of them").runs(run_ls)
-    show = verbs.add("show", "one limit, with its keys").runs(run_show)
+    verbs.add("ls", "list limits, and what is used of them", run_ls)
+    show = verbs.add("show", "one limit, with its keys", run_show)
     show.add_argument("--after", metavar="KEY", help="the page behind this key")
     show.add_argument("--limit", type=count, default=KEYS, metavar="N", help=f"at most N keys ({KEYS})")
-    change = verbs.add("set", "hold each key to so many jobs at once, and so many starts in a time").runs(run_set)
+    change = verbs.add("set", "hold each key to so many jobs at once, and so many starts in a time", run_set)
     change.add_argument("--concurrency", metavar="N", help='jobs at once, ready or running; "none" takes it away')
     change.add_argument(
         "--rate", metavar="RATE", help='units that start in a time: "50/min", "10/s;20000/day"; or "none"'
     )
-    pause = verbs.add("pause", "let no further job in; what has passed goes on").runs(run_pause)
+    pause = verbs.add("pause", "let no further job in; what has passed goes on", run_pause)
     pause.add_argument("--for", dest="span", metavar="DURATION", help="resume by itself after this time")
     pause.add_argument("--reason", default="", help="said to whoever asks why jobs do not run")
-    resume = verbs.add("resume", "end a pause").runs(run_resume)
+    resume = verbs.add("resume", "end a pause", run_resume)
     for verb in (pause, resume):
         verb.add_argument("--key", metavar="KEY", help="only this key of them")
-    forget = verbs.add("forget", "end limits, until a worker starts whose code declares it").runs(run_forget)
+    forget = verbs.add("forget", "end limits, until a worker starts whose code declares it", run_forget)
     show.add_argument("name", help="name of a limit")
     for verb in (change, pause, resume, forget):
         verb.add_argument("names", nargs="+", metavar="NAME", help="name of a limit")
-    for verb in (ls, show, change, pause, resume, forget):
-        add_store_flags(verb)
-        add_output_flags(verb)
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         found = at.do(limits.ls).limits
     out.records("limits", found, _columns(now), "no worker has declared a limit, and nobody has set one")
-    return Exit.OK
 
 
 def _columns(now: int) -> list[Column]:
@@ -82,12 +77,11 @@ def _note(limit: LimitInfo | KeyInfo, now: int) -> str:
     return f"paused{until}{f': {limit.pause_reason}' if limit.pause_reason else ''}"
 
 
-def run_show(args: Namespace, out: Output) -> int:
+def run_show(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         found = at.do(limits.show, name=args.name, after=args.after, limit=page_size(args.limit))
     out.record({"limit": found.limit, "keys": found.keys}, lambda: _shown(out, found, now))
-    return Exit.OK
 
 
 def _shown(out: Output, found: KeyPage, now: int) -> Iterator[str]:
@@ -108,7 +102,7 @@ def _line(key: KeyInfo, now: int) -> str:
     return f"{key.key or '(all)'}  {key.passed} passed, {key.waiting} waiting{used}{opens}{note}"
 
 
-def run_set(args: Namespace, out: Output) -> int:
+def run_set(args: Namespace, out: Output) -> None:
     """What is not given stays as it is; "none" takes it away."""
     with host(args, out) as at:
         for name in args.names:
@@ -120,28 +114,27 @@ def run_set(args: Namespace, out: Output) -> int:
     for name in args.names:
         if name not in known:
             out.say(f"limit {name} is new: no worker has declared it{_slip(name, near(name, known))}")
-    return Exit.OK
 
 
 def _slip(name: str, meant: str | None) -> str:
     return f"; did you mean {meant}? To take it back: relet limits forget {quote(name)}" if meant else ""
 
 
-def run_pause(args: Namespace, out: Output) -> int:
+def run_pause(args: Namespace, out: Output) -> None:
     if args.span is not None:
         to_us(args.span, name="--for")
-    return _each(args, out, "paused", limits.pause, key=args.key, until=args.span, reason=args.reason)
+    _each(args, out, "paused", limits.pause, key=args.key, until=args.span, reason=args.reason)
 
 
-def run_resume(args: Namespace, out: Output) -> int:
-    return _each(args, out, "resumed", limits.resume, key=args.key)
+def run_resume(args: Namespace, out: Output) -> None:
+    _each(args, out, "resumed", limits.resume, key=args.key)
 
 
-def run_forget(args: Namespace, out: Output) -> int:
-    return _each(args, out, "forgotten", limits.forget)
+def run_forget(args: Namespace, out: Output) -> None:
+    _each(args, out, "forgotten", limits.forget)
 
 
-def _each(args: Namespace, out: Output, verbed: str, act: Operation[Any], key: str | None = None, **given: Any) -> int:
+def _each(args: Namespace, out: Output, verbed: str, act: Operation[Any], key: str | None = None, **given: Any) -> None:
     """Do it to each of them; all of them have to be there, or nothing is done."""
     of = {} if key is None else {"key": key}
     with host(args, out) as at:
@@ -150,7 +143,6 @@ def _each(args: Namespace, out: Output, verbed: str, act: Operation[Any], key: s
         done = sum(at.traced(act, name=name, **of, **given)[1].done or 0 for name in args.names)
         what = plural(done, "limit") if key is None else f"key {key} of {plural(done, 'limit')}"
         _said(args, out, at, f"{verbed} {what}" if done else f"nothing to be {verbed}: it is so already")
-    return Exit.OK
 
 
 def _said(args: Namespace, out: Output, at: CommandHost, said: str) -> None:

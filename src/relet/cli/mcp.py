@@ -30,7 +30,7 @@ def configure(parser: Parser) -> None:
     add_talk_flags(parser.add_argument_group("output"))
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     if find_spec("mcp") is None or find_spec("mcp_types") is None:  # the latter came with version 2
         raise Problem(
             Exit.USAGE,
@@ -51,4 +51,3 @@ def run(args: Namespace, out: Output) -> int:
         out.say(f"serving MCP on stdin and stdout: {', '.join(tools.by_name)}")
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # else Ctrl-C would wait for the thread that reads stdin
         asyncio.run(serve(tools))
-    return Exit.OK

@@ -36,7 +36,7 @@ def run_status(args: Namespace, out: Output) -> int:
     return Exit.OK if state.usable else Exit.UNHEALTHY
 
 
-def run_plan(args: Namespace, out: Output) -> int:
+def run_plan(args: Namespace, out: Output) -> None:
     state = look(resolved(args, out).url)
     steps = [{"version": step.version, "name": step.name, "sql": step.text} for step in state.pending]
     out.record(
@@ -44,10 +44,9 @@ def run_plan(args: Namespace, out: Output) -> int:
         lambda: [f"-- step {step.version}: {step.name}\n{step.text}" for step in state.pending],
     )
     out.say(f"{plural(len(steps), 'step')} missing" + ("; run them: relet migrate" if steps else ""))
-    return Exit.OK
 
 
-def run_apply(args: Namespace, out: Output) -> int:
+def run_apply(args: Namespace, out: Output) -> None:
     settings: Settings = resolved(args, out)
 
     def done(step: SchemaStep) -> None:
@@ -57,7 +56,6 @@ def run_apply(args: Namespace, out: Output) -> int:
     state = look(settings.url)
     out.record({**_record(state), "applied": count}, list)
     out.say(f"{state.engine}: the schema is at version {state.version}; {plural(count, 'step')} applied")
-    return Exit.OK
 
 
 def _record(state: SchemaState) -> dict[str, object]:

@@ -6,10 +6,9 @@ from argparse import Namespace
 from collections.abc import Iterator
 from functools import partial
 
-from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, count
+from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
 from relet.operations import lines
 from relet.operations.lines import ShownLine
@@ -21,26 +20,23 @@ from relet.store.port.page import page_size
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    ls = verbs.add("ls", "list lines, each with its head").runs(run_ls)
+    ls = verbs.add("ls", "list lines, each with its head", run_ls)
     ls.add_argument("--blocked", action="store_true", help="only those whose head is dead")
     ls.add_argument("--after", default="", metavar="KEY", help="the page behind this key")
-    show = verbs.add("show", "one line, with its jobs in order").runs(run_show)
-    retry = verbs.add("retry", "run the head again now, in its place").runs(partial(run_act, lines.retry))
-    skip = verbs.add("skip", "give up the head: resolve or cancel it").runs(partial(run_act, lines.skip))
+    show = verbs.add("show", "one line, with its jobs in order", run_show)
+    retry = verbs.add("retry", "run the head again now, in its place", partial(run_act, lines.retry))
+    skip = verbs.add("skip", "give up the head: resolve or cancel it", partial(run_act, lines.skip))
     skip.add_argument("--reason", default="", help="kept with the job")
-    release = verbs.add("release", "go on without the head, which stays as it is").runs(partial(run_act, lines.release))
+    release = verbs.add("release", "go on without the head, which stays as it is", partial(run_act, lines.release))
     for verb in (ls, show):
         verb.add_argument("--limit", type=count, default=50, metavar="N", help="at most N (50)")
     for verb in (show, retry, skip, release):
         verb.add_argument("key", help="an order key")
     for verb in (retry, skip, release):
         verb.add_argument("--head", metavar="ID", help="do nothing unless this job is still the head")
-    for verb in (ls, show, retry, skip, release):
-        add_store_flags(verb)
-        add_output_flags(verb)
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         page = at.do(lines.ls, blocked=args.blocked, after=args.after, limit=page_size(args.limit))
@@ -55,15 +51,13 @@ def run_ls(args: Namespace, out: Output) -> int:
     out.records("lines", page.lines, columns, "no line is blocked" if args.blocked else "there are no lines")
     if page.next is not None:
         out.say(f"there may be more: --after {page.next}")
-    return Exit.OK
 
 
-def run_show(args: Namespace, out: Output) -> int:
+def run_show(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         found = at.do(lines.show, key=args.key, limit=page_size(args.limit))
     out.record(found, lambda: _shown(out, found, now))
-    return Exit.OK
 
 
 def _shown(out: Output, found: ShownLine, now: int) -> Iterator[str]:
@@ -73,9 +67,8 @@ def _shown(out: Output, found: ShownLine, now: int) -> Iterator[str]:
         yield f"  {job.id}  {job.state:<9}  {out.plain(job.task)}  {ago(job.created_at, now)}"
 
 
-def run_act(act: Operation[Change], args: Namespace, out: Output) -> int:
+def run_act(act: Operation[Change], args: Namespace, out: Output) -> None:
     more = {"reason": args.reason} if act is lines.skip else {}
     with host(args, out) as at:
         change = at.do(act, key=args.key, head=args.head, **more)
     out.record(change, lambda: [f"{change.did} {change.id}"])
-    return Exit.OK

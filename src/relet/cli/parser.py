@@ -13,8 +13,8 @@ from relet.cli.width import width_of
 if TYPE_CHECKING:
     from relet.cli.output import Output
 
-Run = Callable[[argparse.Namespace, "Output"], int]
-"""A command: from its arguments to its exit status."""
+Run = Callable[[argparse.Namespace, "Output"], int | None]
+"""A command: from its arguments to its exit status. None: all went well."""
 
 _CHOICE = re.compile(r"invalid choice: '?(?P<word>.*?)'? \(choose from (?P<known>.*)\)", re.DOTALL)
 
@@ -36,6 +36,8 @@ class Parser(argparse.ArgumentParser):
             formatter_class=_formatter,
             **others,
         )
+        self.verbs: list[Parser] = []
+        self._uses_store = False
 
     names_app = False
     """A word that is too much is probably the App."""
@@ -71,6 +73,19 @@ class Parser(argparse.ArgumentParser):
         """Make `run` what this parser's command does."""
         self.set_defaults(run=run, leaf=self)
         return self
+
+    def uses_store(self, run: Run) -> Parser:
+        """The same for a command that opens the store and prints data: it gets the flags for both, behind its own."""
+        self._uses_store = True
+        return self.runs(run)
+
+    def add_shared_flags(self) -> None:
+        """Complete it and its verbs, once their own arguments are described."""
+        if self._uses_store:
+            add_store_flags(self)
+            add_output_flags(self)
+        for verb in self.verbs:
+            verb.add_shared_flags()
 
     def forget_defaults(self, above: Parser) -> None:
         """Leave what is not given to the parser above, where it has the same flags."""
@@ -144,20 +159,22 @@ def _formatter(prog: str) -> argparse.HelpFormatter:
 class Verbs:
     """The sub-commands of a parser; one of them has to be given if they are `required`."""
 
-    def __init__(self, parser: argparse.ArgumentParser, *, required: bool = True) -> None:
+    def __init__(self, parser: Parser, *, required: bool = True) -> None:
+        self._parser = parser
         self._action = parser.add_subparsers(
             metavar="COMMAND", required=required, parser_class=Parser, title="commands"
         )
 
-    def add(self, name: str, sentence: str) -> Parser:
-        """One more, with its line of help."""
+    def add(self, name: str, sentence: str, run: Run | None = None) -> Parser:
+        """One more, with its line of help. `run` is what it does, if it uses the store."""
         aliases = ["list"] if name == "ls" else []
         added = self._action.add_parser(
             name, aliases=aliases, help=sentence, sentence=sentence[:1].upper() + sentence[1:] + "."
         )
         # Listed as `ls` and not as `ls (list)`: programs read the verbs from the help.
         self._action._choices_actions[-1].metavar = name  # pyright: ignore[reportPrivateUsage]  argparse has no other way
-        return added
+        self._parser.verbs.append(added)
+        return added if run is None else added.uses_store(run)
 
 
 def printable(text: str) -> str:

@@ -59,6 +59,7 @@ def overview() -> str:
 
 def _configure(command: Command, parser: Parser) -> None:
     import_module(f"relet.cli.{command.module}").configure(parser)
+    parser.add_shared_flags()
 
 
 def run(argv: Sequence[str] | None) -> int:
@@ -114,7 +115,7 @@ def _run(args: Namespace) -> int:
         with warnings.catch_warnings():
             # `worker`, `status` and `doctor` say it in a line of their own.
             warnings.filterwarnings("ignore", "SQLite .* can corrupt", ReletWarning)
-            status = args.run(args, out)
+            status = args.run(args, out) or Exit.OK
         out.flush()
     except Problem as problem:
         out.problem(*problem.lines)

@@ -8,10 +8,9 @@ from shlex import quote
 from typing import Any
 
 from relet.cli.confirm import confirm
-from relet.cli.exits import Exit
 from relet.cli.host import CommandHost, host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_change_flags, add_output_flags, add_store_flags, near
+from relet.cli.parser import Parser, Verbs, add_change_flags, near
 from relet.cli.table import Column
 from relet.doctor.problems import open_breakers
 from relet.errors import NotFound
@@ -31,22 +30,22 @@ from relet.store.port.store import Store
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    ls = verbs.add("ls", "list queues with their counts").runs(run_ls)
-    pause = verbs.add("pause", "no new runs from these queues; what runs goes on").runs(run_pause)
+    verbs.add("ls", "list queues with their counts", run_ls)
+    pause = verbs.add("pause", "no new runs from these queues; what runs goes on", run_pause)
     pause.add_argument("--for", dest="span", metavar="DURATION", help="resume by itself after this time")
-    resume = verbs.add("resume", "end a pause, and take new jobs again after a drain").runs(run_resume)
-    drain = verbs.add("drain", "refuse new jobs, work off those that are there").runs(run_drain)
-    purge = verbs.add("purge", "cancel all jobs that wait in these queues; running ones go on").runs(run_purge)
+    resume = verbs.add("resume", "end a pause, and take new jobs again after a drain", run_resume)
+    drain = verbs.add("drain", "refuse new jobs, work off those that are there", run_drain)
+    purge = verbs.add("purge", "cancel all jobs that wait in these queues; running ones go on", run_purge)
     for verb in (pause, drain):
         verb.add_argument("--reason", default="", help="said to whoever asks why jobs do not run")
     for verb in (pause, resume, drain, purge):
         verb.add_argument("queues", nargs="+", metavar="QUEUE", help="name of a queue")
     add_change_flags(purge)
-    limit = verbs.add("limit", "hold queues to so many jobs at once, and so many starts in a time").runs(run_limit)
+    limit = verbs.add("limit", "hold queues to so many jobs at once, and so many starts in a time", run_limit)
     limit.add_argument("--concurrency", metavar="N", help="jobs that run at once, in all workers together")
     limit.add_argument("--rate", metavar="RATE", help='jobs that start in a time: "50/min", "10/s;20000/day"')
     limit.add_argument("--per-worker", metavar="N", help="jobs that run at once in each worker")
-    unlimit = verbs.add("unlimit", "end the limits of queues").runs(run_unlimit)
+    unlimit = verbs.add("unlimit", "end the limits of queues", run_unlimit)
     unlimit.add_argument(
         "--forget",
         action="store_true",
@@ -54,20 +53,17 @@ def configure(parser: Parser) -> None:
     )
     for verb in (limit, unlimit):
         verb.add_argument("queues", nargs="+", metavar="QUEUE", help="name of a queue")
-    shares = verbs.add("shares", "list the tenants of a queue with their weights and ready jobs").runs(run_shares)
-    share = verbs.add("share", "let a tenant start so many jobs of a queue while others start one").runs(run_share)
-    unshare = verbs.add("unshare", "forget the weight of a tenant: it is 1, or what code declares").runs(run_unshare)
+    shares = verbs.add("shares", "list the tenants of a queue with their weights and ready jobs", run_shares)
+    share = verbs.add("share", "let a tenant start so many jobs of a queue while others start one", run_share)
+    unshare = verbs.add("unshare", "forget the weight of a tenant: it is 1, or what code declares", run_unshare)
     for verb in (shares, share, unshare):
         verb.add_argument("queue", metavar="QUEUE", help="name of the queue")
     for verb in (share, unshare):
         verb.add_argument("tenant", metavar="TENANT", help='as fair_by says; "" for jobs that name none')
     share.add_argument("weight", metavar="WEIGHT", help="1 to 1000; all have 1 at first")
-    for verb in (ls, pause, resume, drain, purge, limit, unlimit, shares, share, unshare):
-        add_store_flags(verb)
-        add_output_flags(verb)
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         found = at.do(queues.ls).queues
@@ -77,7 +73,6 @@ def run_ls(args: Namespace, out: Output) -> int:
     if breakers:
         named = ", ".join(f"{breaker.name} ({breaker.state})" for breaker in breakers)
         out.say(f"circuit breakers that are not closed: {named}; see them: relet breakers ls")
-    return Exit.OK
 
 
 def columns(now: int, breakers: Iterable[BreakerStatus] = ()) -> list[Column]:
@@ -116,13 +111,13 @@ def _note(now: int, breakers: Mapping[str, str]) -> Callable[[QueueInfo], str]:
     return note
 
 
-def run_pause(args: Namespace, out: Output) -> int:
+def run_pause(args: Namespace, out: Output) -> None:
     if args.span is not None:
         to_us(args.span, name="--for")
-    return _each(args, out, "paused", queues.pause, reason=args.reason, until=args.span)
+    _each(args, out, "paused", queues.pause, reason=args.reason, until=args.span)
 
 
-def run_resume(args: Namespace, out: Output) -> int:
+def run_resume(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         _known(at, args.queues)
         idle = [queue for queue in args.queues if not at.traced(queues.resume, name=queue)[1].done]
@@ -132,16 +127,15 @@ def run_resume(args: Namespace, out: Output) -> int:
     out.say(f"resumed {plural(resumed, 'queue')}" if resumed else "nothing to resume")
     for queue in idle:
         out.say(f"queue {queue} was neither paused nor draining")
-    return Exit.OK
 
 
-def run_drain(args: Namespace, out: Output) -> int:
-    return _each(args, out, "draining", queues.drain, reason=args.reason)
+def run_drain(args: Namespace, out: Output) -> None:
+    _each(args, out, "draining", queues.drain, reason=args.reason)
 
 
 def _each(
     args: Namespace, out: Output, verbed: str, act: Operation[Any], back: str | None = "resume", **given: Any
-) -> int:
+) -> None:
     """Do it to each queue. One that nobody has used yet may be paused or closed in advance, but that is said, and which verb
     takes it back."""
     names = [queue_name(queue) for queue in args.queues]
@@ -154,7 +148,6 @@ def _each(
     out.say(f"{verbed} {plural(len(names), 'queue')}")
     for queue in names:
         _say_unknown(out, queue, known, back and f"{back} {quote(queue)}")
-    return Exit.OK
 
 
 def _say_unknown(out: Output, queue: str, known: set[str], back: str | None) -> None:
@@ -175,16 +168,16 @@ def _in_use(store: Store) -> set[str]:
     return {row.name for row in store.insights.queues(1)} | named - {"*"}
 
 
-def run_limit(args: Namespace, out: Output) -> int:
+def run_limit(args: Namespace, out: Output) -> None:
     """What is not given stays as it is; "none" takes it away. With nothing given, it says how things are."""
     given = {"concurrency": args.concurrency, "rate": args.rate, "per_worker": args.per_worker}
     rule_and_kept(**given)
     if any(text is not None for text in given.values()):
-        return _each(args, out, "limited", queues.limit, "unlimit", **given)
+        _each(args, out, "limited", queues.limit, "unlimit", **given)
+        return
     with host(args, out) as at:
         found = _states(at, [queue_name(queue) for queue in args.queues])
     out.records("queues", found, _state_columns())
-    return Exit.OK
 
 
 def run_unlimit(args: Namespace, out: Output) -> int:
@@ -196,15 +189,14 @@ def run_unlimit(args: Namespace, out: Output) -> int:
     return status
 
 
-def run_shares(args: Namespace, out: Output) -> int:
+def run_shares(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         found = at.do(queues.shares, name=args.queue).shares
     out.records("shares", found, _share_columns(now), f"queue {args.queue} has no tenants", capped_at=CAP)
-    return Exit.OK
 
 
-def run_share(args: Namespace, out: Output) -> int:
+def run_share(args: Namespace, out: Output) -> None:
     queue, tenant = args.queue, args.tenant
     weight = weight_of(int(args.weight) if args.weight.isdecimal() and len(args.weight) < 10 else args.weight)
     with host(args, out) as at:
@@ -214,10 +206,9 @@ def run_share(args: Namespace, out: Output) -> int:
     out.records("shares", [share for share in shares if share.tenant == tenant], _share_columns(now), capped_at=CAP)
     out.say(f"{_tenant(tenant)} of queue {queue} has weight {weight}, for jobs that become ready from now on")
     _say_unknown(out, queue, known, f"unshare {quote(queue)} {quote(tenant)}")
-    return Exit.OK
 
 
-def run_unshare(args: Namespace, out: Output) -> int:
+def run_unshare(args: Namespace, out: Output) -> None:
     queue, tenant = args.queue, args.tenant
     with host(args, out) as at:
         if not at.traced(queues.unshare, name=queue, tenant=tenant)[1].done:
@@ -225,7 +216,6 @@ def run_unshare(args: Namespace, out: Output) -> int:
                 f"{_tenant(tenant)} of queue {queue} has no weight of its own: it is 1. Nothing was changed."
             )
     out.say(f"{_tenant(tenant)} of queue {queue} has weight 1, until a worker whose code declares another starts")
-    return Exit.OK
 
 
 def _tenant(tenant: str) -> str:
@@ -241,19 +231,18 @@ def _share_columns(now: int) -> list[Column]:
     ]
 
 
-def run_purge(args: Namespace, out: Output) -> int:
+def run_purge(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         names = [queue.name for queue in _known(at, args.queues)]
         count = sum(at.do(queues.purge, name=name, dry_run=True).purged for name in names)
         what = f"{plural(count, 'job')} of {', '.join(names)}"
         if (count or args.dry_run) and not confirm(args, out, "purge", what, count):
             out.records("queues", _states(at, names), _state_columns(), purged=0, dry_run=True)
-            return Exit.OK
+            return
         purged = sum(at.do(queues.purge, name=name).purged for name in names)
         found = _states(at, names)
     out.records("queues", found, _state_columns(), purged=purged)
     out.say(f"purged {plural(purged, 'job')}")
-    return Exit.OK
 
 
 def _known(at: CommandHost, names: list[str]) -> list[QueueInfo]:

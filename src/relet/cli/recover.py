@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags
+from relet.cli.parser import Parser
 from relet.cli.table import Column
 from relet.cli.workers import columns as worker_columns
 from relet.operations import workers
@@ -15,27 +14,24 @@ from relet.records.words import plural
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
+    parser.uses_store(run)
     parser.add_argument(
         "--dry-run", action="store_true", help="show whose jobs would be given back, and change nothing"
     )
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         if args.dry_run:
             lapsed = [worker for worker in at.do(workers.ls).workers if worker.state == "lapsed"]
             out.records("workers", lapsed, worker_columns(at.store.now()), "no lease has lapsed", dry_run=True)
-            return Exit.OK
+            return
         ended = at.do(workers.recover).recovered
     out.records("reclaimed", ended, _columns(), "no lease had lapsed; nothing to do")
     if ended:
         returned, dead = sum(one.returned for one in ended), sum(one.dead for one in ended)
         cancelled = sum(one.cancelled for one in ended)
         out.say(f"{plural(returned, 'job')} returned to their queues, {dead} dead, {cancelled} cancelled")
-    return Exit.OK
 
 
 def _columns() -> list[Column]:

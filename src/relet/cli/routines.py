@@ -8,10 +8,9 @@ from collections.abc import Iterator, Sequence
 from shlex import quote
 
 from relet.cli.confirm import confirm
-from relet.cli.exits import Exit
 from relet.cli.host import CommandHost, host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_change_flags, add_output_flags, add_store_flags, count
+from relet.cli.parser import Parser, Verbs, add_change_flags, count
 from relet.cli.table import Column
 from relet.errors import Refused
 from relet.job.schedule import ScheduleKind
@@ -33,17 +32,17 @@ def configure(parser: Parser) -> None:
 def steering(verbs: Verbs, kind: ScheduleKind) -> None:
     """The verbs of routines and of schedules."""
     noun = kind.value
-    ls = verbs.add("ls", f"list {noun}s, and how they are doing").runs(run_ls)
-    show = verbs.add("show", f"one {noun}, with its last due times").runs(run_show)
-    history = verbs.add("history", f"what became of the due times of a {noun}, the newest first").runs(run_history)
+    ls = verbs.add("ls", f"list {noun}s, and how they are doing", run_ls)
+    show = verbs.add("show", f"one {noun}, with its last due times", run_show)
+    history = verbs.add("history", f"what became of the due times of a {noun}, the newest first", run_history)
     for verb in (show, history):
         verb.add_argument("--limit", type=count, default=HISTORY, metavar="N", help=f"at most N due times ({HISTORY})")
     history.add_argument("--before", metavar="TIME", help="only due times before this one (ISO 8601): the next page")
-    trigger = verbs.add("trigger", f"run a {noun} now").runs(run_trigger)
+    trigger = verbs.add("trigger", f"run a {noun} now", run_trigger)
     trigger.add_argument(
         "--force", action="store_true", help="also if it is disabled, runs, or waits for what it depends on"
     )
-    backfill = verbs.add("backfill", "make runs for due times in the past that have none").runs(run_backfill)
+    backfill = verbs.add("backfill", "make runs for due times in the past that have none", run_backfill)
     for verb in (show, history, trigger, backfill):
         verb.add_argument("name", help=f"name of a {noun}")
     backfill.add_argument("start", help="the first due time (ISO 8601)")
@@ -53,17 +52,15 @@ def steering(verbs: Verbs, kind: ScheduleKind) -> None:
     changes = _changes(verbs, noun)
     for verb in (ls, show, history, trigger, backfill, *changes):
         verb.set_defaults(kind=kind)
-        add_store_flags(verb)
-        add_output_flags(verb)
 
 
 def _changes(verbs: Verbs, noun: str) -> list[Parser]:
     """Verbs on many at once."""
-    enable = verbs.add("enable", f"let disabled {noun}s run again, with no failures counted").runs(run_enable)
-    disable = verbs.add("disable", f"no runs of these {noun}s, not even triggered ones").runs(run_disable)
-    pause = verbs.add("pause", "no runs by time; they may still be triggered").runs(run_pause)
-    resume = verbs.add("resume", "end a pause").runs(run_resume)
-    delete = verbs.add("delete", f"remove {noun}s; their jobs stay").runs(run_delete)
+    enable = verbs.add("enable", f"let disabled {noun}s run again, with no failures counted", run_enable)
+    disable = verbs.add("disable", f"no runs of these {noun}s, not even triggered ones", run_disable)
+    pause = verbs.add("pause", "no runs by time; they may still be triggered", run_pause)
+    resume = verbs.add("resume", "end a pause", run_resume)
+    delete = verbs.add("delete", f"remove {noun}s; their jobs stay", run_delete)
     for verb in (disable, pause):
         verb.add_argument("--reason", default="", help="said to whoever asks why it does not run")
     found = [enable, disable, pause, resume, delete]
@@ -73,13 +70,12 @@ def _changes(verbs: Verbs, noun: str) -> list[Parser]:
     return found
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     kind: ScheduleKind = args.kind
     with host(args, out) as at:
         found, now = _all(at, kind), at.store.now()
     nothing = "no worker has declared a routine" if kind is ScheduleKind.ROUTINE else "nobody has added a schedule"
     out.records(f"{kind}s", found, columns(now, kind.value), nothing)
-    return Exit.OK
 
 
 def _all(at: CommandHost, kind: ScheduleKind) -> Sequence[RoutineStatus]:
@@ -134,13 +130,12 @@ def _because(reason: str | None) -> str:
     return f": {reason}" if reason else ""
 
 
-def run_show(args: Namespace, out: Output) -> int:
+def run_show(args: Namespace, out: Output) -> None:
     kind, of = args.kind, schedules.of(args.kind)
     with host(args, out) as at:
         one, now = at.do(of.show, name=args.name), at.store.now()
         firings = at.do(of.history, name=args.name, limit=min(args.limit, LONGEST_PAGE)).firings
     out.record({kind.value: one, "history": firings}, lambda: _shown(out, one, firings, now))
-    return Exit.OK
 
 
 def _shown(out: Output, one: RoutineStatus, firings: Sequence[FiringInfo], now: int) -> Iterator[str]:
@@ -177,7 +172,7 @@ def _line(firing: FiringInfo) -> str:
     return f"{clock(firing.due_at)}  {_became(firing)}  {firing.job_id or ''}  {firing.cause}".rstrip()
 
 
-def run_history(args: Namespace, out: Output) -> int:
+def run_history(args: Namespace, out: Output) -> None:
     if args.before is not None:
         moment(args.before, name="--before")
     with host(args, out) as at:
@@ -187,7 +182,6 @@ def run_history(args: Namespace, out: Output) -> int:
     out.records("history", found.firings, _history_columns(), "it had no due times yet", next=more)
     if more and out.form == "text":
         out.say(f"there may be more: --before {more}")
-    return Exit.OK
 
 
 def _history_columns() -> list[Column]:
@@ -200,7 +194,7 @@ def _history_columns() -> list[Column]:
     ]
 
 
-def run_trigger(args: Namespace, out: Output) -> int:
+def run_trigger(args: Namespace, out: Output) -> None:
     kind, of = args.kind, schedules.of(args.kind)
     with host(args, out) as at:
         try:
@@ -209,7 +203,6 @@ def run_trigger(args: Namespace, out: Output) -> int:
             raise Refused(f"{error}{_ways(kind, at.do(of.show, name=args.name))}") from None
     record = {kind.value: made.name, "job_id": made.job_id}
     out.record(record, lambda: iter([f"{made.job_id}  {out.plain(made.name)}"]))
-    return Exit.OK
 
 
 def _ways(kind: ScheduleKind, one: RoutineStatus) -> str:
@@ -221,7 +214,7 @@ def _ways(kind: ScheduleKind, one: RoutineStatus) -> str:
     return f"{enable} All the same: {steer} trigger {name} --force"
 
 
-def run_backfill(args: Namespace, out: Output) -> int:
+def run_backfill(args: Namespace, out: Output) -> None:
     given = {name: getattr(args, name) for name in ("name", "start", "end", "limit")}
     with host(args, out) as at:
         backfill = schedules.of(args.kind).backfill
@@ -230,7 +223,7 @@ def run_backfill(args: Namespace, out: Output) -> int:
         if runs and not confirm(args, out, "make", f"{plural(runs, 'run')} of {args.name}", runs):
             would = [{"job_id": None, "due_at": at} for at in due]
             out.records("jobs", would, _backfilled()[1:], "", runs=runs, dry_run=True)
-            return Exit.OK
+            return
         made = at.do(backfill, **given) if runs else None
     jobs = (
         []
@@ -241,7 +234,6 @@ def run_backfill(args: Namespace, out: Output) -> int:
     out.records("jobs", jobs, _backfilled(), "no due time in between is without a run", runs=len(jobs), next=following)
     if following:
         out.say(f"made {plural(len(jobs), 'run')}; there may be more from {following} on")
-    return Exit.OK
 
 
 def _backfilled() -> list[Column]:
@@ -251,23 +243,23 @@ def _backfilled() -> list[Column]:
     ]
 
 
-def run_enable(args: Namespace, out: Output) -> int:
-    return _each(args, out, "enabled", schedules.of(args.kind).enable)
+def run_enable(args: Namespace, out: Output) -> None:
+    _each(args, out, "enabled", schedules.of(args.kind).enable)
 
 
-def run_disable(args: Namespace, out: Output) -> int:
-    return _each(args, out, "disabled", schedules.of(args.kind).disable, reason=args.reason)
+def run_disable(args: Namespace, out: Output) -> None:
+    _each(args, out, "disabled", schedules.of(args.kind).disable, reason=args.reason)
 
 
-def run_pause(args: Namespace, out: Output) -> int:
-    return _each(args, out, "paused", schedules.of(args.kind).pause, reason=args.reason)
+def run_pause(args: Namespace, out: Output) -> None:
+    _each(args, out, "paused", schedules.of(args.kind).pause, reason=args.reason)
 
 
-def run_resume(args: Namespace, out: Output) -> int:
-    return _each(args, out, "resumed", schedules.of(args.kind).resume)
+def run_resume(args: Namespace, out: Output) -> None:
+    _each(args, out, "resumed", schedules.of(args.kind).resume)
 
 
-def run_delete(args: Namespace, out: Output) -> int:
+def run_delete(args: Namespace, out: Output) -> None:
     kind, of = args.kind, schedules.of(args.kind)
     with host(args, out) as at:
         found, now = [at.do(of.show, name=name) for name in args.names], at.store.now()
@@ -275,15 +267,14 @@ def run_delete(args: Namespace, out: Output) -> int:
         what = f"{plural(len(found), kind.value)} with {whose} history: {', '.join(args.names)}"
         if not confirm(args, out, "delete", what, len(found)):
             out.records(f"{kind}s", found, columns(now, kind.value), "", dry_run=True)
-            return Exit.OK
+            return
         for name in args.names:
             at.do(of.delete, name=name)
     out.records(f"{kind}s", found, columns(now, kind.value), "")
     out.say(f"deleted {plural(len(found), kind.value)}; their jobs stay")
-    return Exit.OK
 
 
-def _each(args: Namespace, out: Output, verbed: str, act: Operation[RoutineStatus], **given: str) -> int:
+def _each(args: Namespace, out: Output, verbed: str, act: Operation[RoutineStatus], **given: str) -> None:
     """Do it to each of them; all of them have to be there, or nothing is done."""
     kind: ScheduleKind = args.kind
     with host(args, out) as at:
@@ -294,4 +285,3 @@ def _each(args: Namespace, out: Output, verbed: str, act: Operation[RoutineStatu
     done = sum(trace.done or 0 for _, trace in made)
     out.records(f"{kind}s", [found for found, _ in made], columns(now, kind.value), "")
     out.say(f"{verbed} {plural(done, kind.value)}" if done else f"nothing to be {verbed}: it is so already")
-    return Exit.OK

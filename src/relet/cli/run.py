@@ -11,7 +11,7 @@ import msgspec
 from relet.cli.arguments import HELP, read_arguments
 from relet.cli.exits import Exit, Problem
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags
+from relet.cli.parser import Parser
 from relet.cli.safe import safe
 from relet.errors import ReletError, UsageError
 from relet.job.nearest import find_task
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
+    parser.uses_store(run)
     parser.epilog = HELP
     parser.add_argument("task", nargs="?", help="name of the task; its last part is enough")
     parser.add_argument("arguments", nargs="*", metavar="ARG", help="arguments of the task; see below")
@@ -33,8 +33,6 @@ def configure(parser: Parser) -> None:
         "-q", "--queues", action="append", metavar="QUEUE[=SHARE]", help="with --once: only these queues"
     )
     parser.add_argument("--slots", metavar="NUMBER", help="with --once: jobs at once")
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
 def run(args: Namespace, out: Output) -> int:
@@ -47,7 +45,7 @@ def run(args: Namespace, out: Output) -> int:
     return _run_now(args, out)
 
 
-def _run_now(args: Namespace, out: Output) -> int:
+def _run_now(args: Namespace, out: Output) -> None:
     from relet.cli.lookup import find_app
 
     found = find_app(Settings.load({"url": args.url, "app": args.app}))
@@ -71,7 +69,6 @@ def _run_now(args: Namespace, out: Output) -> int:
             out.say(line)
         raise Problem(Exit.JOB_FAILED, f"task {task.name} failed: {describe(error, 500)}") from error
     _print(trial, out)
-    return Exit.OK
 
 
 def _print(trial: Trial[Any], out: Output) -> None:

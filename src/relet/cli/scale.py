@@ -5,10 +5,9 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Iterator
 
-from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags, count
+from relet.cli.parser import Parser, count
 from relet.clock import SECOND
 from relet.job.duration import format_us, to_us
 from relet.records.health import ScaleHint
@@ -16,24 +15,21 @@ from relet.records.words import plural
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
+    parser.uses_store(run)
     parser.add_argument("-q", "--queue", metavar="QUEUE", default="", help="of this queue alone")
     parser.add_argument("--within", metavar="DURATION", default="30s", help="how long a job should wait at most (30s)")
     parser.add_argument(
         "--slots", metavar="N", type=count, default=0, help="of each worker (as those have that are there)"
     )
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     from relet.operations import health
 
     to_us(args.within, name="--within")
     with host(args, out) as at:
         found = at.do(health.scale, queue=args.queue, within=args.within, slots=args.slots)
     out.record(found, lambda: _lines(found, out))
-    return Exit.OK
 
 
 def _lines(found: ScaleHint, out: Output) -> Iterator[str]:

@@ -6,10 +6,9 @@ from argparse import Namespace
 
 from relet.cli.arguments import HELP, read_arguments
 from relet.cli.enqueue import app_and_task
-from relet.cli.exits import Exit
 from relet.cli.host import host_of
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, count
+from relet.cli.parser import Parser, Verbs, count
 from relet.cli.routines import columns, steering
 from relet.errors import UsageError
 from relet.job.schedule import ScheduleKind
@@ -31,7 +30,7 @@ RULE = (
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    upsert = verbs.add("upsert", "add a schedule, or change it: all of its rule and call").runs(run_upsert)
+    upsert = verbs.add("upsert", "add a schedule, or change it: all of its rule and call", run_upsert)
     upsert.epilog = HELP
     upsert.add_argument("name", help="its name")
     upsert.add_argument("task", help="name of the task; its last part is enough")
@@ -59,12 +58,10 @@ def configure(parser: Parser) -> None:
     upsert.add_argument(
         "--by-name", action="store_true", help="the task's code is elsewhere: check only that its name is whole"
     )
-    add_store_flags(upsert)
-    add_output_flags(upsert)
     steering(verbs, ScheduleKind.SCHEDULE)
 
 
-def run_upsert(args: Namespace, out: Output) -> int:
+def run_upsert(args: Namespace, out: Output) -> None:
     app, task = app_and_task(args, out)
     signature = task.codec.signature if task is not None else None
     arguments = read_arguments(args.arguments, signature, out.stdin)
@@ -86,7 +83,6 @@ def run_upsert(args: Namespace, out: Output) -> int:
     out.records("schedules", [found], columns(now, "schedule"), "", changed=bool(trace.done))
     said = f"{'added' if trace.was is None else 'changed'} {found.name}"
     out.say(said if trace.done else "nothing was changed: it is so already")
-    return Exit.OK
 
 
 def _catchup(text: str) -> str | int:

@@ -94,15 +94,14 @@ def _watch(args: Namespace, out: Output) -> None:
                 return
 
 
-def run_describe(args: Namespace, out: Output) -> int:
+def run_describe(args: Namespace, out: Output) -> None:
     answer = asked(args, Status(tuple(args.names)))
     if out.form != "text":
         show(answer, out)
-        return Exit.OK
+        return
     for number, slot in enumerate(answer.slots):
         for line in (*([""] if number else []), *out.facts(_facts(slot))):
             out.line(line)
-    return Exit.OK
 
 
 def _facts(slot: SlotInfo) -> Iterable[tuple[str, object]]:

@@ -6,10 +6,9 @@ from argparse import Namespace
 from collections.abc import Iterator
 
 from relet.cli.breakers import columns as breaker_columns
-from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags
+from relet.cli.parser import Parser
 from relet.cli.queues import capped
 from relet.cli.queues import columns as queue_columns
 from relet.cli.safe import safe
@@ -22,17 +21,14 @@ from relet.records.words import at_of, plural
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
-    add_store_flags(parser)
-    add_output_flags(parser)
+    parser.uses_store(run)
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         found = at.do(status.show)
     out.record(found, lambda: lines(found, out))
     warn_of_library(at.settings, out)
-    return Exit.OK
 
 
 def lines(found: Status, out: Output) -> Iterator[str]:

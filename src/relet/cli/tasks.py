@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags
+from relet.cli.parser import Parser
 from relet.cli.table import Column
 from relet.clock import SECOND
 from relet.job.duration import format_us
@@ -15,14 +14,12 @@ from relet.operations import task_stats
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
+    parser.uses_store(run)
     parser.add_argument("--since", default="24h", metavar="WHEN", help='"24h" ago (the default), or an ISO 8601 time')
     parser.add_argument("--queue", default="", help="only runs in this queue")
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         found = at.do(task_stats.stats, since=args.since, queue=args.queue).tasks
     columns = [
@@ -35,7 +32,6 @@ def run(args: Namespace, out: Output) -> int:
         Column("duration p95", lambda one: _time(one.duration_p95), right=True),
     ]
     out.records("tasks", found, columns, "no run has ended in that time")
-    return Exit.OK
 
 
 def _time(seconds: float | None) -> str:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags
+from relet.cli.parser import Parser, Verbs
 from relet.cli.table import Column
 from relet.operations import access
 from relet.operations.visitor import Role
@@ -17,8 +16,8 @@ from relet.records.words import ago
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    ls = verbs.add("ls", "list tokens").runs(run_ls)
-    add = verbs.add("add", "make a token, and print it, this once").runs(run_add)
+    verbs.add("ls", "list tokens", run_ls)
+    add = verbs.add("add", "make a token, and print it, this once", run_add)
     add.add_argument("name", help="whose it is: a program, or a person")
     roles = [role.word for role in Role]
     add.add_argument(
@@ -31,19 +30,15 @@ def configure(parser: Parser) -> None:
         help='what it is for, such as "jobs.*" or "dead.list"; may be repeated (all)',
     )
     add.add_argument("--lasts", default="90d", metavar="DURATION", help='how long it is good (90d), or "forever"')
-    revoke = verbs.add("revoke", "end tokens, and the sign-ins that came from them").runs(run_revoke)
+    revoke = verbs.add("revoke", "end tokens, and the sign-ins that came from them", run_revoke)
     revoke.add_argument("ids", nargs="+", metavar="ID", help="ids, as ls shows them")
-    for verb in (ls, add, revoke):
-        add_store_flags(verb)
-        add_output_flags(verb)
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         found = at.do(access.ls).tokens
     out.records("tokens", found, columns(now), "there are no tokens; make one: relet tokens add NAME")
-    return Exit.OK
 
 
 def columns(now: int) -> list[Column]:
@@ -65,17 +60,15 @@ def columns(now: int) -> list[Column]:
     ]
 
 
-def run_add(args: Namespace, out: Output) -> int:
+def run_add(args: Namespace, out: Output) -> None:
     with host(args, out, make=True) as at:
         made = at.do(access.add, name=args.name, role=args.role, scopes=args.scope, lasts=args.lasts)
     out.record(made, lambda: [made.token])
     out.say(f"token {made.id} of {args.name}, {args.role}: keep it now, it is not shown again")
-    return Exit.OK
 
 
-def run_revoke(args: Namespace, out: Output) -> int:
+def run_revoke(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         for token_id in args.ids:
             at.do(access.revoke, id=token_id)
             out.say(f"revoked {token_id}")
-    return Exit.OK

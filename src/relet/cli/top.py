@@ -10,10 +10,9 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.cli import status
-from relet.cli.exits import Exit
 from relet.cli.host import CommandHost, host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags
+from relet.cli.parser import Parser
 from relet.cli.safe import safe
 from relet.cli.screen import Screen, can_draw, taken
 from relet.cli.table import laid_out
@@ -57,14 +56,12 @@ class Picture(msgspec.Struct):
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
+    parser.uses_store(run)
     parser.add_argument("--interval", default="1s", metavar="DURATION", help="between two pictures (1s)")
     parser.add_argument("--once", action="store_true", help="one picture, and end")
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     interval_us = max(to_us(args.interval, name="--interval"), SECOND // 10)
     with host(args, out) as at:
         if out.form == "text" and not args.once and can_draw(out.stdin, out.stdout):
@@ -72,7 +69,6 @@ def run(args: Namespace, out: Output) -> int:
                 Watch(at, screen, out, interval_us, SystemClock()).run()
         else:
             _plain(at.store, out, interval_us, stream=out.form == "jsonl" and not args.once)
-    return Exit.OK
 
 
 def _plain(store: Store, out: Output, interval_us: int, *, stream: bool) -> None:

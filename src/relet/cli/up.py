@@ -15,14 +15,13 @@ from msgspec.structs import replace
 
 from relet.cli import up_import, up_systemd
 from relet.cli.exits import Exit, Problem
-from relet.cli.misfits import tell_of_misfits
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, add_talk_flags, count
 from relet.cli.slots import asked, place_of, run_describe, run_status, show
 from relet.cli.up_dev import Reloading, Variables
 from relet.cli.up_logs import add_verbs
 from relet.clock import MS, SECOND, SystemClock, pause
-from relet.errors import SettingsError, UsageError
+from relet.errors import ReletError, SettingsError, UsageError
 from relet.settings import Settings
 from relet.settings.sources import home, other_table
 from relet.supervise import requests
@@ -177,7 +176,7 @@ def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Set
         return supervisor.run()
 
 
-def _start_daemon(args: Namespace, out: Output) -> int:
+def _start_daemon(args: Namespace, out: Output) -> None:
     """A process of its own session; returns when what it has started is ready, or is not going to be."""
     place, clock = place_of(args), SystemClock()
     place.prepare()
@@ -207,7 +206,6 @@ def _start_daemon(args: Namespace, out: Output) -> int:
     daemon.returncode = 0  # it goes on without us
     show(ask(place, requests.Status()), out)
     out.say("in the background; end it with `relet up stop`")
-    return Exit.OK
 
 
 # ── verbs ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -228,14 +226,38 @@ def _asks(request: Callable[[tuple[str, ...]], Request]) -> Callable[[Namespace,
     return run_verb
 
 
-def run_scale(args: Namespace, out: Output) -> int:
+def run_scale(args: Namespace, out: Output) -> None:
     show(asked(args, requests.Scale(args.name, args.instances)), out)
-    return Exit.OK
 
 
-def _end(args: Namespace, out: Output) -> int:
+def _end(args: Namespace, out: Output) -> None:
     if place_of(args).answers():
         out.say("draining; once more to give back what runs")
     asked(args, requests.End())
     out.say("ended")
-    return Exit.OK
+
+
+def tell_of_misfits(out: Output) -> None:
+    """Says nothing if all fit. What cannot be looked at hinders nobody."""
+    try:
+        flaws = _found(Settings.load())
+    except (Problem, ReletError):
+        return
+    for found, remedy in flaws:
+        out.say(f"{found}\n  {remedy}")
+
+
+def _found(settings: Settings) -> list[tuple[str, str]]:
+    """What is wrong, and what to do. Imports when it is called: a supervisor has no use for all that."""
+    from contextlib import closing
+
+    from relet.cli.lookup import find_app
+    from relet.doctor.tasks import check_waiting
+    from relet.store.open import open_store
+    from relet.store.schema import look
+
+    if not settings.app or not look(settings.url).usable:
+        return []
+    tasks = find_app(settings).app.tasks
+    with closing(open_store(settings.url, keys=settings.keys)) as store:
+        return [(one.found, one.next) for one in check_waiting(tasks, store.insights) if one.level != "ok"]

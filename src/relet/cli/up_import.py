@@ -26,7 +26,7 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--env", metavar="NAME", default="", help="of an ecosystem file: lay env_NAME over env")
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     from relet.supervise.imported import toml
     from relet.supervise.sections import TABLE
 
@@ -41,7 +41,6 @@ def run(args: Namespace, out: Output) -> int:
     out.say("Append it to relet.toml, then: relet up")
     if not any("relet" in str(program.section.get("command")) for program in found):
         out.say("It runs the programs that are named, and no others. For a worker of Relet add the line: [up.primary]")
-    return Exit.OK
 
 
 def _programs(file: Path, environment: str) -> list[Imported]:

@@ -40,7 +40,7 @@ def add_verbs(verbs: Verbs, add_names: Callable[[Parser], None]) -> None:
     add_names(flushed)
 
 
-def run_logs(args: Namespace, out: Output) -> int:
+def run_logs(args: Namespace, out: Output) -> None:
     folder, chosen = place_of(args).logs, _chosen(args.names)
     _found(folder, chosen)
     text = args.grep.casefold()
@@ -56,15 +56,13 @@ def run_logs(args: Namespace, out: Output) -> int:
         pass  # the way to end it
     finally:
         logs.close()
-    return Exit.OK
 
 
-def run_flush(args: Namespace, out: Output) -> int:
+def run_flush(args: Namespace, out: Output) -> None:
     found = _found(place_of(args).logs, _chosen(args.names))
     for file in found:
         flush(file)
     out.say(f"emptied: {', '.join(file.name.removesuffix(SUFFIX) for file in found)}")
-    return Exit.OK
 
 
 def _chosen(names: Iterable[str]) -> Callable[[str], bool]:

@@ -25,7 +25,7 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--node", action="store_true", help="in a cluster: the second unit, which runs the node")
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     from relet.supervise.sections import programs
     from relet.supervise.unit import Service, node_unit, unit
 
@@ -48,7 +48,6 @@ def run(args: Namespace, out: Output) -> int:
     _say_next(args.user, node if args.node else folder.name, out)
     if node and not args.node:
         out.say(f"It needs {node}.service, which the same command prints with --node")
-    return Exit.OK
 
 
 def _data_folder(url: str, project: Path) -> Path:

@@ -5,10 +5,9 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Iterator
 
-from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags
+from relet.cli.parser import Parser
 from relet.cli.table import Column, laid_out
 from relet.clock import DAY, MINUTE, SECOND
 from relet.job.duration import format_us
@@ -19,7 +18,7 @@ from relet.records.words import ago, at_of, percent, since_when, uptime
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
+    parser.uses_store(run)
     parser.add_argument(
         "--objective",
         metavar="PERCENT",
@@ -27,15 +26,12 @@ def configure(parser: Parser) -> None:
         default=OBJECTIVE,
         help=f"for how much of the time a queue should have one ({OBJECTIVE:g})",
     )
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now, found = at.store.now(), at.do(health.uptime, objective=args.objective)
     out.record(found, lambda: _lines(found, now, out))
-    return Exit.OK
 
 
 def _lines(found: Uptimes, now: int, out: Output) -> Iterator[str]:

@@ -8,7 +8,6 @@ from argparse import Namespace
 from importlib.metadata import PackageNotFoundError, version
 
 from relet import __version__
-from relet.cli.exits import Exit
 from relet.cli.output import Output
 from relet.cli.parser import Parser, add_output_flags
 
@@ -18,7 +17,7 @@ def configure(parser: Parser) -> None:
     add_output_flags(parser)
 
 
-def run(_args: Namespace, out: Output) -> int:
+def run(_args: Namespace, out: Output) -> None:
     found = {
         "relet": __version__,
         "python": platform.python_version(),
@@ -26,7 +25,6 @@ def run(_args: Namespace, out: Output) -> int:
         **{name: _version(name) for name in ("apsw", "psycopg", "msgspec", "uvloop")},
     }
     out.record(found, lambda: [f"relet {__version__} on Python {sys.version_info.major}.{sys.version_info.minor}"])
-    return Exit.OK
 
 
 def _version(name: str) -> str | None:

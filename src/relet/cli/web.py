@@ -58,7 +58,7 @@ def need_server() -> None:
         )
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     need_server()
     from relet.cli.target import app_or_store
     from relet.web.serve import place_of, serve
@@ -80,4 +80,3 @@ def run(args: Namespace, out: Output) -> int:
             serve(app, place, edge, out.say, hand)
         finally:
             app.close()
-    return Exit.OK

@@ -5,10 +5,9 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Iterator
 
-from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags
+from relet.cli.parser import Parser, Verbs
 from relet.cli.table import Column
 from relet.job.webhook import EVENTS
 from relet.operations import webhooks
@@ -25,56 +24,52 @@ STATES = ("pending", "delivered", "failed", "dropped")
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     named = [
-        verbs.add("show", "one webhook").runs(run_show),
-        verbs.add("test", "send it a message of the event webhook.test").runs(run_test),
-        verbs.add("enable", "let it hear of what happens from now on").runs(run_enable),
+        verbs.add("show", "one webhook", run_show),
+        verbs.add("test", "send it a message of the event webhook.test", run_test),
+        verbs.add("enable", "let it hear of what happens from now on", run_enable),
     ]
-    disable = verbs.add("disable", "let it hear of nothing; what was not sent is dropped").runs(run_disable)
+    disable = verbs.add("disable", "let it hear of nothing; what was not sent is dropped", run_disable)
     disable.add_argument("--reason", default="", help="kept with it")
-    rotate = verbs.add("rotate", "sign by another secret, which is shown once").runs(run_rotate)
+    rotate = verbs.add("rotate", "sign by another secret, which is shown once", run_rotate)
     rotate.add_argument("--keep", default="1d", metavar="DURATION", help="how long the former one signs, too (1d)")
-    remove = verbs.add("rm", "remove it; what was not sent is dropped").runs(run_rm)
+    remove = verbs.add("rm", "remove it; what was not sent is dropped", run_rm)
     named += [disable, rotate, remove]
     for verb in named:
         verb.add_argument("name", help="name of a webhook")
-    unnamed = [verbs.add("ls", "list webhooks").runs(run_ls), _add(verbs), _deliveries(verbs), _redeliver(verbs)]
-    for verb in (*named, *unnamed):
-        add_store_flags(verb)
-        add_output_flags(verb)
+    verbs.add("ls", "list webhooks", run_ls)
+    _add(verbs)
+    _deliveries(verbs)
+    _redeliver(verbs)
 
 
-def _add(verbs: Verbs) -> Parser:
-    add = verbs.add("add", "tell an address of what happens, or change what it hears of").runs(run_add)
+def _add(verbs: Verbs) -> None:
+    add = verbs.add("add", "tell an address of what happens, or change what it hears of", run_add)
     add.add_argument("address", help="https://…")
     add.add_argument("-e", "--event", dest="events", action="append", required=True, help=f"{', '.join(EVENTS)}, or *")
     add.add_argument("--name", help="by default the name of the host")
     add.add_argument("--queue", dest="queues", action="append", default=[], help="only of jobs of this queue")
     add.add_argument("--task", dest="tasks", action="append", default=[], help="only of jobs of this task")
     add.add_argument("--format", dest="told", choices=("standard", "cloudevents"), default="standard")
-    return add
 
 
-def _deliveries(verbs: Verbs) -> Parser:
-    ls = verbs.add("deliveries", "what was sent, or one message with its attempts").runs(run_deliveries)
+def _deliveries(verbs: Verbs) -> None:
+    ls = verbs.add("deliveries", "what was sent, or one message with its attempts", run_deliveries)
     ls.add_argument("id", nargs="?", help="one message")
     ls.add_argument("--webhook", default="", help="to this one")
     ls.add_argument("--state", default="", choices=STATES)
     ls.add_argument("--limit", type=int, default=50, help="at most so many (50)")
-    return ls
 
 
-def _redeliver(verbs: Verbs) -> Parser:
-    again = verbs.add("redeliver", "send messages once more, as they are").runs(run_redeliver)
+def _redeliver(verbs: Verbs) -> None:
+    again = verbs.add("redeliver", "send messages once more, as they are", run_redeliver)
     again.add_argument("ids", nargs="+", metavar="ID", help="messages")
-    return again
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         found = at.do(webhooks.ls).webhooks
     out.records("webhooks", found, _columns(now), "nobody is told of what happens")
-    return Exit.OK
 
 
 def _columns(now: int) -> list[Column]:
@@ -88,11 +83,10 @@ def _columns(now: int) -> list[Column]:
     ]
 
 
-def run_show(args: Namespace, out: Output) -> int:
+def run_show(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         hook = at.do(webhooks.show, name=args.name)
     out.record(hook, lambda: _shown(out, hook))
-    return Exit.OK
 
 
 def _shown(out: Output, hook: WebhookInfo) -> Iterator[str]:
@@ -120,21 +114,19 @@ def _disabled(hook: WebhookInfo) -> str:
     return f"{clock(hook.disabled_at)} by {hook.disabled_by}: {hook.disable_reason}".removesuffix(": ")
 
 
-def run_add(args: Namespace, out: Output) -> int:
+def run_add(args: Namespace, out: Output) -> None:
     of = {"events": args.events, "queues": args.queues, "tasks": args.tasks, "format": args.told}
     with host(args, out) as at:
         name = args.name or webhooks.named(at.store, args.address)
         made = at.do(webhooks.put, name=name, url=args.address, **of)
     _told(out, made.webhook, made.secret)
-    return Exit.OK
 
 
-def run_rotate(args: Namespace, out: Output) -> int:
+def run_rotate(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         made = at.do(webhooks.rotate, name=args.name, keep=args.keep)
         found = at.do(webhooks.show, name=args.name)
     _told(out, found, made.secret)
-    return Exit.OK
 
 
 def _told(out: Output, hook: WebhookInfo, secret: str | None) -> None:
@@ -144,50 +136,47 @@ def _told(out: Output, hook: WebhookInfo, secret: str | None) -> None:
     out.say(f"webhook {hook.name} {done}")
 
 
-def run_test(args: Namespace, out: Output) -> int:
+def run_test(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         sent = at.do(webhooks.delivery, id=at.do(webhooks.test, name=args.name).delivery).delivery
         now = at.store.now()
     out.records("deliveries", [sent], _sent_columns(now), "")
     out.say(f"see how it goes with: relet webhooks deliveries {sent.id}")
-    return Exit.OK
 
 
-def run_disable(args: Namespace, out: Output) -> int:
-    return _change(args, out, webhooks.disable, "disabled", reason=args.reason)
+def run_disable(args: Namespace, out: Output) -> None:
+    _change(args, out, webhooks.disable, "disabled", reason=args.reason)
 
 
-def run_enable(args: Namespace, out: Output) -> int:
-    return _change(args, out, webhooks.enable, "enabled")
+def run_enable(args: Namespace, out: Output) -> None:
+    _change(args, out, webhooks.enable, "enabled")
 
 
-def _change(args: Namespace, out: Output, act: Operation[WebhookInfo], done: str, **given: str) -> int:
+def _change(args: Namespace, out: Output, act: Operation[WebhookInfo], done: str, **given: str) -> None:
     with host(args, out) as at:
         found, trace = at.traced(act, name=args.name, **given)
         now = at.store.now()
     out.records("webhooks", [found], _columns(now), "")
     out.say(f"{done} webhook {args.name}" if trace.done else f"webhook {args.name} was {done} already")
-    return Exit.OK
 
 
-def run_rm(args: Namespace, out: Output) -> int:
+def run_rm(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         hook, now = at.do(webhooks.delete, name=args.name), at.store.now()
     out.records("webhooks", [hook], _columns(now), "")
     out.say(f"removed webhook {args.name}")
-    return Exit.OK
 
 
-def run_deliveries(args: Namespace, out: Output) -> int:
+def run_deliveries(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         if args.id:
             found = at.do(webhooks.delivery, id=args.id)
-            return _one(out, found)
+            _one(out, found)
+            return
         page = {"webhook": args.webhook, "state": args.state, "limit": page_size(args.limit)}
         sent = at.do(webhooks.deliveries, **page).deliveries
     out.records("deliveries", sent, _sent_columns(now), "nothing was sent")
-    return Exit.OK
 
 
 def _sent_columns(now: int) -> list[Column]:
@@ -201,7 +190,7 @@ def _sent_columns(now: int) -> list[Column]:
     ]
 
 
-def _one(out: Output, found: ShownDelivery) -> int:
+def _one(out: Output, found: ShownDelivery) -> None:
     sent = found.delivery
     body = shown(sent)["body"]
     out.record({"delivery": sent, "attempts": found.tries, "body": body}, lambda: _message(out, sent))
@@ -214,7 +203,6 @@ def _one(out: Output, found: ShownDelivery) -> int:
     ]
     if out.form == "text":
         out.records("attempts", found.tries, columns, "it was not tried yet")
-    return Exit.OK
 
 
 def _message(out: Output, sent: Delivery) -> Iterator[str]:
@@ -230,7 +218,7 @@ def _message(out: Output, sent: Delivery) -> Iterator[str]:
     )
 
 
-def run_redeliver(args: Namespace, out: Output) -> int:
+def run_redeliver(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         for wanted in args.ids:
             at.do(webhooks.delivery, id=wanted)
@@ -240,4 +228,3 @@ def run_redeliver(args: Namespace, out: Output) -> int:
         now = at.store.now()
     out.records("deliveries", sent, _sent_columns(now), "")
     out.say(f"{plural(len(sent), 'message')} will be sent again")
-    return Exit.OK

@@ -6,11 +6,10 @@ from argparse import Namespace
 from collections.abc import Mapping
 from typing import Any
 
-from relet.cli.exits import Exit
 from relet.cli.host import CommandHost, host
 from relet.cli.named import batch_named, job_named
 from relet.cli.output import Output
-from relet.cli.parser import Parser, add_output_flags, add_store_flags, near
+from relet.cli.parser import Parser, near
 from relet.errors import NotFound
 from relet.job.ids import id_text
 from relet.job.why.schedule import explain_schedule
@@ -22,15 +21,13 @@ from relet.store.port.store import Store
 
 
 def configure(parser: Parser) -> None:
-    parser.runs(run)
+    parser.uses_store(run)
     parser.add_argument(
         "id", metavar="NAME|ID", help="name of a routine or schedule; or a job's id, or its first digits"
     )
-    add_store_flags(parser)
-    add_output_flags(parser)
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         found = _of_schedule(at.store, args.id)
         if found is None and not _may_be_id(args.id):
@@ -38,7 +35,6 @@ def run(args: Namespace, out: Output) -> int:
         said = found or _of_job(at, args.id)
     out.record(said, lambda: map(out.plain, said.why if isinstance(said, WhyJob) else said["why"]))
     at.say_store()
-    return Exit.OK
 
 
 def _of_schedule(store: Store, name: str) -> Mapping[str, Any] | None:

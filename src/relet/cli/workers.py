@@ -6,10 +6,9 @@ from argparse import Namespace
 from collections.abc import Sequence
 from uuid import UUID
 
-from relet.cli.exits import Exit
 from relet.cli.host import CommandHost, host
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags
+from relet.cli.parser import Parser, Verbs
 from relet.cli.table import Column
 from relet.errors import UsageError
 from relet.operations import workers
@@ -21,27 +20,23 @@ from relet.records.workers import WorkerInfo
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    ls = verbs.add("ls", "list workers with their leases").runs(run_ls)
+    ls = verbs.add("ls", "list workers with their leases", run_ls)
     ls.add_argument("--ended", metavar="WITHIN", help='also those that ended within this time, such as "1h"')
-    drain = verbs.add("drain", "ask workers to finish what they run, and end").runs(run_drain)
-    stop = verbs.add("stop", "ask workers to give back what they run, and end").runs(run_stop)
+    drain = verbs.add("drain", "ask workers to finish what they run, and end", run_drain)
+    stop = verbs.add("stop", "ask workers to give back what they run, and end", run_stop)
     for verb in (drain, stop):
         verb.add_argument(
             "workers", nargs="*", metavar="WORKER", help="name of a worker, or the beginning of its session id"
         )
         verb.add_argument("--all", action="store_true", help="all live workers")
-    promote = verbs.add("promote", "let a worker that stands by have its seat").runs(run_promote)
+    promote = verbs.add("promote", "let a worker that stands by have its seat", run_promote)
     promote.add_argument("worker", metavar="WORKER", help="name of a worker, or the beginning of its session id")
-    for verb in (ls, drain, stop, promote):
-        add_store_flags(verb)
-        add_output_flags(verb)
 
 
-def run_ls(args: Namespace, out: Output) -> int:
+def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now, found = at.store.now(), at.do(workers.ls, ended_within=args.ended or 0).workers
     out.records("workers", found, columns(now), "no worker is running; start one: relet worker")
-    return Exit.OK
 
 
 def columns(now: int) -> list[Column]:
@@ -67,25 +62,24 @@ def _seat(worker: WorkerInfo) -> str:
     return f"{worker.seat} ({worker.seat_holder} has it)" if waits else worker.seat
 
 
-def run_drain(args: Namespace, out: Output) -> int:
-    return _ask(args, out, "drain", workers.drain)
+def run_drain(args: Namespace, out: Output) -> None:
+    _ask(args, out, "drain", workers.drain)
 
 
-def run_stop(args: Namespace, out: Output) -> int:
-    return _ask(args, out, "stop", workers.stop)
+def run_stop(args: Namespace, out: Output) -> None:
+    _ask(args, out, "stop", workers.stop)
 
 
-def run_promote(args: Namespace, out: Output) -> int:
+def run_promote(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         (promised,) = _of(at, at.do(workers.promote, worker=args.worker).sessions)
         out.records("workers", [promised], columns(at.store.now()))
     holder = promised.seat_holder
     before = f"; {holder} finishes what it runs, and claims nothing more" if holder else ""
     out.say(f"{promised.name} gets the seat {promised.seat} within a second{before}")
-    return Exit.OK
 
 
-def _ask(args: Namespace, out: Output, verb: str, act: Operation[Asked]) -> int:
+def _ask(args: Namespace, out: Output, verb: str, act: Operation[Asked]) -> None:
     if bool(args.workers) == args.all:
         raise UsageError("Name the workers, or give --all.")
     with host(args, out) as at:
@@ -93,14 +87,13 @@ def _ask(args: Namespace, out: Output, verb: str, act: Operation[Asked]) -> int:
         if not (named := args.workers or live):
             out.records("workers", [], columns(at.store.now()))
             out.say(f"no worker is running; nobody was asked to {verb}")
-            return Exit.OK
+            return
         asked = [session for name in named for session in at.do(act, worker=name).sessions]
         found, now = _of(at, asked), at.store.now()
     out.records("workers", found, columns(now))
     out.say(
         f"asked {plural(len(found), 'worker')} to {verb}; each hears of it within a second or with its next renewal"
     )
-    return Exit.OK
 
 
 def _of(at: CommandHost, sessions: Sequence[UUID]) -> list[WorkerInfo]:

@@ -6,7 +6,6 @@ from datetime import datetime
 from typing import ClassVar
 from uuid import UUID
 
-from relet.job.moment import from_at, from_at_or_none
 from relet.records.record import Record, value_of
 from relet.records.shown import Said, Value
 from relet.store.port.access import AuditRow, TokenRow
@@ -33,18 +32,7 @@ class TokenInfo(Record, frozen=True):
     @classmethod
     def of(cls, row: TokenRow) -> TokenInfo:
         """The record of a row."""
-        return cls(
-            id=row.id,
-            name=row.name,
-            role=row.role,
-            scopes=row.scopes,
-            created_by=row.created_by,
-            created_at=from_at(row.created_at),
-            expires_at=from_at_or_none(row.expires_at),
-            revoked_by=row.revoked_by,
-            revoked_at=from_at_or_none(row.revoked_at),
-            used_at=from_at_or_none(row.used_at),
-        )
+        return cls._from(row)
 
 
 class AuditEntry(Record, frozen=True):
@@ -73,18 +61,4 @@ class AuditEntry(Record, frozen=True):
     @classmethod
     def of(cls, row: AuditRow) -> AuditEntry:
         """The record of a row."""
-        return cls(
-            id=UUID(bytes=row.id),
-            at=from_at(row.at),
-            who=row.who,
-            role=row.role,
-            via=row.via,
-            act=row.act,
-            subject=row.subject,
-            asked=value_of(row.asked),
-            reason=row.reason,
-            done=row.done,
-            was=value_of(row.was),
-            became=value_of(row.became),
-            outcome=row.outcome,
-        )
+        return cls._from(row, asked=value_of(row.asked), was=value_of(row.was), became=value_of(row.became))

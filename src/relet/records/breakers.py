@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import ClassVar
 
 from relet.job.breaker import BreakerState
-from relet.job.moment import from_at, from_at_or_none
+from relet.job.moment import from_at
 from relet.records.record import Record
 from relet.records.shown import Said
 from relet.store.port.rows import BreakerRow
@@ -42,16 +42,12 @@ class BreakerStatus(Record, frozen=True):
     def of(cls, row: BreakerRow, now: int) -> BreakerStatus:
         """The record of a row."""
         status = row.status
-        return cls(
+        return cls._from(
+            status,
             name=row.name,
             state=status.state(now),
             rule=str(row.rule),
-            failures=status.failures,
-            trips=status.trips,
-            opened_at=from_at_or_none(status.opened_at),
-            probe_at=from_at_or_none(status.probe_at),
             probes_out=row.out,
-            because=status.because,
             last_error=status.error,
             changed_by=row.changed_by,
             changed_at=from_at(row.changed_at),

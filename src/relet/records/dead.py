@@ -40,23 +40,7 @@ class DeadJob(Record, frozen=True):
     @classmethod
     def of(cls, row: DeadRow) -> DeadJob:
         """The record of a row."""
-        return cls(
-            id=UUID(bytes=row.job_id),
-            task=row.task,
-            queue=row.queue,
-            args=data_of(row.args),
-            reason=row.reason,
-            error=row.error,
-            stack=row.stack,
-            claims=row.epoch,
-            attempts=row.attempt,
-            crashes=row.crashes,
-            failed_at=from_at(row.failed_at),
-            resolved=row.resolved,
-            resolved_at=from_at_or_none(row.resolved_at),
-            resolved_by=row.resolved_by,
-            notes=row.notes,
-        )
+        return cls._from(row, id=UUID(bytes=row.job_id), args=data_of(row.args), claims=row.epoch, attempts=row.attempt)
 
 
 class DeadStats(Record, frozen=True):
@@ -127,5 +111,4 @@ class MutedCause(Record, frozen=True):
     @classmethod
     def of(cls, row: MutedRow) -> MutedCause:
         """The record of a row."""
-        times = from_at_or_none(row.last_at), from_at(row.muted_at)
-        return cls(row.cause, row.task, row.line, row.jobs, times[0], row.notes, row.muted_by, times[1])
+        return cls._from(row, key=row.cause)

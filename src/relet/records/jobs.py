@@ -69,30 +69,16 @@ class JobInfo(Record, frozen=True):
     def of(cls, row: JobRow) -> JobInfo:
         """The record of a row."""
         options, needs = data_of(row.options), words_of(row.needs)
-        return cls(
-            id=UUID(bytes=row.id),
-            task=row.task,
-            queue=row.queue,
-            priority=row.priority,
-            state=row.state,
+        return cls._from(
+            row,
             args=data_of(row.args),
             tags=options.get("tags", {}),
-            created_at=from_at(row.created_at),
             run_at=None if _waits_without_timeout(row) else from_at_or_none(row.run_at),
-            started_at=from_at_or_none(row.started_at),
-            ended_at=from_at_or_none(row.ended_at),
             claims=row.epoch,
             attempts=row.attempt,
-            crashes=row.crashes,
-            releases=row.releases,
-            worker=row.worker,
             progress=row.percent,
-            message=row.message,
-            error=row.error,
-            cancel_asked=row.cancel_asked,
             needs=[need for need in needs if not need.startswith(NEED)],
             encrypted_with=next((need.removeprefix(NEED) for need in needs if need.startswith(NEED)), None),
-            suspicions=row.suspicions,
             result=value_of(row.result),
             order=options.get("order"),
         )
@@ -146,8 +132,7 @@ class AttemptInfo(Record, frozen=True):
     @classmethod
     def of(cls, row: AttemptRow) -> AttemptInfo:
         """The record of a row."""
-        times = from_at(row.started_at), from_at(row.ended_at)
-        return cls(row.epoch, row.worker, *times, row.outcome, row.error, row.stack, row.took_us / SECOND)
+        return cls._from(row, claim=row.epoch, seconds=row.took_us / SECOND)
 
 
 class LogEntry(Record, frozen=True):
@@ -214,8 +199,7 @@ class BatchInfo(Record, frozen=True):
     def of(cls, row: BatchRow) -> BatchInfo:
         """The record of a row."""
         percent = 100.0 * (row.total - row.open) / row.total if row.total else 100.0
-        times = from_at(row.created_at), from_at_or_none(row.ended_at)
-        return cls(UUID(bytes=row.id), *row[1:7], *times, percent)
+        return cls._from(row, percent=percent)
 
 
 class EnqueuedJob(Record, frozen=True):

@@ -9,7 +9,7 @@ import msgspec
 
 from relet.job.keyed_limits import FOREVER
 from relet.job.limits import say_rates
-from relet.job.moment import from_at, from_at_or_none
+from relet.job.moment import from_at_or_none
 from relet.records.record import Record
 from relet.records.shown import Said
 from relet.store.port.rows import GateRow, LimitRow
@@ -42,11 +42,8 @@ class KeyInfo(Record, frozen=True):
     def of(cls, row: GateRow, now: int) -> KeyInfo:
         """The record of a row."""
         pause = _pause(row, now)
-        return cls(
-            key=row.key,
-            passed=row.passed,
-            waiting=row.waiting,
-            used=row.used,
+        return cls._from(
+            row,
             opens_at=_moment(row.opens_at),
             paused=pause.paused,
             paused_until=pause.until,
@@ -83,20 +80,14 @@ class LimitInfo(Record, frozen=True):
     def of(cls, row: LimitRow, now: int) -> LimitInfo:
         """The record of a row."""
         pause = _pause(row, now)
-        return cls(
-            name=row.name,
+        return cls._from(
+            row,
             rule=str(row.rule),
             concurrency=row.rule.concurrency,
             rate=say_rates(row.rule.rates) or None,
             paused=pause.paused,
             paused_until=pause.until,
             pause_reason=pause.reason,
-            origin=row.origin,
-            changed_by=row.changed_by,
-            changed_at=from_at(row.changed_at),
-            keys=row.keys,
-            passed=row.passed,
-            waiting=row.waiting,
         )
 
 

@@ -58,22 +58,10 @@ class QueueInfo(Record, frozen=True):
     @classmethod
     def of(cls, row: QueueRow) -> QueueInfo:
         """The record of a row."""
-        return cls(
-            name=row.name,
-            ready=row.ready,
-            running=row.running,
-            scheduled=row.scheduled,
-            dead=row.dead,
-            oldest_ready_at=from_at_or_none(row.oldest_ready_at),
-            paused_at=from_at_or_none(row.paused_at),
-            paused_by=row.paused_by,
-            pause_reason=row.pause_reason,
+        return cls._from(
+            row,
             paused_until=from_at_or_none(row.resume_at),
-            closed_at=from_at_or_none(row.closed_at),
-            closed_by=row.closed_by,
-            close_reason=row.close_reason,
             state="paused" if row.paused_at is not None else "closed" if row.closed_at is not None else "open",
-            waiting=row.waiting,
             **_limit(row.limit),
         )
 
@@ -93,7 +81,7 @@ class ShareInfo(Record, frozen=True):
     @classmethod
     def of(cls, row: ShareRow, queue: str = "") -> ShareInfo:
         """The record of a row."""
-        return cls(row.tenant, row.weight, row.ready, from_at_or_none(row.oldest_ready_at), queue)
+        return cls._from(row, queue=queue)
 
 
 def _limit(limit: QueueLimit | None) -> dict[str, Any]:

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, cast
+from collections.abc import Callable
+from datetime import datetime
+from functools import cache
+from typing import Any, ClassVar, Self, cast
+from uuid import UUID
 
 import msgspec
+
+from relet.job.moment import from_at
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -16,6 +22,27 @@ class Record(msgspec.Struct, frozen=True):
 
     known_as: ClassVar[str] = ""
     """Its name in the description of the HTTP API, if that is not the name of its class."""
+
+    @classmethod
+    def _from(cls, row: object, /, **given: Any) -> Self:
+        """The record of a row. A field that is not given has the row's value of the same name, with moments and ids converted; if
+        the row has none, its default."""
+        for name, convert in _fields(cls):
+            if name not in given and hasattr(row, name):
+                value = getattr(row, name)
+                given[name] = value if convert is None or value is None else convert(value)
+        return cls(**given)
+
+
+@cache
+def _fields(kind: type[Record]) -> list[tuple[str, Callable[[Any], Any] | None]]:
+    return [(field.name, _converter(field.type)) for field in msgspec.structs.fields(kind)]
+
+
+def _converter(kind: object) -> Callable[[Any], Any] | None:
+    if kind in (datetime, datetime | None):
+        return from_at
+    return (lambda value: UUID(bytes=value)) if kind in (UUID, UUID | None) else None
 
 
 def data_of(text: str | None) -> dict[str, Any]:

@@ -69,19 +69,14 @@ class RoutineStatus(Record, frozen=True):
     def of(cls, row: ScheduleRow, **more: Any) -> Self:
         """The record of a row, with what a further record has."""
         definition = row.definition
-        return cls(
+        return cls._from(
+            row,
             **more,
             name=definition.name,
             mode=definition.mode.value,
             task=definition.task,
-            rule=row.rule,
-            state=row.state,
             enabled=row.disabled_at is None,
-            disable_reason=row.disable_reason,
-            disabled_by=row.disabled_by,
             paused=row.paused_at is not None,
-            pause_reason=row.pause_reason,
-            paused_by=row.paused_by,
             running=tuple(UUID(bytes=job_id) for job_id in row.running),
             queued=tuple(UUID(bytes=job_id) for job_id in row.queued),
             blocks=definition.blocks,
@@ -89,7 +84,6 @@ class RoutineStatus(Record, frozen=True):
             due_since=from_at_or_none(row.progress.pending_at),
             next_due_at=from_at_or_none(row.due_at),
             consecutive_failures=row.failures,
-            successes=row.successes,
             last_run_at=from_at_or_none(row.fired_at),
             last_end_at=from_at_or_none(row.ended_at),
             last_success_at=from_at_or_none(row.success_at),
@@ -117,14 +111,7 @@ class ScheduleStatus(RoutineStatus, frozen=True, kw_only=True):
     @classmethod
     def of(cls, row: ScheduleRow, **more: Any) -> Self:
         """The record of a row."""
-        return super().of(
-            row,
-            **more,
-            queue=row.definition.queue,
-            args=data_of(row.definition.args),
-            changed_by=row.changed_by,
-            changed_at=from_at(row.changed_at),
-        )
+        return super().of(row, **more, queue=row.definition.queue, args=data_of(row.definition.args))
 
 
 class FiringInfo(Record, frozen=True):
@@ -145,9 +132,7 @@ class FiringInfo(Record, frozen=True):
     @classmethod
     def of(cls, row: FiringRow) -> FiringInfo:
         """The record of a row."""
-        job_id = None if row.job_id is None else UUID(bytes=row.job_id)
-        moments = from_at(row.fired_at), from_at_or_none(row.ended_at)
-        return cls(from_at(row.due_at), job_id, row.cause, *moments, row.outcome)
+        return cls._from(row)
 
 
 class Backfill(Record, frozen=True):

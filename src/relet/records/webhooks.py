@@ -7,7 +7,7 @@ from typing import ClassVar
 from uuid import UUID
 
 from relet.clock import SECOND
-from relet.job.moment import from_at, from_at_or_none
+from relet.job.moment import from_at
 from relet.job.webhook import Format, message_id
 from relet.records.record import Record
 from relet.records.shown import Said
@@ -43,23 +43,15 @@ class WebhookInfo(Record, frozen=True):
     def of(cls, row: WebhookRow) -> WebhookInfo:
         """The record of a row."""
         hook = row.definition
-        return cls(
+        return cls._from(
+            row,
             name=hook.name,
             url=hook.url,
             events=hook.events,
             queues=hook.queues,
             tasks=hook.tasks,
             format=hook.format,
-            active=row.active,
-            disabled_at=from_at_or_none(row.disabled_at),
-            disabled_by=row.disabled_by,
-            disable_reason=row.disable_reason,
-            failures=row.failures,
-            failing_since=from_at_or_none(row.failing_since),
-            delivered_at=from_at_or_none(row.delivered_at),
             last_error=row.error,
-            changed_by=row.changed_by,
-            changed_at=from_at(row.changed_at),
         )
 
 
@@ -90,19 +82,7 @@ class Delivery(Record, frozen=True):
     @classmethod
     def of(cls, row: DeliveryRow, *, body: bool = True) -> Delivery:
         """The record of a row."""
-        return cls(
-            id=UUID(bytes=row.id),
-            message=message_id(row.id),
-            webhook=row.webhook,
-            event=row.event,
-            job_id=None if row.job_id is None else UUID(bytes=row.job_id),
-            at=from_at(row.at),
-            state=row.state,
-            attempts=row.attempts,
-            delivered_at=from_at_or_none(row.delivered_at),
-            sender_id=UUID(bytes=row.sender_id),
-            body=row.body if body else None,
-        )
+        return cls._from(row, message=message_id(row.id), body=row.body if body else None)
 
 
 class DeliveryTry(Record, frozen=True):

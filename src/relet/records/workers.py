@@ -10,7 +10,7 @@ from msgspec import field
 
 from relet.clock import SECOND
 from relet.job import surroundings
-from relet.job.moment import from_at, from_at_or_none
+from relet.job.moment import from_at_or_none
 from relet.records.record import Record, words_of
 from relet.records.shown import Said
 from relet.store.port.records import Reclaimed
@@ -73,30 +73,13 @@ class WorkerInfo(Record, frozen=True):
     @classmethod
     def of(cls, row: SessionRow) -> WorkerInfo:
         """The record of a row."""
-        return cls(
-            id=UUID(bytes=row.id),
+        return cls._from(
+            row,
             name=row.worker,
-            host=row.host,
-            pid=row.pid,
             queues=tuple(words_of(row.queues)),
             tasks=tuple(words_of(row.tasks)),
             offers=tuple(words_of(row.offers)),
-            slots=row.slots,
-            tier=row.tier,
-            seat=row.seat,
-            seat_rank=row.seat_rank,
             seat_holder=row.holder,
-            standby=row.standby,
-            version=row.version,
-            live=row.live,
-            held=row.held,
-            done=row.done,
-            failed=row.failed,
-            rss_bytes=row.rss_bytes,
-            started_at=from_at(row.started_at),
-            renewed_at=from_at(row.renewed_at),
-            ended_at=from_at_or_none(row.ended_at),
-            end_cause=row.end_cause,
             asked=row.verb,
             state=_state(row),
             cpu_seconds=row.cpu_us / SECOND,
@@ -139,17 +122,11 @@ class LeaseInfo(Record, frozen=True):
     @classmethod
     def of(cls, row: LeaseRow) -> LeaseInfo:
         """The record of a row."""
-        return cls(
-            job_id=UUID(bytes=row.job_id),
-            task=row.task,
-            queue=row.queue,
+        return cls._from(
+            row,
             claim=row.epoch,
-            worker=row.worker,
-            claimed_at=from_at(row.claimed_at),
-            locked_until=from_at(row.locked_until),
             expired=bool(row.expired),
             progress=row.percent,
-            message=row.message,
             session=UUID(bytes=row.session_id),
             attempts=row.attempt,
         )

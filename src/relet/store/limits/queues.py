@@ -22,7 +22,7 @@ class QueueReading:
             return all_queues(tx, cap)
 
     def queue(self, name: str, cap: int = 100_000) -> QueueRow:
-        return next((row for row in self.queues(cap) if row.name == name), plain_queue(name))
+        return next((row for row in self.queues(cap) if row.name == name), QueueRow(name))
 
     def shares(self, queue: str, cap: int = 100_000) -> list[ShareRow]:
         with self._link.read() as tx:
@@ -62,7 +62,7 @@ def oldest_by_queue(tx: Tx) -> dict[str, int]:
 
 def settings_of(tx: Tx, queue: str) -> QueueRow:
     """One queue with its settings, and no counts."""
-    found = _settings(tx, queue).get(queue, plain_queue(queue))
+    found = _settings(tx, queue).get(queue, QueueRow(queue))
     return found._replace(limit=limits_in(tx, queue).get(queue))
 
 
@@ -75,7 +75,7 @@ def all_queues(tx: Tx, cap: int) -> list[QueueRow]:
         _sum(tx.all(f"queue_{table}", cap=cap)) for table in ("waiting", "scheduled", "running", "dead")
     )
     return [
-        settings.get(name, plain_queue(name))._replace(
+        settings.get(name, QueueRow(name))._replace(
             ready=min(ready[name], cap),
             running=running[name],
             scheduled=scheduled[name],
@@ -93,16 +93,8 @@ def _settings(tx: Tx, queue: str) -> dict[str, QueueRow]:
 
 
 def _with_settings(row: Row) -> QueueRow:
-    name, paused_at, paused_by, pause_reason, resume_at, closed_at, closed_by, close_reason = row
-    closed = plain_queue(name)._replace(closed_at=closed_at, closed_by=closed_by, close_reason=close_reason)
-    if paused_at is None:
-        return closed
-    return closed._replace(paused_at=paused_at, paused_by=paused_by, pause_reason=pause_reason, resume_at=resume_at)
-
-
-def plain_queue(name: str) -> QueueRow:
-    """One that nobody has used or said anything of."""
-    return QueueRow(name, 0, 0, 0, 0, None, None, None, None, None, None, None, None)
+    found = QueueRow(*row)
+    return found._replace(paused_by=None, pause_reason=None, resume_at=None) if found.paused_at is None else found
 
 
 def _sum(rows: Iterable[Row]) -> Counter[str]:

@@ -151,18 +151,19 @@ class QueueRow(NamedTuple):
     """One queue with its counts; a count above `capped_at` of the query is that cap: say "10,000+"."""
 
     name: str
-    ready: int
-    running: int
-    scheduled: int
-    dead: int
-    oldest_ready_at: int | None
-    paused_at: int | None
-    paused_by: str | None
-    pause_reason: str | None
-    resume_at: int | None
-    closed_at: int | None
-    closed_by: str | None
-    close_reason: str | None
+    paused_at: int | None = None
+    paused_by: str | None = None
+    pause_reason: str | None = None
+    resume_at: int | None = None
+    closed_at: int | None = None
+    closed_by: str | None = None
+    close_reason: str | None = None
+    # Up to here, the columns of the statement `queue_settings`.
+    ready: int = 0
+    running: int = 0
+    scheduled: int = 0
+    dead: int = 0
+    oldest_ready_at: int | None = None
     limit: QueueLimit | None = None
     waiting: int = 0
     """Jobs that come after others, or stand at a limit."""

@@ -13,7 +13,7 @@ from relet.job.breaker import queue_breaker
 from relet.job.figures import Figure
 from relet.records.queues import QueueInfo
 from relet.records.workers import WorkerInfo
-from relet.store.limits.queues import plain_queue
+from relet.store.port.rows import QueueRow
 from relet.web.pages.asking import Asked
 from relet.web.pages.figures import charts
 from relet.web.pages.page import Facts, Look, Page
@@ -40,7 +40,7 @@ def gather(look: Look) -> Facts:
 def table(look: Look, queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo]) -> Facts:
     """What the table of queues shows: those with jobs now or in the last hour, so that none comes and goes with each job."""
     hours, known = _hours(look), {queue.name for queue in queues}
-    rested = [QueueInfo.of(plain_queue(name)) for name in hours if name not in known]
+    rested = [QueueInfo.of(QueueRow(name)) for name in hours if name not in known]
     queues = sorted([*queues, *rested], key=lambda queue: queue.name)
     tripped = {row.name for row in look.call.store.insights.breakers() if row.status.opened_at is not None}
     return {
