@@ -18,7 +18,7 @@ from benchmarks.tasks import hold
 from relet.records.slots import SlotInfo
 from relet.supervise.control import ask
 from relet.supervise.place import FOLDER, SupervisorPlace
-from relet.supervise.requests import Status
+from relet.supervise.requests import AskStatus
 from tests.support.pages import ROOT
 
 IDLE_S = 20
@@ -48,7 +48,7 @@ def up_figures(ground: Ground, scale: int) -> Iterator[Figure]:
             "s",
             note=f"worst of {len(waits)}, median {middle:.2f} s",
         )
-        pids = [slot.pid for slot in ask(place, Status()).slots]
+        pids = [slot.pid for slot in ask(place, AskStatus()).slots]
         process.kill()
         killed_at = time.monotonic()
         wait_for(lambda: not any(psutil.pid_exists(pid) for pid in pids if pid), 30)
@@ -63,11 +63,11 @@ def _helpers(pid: int) -> list[psutil.Process]:
 
 def seconds_to_run_again(ground: Ground, place: SupervisorPlace, number: int) -> float:
     """From SIGKILL of the worker that runs a job to the job's next start, in the other one."""
-    wait_for(lambda: all(slot.state == "online" for slot in ask(place, Status()).slots), 30)
+    wait_for(lambda: all(slot.state == "online" for slot in ask(place, AskStatus()).slots), 30)
     seen = ground.home / f"held{number}"
     hold.enqueue(str(seen))
     busy: list[SlotInfo] = []
-    wait_for(lambda: busy.extend(slot for slot in ask(place, Status()).slots if slot.running) or busy, 30, 0.1)
+    wait_for(lambda: busy.extend(slot for slot in ask(place, AskStatus()).slots if slot.running) or busy, 30, 0.1)
     victim, killed_at = busy[0]["pid"], time.monotonic()
     assert victim is not None
     os.kill(victim, signal.SIGKILL)

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, cast
 import relet
 from docs.made.markdown import cell, page, said
 from relet import App, Batch, Call, Context, Flow, Job, Routine, Task
-from relet.app.dead import DeadQuery
+from relet.app.dead import DeadConditions
 from relet.app.jobs import JobQuery
 from relet.app.options import CallOptions, TaskOptions
 from relet.app.subjects import Subjects
@@ -125,7 +125,7 @@ OPTIONS = (
     ("Options of a task", TaskOptions),
     ("Options of a call", CallOptions),
     ("Filters of app.jobs", JobQuery),
-    ("Filters of app.dead", DeadQuery),
+    ("Filters of app.dead", DeadConditions),
 )
 
 

@@ -20,7 +20,7 @@ from relet.supervise.fleet import OUT_OF_MEMORY, Fleet
 from relet.supervise.perform import RequestDesk, slot_out
 from relet.supervise.program import Program, ProgramKind, Restarts, Scaling
 from relet.supervise.record import ProcessRecord
-from relet.supervise.requests import Answer, Reload, Scale, Status, Stop
+from relet.supervise.requests import Answer, AskStatus, Reload, Scale, Stop
 from relet.supervise.slot import Slot
 from relet.work.supervisor_protocol import Phase, Report
 from tests.support.up import alive, python
@@ -123,7 +123,7 @@ def test_who_was_scaled_away_is_shown_until_it_has_ended_and_can_be_stopped(tmp_
         )
         (_, child) = scene.fleet.children.values()
         desk.perform(Scale("mute", 1), answers.append)
-        desk.perform(Status(), answers.append)
+        desk.perform(AskStatus(), answers.append)
         assert [(slot.name, slot.state) for slot in answers[0].slots] == [
             ("mute", "launching"),
             ("mute-2", "stopping"),
@@ -132,7 +132,7 @@ def test_who_was_scaled_away_is_shown_until_it_has_ended_and_can_be_stopped(tmp_
         desk.perform(Stop(("mute-2",)), answers.append)
         until(lambda: scene.fleet.reap() or child not in scene.fleet.children.values())
         desk.tick(0)
-        desk.perform(Status(("mute-2",)), answers.append)
+        desk.perform(AskStatus(("mute-2",)), answers.append)
         assert "no program or slot 'mute-2'" in answers[-1].said
 
 

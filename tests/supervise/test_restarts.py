@@ -8,15 +8,25 @@ from hypothesis import strategies as st
 
 from relet.clock import MINUTE, MS, SECOND
 from relet.supervise.program import Restarts
-from relet.supervise.restarts import HEALTHY_US, JITTER, MOST_BACKOFF_US, Again, Done, GaveUp, History, RunEnd, Verdict
+from relet.supervise.restarts import (
+    HEALTHY_US,
+    JITTER,
+    MOST_BACKOFF_US,
+    Again,
+    EndHistory,
+    Finished,
+    GaveUp,
+    RunEnd,
+    Verdict,
+)
 
 EXACT = Random(0)
 EXACT.uniform = lambda a, b: (a + b) / 2  # type: ignore[method-assign]
 
 
-def play(rules: Restarts, runs: list[tuple[int, int]]) -> tuple[History, list[Verdict]]:
+def play(rules: Restarts, runs: list[tuple[int, int]]) -> tuple[EndHistory, list[Verdict]]:
     """Runs of so many microseconds with such a status, each started when the verdict says so."""
-    history, now, verdicts = History(), 0, list[Verdict]()
+    history, now, verdicts = EndHistory(), 0, list[Verdict]()
     for lasted, status in runs:
         now += lasted
         history, verdict = history.after(RunEnd(now, lasted, status), rules, EXACT)
@@ -59,22 +69,22 @@ def test_an_errored_slot_is_tried_again_after_its_cool_down() -> None:
 @pytest.mark.parametrize(
     ("rules", "status", "verdict"),
     [
-        (Restarts(autorestart=False), 1, Done),
-        (Restarts(stop_exit_codes=(0, 3)), 3, Done),
+        (Restarts(autorestart=False), 1, Finished),
+        (Restarts(stop_exit_codes=(0, 3)), 3, Finished),
         (Restarts(stop_exit_codes=(0, 3)), 1, Again),
         (Restarts(), 78, GaveUp),
         (Restarts(), -9, Again),
     ],
 )
 def test_what_a_status_means(rules: Restarts, status: int, verdict: type) -> None:
-    assert isinstance(History().after(RunEnd(0, 0, status), rules, EXACT)[1], verdict)
+    assert isinstance(EndHistory().after(RunEnd(0, 0, status), rules, EXACT)[1], verdict)
 
 
 def test_a_wrong_configuration_is_not_tried_again_by_itself() -> None:
-    assert History().after(RunEnd(0, 0, 78), Restarts(), EXACT)[1] == GaveUp(
+    assert EndHistory().after(RunEnd(0, 0, 78), Restarts(), EXACT)[1] == GaveUp(
         None, "it says that its configuration is wrong"
     )
-    assert isinstance(History().after(RunEnd(0, SECOND, 78), Restarts(), EXACT)[1], Again), (
+    assert isinstance(EndHistory().after(RunEnd(0, SECOND, 78), Restarts(), EXACT)[1], Again), (
         "it was ready: a job did that"
     )
 
@@ -88,7 +98,7 @@ def test_what_has_worked_is_tried_again_also_when_its_configuration_looks_wrong(
 
 
 def test_the_back_off_grows_by_half_and_begins_anew_after_health() -> None:
-    rules, history, waits = Restarts(most=1000), History(), list[int]()
+    rules, history, waits = Restarts(most=1000), EndHistory(), list[int]()
     for lasted in (0, 0, 0, HEALTHY_US, 0):
         history, verdict = history.after(RunEnd(10**9, lasted, 1), rules, EXACT)
         assert isinstance(verdict, Again)
@@ -98,7 +108,7 @@ def test_the_back_off_grows_by_half_and_begins_anew_after_health() -> None:
 
 @given(st.integers(1, 500), st.integers(0, 2**32))
 def test_no_back_off_is_longer_than_its_bound_with_jitter(unstable: int, seed: int) -> None:
-    history = History(unstable=unstable)
+    history = EndHistory(unstable=unstable)
     _, verdict = history.after(RunEnd(0, 0, 1), Restarts(delay_us=SECOND), Random(seed))
     assert isinstance(verdict, Again)
     assert SECOND < verdict.at <= SECOND + MOST_BACKOFF_US * (1 + JITTER) + MS

@@ -15,7 +15,7 @@ from relet.clock import MINUTE, SECOND
 from relet.supervise.life import DUMP_US, Action, Launch, Life, Relieved, Said, SendOrder, Signal
 from relet.supervise.program import Bounds, Program, ProgramKind, Restarts
 from relet.supervise.slot import Slot, SlotState
-from relet.work.supervisor_protocol import Drain, Phase, Report, Stop
+from relet.work.supervisor_protocol import Drain, Phase, Report, StopWorker
 
 WORKER = Program(
     "mail", ProgramKind.WORKER, ("relet", "worker"), kill_timeout_us=10 * SECOND, listen_timeout_us=5 * SECOND
@@ -240,7 +240,7 @@ def test_in_a_hurry_it_gives_back_and_is_killed_soon() -> None:
     play = Play()
     play.ready(1)
     play.do(play.slot.stop(play.now))
-    assert SendOrder(1, Stop()) in play.do(play.slot.hurry(play.now))
+    assert SendOrder(1, StopWorker()) in play.do(play.slot.hurry(play.now))
     play.wait(4 * SECOND)
     assert play.signals(1)[:2] == [signal.SIGTERM, signal.SIGKILL]
 

@@ -16,7 +16,7 @@ from typing import Any, Self
 from relet.records.slots import SlotInfo
 from relet.supervise.control import ask
 from relet.supervise.place import FOLDER, SupervisorPlace
-from relet.supervise.requests import Answer, Request, Status
+from relet.supervise.requests import Answer, AskStatus, Request
 from tests.support.waiting import until
 
 
@@ -67,7 +67,7 @@ class Up:
 
     def slots(self) -> dict[str, SlotInfo]:
         """How they stand, by name."""
-        return {slot.name: slot for slot in self.ask(Status()).slots}
+        return {slot.name: slot for slot in self.ask(AskStatus()).slots}
 
     def until(self, name: str, *states: str, seconds: float = 30) -> SlotInfo:
         """The slot as soon as it is in one of these states."""

@@ -9,7 +9,7 @@ from relet.cli.exits import Exit
 from relet.errors import UsageError
 from relet.job.state import State
 from relet.work.supervisor_client import inherited
-from relet.work.supervisor_protocol import VARIABLE, Died, Drain, Phase, Stop
+from relet.work.supervisor_protocol import VARIABLE, Died, Drain, Phase, StopWorker
 from tests.support.supervisor import Supervised
 from tests.support.waiting import until
 from tests.work import tasks
@@ -69,7 +69,7 @@ def test_stop_gives_back_what_runs(shop: Shop) -> None:
         worker = yard.worker()
         job = tasks.nap.enqueue(shop.ledger, 60)
         until(shop.lines)
-        worker.order(Stop())
+        worker.order(StopWorker())
         assert worker.popen.wait(10) == Exit.UNFINISHED
         assert (shop.row(job).state, shop.row(job).releases) == (State.READY, 1)
 

@@ -12,7 +12,7 @@ from relet.operations.python import do
 from relet.records.access import AuditEntry, TokenInfo
 
 
-class Tokens:
+class ApiTokens:
     """`app.tokens`: who may use the HTTP API, and sign in to the dashboard."""
 
     def __init__(self, app: Steered) -> None:

@@ -16,7 +16,7 @@ from relet.store.connections.apart import begun, ended
 from relet.store.connections.room import Room, part_of
 from relet.store.connections.within import within
 from relet.store.open import place_of
-from relet.store.port.store import Store, Transaction
+from relet.store.port.store import Store, StoreTransaction
 from relet.store.shared import SharedStore
 
 
@@ -100,7 +100,7 @@ class OwnTransaction(ContextDecorator):
         self._app = app
         self._binding = binding
         self._after = after
-        self._open: Transaction | None = None
+        self._open: StoreTransaction | None = None
         self._room: Room | None = None
         self._stack = ExitStack()
 
@@ -128,7 +128,7 @@ class OwnTransaction(ContextDecorator):
         self._left()
         await ended(lambda: self._end(error))
 
-    def _begin(self) -> Transaction:
+    def _begin(self) -> StoreTransaction:
         """On a connection of its own; as a part of the one that is open here, if there is one."""
         around = self._app.shared.transaction
         with ExitStack() as closing:
@@ -142,7 +142,7 @@ class OwnTransaction(ContextDecorator):
             self._open, self._closing = own, closing.pop_all()
         return own
 
-    def _entered(self, own: Transaction) -> Any:
+    def _entered(self, own: StoreTransaction) -> Any:
         self._room = room = part_of(own.store, place_of(own.store.url), own.connection, self._app.shared.transaction)
         self._stack.enter_context(within(room))
         self._stack.enter_context(bound(self._binding, Bound(None, own=True)))

@@ -97,7 +97,7 @@ class Beside:
             return None
 
 
-class Calls:
+class BreakerCalls:
     """All calls of this process that go through one breaker, and how that stands as far as is known here.
 
     When the store cannot be reached, what was known last holds, and what these calls come to counts on."""

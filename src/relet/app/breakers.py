@@ -14,7 +14,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
-from relet.app.breaker_calls import PASSES, Beside, Caller, Calls
+from relet.app.breaker_calls import PASSES, Beside, BreakerCalls, Caller
 from relet.app.task import Task
 from relet.errors import UsageError
 from relet.job.breaker import QUEUE, TASK, task_breaker
@@ -29,7 +29,7 @@ from relet.store.open import open_store
 class Circuit:
     """One circuit breaker by name."""
 
-    def __init__(self, app: Caller, name: str, calls: Callable[[str], Calls]) -> None:
+    def __init__(self, app: Caller, name: str, calls: Callable[[str], BreakerCalls]) -> None:
         self._app = app
         self.name = name
         self._calls_of = calls
@@ -59,7 +59,7 @@ class Circuit:
         return self
 
     @property
-    def _calls(self) -> Calls:
+    def _calls(self) -> BreakerCalls:
         return self._calls_of(self.name)
 
     def _check(self) -> None:
@@ -104,18 +104,18 @@ class Breakers:
 
     def __init__(self, app: Caller) -> None:
         self._app = app
-        self._calls: dict[tuple[str, str], Calls] = {}
+        self._calls: dict[tuple[str, str], BreakerCalls] = {}
         self._besides: dict[str, Beside] = {}
 
     def __getitem__(self, name: str | Task[..., Any]) -> Circuit:
         """The handle of a breaker: "stripe", "task:shop.charge" or the task itself, "queue:billing". Reads nothing yet."""
         return Circuit(self._app, task_breaker(name.name) if isinstance(name, Task) else name, self._calls_through)
 
-    def _calls_through(self, name: str) -> Calls:
+    def _calls_through(self, name: str) -> BreakerCalls:
         """What is known here of a breaker; a store of its own has its own."""
         url = self._app.settings.url
         return self._calls.get((url, name)) or self._calls.setdefault(
-            (url, name), Calls(self._app, name, self._beside(url))
+            (url, name), BreakerCalls(self._app, name, self._beside(url))
         )
 
     def _beside(self, url: str) -> Beside:

@@ -20,7 +20,7 @@ from relet.records.dead import CauseInfo, DeadJob, DeadStats, MutedCause
 from relet.store.port.page import LONGEST_PAGE
 
 
-class DeadQuery(TypedDict, total=False):
+class DeadConditions(TypedDict, total=False):
     """Which dead letters: all given conditions hold. Without `resolved`, the unresolved ones."""
 
     task: AnyTask | str
@@ -44,18 +44,20 @@ class Dead:
     def __init__(self, app: Steered) -> None:
         self._app = app
 
-    def list(self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[DeadQuery]) -> list[DeadJob]:
+    def list(
+        self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[DeadConditions]
+    ) -> list[DeadJob]:
         """A page of dead letters, newest first. `before` is the id of the last one seen."""
         said = {**_said(query), "before": None if before is None else as_uuid(before), "counted": False}
         return do(self._app, dead.ls, **said, limit=min(limit, LONGEST_PAGE)).dead if limit > 0 else []
 
     async def alist(
-        self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[DeadQuery]
+        self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[DeadConditions]
     ) -> list[DeadJob]:
         """`list` from async code."""
         return await self._app.threads.run(lambda: self.list(limit=limit, before=before, **query))
 
-    def walk(self, **query: Unpack[DeadQuery]) -> Iterator[DeadJob]:
+    def walk(self, **query: Unpack[DeadConditions]) -> Iterator[DeadJob]:
         """All of them, page by page."""
         before: UUID | None = None
         while page := self.list(limit=dead.PAGE, before=before, **query):
@@ -69,7 +71,7 @@ class Dead:
 
         return do(self._app, flows.undo, by, id=job_id).undo_id
 
-    def count(self, **query: Unpack[DeadQuery]) -> int:
+    def count(self, **query: Unpack[DeadConditions]) -> int:
         """How many match. Counting stops at 100,000."""
         return do(self._app, dead.ls, **_said(query), limit=1).total or 0
 
@@ -94,7 +96,7 @@ class Dead:
         patch: Mapping[str, Any] | None = None,
         dry_run: bool = False,
         by: str = "",
-        **query: Unpack[DeadQuery],
+        **query: Unpack[DeadConditions],
     ) -> int:
         """Retry every one that matches, without a condition all that are not resolved; returns how many, or how many it would be.
 
@@ -104,11 +106,13 @@ class Dead:
         """
         return self._all(dead.retry_many, by, query, dry_run, patch=dict(patch or {}), strict=True)
 
-    def resolve_all(self, *, note: str = "", dry_run: bool = False, by: str = "", **query: Unpack[DeadQuery]) -> int:
+    def resolve_all(
+        self, *, note: str = "", dry_run: bool = False, by: str = "", **query: Unpack[DeadConditions]
+    ) -> int:
         """Mark every one that matches as dealt with; the rest is as in `retry_all`."""
         return self._all(dead.resolve_many, by, query, dry_run, note=note)
 
-    def delete_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[DeadQuery]) -> int:
+    def delete_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[DeadConditions]) -> int:
         """Remove every one that matches, and its job, for good; the rest is as in `retry_all`."""
         return self._all(dead.delete_many, by, query, dry_run)
 
@@ -145,15 +149,15 @@ class Dead:
         """Let later ones wait for somebody again; what was resolved stays so. False: it was not muted."""
         return bool(changed(self._app, causes.unmute, by, causes=[cause]))
 
-    def _all(self, act: Operation[Changes], by: str, query: DeadQuery, dry_run: bool, **given: Any) -> int:
+    def _all(self, act: Operation[Changes], by: str, query: DeadConditions, dry_run: bool, **given: Any) -> int:
         refuse_slips("app.dead", {name: value for name, value in query.items() if name != "resolved"})
         found = do(self._app, act, by, **_said(query), **given, all=True, dry_run=dry_run)
         return found.matched if dry_run else found.done
 
 
-def _said(query: DeadQuery) -> dict[str, Any]:
+def _said(query: DeadConditions) -> dict[str, Any]:
     """In the words of operations."""
-    check_names("app.dead", DeadQuery, query)
+    check_names("app.dead", DeadConditions, query)
     resolved, cause = query.get("resolved", False), query.get("cause")
     said = {name: None if value == "" else value for name, value in query.items() if name != "cause"}
     return {

@@ -34,7 +34,7 @@ R = TypeVar("R")
 K = TypeVar("K", bound=Key)
 
 
-class FlowVerbs(Protocol):
+class FlowRunVerbs(Protocol):
     """The verbs of one run of a flow. Those of a plain flow block, and never suspend."""
 
     async def step(
@@ -53,7 +53,7 @@ class FlowVerbs(Protocol):
 class FlowContext(Context):
     """What `Flow` and `AsyncFlow` have alike."""
 
-    def __init__(self, facts: Facts, line: RunLink, verbs: FlowVerbs, created_at: int) -> None:
+    def __init__(self, facts: Facts, line: RunLink, verbs: FlowRunVerbs, created_at: int) -> None:
         super().__init__(facts, line)
         self._verbs = verbs
         self._created_at = created_at

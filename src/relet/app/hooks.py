@@ -76,13 +76,13 @@ class Hook:
         if is_async:
 
             async def run_async(*args: Any, **kwargs: Any) -> Any:
-                with Visit(self):
+                with HookPass(self):
                     return await fn(*args, **kwargs)
 
             return run_async
 
         def run(*args: Any, **kwargs: Any) -> Any:
-            with Visit(self):
+            with HookPass(self):
                 return fn(*args, **kwargs)
 
         return run
@@ -112,7 +112,7 @@ def wrapped(fn: Callable[..., Any], hooks: Iterable[Hook], *, is_async: bool) ->
     return fn
 
 
-class Visit:
+class HookPass:
     """One time through a hook. What the work raised stands, whatever the hook makes of it, unless it raises a verdict."""
 
     __slots__ = ("_hook", "_steps")

@@ -21,10 +21,10 @@ from relet.operations.python import Steered, changed, do
 from relet.records.schedules import Backfill, FiringInfo, RoutineStatus
 from relet.store.port.page import LONGEST_PAGE
 
-__all__ = ["Backfill", "FiringInfo", "Routine", "RoutineStatus", "Routines"]
+__all__ = ["Backfill", "FiringInfo", "RoutineHandle", "RoutineStatus", "Routines"]
 
 
-class Routine:
+class RoutineHandle:
     """One routine by name. All methods raise NotFound if no worker has declared it yet."""
 
     kind = ScheduleKind.ROUTINE
@@ -96,13 +96,13 @@ class Routines:
     def __init__(self, app: Steered) -> None:
         self._app = app
 
-    def __getitem__(self, name: str) -> Routine:
+    def __getitem__(self, name: str) -> RoutineHandle:
         """The handle of a routine. Reads nothing yet."""
-        return Routine(self._app, name)
+        return RoutineHandle(self._app, name)
 
     def list(self) -> list[RoutineStatus]:
         """All routines that the store knows, by name."""
         return do(self._app, schedules.routines).routines
 
-    def __iter__(self) -> Iterator[Routine]:
-        return (Routine(self._app, status.name) for status in self.list())
+    def __iter__(self) -> Iterator[RoutineHandle]:
+        return (RoutineHandle(self._app, status.name) for status in self.list())

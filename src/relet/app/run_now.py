@@ -39,7 +39,7 @@ class Trial(Generic[R]):
         return sum((entry.amount for entry in self.usage if entry.kind == kind), Decimal(0))
 
 
-class Kept:
+class KeptLine:
     """A line that leads nowhere: it keeps what a context says. The lease never ends."""
 
     def __init__(self, clock: Clock) -> None:
@@ -87,7 +87,7 @@ class Detached:
     """A context without a job: for a task's function that is called directly."""
 
     def __init__(self, task: str, clock: Clock, ids: Ids, prices: Prices) -> None:
-        self.line = Kept(clock)
+        self.line = KeptLine(clock)
         self.context = Context(Facts(ids.job(), 1, task, worker="none", prices=prices), self.line)
         self._around = RUNNING.get(None)
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from relet.app.new_jobs import checked, named_job
 from relet.app.options import CallOptions, check_names
-from relet.app.routines import Routine
+from relet.app.routines import RoutineHandle
 from relet.app.task import Call, Producer
 from relet.app.timing import WhenOptions, schedule_of
 from relet.errors import UsageError
@@ -37,7 +37,7 @@ class ScheduleOptions(WhenOptions, total=False):
     """So many dead runs in a row disable it. None, the default: never."""
 
 
-class Schedule(Routine):
+class Schedule(RoutineHandle):
     """One schedule by name. All methods raise NotFound if there is none."""
 
     kind = ScheduleKind.SCHEDULE

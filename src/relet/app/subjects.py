@@ -9,7 +9,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from relet.app.access import Tokens
+    from relet.app.access import ApiTokens
     from relet.app.batch import Batches
     from relet.app.breakers import Breakers
     from relet.app.budgets import Budgets
@@ -71,7 +71,7 @@ class Subjects:
     queues: Queues = _subject("queues", "Queues")
     routines: Routines = _subject("routines", "Routines")
     schedules: Schedules = _subject("schedules", "Schedules")
-    tokens: Tokens = _subject("access", "Tokens")
+    tokens: ApiTokens = _subject("access", "ApiTokens")
     views: Views = _subject("operating", "Views")
     webhooks: Webhooks = _subject("webhooks", "Webhooks")
     workers: Workers = _subject("workers", "Workers")

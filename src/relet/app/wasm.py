@@ -19,7 +19,7 @@ from relet.forksafe import cached_property
 from relet.job.duration import to_bytes
 
 if TYPE_CHECKING:
-    from relet.wasm.command import Command
+    from relet.wasm.command import ModuleCommand
 
 DEFAULT_MEMORY = "256M"
 
@@ -100,17 +100,17 @@ class _Body:
         self._offered = offered
 
     @cached_property
-    def _command(self) -> Command:
+    def _command(self) -> ModuleCommand:
         if find_spec("wasmtime") is None:
             raise ModuleFailed(f"Running {self._path.name} needs wasmtime. Next: pip install 'relet[wasm]'")
-        from relet.wasm.command import Command
+        from relet.wasm.command import ModuleCommand
         from relet.wasm.sandbox import Limits
 
         if self._task.spec.flow:
             from relet.app.wasm_flow import DurableCommand
 
             return DurableCommand(self._path, Limits(*self._limits), self._task.codec, self._offered)
-        return Command(self._path, Limits(*self._limits), self._task.codec)
+        return ModuleCommand(self._path, Limits(*self._limits), self._task.codec)
 
     def compile_ahead(self) -> Iterator[None]:
         """When a worker starts, so that compiling does not count against the first job's timeout."""

@@ -21,7 +21,7 @@ from relet.errors import JobCancelled, JobFailed, ModuleFailed, StepFailed
 from relet.job.codec import Codec
 from relet.job.moment import to_at
 from relet.job.payload import encode
-from relet.wasm.command import Command
+from relet.wasm.command import ModuleCommand
 from relet.wasm.sandbox import HostFunction, Imports, Limits, Memory, Sandbox, Trapped
 from relet.wasm.wasi import SUCCESS, WASI, Timers
 
@@ -76,7 +76,7 @@ _Verb = _Step | _Run | _RunAll | _Sleep | _SleepUntil | _WaitFor | _Now
 _DECODER = msgspec.json.Decoder(_Verb)
 
 
-class DurableCommand(Command):
+class DurableCommand(ModuleCommand):
     """A module as the body of a flow. It may use these tasks, and no others."""
 
     defect = ModuleFailed  # Reject would undo the flow, and a bug between steps must refund nobody

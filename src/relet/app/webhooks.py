@@ -30,7 +30,7 @@ class AddedWebhook(msgspec.Struct, frozen=True):
     """What its receiver verifies signatures by, shown this once; None: it was there, and has the one that it had."""
 
 
-class Webhook:
+class WebhookHandle:
     """One webhook by name."""
 
     def __init__(self, app: Steered, name: str) -> None:
@@ -71,11 +71,11 @@ class Webhooks:
     def __init__(self, app: Steered) -> None:
         self._app = app
 
-    def __getitem__(self, name: str) -> Webhook:
+    def __getitem__(self, name: str) -> WebhookHandle:
         """The handle of a webhook. Reads nothing yet."""
-        return Webhook(self._app, name)
+        return WebhookHandle(self._app, name)
 
-    def __iter__(self) -> Iterator[Webhook]:
+    def __iter__(self) -> Iterator[WebhookHandle]:
         return (self[info.name] for info in self.list())
 
     def list(self) -> list[WebhookInfo]:

@@ -51,7 +51,7 @@ class Console:
         self._stream.flush()
 
 
-class Printer:
+class ConsolePrinter:
     """Takes what slots print, and what the supervisor itself says: to a screen, to files, or to both."""
 
     def __init__(self, console: Console | None, logs: LogFolder | None) -> None:
@@ -82,7 +82,7 @@ class Printer:
 class _OwnLines:
     """As much of a stream as a log handler needs."""
 
-    def __init__(self, printer: Printer) -> None:
+    def __init__(self, printer: ConsolePrinter) -> None:
         self._printer = printer
 
     def write(self, text: str) -> None:

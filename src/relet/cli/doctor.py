@@ -27,7 +27,7 @@ from relet.store.open import open_store, sqlite_file
 from relet.store.schema import look
 from relet.supervise.control import ask
 from relet.supervise.place import FOLDER, SupervisorPlace
-from relet.supervise.requests import Status
+from relet.supervise.requests import AskStatus
 
 _SHOWN = {
     "ok": ("✓", "ok", "32"),
@@ -95,7 +95,7 @@ def _of_supervisor() -> Findings:
     if not place.answers():
         yield note("supervisor", f"none runs in {place.folder}", "relet up")
         return
-    slots = ask(place, Status()).slots
+    slots = ask(place, AskStatus()).slots
     given_up = [slot for slot in slots if slot.state == "errored"]
     for slot in given_up:
         yield bad("supervisor", f"{slot.name} was given up: {slot.trouble}", f"relet up logs {slot.name}")

@@ -10,7 +10,7 @@ from argparse import Namespace
 from collections.abc import Sequence
 from importlib import import_module
 
-from relet.cli.commands import BY_NAME, COMMANDS, GROUPS, MEANT, Command
+from relet.cli.commands import BY_NAME, COMMANDS, GROUPS, MEANT, CommandEntry
 from relet.cli.parser import Parser, Verbs
 
 _EPILOG = """\
@@ -57,7 +57,7 @@ def overview() -> str:
     return "\n".join([*lines, "", *_OPTIONS, "", _EPILOG])
 
 
-def _configure(command: Command, parser: Parser) -> None:
+def _configure(command: CommandEntry, parser: Parser) -> None:
     import_module(f"relet.cli.{command.module}").configure(parser)
     parser.add_shared_flags()
 

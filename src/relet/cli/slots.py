@@ -17,7 +17,7 @@ from relet.records.words import plural, size
 from relet.settings.sources import home
 from relet.supervise.control import ask
 from relet.supervise.place import FOLDER, SupervisorPlace
-from relet.supervise.requests import Answer, Request, Status
+from relet.supervise.requests import Answer, AskStatus, Request
 
 
 def place_of(args: Namespace) -> SupervisorPlace:
@@ -73,7 +73,7 @@ def run_status(args: Namespace, out: Output) -> int:
     if args.watch and out.form == "text" and can_draw(out.stdin, out.stdout):
         _watch(args, out)
         return Exit.OK
-    answer = asked(args, Status(tuple(args.names)))
+    answer = asked(args, AskStatus(tuple(args.names)))
     show(answer, out)
     return Exit.UNHEALTHY if args.ready and not _ready(answer.slots) else Exit.OK
 
@@ -88,14 +88,14 @@ def _watch(args: Namespace, out: Output) -> None:
     with taken(out.stdin, out.stdout) as screen:
         while True:
             width, _ = screen.size
-            slots = asked(args, Status(tuple(args.names))).slots
+            slots = asked(args, AskStatus(tuple(args.names))).slots
             screen.draw([*laid_out(slots, COLUMNS, out.style, width), "", out.style.dim("q: quit")])
             if screen.key(1) == "q":
                 return
 
 
 def run_describe(args: Namespace, out: Output) -> None:
-    answer = asked(args, Status(tuple(args.names)))
+    answer = asked(args, AskStatus(tuple(args.names)))
     if out.form != "text":
         show(answer, out)
         return

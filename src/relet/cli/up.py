@@ -153,7 +153,7 @@ def _programs(only: Sequence[str] | None) -> list[Program]:
 
 def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Settings, out: Output) -> int:
     """Lines go to the terminal and to files; without a terminal to stderr alone, for then whoever has started us keeps them."""
-    from relet.cli.console import Console, Printer
+    from relet.cli.console import Console, ConsolePrinter
     from relet.cli.lines import logging_to
     from relet.supervise.logfiles import LogFolder
     from relet.supervise.supervisor import Supervisor
@@ -162,7 +162,7 @@ def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Set
     console = None if out.quiet else Console(out.stderr, out.style)
     logs = LogFolder(place.logs) if out.quiet or out.stderr.isatty() else None
     with ExitStack() as stack:
-        printer = stack.enter_context(closing(Printer(console, logs)))
+        printer = stack.enter_context(closing(ConsolePrinter(console, logs)))
         edge = stack.enter_context(logging_to(settings, replace(out, stderr=printer.own)))
         if settings.url.startswith("cluster:"):  # not asked of the store, of which a supervisor loads nothing
             from relet.cli.up_node import await_joining, keeping_node
@@ -200,11 +200,11 @@ def _start_daemon(args: Namespace, out: Output) -> None:
                 f"the supervisor has ended with status {daemon.returncode}",
                 *(said[-2:] or ["See: relet up logs"]),
             )
-        answer = ask(place, requests.Status()) if place.answers() else None
+        answer = ask(place, requests.AskStatus()) if place.answers() else None
         if answer is not None and not any(slot.state == "launching" for slot in answer.slots):
             break
     daemon.returncode = 0  # it goes on without us
-    show(ask(place, requests.Status()), out)
+    show(ask(place, requests.AskStatus()), out)
     out.say("in the background; end it with `relet up stop`")
 
 

@@ -15,7 +15,7 @@ from relet.cli.parser import Parser, Verbs, count
 from relet.cli.safe import safe
 from relet.cli.slots import place_of
 from relet.clock import MS, pause
-from relet.records.slots import LineInfo
+from relet.records.slots import OutputLine
 from relet.supervise.logfiles import flush
 from relet.supervise.loglines import SUFFIX, Logs, SlotLine
 
@@ -94,7 +94,7 @@ def _printer(out: Output, *, follow: bool) -> Callable[[list[SlotLine]], None]:
             out.line(f"{out.style.dim(_clock(line.at))} {names(line.slot)} {told}")
 
     def record(lines: list[SlotLine]) -> None:
-        records = [LineInfo(at=line.at, slot=line.slot, text=safe(line.text)) for line in lines]
+        records = [OutputLine(at=line.at, slot=line.slot, text=safe(line.text)) for line in lines]
         for one in records if follow else ():
             out.record(one, list)
         if not follow:

@@ -6,7 +6,7 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from threading import Event, Thread
 
-from relet.cli.console import Printer
+from relet.cli.console import ConsolePrinter
 from relet.cli.output import Output
 from relet.clock import MS, SystemClock, pause
 from relet.errors import StoreError
@@ -17,7 +17,7 @@ from relet.store.cluster.open import linked
 
 
 @contextmanager
-def keeping_node(url: str, printer: Printer) -> Generator[None]:
+def keeping_node(url: str, printer: ConsolePrinter) -> Generator[None]:
     """Within the block this machine's node is started whenever it does not run. Raises SettingsError."""
     cluster, done = locate(url), Event()
     folder = cluster.folder(cluster.local_node())

@@ -14,7 +14,7 @@ from relet.records.remote import RemoteTasks
 from relet.records.status import ProblemInfo
 from relet.records.words import at_of, plural
 from relet.records.workers import WorkerInfo
-from relet.store.port.rows import ScheduleCounts
+from relet.store.port.rows import ScheduleCountsRow
 from relet.store.port.store import Store
 
 
@@ -54,7 +54,7 @@ def problems_of_breakers(breakers: Sequence[BreakerStatus]) -> Iterator[ProblemI
             )
 
 
-def problems_of_schedules(counts: ScheduleCounts) -> Iterator[ProblemInfo]:
+def problems_of_schedules(counts: ScheduleCountsRow) -> Iterator[ProblemInfo]:
     for kind, name, reason in counts.broken:
         yield ProblemInfo(what=f"{kind} {name} is disabled: {reason}", next=f"relet {kind}s enable {quote(name)}")
 

@@ -79,7 +79,7 @@ def _options(text: str | None) -> Options:
 _ARGUMENTS = msgspec.json.Decoder(dict[str, Any])
 
 
-class Hold(NamedTuple):
+class CustomerHold(NamedTuple):
     """Jobs whose `field` has this `value` do not start, or start at `rate`."""
 
     name: str
@@ -120,10 +120,10 @@ class Hold(NamedTuple):
 class Holds:
     """The holds that a worker knows of. One thread updates them, others read."""
 
-    def __init__(self, holds: Iterable[Hold] = ()) -> None:
+    def __init__(self, holds: Iterable[CustomerHold] = ()) -> None:
         self.known = tuple(holds)
 
-    def update(self, holds: Iterable[Hold]) -> None:
+    def update(self, holds: Iterable[CustomerHold]) -> None:
         """These are in force now."""
         self.known = tuple(holds)
 

@@ -16,7 +16,7 @@ from relet.store.port.store import Store
 T = TypeVar("T")
 
 
-class Kept(NamedTuple):
+class KeptNames(NamedTuple):
     """The names of what `declare` leaves as it is."""
 
     queues: Collection[str] = ()
@@ -24,10 +24,10 @@ class Kept(NamedTuple):
     schedules: Collection[str] = ()
 
 
-NOTHING = Kept()
+NOTHING = KeptNames()
 
 
-class Declares(Protocol):
+class DeclaringApp(Protocol):
     """An app, as far as it declares."""
 
     @property
@@ -44,7 +44,7 @@ class Declares(Protocol):
     def schedules_of_code(self) -> Mapping[str, Schedule]: ...
 
 
-def declare(store: Store, app: Declares, settings: Settings, kept: Kept = NOTHING) -> Declared:
+def declare(store: Store, app: DeclaringApp, settings: Settings, kept: KeptNames = NOTHING) -> Declared:
     """Limits first: a routine that is due at once stands before them. What people have said stands."""
     most, by = settings.max_concurrent_routines, settings.worker
     store.declare_queue_limits(_without({**app.queue_limits_of_code, **settings.queue_limits}, kept.queues), by)

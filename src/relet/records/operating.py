@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from uuid import UUID
 
-from relet.job.customer import Hold
+from relet.job.customer import CustomerHold
 from relet.job.moment import from_at, from_at_or_none
 from relet.records.costs import Cost
 from relet.records.jobs import JobInfo
@@ -73,7 +73,7 @@ class HoldInfo(Record, frozen=True):
     until: datetime | None
 
     @classmethod
-    def of(cls, hold: Hold) -> HoldInfo:
+    def of(cls, hold: CustomerHold) -> HoldInfo:
         """The record of a hold."""
         times = from_at(hold.created_at), from_at_or_none(hold.until_at)
         return cls(hold.field, hold.value, hold.rate or None, hold.reason, hold.created_by, *times)

@@ -52,7 +52,7 @@ class SlotInfo(Record, frozen=True):
     command: list[str]
 
 
-class LineInfo(Record, frozen=True):
+class OutputLine(Record, frozen=True):
     """A line that a supervised program has printed."""
 
     known_as: ClassVar[str] = "LineOut"

@@ -8,7 +8,7 @@ from relet.app import App
 from relet.clock import HOUR
 from relet.job.limits import ROUTINES
 from relet.job.webhook import QUEUE
-from relet.maintain.declaring import NOTHING, Kept, declare
+from relet.maintain.declaring import NOTHING, KeptNames, declare
 from relet.records.record import words_of
 from relet.records.workers import NO_PID
 from relet.store.port.records import Declared
@@ -32,10 +32,10 @@ def _has_python_workers(store: Store) -> bool:
     )
 
 
-def _of_others(store: Store) -> Kept:
+def _of_others(store: Store) -> KeptNames:
     """Routines are among them: each says whether it counts towards `max_concurrent_routines`."""
     routines = store.insights.limit(ROUTINES, cap=1)
-    return Kept(
+    return KeptNames(
         queues={
             row.name for row in store.insights.queues(cap=1) if row.limit is not None and row.limit.changed_by != BY
         },

@@ -18,6 +18,7 @@ from relet.supervise.life import BEGINNING, Life
 from relet.supervise.program import Program, ProgramKind
 from relet.supervise.requests import (
     Answer,
+    AskStatus,
     Delete,
     End,
     Reload,
@@ -25,7 +26,6 @@ from relet.supervise.requests import (
     Restart,
     Scale,
     Start,
-    Status,
     Stop,
 )
 from relet.supervise.slot import Slot, SlotState
@@ -65,8 +65,8 @@ class RequestDesk:
     def perform(self, request: Request, reply: Reply) -> None:
         """Do it, and answer."""
         names = (request.name,) if isinstance(request, Scale) else getattr(request, "names", ())
-        leaving = isinstance(request, Status | Stop)
-        if self.ending and not isinstance(request, Status | End):
+        leaving = isinstance(request, AskStatus | Stop)
+        if self.ending and not isinstance(request, AskStatus | End):
             reply(Answer(False, "This supervisor is about to end. Nothing was changed."))
         elif isinstance(request, Reload):
             self._reload(names, reply)
@@ -79,7 +79,7 @@ class RequestDesk:
             slots = self._fleet.named(names, leaving=leaving)
             self._do(request, slots)
             touched = {*slots, *self._fleet.named(names)}
-            at_once = isinstance(request, Status)
+            at_once = isinstance(request, AskStatus)
             self._later(lambda: at_once or all(map(_settled, touched)), lambda: self._answer(names), reply)
 
     def _do(self, request: Request, slots: Sequence[Slot]) -> None:

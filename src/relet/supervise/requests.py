@@ -7,7 +7,7 @@ import msgspec
 from relet.records.slots import SlotInfo
 
 
-class Status(msgspec.Struct, tag="status", frozen=True):
+class AskStatus(msgspec.Struct, tag="status", frozen=True):
     """How these stand."""
 
     names: tuple[str, ...] = ()
@@ -58,7 +58,7 @@ class End(msgspec.Struct, tag="end", frozen=True):
     """End everything, and the supervisor itself."""
 
 
-Request = Status | Reload | Restart | Start | Stop | Delete | Scale | End
+Request = AskStatus | Reload | Restart | Start | Stop | Delete | Scale | End
 
 
 class Answer(msgspec.Struct, frozen=True):

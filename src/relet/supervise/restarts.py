@@ -44,14 +44,14 @@ class GaveUp(NamedTuple):
     reason: str
 
 
-class Done(NamedTuple):
+class Finished(NamedTuple):
     """It was meant to end."""
 
 
-Verdict = Again | GaveUp | Done
+Verdict = Again | GaveUp | Finished
 
 
-class History(msgspec.Struct, frozen=True):
+class EndHistory(msgspec.Struct, frozen=True):
     """What a slot remembers of its ends."""
 
     ends: tuple[int, ...] = ()
@@ -63,7 +63,7 @@ class History(msgspec.Struct, frozen=True):
     worked: bool = False
     """It was ready once: so its configuration is right, and what looks wrong now may pass, such as half a deploy."""
 
-    def after(self, end: RunEnd, rules: Restarts, rng: Rng) -> tuple[History, Verdict]:
+    def after(self, end: RunEnd, rules: Restarts, rng: Rng) -> tuple[EndHistory, Verdict]:
         """What comes after this end."""
         unstable = end.lasted_us < rules.min_uptime_us
         ends = tuple(at for at in self.ends if end.at - at < rules.window_us)
@@ -73,16 +73,16 @@ class History(msgspec.Struct, frozen=True):
         worked = self.worked or end.lasted_us > 0
         wrong = not worked and end.status in rules.wrong_exit_codes
         verdict = _verdict(end, rules, len(ends), _backoff(rules, streak, rng) if unstable else 0, wrong=wrong)
-        return History(ends, streak, self.restarts + isinstance(verdict, Again), worked), verdict
+        return EndHistory(ends, streak, self.restarts + isinstance(verdict, Again), worked), verdict
 
-    def forgiven(self) -> History:
+    def forgiven(self) -> EndHistory:
         """Somebody wants it tried anew."""
-        return History(restarts=self.restarts, worked=self.worked)
+        return EndHistory(restarts=self.restarts, worked=self.worked)
 
 
 def _verdict(end: RunEnd, rules: Restarts, ends: int, backoff_us: int, *, wrong: bool) -> Verdict:
     if not rules.autorestart or end.status in rules.stop_exit_codes:
-        return Done()
+        return Finished()
     if wrong:
         return GaveUp(None, "it says that its configuration is wrong")
     if ends > rules.most:

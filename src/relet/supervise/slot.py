@@ -15,8 +15,8 @@ from relet.clock import MINUTE, SECOND, Rng
 from relet.job.duration import format_us
 from relet.supervise.life import DUMP, HURRY_US, KILL, Action, Launch, Life, Relieved, Said, SendOrder
 from relet.supervise.program import Program, ProgramKind
-from relet.supervise.restarts import Again, Done, GaveUp, History, RunEnd
-from relet.work.supervisor_protocol import Drain, Phase, Report, Stop
+from relet.supervise.restarts import Again, EndHistory, Finished, GaveUp, RunEnd
+from relet.work.supervisor_protocol import Drain, Phase, Report, StopWorker
 
 SPARE_US = MINUTE
 """When a relief has failed: how long nobody is replaced but by people."""
@@ -51,7 +51,7 @@ class Slot:
         self.wanted = False
         self.resting = False
         """Not wanted for now."""
-        self.history = History()
+        self.history = EndHistory()
         self.again_at: int | None = None
         self.trouble = ""
         """Why it is errored."""
@@ -118,7 +118,7 @@ class Slot:
             actions += life.end("told to stop", now)
             life.firmness, life.due_at = KILL, min(life.due_at or now, now + HURRY_US)
             if life.program.reports:
-                actions.append(SendOrder(life.number, Stop()))
+                actions.append(SendOrder(life.number, StopWorker()))
         return actions
 
     def kill(self, now: int) -> list[Action]:
@@ -296,7 +296,7 @@ class Slot:
                 self.again_at, self.trouble, self.over = until, reason, until is None
                 self.misconfigured = status in life.program.restarts.wrong_exit_codes
                 return [Said("slot.errored", {"slot": self.name, "reason": reason})]
-            case Done():
+            case Finished():
                 self.wanted, self.over = False, True
                 return []
 

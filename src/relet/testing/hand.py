@@ -56,7 +56,7 @@ class Hand:
         self.lease_us = lease_us
         self._offers = offers
         self._rng = Rng(0)
-        self._loop = Loop()
+        self._loop = HarnessLoop()
         self._libraries = RunLibraries()
         self._notes: list[Note] = []
         self._effects = ExitStack()
@@ -209,7 +209,7 @@ class Hand:
         return effects
 
 
-class Loop:
+class HarnessLoop:
     """Awaits async tasks, all of a test on one event loop: in the calling thread, or beside a loop that runs there already."""
 
     def __init__(self) -> None:

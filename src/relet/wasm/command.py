@@ -41,7 +41,7 @@ class _Log:
         return f"{what}: {self.reason}" if self.reason else what
 
 
-class Command:
+class ModuleCommand:
     """A module as the body of a task. Safe to share between threads."""
 
     defect: type[Exception] = Reject

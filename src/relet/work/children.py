@@ -31,7 +31,7 @@ from relet.work.wire import (
     Begun,
     Done,
     Halt,
-    Lease,
+    LeaseRenewed,
     Leave,
     Logged,
     Pass,
@@ -104,7 +104,11 @@ class Children:
         """The lease was renewed."""
         if self._processes:
             self._post(
-                lambda: [child.send(Lease(left_us)) for child in set(self._processes.values()) if child.run is not None]
+                lambda: [
+                    child.send(LeaseRenewed(left_us))
+                    for child in set(self._processes.values())
+                    if child.run is not None
+                ]
             )
 
     def retire(self, patience_s: float) -> None:

@@ -71,9 +71,9 @@ async def connections_of_async_code() -> AsyncGenerator[None]:
 
 def sessions() -> Generator[None]:
     """SQLAlchemy's."""
-    from relet.work.sqlalchemy_sessions import Begun
+    from relet.work.sqlalchemy_sessions import BegunSessions
 
-    with Begun():
+    with BegunSessions():
         yield
 
 
@@ -82,12 +82,12 @@ def _after_earlier_ones() -> Callable[[], Generator[None]]:
     earlier: list[Earlier] = []
 
     def sessions_after_earlier_ones() -> Generator[None]:
-        from relet.work.sqlalchemy_sessions import Begun, Earlier
+        from relet.work.sqlalchemy_sessions import BegunSessions, Earlier
 
         if not earlier:
             earlier.append(Earlier())
         earlier[0].undo()
-        with Begun():
+        with BegunSessions():
             yield
 
     return sessions_after_earlier_ones
@@ -95,9 +95,9 @@ def _after_earlier_ones() -> Callable[[], Generator[None]]:
 
 async def sessions_of_async_code() -> AsyncGenerator[None]:
     """SQLAlchemy's."""
-    from relet.work.sqlalchemy_sessions import Begun
+    from relet.work.sqlalchemy_sessions import BegunSessions
 
-    async with Begun():
+    async with BegunSessions():
         yield
 
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from threading import Event, Thread
 from typing import Any, Protocol
 
-from relet.app.hooks import AsyncVisit, Hook, Visit
+from relet.app.hooks import AsyncVisit, Hook, HookPass
 
 _LOG = logging.getLogger("relet.hooks")
 
@@ -92,7 +92,7 @@ class Lifespan:
         leave = Event()
         self._leave = leave.set
         try:
-            with Visit(self._hook):
+            with HookPass(self._hook):
                 self._begun.set_result(None)
                 leave.wait()
         except BaseException as error:  # noqa: BLE001  a hook may raise anything

@@ -29,7 +29,7 @@ class Open(NamedTuple):
     wrote: bool = False
 
 
-class Begun:
+class BegunSessions:
     """What one run has begun. Undone at its end: what is there already, a caller's or a test's, is left alone."""
 
     __slots__ = ("_token", "open")
@@ -39,7 +39,7 @@ class Begun:
 
     def __enter__(self) -> Self:
         _listen()
-        self._token: Token[Begun | None] = _BEGUN.set(self)
+        self._token: Token[BegunSessions | None] = _BEGUN.set(self)
         return self
 
     def __exit__(self, _kind: object, error: BaseException | None, _at: object) -> None:
@@ -73,7 +73,7 @@ class Begun:
         return found
 
 
-_BEGUN: ContextVar[Begun | None] = ContextVar("relet_sqlalchemy", default=None)
+_BEGUN: ContextVar[BegunSessions | None] = ContextVar("relet_sqlalchemy", default=None)
 
 
 def _listen() -> None:

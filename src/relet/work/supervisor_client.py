@@ -16,7 +16,7 @@ from relet.clock import SECOND, pause
 from relet.errors import UsageError
 from relet.work.forks import at_fork, blank
 from relet.work.frames import Frames, frame
-from relet.work.supervisor_protocol import VARIABLE, Drain, Order, Report, Stop, orders
+from relet.work.supervisor_protocol import VARIABLE, Drain, Order, Report, StopWorker, orders
 from relet.work.wake import Wake
 
 REPORT_US = SECOND
@@ -115,7 +115,7 @@ class SupervisorClient:
         grace_us = self._ward.orphan_grace_us
         self._ward.obey(Drain(grace_us))
         if not self._ward.wait(grace_us / SECOND):
-            self._ward.obey(Stop())
+            self._ward.obey(StopWorker())
         pause(LAST_US)
         self._when_alone()
 

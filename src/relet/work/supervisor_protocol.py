@@ -56,7 +56,7 @@ class Drain(msgspec.Struct, tag="drain", frozen=True):
     grace_us: int | None = None
 
 
-class Stop(msgspec.Struct, tag="stop", frozen=True):
+class StopWorker(msgspec.Struct, tag="stop", frozen=True):
     """To the process: give back what runs, and end."""
 
 
@@ -76,7 +76,7 @@ class Weigh(msgspec.Struct, tag="weigh", frozen=True):
     within_us: int
 
 
-Order = Drain | Stop | Died | Weigh
+Order = Drain | StopWorker | Died | Weigh
 
 orders: msgspec.json.Decoder[Order] = msgspec.json.Decoder(Order)
 reports: msgspec.json.Decoder[Report] = msgspec.json.Decoder(Report)

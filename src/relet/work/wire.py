@@ -38,7 +38,7 @@ class Halt(msgspec.Struct, tag="halt"):
     lost: bool
 
 
-class Lease(msgspec.Struct, tag="lease"):
+class LeaseRenewed(msgspec.Struct, tag="lease"):
     """To the child: the lease may be trusted for so long from now on."""
 
     left_us: int
@@ -58,7 +58,7 @@ class Receipt(msgspec.Struct, tag="receipt"):
     answer: Recorded | None
 
 
-ToChild = Begin | Halt | Lease | Leave | Receipt
+ToChild = Begin | Halt | LeaseRenewed | Leave | Receipt
 
 
 class Begun(msgspec.Struct, tag="begun"):

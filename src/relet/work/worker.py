@@ -25,7 +25,7 @@ from relet.job.schedule import check_together
 from relet.maintain.caretaker import Caretaker
 from relet.maintain.chores import Neighbours
 from relet.maintain.continuous import TellPasses
-from relet.maintain.declaring import Declares, declare
+from relet.maintain.declaring import DeclaringApp, declare
 from relet.maintain.fire import tell_declared
 from relet.maintain.measure import Measure
 from relet.maintain.seat import Sit
@@ -67,7 +67,7 @@ FLUSH_US = 10 * SECOND
 """How long the last settles may take, a fifth of it in a hurry. What they do not reach comes back with the end of the session."""
 
 
-class Employer(Declares, Protocol):
+class Employer(DeclaringApp, Protocol):
     """What a worker needs of its app."""
 
     @property

@@ -11,7 +11,7 @@ from relet.cli import main
 from relet.clock import ManualClock
 from relet.errors import SettingsError, UsageError
 from relet.settings import Settings
-from relet.store.cluster.config import Address, Cluster, locate
+from relet.store.cluster.config import Cluster, NodeAddress, locate
 from relet.store.cluster.etcd_process import find_etcd
 from relet.store.cluster.local import free_addresses
 from relet.store.cluster.members import plan
@@ -36,13 +36,13 @@ def cluster(tmp_path: Path) -> Cluster:
 
 @pytest.mark.parametrize("text", ["127.0.0.1", "localhost:9000", "[::1]", "[::1]:9000"])
 def test_an_address_is_shown_as_it_was_written(text: str):
-    assert str(Address.parse(text)) == text
+    assert str(NodeAddress.parse(text)) == text
 
 
 @pytest.mark.parametrize("text", ["", "::1", "https://one", "one,two", "one:0", "one:65535", "0.0.0.0", "a..b"])
 def test_what_is_no_address_is_refused(text: str):
     with pytest.raises(SettingsError, match="HOST:PORT"):
-        Address.parse(text)
+        NodeAddress.parse(text)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -87,7 +87,7 @@ def test_an_init_that_fails_leaves_nothing(etcd: None, tmp_path: Path, capsys: S
     put_database(tmp_path / "old.db")
     with closing(sqlite3.connect(tmp_path / "old.db")) as db:
         db.execute("create table notes (text)")
-    with socket.create_server(Address.parse(addresses[0]).peer):
+    with socket.create_server(NodeAddress.parse(addresses[0]).peer):
         for more, cause in (
             (["--from", "gone.db"], "gone.db"),
             (["--from", "old.db"], "notes"),

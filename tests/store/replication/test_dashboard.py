@@ -7,7 +7,7 @@ import httpx2
 import pytest
 
 from relet import App
-from relet.cli.cluster_demo.machines import Program
+from relet.cli.cluster_demo.machines import DemoProcess
 from relet.store.cluster.local import LocalCluster
 from tests.support.waiting import until
 
@@ -18,7 +18,7 @@ def test_it_starts_and_says_that_its_pages_may_be_out_of_date(tmp_path: Path):
     with App(f"sqlite:///{tmp_path}/jobs.db") as app:
         headers = {"authorization": f"Bearer {app.tokens.add('ann').token}"}
     url, said = LocalCluster(tmp_path, source=tmp_path / "jobs.db").url(1), list[str]()
-    web = Program(["web", "--url", url, "--port", "0", "--auth", "on"], os.environ, said.append)
+    web = DemoProcess(["web", "--url", url, "--port", "0", "--auth", "on"], os.environ, said.append)
     try:
         until(lambda: web.check() or any("no link to sign in" in line for line in said), 120)
         root = next(line for line in said if line.startswith("serving")).split()[1].removesuffix("/admin/workers")

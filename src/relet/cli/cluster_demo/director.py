@@ -35,7 +35,7 @@ PLAIN = Style(colour=False, glyphs=False)
 WORKLOAD = "relet.cli.cluster_demo.workload:app"
 
 
-class Proof(msgspec.Struct, frozen=True):
+class ClusterProof(msgspec.Struct, frozen=True):
     """Counted at the end, in each of the three copies."""
 
     sent: int
@@ -119,7 +119,7 @@ class Director:
         """Acknowledged jobs, with the node that took each."""
         self._ended: set[UUID] = set()
 
-    def run(self) -> Proof:
+    def run(self) -> ClusterProof:
         machines = self._machines
         self._show_health()
         self._submit()
@@ -174,11 +174,11 @@ class Director:
             return self._machines.apps[node].job(job_id).info()
         return None
 
-    def _proof(self) -> Proof:
+    def _proof(self) -> ClusterProof:
         digests = self._machines.digests()
         copies = [[self._job(node, job_id) for node in NODES] for job_id in self._sent]
         done = [jobs[0] for jobs in copies if jobs[0] and all(job and job.state is State.SUCCEEDED for job in jobs)]
-        return Proof(
+        return ClusterProof(
             sent=len(self._sent),
             succeeded=len(done),
             lost=sum(None in jobs for jobs in copies),

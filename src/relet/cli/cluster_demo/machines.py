@@ -24,7 +24,7 @@ from relet.clock import MS, SystemClock, pause, secret
 from relet.errors import StoreError, StoreUnavailable, UsageError
 from relet.records.cluster import ClusterHealth
 from relet.settings import Settings
-from relet.store.cluster.config import NODES, Address
+from relet.store.cluster.config import NODES, NodeAddress
 from relet.store.cluster.etcd_process import TETHER
 from relet.store.cluster.local import PATIENCE_US, LocalCluster, free_addresses
 
@@ -34,7 +34,7 @@ SETTINGS = {"RELET_LEASE": "12s", "RELET_HEARTBEAT": "2s", "RELET_SLOTS": "4"}
 """A short lease, so that the jobs of a killed machine run again soon; few slots, so that no worker can take all jobs."""
 
 
-class Program:
+class DemoProcess:
     """A command of Relet that never outlives this process."""
 
     def __init__(self, words: list[str], env: Mapping[str, str], on_line: Callable[[str], None]) -> None:
@@ -76,8 +76,8 @@ class Machines:
         self.apps = {node: App(settings=Settings.load({"url": nodes.url(node)}, env={})) for node in NODES}
         self._app = app
         self._on_line = on_line
-        self._ports = {node: Address.parse(free).port for node, free in zip(NODES, free_addresses(), strict=True)}
-        self._programs: dict[int, list[Program]] = {}
+        self._ports = {node: NodeAddress.parse(free).port for node, free in zip(NODES, free_addresses(), strict=True)}
+        self._programs: dict[int, list[DemoProcess]] = {}
 
     @property
     def running(self) -> list[int]:
@@ -97,7 +97,7 @@ class Machines:
                 ["web", "--quiet", "--port", str(self._ports[node])],
             )
             env, on_line = self._environment(node), partial(self._on_line, node)
-            self._programs[node] = [Program(words, env, on_line) for words in commands]
+            self._programs[node] = [DemoProcess(words, env, on_line) for words in commands]
         for node in nodes:
             self.until(f"the start of node {node}", partial(self._is_ready, node))
 

@@ -18,7 +18,7 @@ from relet.errors import StoreUnavailable
 from relet.records.slots import SlotInfo
 from relet.supervise.control import ask
 from relet.supervise.place import FOLDER, SupervisorPlace
-from relet.supervise.requests import Status
+from relet.supervise.requests import AskStatus
 
 LEASE, HEARTBEAT = "3s", "1s"
 """Short, so that a paused worker is over soon. The defaults are 90 s and 30 s."""
@@ -99,7 +99,7 @@ class Crew:
             raise StoreUnavailable(
                 f"The supervisor has ended: {self._last_words()}\nWhat was submitted is in the store."
             )
-        slots = ask(self._control, Status()).slots if self._control.answers() else ()
+        slots = ask(self._control, AskStatus()).slots if self._control.answers() else ()
         workers = [slot for slot in slots if slot.kind == "worker"]
         for slot in workers:
             if slot.state == "errored":

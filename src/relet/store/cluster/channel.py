@@ -11,7 +11,7 @@ from functools import partial
 from http.client import HTTPException, HTTPResponse, HTTPSConnection
 
 from relet.clock import SECOND
-from relet.store.cluster.config import Address
+from relet.store.cluster.config import NodeAddress
 from relet.store.cluster.folder import NodeFolder
 from relet.store.cluster.log import NoAnswer, NotSent
 
@@ -29,7 +29,7 @@ def tls(folder: NodeFolder, *, server: bool = False) -> ssl.SSLContext:
 class Channel:
     """One connection that is kept open between requests. For one thread at a time; a forked child opens its own."""
 
-    def __init__(self, address: Address, context: ssl.SSLContext) -> None:
+    def __init__(self, address: NodeAddress, context: ssl.SSLContext) -> None:
         self._address = address
         self._new = partial(HTTPSConnection, address.host, address.port, context=context)
         self._http = self._new()

@@ -26,17 +26,17 @@ NODE_VARIABLE = "RELET_NODE"
 _ADDRESS = re.compile(r"(?:\[([0-9a-f:.]+)\]|((?:[\w-]{1,63}\.)*[\w-]{1,63}))(?::(\d{1,5}))?", re.ASCII)
 
 
-class Address(NamedTuple):
+class NodeAddress(NamedTuple):
     """A node uses three ports: its own, and the next two for etcd's clients and peers."""
 
     host: str
     port: int = PORT
 
     @staticmethod
-    def parse(text: str) -> Address:
+    def parse(text: str) -> NodeAddress:
         """HOST or HOST:PORT, an IPv6 address in brackets. Raises SettingsError."""
         found = _ADDRESS.fullmatch(text.strip().lower())
-        address = Address(found[1] or found[2], int(found[3] or PORT)) if found else None
+        address = NodeAddress(found[1] or found[2], int(found[3] or PORT)) if found else None
         if address is None or not 0 < address.port < 65_534 or address.host in ("0.0.0.0", "::"):
             raise SettingsError(
                 f"{text!r} is not the address of a node. Write HOST or HOST:PORT as the other nodes reach it, "
@@ -52,12 +52,12 @@ class Address(NamedTuple):
         return f"https://[{self.host}]:{self.port}" if ":" in self.host else f"https://{self.host}:{self.port}"
 
     @property
-    def client(self) -> Address:
-        return Address(self.host, self.port + 1)
+    def client(self) -> NodeAddress:
+        return NodeAddress(self.host, self.port + 1)
 
     @property
-    def peer(self) -> Address:
-        return Address(self.host, self.port + 2)
+    def peer(self) -> NodeAddress:
+        return NodeAddress(self.host, self.port + 2)
 
     @property
     def is_name(self) -> bool:
@@ -68,11 +68,11 @@ class Address(NamedTuple):
         return False
 
     @property
-    def bound(self) -> Address:
+    def bound(self) -> NodeAddress:
         """Where to listen. For a name on all interfaces: many machines resolve their own name to a loopback address."""
         if not self.is_name:
             return self
-        return Address("127.0.0.1" if self.host == "localhost" else "0.0.0.0", self.port)
+        return NodeAddress("127.0.0.1" if self.host == "localhost" else "0.0.0.0", self.port)
 
     @property
     def family(self) -> socket.AddressFamily:
@@ -109,7 +109,7 @@ class Cluster:
         """`node`: which one this machine is, if somebody has said so. Raises SettingsError."""
         self.file = file
         self.config = config
-        self.addresses = dict(zip(NODES, map(Address.parse, config.nodes), strict=True))
+        self.addresses = dict(zip(NODES, map(NodeAddress.parse, config.nodes), strict=True))
         self._node = node
         ports = {port for address in self.addresses.values() for port in (address, address.client, address.peer)}
         if len(ports) < 3 * len(NODES):

@@ -9,7 +9,7 @@ import msgspec
 
 from relet.clock import SECOND
 from relet.store.cluster.channel import Channel
-from relet.store.cluster.config import Address
+from relet.store.cluster.config import NodeAddress
 from relet.store.cluster.log import NoAnswer, Trimmed
 
 TIMEOUTS_US = (SECOND, SECOND, SECOND, 3 * SECOND)
@@ -98,7 +98,7 @@ def look(key: bytes) -> Request:
 class Etcd:
     """A connection to the etcd of one node. Every call may raise NoAnswer."""
 
-    def __init__(self, node: Address, context: SSLContext) -> None:
+    def __init__(self, node: NodeAddress, context: SSLContext) -> None:
         self._channel = Channel(node.client, context)
         self._failures = 0
 

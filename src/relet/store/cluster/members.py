@@ -20,7 +20,7 @@ from relet.clock import DAY, MS, SECOND, Ids, SystemClock, pause, secret
 from relet.errors import Refused, SettingsError, StoreUnavailable, UsageError
 from relet.store.cluster.certificates import issue, new_authority, visitor
 from relet.store.cluster.channel import tls
-from relet.store.cluster.config import NODES, Address, Cluster, Config
+from relet.store.cluster.config import NODES, Cluster, Config, NodeAddress
 from relet.store.cluster.copy import Copy, connect
 from relet.store.cluster.etcd import Etcd, delete, has_version, put
 from relet.store.cluster.etcd_process import EtcdProcess, find_etcd, member_name
@@ -45,7 +45,7 @@ def plan(file: Path, addresses: Sequence[str], folder: str, node: int | None = N
     """A cluster with a new id and key; nothing is written yet. Raises SettingsError."""
     if len(addresses) != len(NODES):
         raise SettingsError(f"A cluster has three nodes, not {len(addresses)}. Name three addresses.")
-    one, two, three = parsed = [Address.parse(address) for address in addresses]
+    one, two, three = parsed = [NodeAddress.parse(address) for address in addresses]
     log_id = Ids().session().hex()[:12]
     expires = datetime.fromtimestamp((SystemClock().now() + KEY_US) // SECOND, UTC).date()
     config = Config(log_id, (str(one), str(two), str(three)), folder, expires, new_authority(log_id, expires))
@@ -132,7 +132,7 @@ def make_room(cluster: Cluster, node: int, address: str | None = None) -> Cluste
 
     Raises Refused unless the node is out and both others are in order.
     """
-    nodes = tuple(str(Address.parse(address) if address and n == node else cluster.addresses[n]) for n in NODES)
+    nodes = tuple(str(NodeAddress.parse(address) if address and n == node else cluster.addresses[n]) for n in NODES)
     changed, context = Cluster(cluster.file, replace(cluster.config, nodes=nodes)), visitor(cluster)
     found, others = statuses(cluster, context), [other for other in NODES if other != node]
     if node in found and found[node].has_majority:

@@ -13,7 +13,7 @@ import msgspec
 
 from relet.clock import MINUTE, SECOND, SystemClock
 from relet.store.cluster.channel import Channel
-from relet.store.cluster.config import NODES, Address, Cluster
+from relet.store.cluster.config import NODES, Cluster, NodeAddress
 from relet.store.cluster.log import NoAnswer
 
 ANSWER_US = 2 * SECOND
@@ -64,7 +64,7 @@ def statuses(cluster: Cluster, context: SSLContext, nodes: Sequence[int] = NODES
     return {node: found[node] for node in nodes if node in found}
 
 
-def fetch_copy(address: Address, context: SSLContext, target: Path) -> None:
+def fetch_copy(address: NodeAddress, context: SSLContext, target: Path) -> None:
     """Write a snapshot of a node's copy into a file. Raises NoAnswer."""
     with closing(Channel(address, context)) as channel, channel.post("/copy", b"", SNAPSHOT_US) as response:
         with target.open("wb") as file:

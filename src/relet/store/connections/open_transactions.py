@@ -29,7 +29,7 @@ FORK_US = 5 * SECOND
 LOOK_US = 100
 
 
-class Connection(Protocol):
+class WatchedConnection(Protocol):
     """One that may be within a transaction."""
 
     url: str
@@ -55,20 +55,20 @@ class OpenTransactions:
 
     def __init__(self, fork: Callable[..., object]) -> None:
         """`fork` is told what to do around a fork, as `os.register_at_fork`."""
-        self._within: dict[Connection, int] = {}
+        self._within: dict[WatchedConnection, int] = {}
         """Those within a transaction, by connection, with the thread that would have to end it."""
-        self._known: WeakSet[Connection] = WeakSet()
+        self._known: WeakSet[WatchedConnection] = WeakSet()
         self._inherited: frozenset[str] = frozenset()
         self._forking = Lock()
         self._forker = 0
         self._clock = SystemClock()
         fork(before=self._before, after_in_parent=self._in_parent, after_in_child=self._in_child)
 
-    def know(self, connection: Connection) -> None:
+    def know(self, connection: WatchedConnection) -> None:
         """A child must let go of it."""
         self._known.add(connection)
 
-    def begin(self, connection: Connection) -> None:
+    def begin(self, connection: WatchedConnection) -> None:
         """It begins a transaction, once nobody forks."""
         me = self._within[connection] = get_ident()
         while self._forker not in (0, me) and self._times(me) == 1:  # whoever is within already has to come to an end
@@ -89,20 +89,20 @@ class OpenTransactions:
         finally:
             self.end(unopened)
 
-    def end(self, connection: Connection) -> None:
+    def end(self, connection: WatchedConnection) -> None:
         """Its transaction is over."""
         self._within.pop(connection, None)
 
-    def take_over(self, connection: Connection, thread: int) -> None:
+    def take_over(self, connection: WatchedConnection, thread: int) -> None:
         """It is that thread that will end it."""
         if connection in self._within:
             self._within[connection] = thread
 
-    def is_mine(self, connection: Connection) -> bool:
+    def is_mine(self, connection: WatchedConnection) -> bool:
         """Whether it is this thread that would have to end its transaction."""
         return self._within.get(connection) == get_ident()
 
-    def refuse_vain(self, waiting: Connection, error: Exception) -> None:
+    def refuse_vain(self, waiting: WatchedConnection, error: Exception) -> None:
         """Raise UsageError when the lock that is waited for cannot become free."""
         me = get_ident()
         if any(thread == me and one.where == waiting.where for one, thread in tuple(self._within.items())):
@@ -120,7 +120,7 @@ class OpenTransactions:
                 "transaction, or start processes by 'spawn'."
             ) from error
 
-    def who_writes(self, waiting: Connection) -> str:
+    def who_writes(self, waiting: WatchedConnection) -> str:
         """What to say when the lock was not to be had for long."""
         ours = any(one.where == waiting.where and one is not waiting for one in tuple(self._within))
         whose = (

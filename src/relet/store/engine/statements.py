@@ -52,7 +52,7 @@ def load(engine: str) -> dict[str, str]:
     return found
 
 
-class Made(dict[str, T]):
+class MadeOnUse(dict[str, T]):
     """What is made of named texts, each when it is first used: most programs use few of them."""
 
     def __init__(self, texts: Mapping[str, str], make: Callable[[str, str], T]) -> None:

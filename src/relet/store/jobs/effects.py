@@ -21,7 +21,7 @@ class _Undo(Exception):
 class RelationalEffects:
     """See `relet.store.port.store.Effects`. The session is held from the settle on, not before: effects may take their time.
 
-    Without a session it is a `relet.store.port.store.Transaction`."""
+    Without a session it is a `relet.store.port.store.StoreTransaction`."""
 
     def __init__(self, link: Link, session_id: bytes, store: Store) -> None:
         self.store = store

@@ -8,7 +8,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from relet.clock import SECOND, Clock
-from relet.job.customer import HOLD, PARKED_US, Hold, hold_name
+from relet.job.customer import HOLD, PARKED_US, CustomerHold, hold_name
 from relet.job.job import encode_options
 from relet.job.limits import parse_rates
 from relet.job.state import State
@@ -49,20 +49,20 @@ class HoldVerbs:
 
     def wake_held(self, limit: int) -> int:
         with self._link.read() as tx:
-            found = [(Hold(*row), now) for *row, now, has_jobs in tx.all("hold_rows") if has_jobs]
+            found = [(CustomerHold(*row), now) for *row, now, has_jobs in tx.all("hold_rows") if has_jobs]
         return sum(self._wake_held(hold, now, limit) for hold, now in found if hold.rate or not hold.lasts(now))
 
-    def _wake_held(self, hold: Hold, now: int, limit: int) -> int:
+    def _wake_held(self, hold: CustomerHold, now: int, limit: int) -> int:
         with self._link.write() as tx:
             rows = _admitted(tx, hold, now, limit) if hold.lasts(now) else _parked(tx, hold, limit)
             return sum(tx.many("put_off_scheduled", [{"job_id": one, "run_at": now} for one in rows]))
 
 
-def _parked(tx: Tx, hold: Hold, limit: int) -> list[bytes]:
+def _parked(tx: Tx, hold: CustomerHold, limit: int) -> list[bytes]:
     return [job_id for (job_id,) in tx.all("hold_jobs", key=hold.name, limit=limit)]
 
 
-def _admitted(tx: Tx, hold: Hold, now: int, limit: int) -> list[bytes]:
+def _admitted(tx: Tx, hold: CustomerHold, now: int, limit: int) -> list[bytes]:
     """The jobs whose turn has come, each with its ticket. Turns are evenly spaced, and are saved up for a second at most."""
     every_us = max(1, *(rate.window_us // rate.units for rate in parse_rates(hold.rate)))
     set_back = hold.next_at > now + every_us + SECOND
@@ -83,9 +83,9 @@ class HoldReading:
 
     _link: Link
 
-    def holds(self) -> list[Hold]:
+    def holds(self) -> list[CustomerHold]:
         with self._link.read() as tx:
-            return [hold for *row, now, _ in tx.all("hold_rows") if (hold := Hold(*row)).lasts(now)]
+            return [hold for *row, now, _ in tx.all("hold_rows") if (hold := CustomerHold(*row)).lasts(now)]
 
     def is_held(self, job_id: bytes) -> bool:
         with self._link.read() as tx:

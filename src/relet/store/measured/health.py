@@ -17,7 +17,7 @@ from relet.store.limits.queues import all_queues
 from relet.store.measured.figures import by_queue, sums
 from relet.store.measured.outages import Glance, glance, mark_look, outages_by_queue, pauses_of, watch_queues
 from relet.store.measured.workers import session_rows
-from relet.store.port.metrics import ALL, HealthChange, HealthReport, HealthRow, QueueHealth, WorkerHealth
+from relet.store.port.metrics import ALL, HealthChange, HealthReport, HealthRow, QueueHealthRow, WorkerHealthRow
 from relet.store.port.rows import SessionRow
 
 QUEUE, WORKER = "queue:", "worker:"
@@ -80,7 +80,7 @@ class HealthReading:
                 looked_at,
                 rows.get(ALL, HealthRow(HEALTHY, None)),
                 tuple(
-                    QueueHealth(
+                    QueueHealthRow(
                         name,
                         rows.get(f"{QUEUE}{name}", HealthRow(HEALTHY, None)),
                         queues[name].ready if name in queues else 0,
@@ -100,9 +100,9 @@ class HealthReading:
             return [HealthChange(subject, at, bool(healthy), because) for at, healthy, because in rows]
 
 
-def _worker(row: SessionRow, rows: Mapping[str, HealthRow]) -> WorkerHealth:
+def _worker(row: SessionRow, rows: Mapping[str, HealthRow]) -> WorkerHealthRow:
     found = rows.get(f"{WORKER}{row.worker}", HealthRow(HEALTHY, None))
-    return WorkerHealth(row.worker, found, row.held, row.slots, HealthTally(row.done, row.failed))
+    return WorkerHealthRow(row.worker, found, row.held, row.slots, HealthTally(row.done, row.failed))
 
 
 def _unwell(subjects: list[str]) -> str:

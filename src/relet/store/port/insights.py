@@ -28,7 +28,7 @@ from relet.store.port.rows import (
     LimitRow,
     MutedRow,
     QueueRow,
-    ScheduleCounts,
+    ScheduleCountsRow,
     ScheduleRow,
     SessionRow,
     ShareRow,
@@ -185,7 +185,7 @@ class Insights(FlowInsights, OrderInsights, OperatingInsights, MetricsInsights, 
         """One of them."""
         ...
 
-    def schedule_counts(self, broken: int = 10) -> ScheduleCounts:
+    def schedule_counts(self, broken: int = 10) -> ScheduleCountsRow:
         """How many there are, and at most so many of those that failures have disabled."""
         ...
 

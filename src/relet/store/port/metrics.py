@@ -67,7 +67,7 @@ class HealthRow(msgspec.Struct, frozen=True):
     """None: it never was anything else."""
 
 
-class QueueHealth(msgspec.Struct, frozen=True):
+class QueueHealthRow(msgspec.Struct, frozen=True):
     """A queue and its health."""
 
     name: str
@@ -79,7 +79,7 @@ class QueueHealth(msgspec.Struct, frozen=True):
     ever: Figure
 
 
-class WorkerHealth(msgspec.Struct, frozen=True):
+class WorkerHealthRow(msgspec.Struct, frozen=True):
     """A live worker and its health."""
 
     name: str
@@ -97,8 +97,8 @@ class HealthReport(NamedTuple):
     looked_at: int | None
     """When a worker has looked last. None: none ever has."""
     overall: HealthRow
-    queues: tuple[QueueHealth, ...]
-    workers: tuple[WorkerHealth, ...]
+    queues: tuple[QueueHealthRow, ...]
+    workers: tuple[WorkerHealthRow, ...]
     unheard: int = 0
     """Workers that have not ended, as far as the store knows."""
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
 from relet.job.cause import CauseHistory
-from relet.job.customer import Hold
+from relet.job.customer import CustomerHold
 
 OPEN = ("selecting", "running", "undoing")
 """The states of a bulk action that has work left. The others are "done", "stopped" and "undone"."""
@@ -113,7 +113,7 @@ class OperatingInsights(Protocol):
         """Its jobs by outcome."""
         ...
 
-    def holds(self) -> list[Hold]:
+    def holds(self) -> list[CustomerHold]:
         """The holds that are in force."""
         ...
 

@@ -322,7 +322,7 @@ class Surplus(NamedTuple):
     reason: str
 
 
-class Triggered(NamedTuple):
+class TriggerAnswer(NamedTuple):
     """What became of a trigger: a job, or why there is none."""
 
     job_id: bytes | None

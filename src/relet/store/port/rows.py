@@ -286,7 +286,7 @@ class ScheduleRow(NamedTuple):
         return "" if self.definition.rule is None else self.definition.rule.describe()
 
 
-class ScheduleCounts(NamedTuple):
+class ScheduleCountsRow(NamedTuple):
     """How many schedules there are, of all kinds."""
 
     total: int

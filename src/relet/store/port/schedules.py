@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Protocol
 
 from relet.job.schedule import Schedule
-from relet.store.port.records import Backfillable, Backfilled, Declared, FiringRound, Passes, Surplus, Triggered
+from relet.store.port.records import Backfillable, Backfilled, Declared, FiringRound, Passes, Surplus, TriggerAnswer
 
 
 class SchedulePort(Protocol):
@@ -51,7 +51,7 @@ class SchedulePort(Protocol):
         due time once."""
         ...
 
-    def trigger_schedule(self, schedule: str, by: str, job_id: bytes, *, force: bool = False) -> Triggered:
+    def trigger_schedule(self, schedule: str, by: str, job_id: bytes, *, force: bool = False) -> TriggerAnswer:
         """Make a run now, with this id, or say why not; `force` asks nothing. Repeating it makes no second run. Raises
         NotFound, and Refused for a closed queue."""
         ...

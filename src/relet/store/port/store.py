@@ -83,7 +83,7 @@ class Effects(Protocol):
         ...
 
 
-class Transaction(Protocol):
+class StoreTransaction(Protocol):
     """A transaction of the store's own database, open for whoever wants to write tables of their own."""
 
     @property
@@ -205,7 +205,7 @@ class Store(
         """Open a transaction for a run's effects. Until it has ended, whatever this store is asked is a part of it."""
         ...
 
-    def begin(self) -> Transaction:
+    def begin(self) -> StoreTransaction:
         """Open a transaction for anything. Until it has ended, whatever this store is asked is a part of it, another `begin`
         too."""
         ...

@@ -17,7 +17,7 @@ from relet.errors import NotFound, Refused, Unconfirmed, UsageError
 from relet.job.figures import COLUMNS
 from relet.store.connections.connectivity import Absence
 from relet.store.engine.link import ENDED_EARLY, Params, Row
-from relet.store.engine.statements import Made, for_postgres, load, parameters, rename
+from relet.store.engine.statements import MadeOnUse, for_postgres, load, parameters, rename
 from relet.store.postgres.address import Address
 from relet.store.postgres.arrays import is_packed, packed
 from relet.store.postgres.connection import DEADLINE_US, LIMITS, PLAN, STRICT, DeadlineConnection
@@ -83,7 +83,7 @@ def prepare(name: str, text: str, schema: str) -> Prepared:
 @cache
 def statements(schema: str) -> dict[str, Prepared]:
     """All named statements for a schema."""
-    return Made(load("postgres"), lambda name, text: prepare(name, text, schema))
+    return MadeOnUse(load("postgres"), lambda name, text: prepare(name, text, schema))
 
 
 class PostgresTx:

@@ -19,7 +19,7 @@ from relet.store.measured.costs import write_spend
 from relet.store.measured.ran import count_runs
 from relet.store.port.insights import Insights
 from relet.store.port.records import Beat, Enqueued, Lane, LimitedQueue, Notes, Renewed, Turned, Want
-from relet.store.port.store import Bell, Effects, Known, Transaction
+from relet.store.port.store import Bell, Effects, Known, StoreTransaction
 from relet.store.postgres.arrays import integers, texts
 from relet.store.postgres.bell import Doze, PostgresBell
 from relet.store.postgres.effects import PostgresEffects
@@ -118,7 +118,7 @@ class PostgresStore(RelationalStore):
     def begin_effects(self, session_id: bytes) -> Effects:
         return PostgresEffects(self._link, session_id, self)
 
-    def begin(self) -> Transaction:
+    def begin(self) -> StoreTransaction:
         return PostgresEffects(self._link, b"", self)
 
     @property

@@ -36,7 +36,7 @@ from relet.store.measured.outages import Outages
 from relet.store.measured.ran import count_runs
 from relet.store.port.insights import Insights
 from relet.store.port.records import Enqueued, Lane, LimitedQueue, Notes, Turned, Want
-from relet.store.port.store import Bell, Effects, Transaction
+from relet.store.port.store import Bell, Effects, StoreTransaction
 from relet.store.relational.access import AccessVerbs
 from relet.store.relational.encryption import EncryptionVerbs
 from relet.store.relational.flows import FlowVerbs
@@ -156,7 +156,7 @@ class RelationalStore(
     def begin_effects(self, session_id: bytes) -> Effects:
         return RelationalEffects(self._link, session_id, self)
 
-    def begin(self) -> Transaction:
+    def begin(self) -> StoreTransaction:
         return RelationalEffects(self._link, b"", self)
 
     def lane_ends(self, lanes: Sequence[Lane]) -> list[int]:

@@ -12,7 +12,7 @@ from relet.job.firing import MADE_UP, ScheduleProgress
 from relet.job.schedule import Mode, Schedule, ScheduleKind
 from relet.store.engine.link import Link, Row, Tx
 from relet.store.port.page import ANY_TEXT, page_size
-from relet.store.port.rows import FiringRow, ScheduleCounts, ScheduleRow
+from relet.store.port.rows import FiringRow, ScheduleCountsRow, ScheduleRow
 
 LATEST_AT = 2**62
 
@@ -30,12 +30,12 @@ class ScheduleReading:
         with self._link.read() as tx:
             return one(tx, schedule)
 
-    def schedule_counts(self, broken: int = 10) -> ScheduleCounts:
+    def schedule_counts(self, broken: int = 10) -> ScheduleCountsRow:
         with self._link.read() as tx:
             total, disabled, paused, waiting = map(int, tx.all("schedule_counts")[0])
             found = tx.all("schedule_broken", limit=broken) if disabled else ()
         listed = tuple((kind, name, reason or "") for kind, name, reason in found)
-        return ScheduleCounts(total, disabled, paused, waiting, listed)
+        return ScheduleCountsRow(total, disabled, paused, waiting, listed)
 
     def firings(self, schedule: str, before: int | None = None, limit: int = 50) -> list[FiringRow]:
         older = LATEST_AT if before is None else before

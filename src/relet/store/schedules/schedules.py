@@ -33,7 +33,7 @@ from relet.job.textsafe import storable
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link, Tx
 from relet.store.measured.workers import session_rows
-from relet.store.port.records import Backfillable, Backfilled, Declared, FiringRound, TakenRoutine, Triggered
+from relet.store.port.records import Backfillable, Backfilled, Declared, FiringRound, TakenRoutine, TriggerAnswer
 from relet.store.port.rows import ScheduleRow
 from relet.store.schedules.firing import MakeIds, PlannedRun, disabled, fire, fired_by, look_at, went_on
 from relet.store.schedules.reading import bare, definition_of, one, seen_now, successes, unmet
@@ -147,21 +147,21 @@ class ScheduleVerbs(ABC):
         return result._replace(disabled=told)
 
     @repeated
-    def trigger_schedule(self, schedule: str, by: str, job_id: bytes, *, force: bool = False) -> Triggered:
+    def trigger_schedule(self, schedule: str, by: str, job_id: bytes, *, force: bool = False) -> TriggerAnswer:
         with self._link.write() as tx:
             found = _known(tx, schedule)
             if tx.all("firing_of", job_id=job_id):  # the call is repeated
-                return Triggered(job_id)
+                return TriggerAnswer(job_id)
             refusal = found.unreadable or _never(found) or ("" if force else _refusal(found))
             if refusal:
-                return Triggered(None, refusal)
+                return TriggerAnswer(None, refusal)
             now = int(tx.all("session_now")[0][0])
             run = PlannedRun(found, _free(tx, found.definition, now), 0, f"triggered by {storable(by)}")
             jobs = fire(tx, [run], lambda _: [job_id])
             seen = seen_now(found.definition, successes(tx, found.definition.depends_on))
             tx.run("schedule_fired", schedule=schedule, seen=seen)
         self._tie_new(jobs)
-        return Triggered(job_id)
+        return TriggerAnswer(job_id)
 
     @repeated
     def backfill_schedule(

@@ -36,7 +36,7 @@ BUSY_LOOKS = 5_000
 """So often, once in a millisecond, a busy connection is asked which file it has open."""
 
 
-class Holder(Protocol):
+class LibraryUser(Protocol):
     """A connection that can be closed between two transactions, and opens anew when it is needed."""
 
     def step_aside(self, patience: float) -> str:
@@ -50,7 +50,7 @@ class _File:
     def __init__(self) -> None:
         self.shared = False
         """Whether the application opens it, too: then it is `sqlite3`'s."""
-        self.holders: weakref.WeakSet[Holder] = weakref.WeakSet()
+        self.holders: weakref.WeakSet[LibraryUser] = weakref.WeakSet()
         """Who has it open by apsw."""
 
 
@@ -66,7 +66,7 @@ class Libraries:
         """Connections that were made to stores by `sqlite3`, by their `id`: the file, and by whom."""
         self._hooked = False
 
-    def take(self, path: Path, holder: Holder) -> bool:
+    def take(self, path: Path, holder: LibraryUser) -> bool:
         """Whether this one may open the file by apsw. If so, it is asked to step aside when somebody else wants the file."""
         with self._lock:
             self._listen()

@@ -13,7 +13,7 @@ from relet.errors import Contended, StoreError, UsageError
 from relet.store.connections.open_transactions import WAIT_US, open_transactions
 from relet.store.engine.link import ENDED_EARLY, GaveWay
 from relet.store.sqlite.driver import ERRORS, Driver, busy, constraint, translate
-from relet.store.sqlite.library import LIBRARIES, SEARCH_US, Holder
+from relet.store.sqlite.library import LIBRARIES, SEARCH_US, LibraryUser
 from relet.store.sqlite.place import FilePlace
 from relet.store.sqlite.tx import ConstraintViolated, SqliteTx, statements
 
@@ -36,7 +36,7 @@ class SqliteLink:
     def __init__(
         self,
         url: str,
-        open_driver: Callable[[Holder], Driver],
+        open_driver: Callable[[LibraryUser], Driver],
         clock: Clock,
         *,
         shared_memory: bool,
@@ -217,7 +217,7 @@ class SqliteLink:
             raise Contended(self._transactions.who_writes(self))
 
     def step_aside(self, patience: float) -> str:
-        """See `relet.store.sqlite.library.Holder`."""
+        """See `relet.store.sqlite.library.LibraryUser`."""
         mine = self._transactions.is_mine(self)
         if not self._busy.acquire(timeout=0 if mine else patience):
             return _MINE if mine else _OTHERS

@@ -14,7 +14,7 @@ from relet.clock import MS, SECOND, Clock, SystemClock, pause
 from relet.errors import ReletWarning, SettingsError, StoreUnavailable
 from relet.store.sqlite.bell import name_of
 from relet.store.sqlite.driver import ERRORS, ApswDriver, Driver, SharedDriver, StdlibDriver, busy, can_corrupt
-from relet.store.sqlite.library import LIBRARIES, SEARCH_US, Holder
+from relet.store.sqlite.library import LIBRARIES, SEARCH_US, LibraryUser
 from relet.store.sqlite.link import SqliteLink
 from relet.store.sqlite.migrate import migrate
 from relet.store.sqlite.place import FilePlace, made_alone
@@ -125,7 +125,7 @@ def _check_options(url: str, options: dict[str, str]) -> None:
         raise SettingsError(f"Store URL {url}: synchronous={options['synchronous']!r}; use full, normal or extra.")
 
 
-def _memory(driver: Callable[[str], Driver], options: dict[str, str]) -> Callable[[Holder], Driver]:
+def _memory(driver: Callable[[str], Driver], options: dict[str, str]) -> Callable[[LibraryUser], Driver]:
     """A database that lives as long as one of its connections; with a name, shared inside the process."""
     name = options.get("name")
     if driver is StdlibDriver:
@@ -135,13 +135,13 @@ def _memory(driver: Callable[[str], Driver], options: dict[str, str]) -> Callabl
     return lambda _holder: driver(target)
 
 
-def _file(path: str, options: dict[str, str], url: str) -> Callable[[Holder], Driver]:
+def _file(path: str, options: dict[str, str], url: str) -> Callable[[LibraryUser], Driver]:
     if not path:
         raise SettingsError(f"Store URL {url} names no file. Write sqlite:///jobs.db for a file in this directory.")
     file = Path(path).absolute()
     synchronous = options.get("synchronous", "full")
 
-    def connect(holder: Holder) -> Driver:
+    def connect(holder: LibraryUser) -> Driver:
         if not file.parent.is_dir():
             raise StoreUnavailable(
                 f"SQLite store {url}: directory {file.parent} does not exist. Make it, or correct the URL."
@@ -165,7 +165,7 @@ def _refuse_copy(opened: Driver, url: str) -> None:
         )
 
 
-def opened_for(holder: Holder, file: Path, url: str) -> Driver:
+def opened_for(holder: LibraryUser, file: Path, url: str) -> Driver:
     """A connection by the library that has this file in this process. Raises SettingsError if that is too old."""
     if url.startswith("sqlite+stdlib:"):
         return StdlibDriver(str(file))

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from relet.errors import StoreError
 from relet.store.engine.link import Params, Row
-from relet.store.engine.statements import Made, for_sqlite, load, parameters, rename
+from relet.store.engine.statements import MadeOnUse, for_sqlite, load, parameters, rename
 from relet.store.sqlite.driver import Driver
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ def prepare(_name: str, text: str) -> Prepared:
 @cache
 def statements() -> dict[str, Prepared]:
     """All named statements."""
-    return Made(load("sqlite"), prepare)
+    return MadeOnUse(load("sqlite"), prepare)
 
 
 _MAKES_WORK = (

@@ -12,7 +12,7 @@ from relet.web.openapi import describe
 from relet.web.pages.page import Facts, Look, Page
 
 
-class Field(NamedTuple):
+class RequestField(NamedTuple):
     """Something that a request says."""
 
     name: str
@@ -31,7 +31,7 @@ class Request(NamedTuple):
     role: str
     summary: str
     rest: str
-    fields: tuple[Field, ...]
+    fields: tuple[RequestField, ...]
     may: bool
 
 
@@ -57,15 +57,15 @@ def gather(look: Look) -> Facts:
     return {"subjects": subjects, "count": len(OPERATIONS)}
 
 
-def _fields(operation: Mapping[str, Any]) -> Iterable[Field]:
+def _fields(operation: Mapping[str, Any]) -> Iterable[RequestField]:
     for one in operation["parameters"]:
         if one["in"] != "header":
-            yield Field(
+            yield RequestField(
                 one["name"], one["in"], _kind(one["schema"]), one["required"], one["schema"].get("description", "")
             )
     body = operation.get("requestBody", {}).get("content", {}).get("application/json", {}).get("schema", {})
     for name, schema in body.get("properties", {}).items():
-        yield Field(name, "body", _kind(schema), name in body["required"], schema.get("description", ""))
+        yield RequestField(name, "body", _kind(schema), name in body["required"], schema.get("description", ""))
 
 
 def _kind(schema: Mapping[str, Any]) -> str:

@@ -46,7 +46,7 @@ class Total(NamedTuple):
     """Day by day, or hour by hour."""
 
 
-class Spent(NamedTuple):
+class BudgetSpent(NamedTuple):
     """A budget with how much of it is used."""
 
     budget: BudgetInfo
@@ -150,9 +150,9 @@ def _lines(costs: Sequence[Cost], by: str, units: Sequence[str]) -> list[CostLin
     ]
 
 
-def _spent(budget: BudgetInfo) -> Spent:
+def _spent(budget: BudgetInfo) -> BudgetSpent:
     spent, amount = budget.spent, budget.amount
-    return Spent(budget, money_text(spent, budget.unit), round(100 * spent / amount) if amount else 100)
+    return BudgetSpent(budget, money_text(spent, budget.unit), round(100 * spent / amount) if amount else 100)
 
 
 PAGES = (

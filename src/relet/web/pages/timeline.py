@@ -27,7 +27,7 @@ _STATES = {
 }
 
 
-class Span(NamedTuple):
+class TimelineSpan(NamedTuple):
     """A time in which something ran, or, with the state "waiting", waited."""
 
     start_at: int
@@ -43,7 +43,7 @@ class Lane(NamedTuple):
     label: str
     link: str
     """Below the dashboard; empty: none."""
-    spans: Sequence[Span]
+    spans: Sequence[TimelineSpan]
     state: str = ""
     note: str = ""
 
@@ -61,7 +61,7 @@ def timeline(lanes: Sequence[Lane], now: int) -> Timeline:
     first = min((span.start_at for span in spans), default=now)
     whole = max(1, max((span.end_at or now for span in spans), default=now) - first)
 
-    def bar(span: Span) -> tuple[float, float, str, str]:
+    def bar(span: TimelineSpan) -> tuple[float, float, str, str]:
         took = max(0, (span.end_at or now) - span.start_at)
         x, width = min(99.4, 100 * (span.start_at - first) / whole), max(0.6, 100 * took / whole)
         return round(x, 2), round(width, 2), span.state, f"{span.title}: {format_us(took)}"
@@ -75,21 +75,21 @@ def lane_of(insights: Insights, job: JobRow) -> Lane:
     return Lane(job.task, f"/jobs/{id_text(job.id)}", list(_spans(insights, job)), job.state, note)
 
 
-def _spans(insights: Insights, job: JobRow) -> Iterator[Span]:
+def _spans(insights: Insights, job: JobRow) -> Iterator[TimelineSpan]:
     attempts = insights.attempts(job.id) if job.epoch else []
     at = attempts[-MOST - 1].ended_at if len(attempts) > MOST else job.created_at
     for one in attempts[-MOST:]:
         failed = "dead" if job.state is State.DEAD and one.epoch == job.epoch else "retrying"
-        yield Span(at, one.started_at, "waiting", "waited")
-        yield Span(
+        yield TimelineSpan(at, one.started_at, "waiting", "waited")
+        yield TimelineSpan(
             one.started_at, one.ended_at, _STATES.get(one.outcome, failed), f"attempt {one.epoch}, {one.outcome}"
         )
         at = one.ended_at
     if job.state is State.RUNNING and job.started_at:
-        yield Span(at, job.started_at, "waiting", "waited")
-        yield Span(job.started_at, None, "running", f"attempt {job.epoch}, running")
+        yield TimelineSpan(at, job.started_at, "waiting", "waited")
+        yield TimelineSpan(job.started_at, None, "running", f"attempt {job.epoch}, running")
     elif job.ended_at is None or job.ended_at > at:
-        yield Span(at, job.ended_at, "waiting", "waited")
+        yield TimelineSpan(at, job.ended_at, "waiting", "waited")
 
 
 def lanes_around(insights: Insights, job_id: bytes) -> list[Lane]:
