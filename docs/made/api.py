@@ -118,8 +118,13 @@ INTERNAL = {
     "task": {"around", "new_job", "job_of", "tx", "left_by_parents", "keep_at", "bonds", "spares", "prices", "tracing"},
     "routine": {"kind"},
     "schedule": {"kind"},
+    "app.schedules": {"definition"},
+    "worker": {"died"},
 }
 """Names without an underscore that other parts of the package use, and users need not."""
+
+USUAL_ERRORS = {"Raises NotFound.", "Raises UsageError."}
+"""Said once, at the top of the page."""
 
 OPTIONS = (
     ("Options of a task", TaskOptions),
@@ -139,9 +144,10 @@ def api() -> str:
         their texts. Times that are returned are in UTC. What a method returns has its fields in [Records](json.md), and what it
         raises is listed in [Errors](errors.md). `help(app.jobs.cancel)` says more than one sentence.
 
-        What changes something also takes `by`, who acts: by default the process's user. All may be called from any thread.
-        A name behind a method is its twin for async code.
-        What is had by name (`app.queues["mail"]`) has a `name`, and reads nothing yet.
+        Methods that change something also take `by`, the name for the audit log: by default the process's user. All may be called
+        from any thread. A second name after a method is its async version. A handle (`app.queues["mail"]`) has a `name`, and
+        making it reads nothing. Unless a method says otherwise, a job or name that does not exist raises `NotFound` (any queue
+        exists), and a wrong argument raises `UsageError`.
         """,
         "## What users import\n\nFrom `relet`:",
         _imports(),
@@ -193,8 +199,7 @@ def _thing(thing: Thing) -> str:
         if name not in INTERNAL.get(thing.name, ()) and name not in same and not _twin(name, names)
     ]
     if like:
-        shown = [f"`{thing.name}.{name}`" for name in same if name not in INTERNAL.get(thing.name, ())]
-        items.append(f"- {', '.join(shown)}: as of a {like.name}.")
+        items.append(f"- Everything else is as for `{like.name}`.")
     return "\n\n".join([*lines, "\n".join(items)])
 
 
@@ -218,9 +223,14 @@ def _public(kind: type[Any]) -> Iterator[tuple[str, object]]:
     for cls in kind.__mro__:
         if cls.__module__.startswith("relet"):
             for name, value in {**vars(cls), **dict(_attributes(cls))}.items():
-                if name not in seen and not name.startswith("_") and cls is not Subjects:
+                if name not in seen and not name.startswith("_") and cls is not Subjects and not _is_advice(value):
                     seen.add(name)
                     yield name, value
+
+
+def _is_advice(value: object) -> bool:
+    """A name of another job queue, which only says what to write here."""
+    return type(value).__module__ == "relet.app.other_queues"
 
 
 def _attributes(cls: type[Any]) -> Iterator[tuple[str, str]]:
@@ -271,7 +281,7 @@ def _options(title: str, kind: type[Any]) -> str:
     found = {name: "" if name in usual else words for name, words in _fields(kind)}
     items = [f"- `{name}`: {cell(words)}" for name, words in found.items() if words]
     others = ", ".join(f"`{name}`" for name, words in found.items() if not words)
-    items += [f"- {others}{': as of a task' if usual else ''}."] if others else []
+    items += [f"- {others}{': as for a task' if usual else ''}."] if others else []
     return f"## {title}\n\n{cell(kind.__doc__ or '')}\n\n" + "\n".join(items)
 
 
@@ -290,4 +300,5 @@ def _first(doc: str | None) -> str:
     first, *others = re.split(
         r"(?<=[a-z0-9`)]\.) (?=[A-Z`])", text.removesuffix(":") + ("." if text.endswith(":") else "")
     )
-    return cell(" ".join([first, *(one for one in others if one.startswith(("Raises", "False:", "Returns")))]))
+    kept = [one for one in others if one.startswith(("Raises", "False:", "Returns")) and one not in USUAL_ERRORS]
+    return cell(" ".join([first, *kept]))

@@ -4,6 +4,7 @@
 # pyright: reportPrivateUsage=false, reportUnknownMemberType=false
 from __future__ import annotations
 
+import re
 import textwrap
 from argparse import Action, ArgumentParser
 from collections import Counter
@@ -13,6 +14,7 @@ from typing import NamedTuple, cast
 from docs.made.markdown import cell, page, table
 from relet.cli.arguments import HELP
 from relet.cli.exits import Exit
+from relet.cli.flags import add_dead_filter, add_job_filter
 from relet.cli.program import build
 from relet.settings import table as settings_table
 
@@ -20,6 +22,10 @@ WIDTH = 118
 ASKS = {"--dry-run", "--yes", "--no-input"}
 LIKE = {"schedules": "routines"}
 """Commands of which most verbs do the same as those of another."""
+FILTERS = {"JOB-FILTER": add_job_filter, "DEAD-FILTER": add_dead_filter}
+"""Flags that many commands take, and that are explained once."""
+OBVIOUS = re.compile(r"name of (a|the) \w+|the name of the view|its name|job ids?, or .*|all of them|messages")
+"""Meanings that the command's own line says already."""
 MORE = {
     "worker": " Each of the [settings](settings.md) is a flag of it, too: `turn_size` is `--turn-size`, and `-q` is `--queues`."
     " `--help-all` lists them."
@@ -61,8 +67,8 @@ def command_line() -> str:
     return page(
         "Command line",
         """
-        Data goes to stdout, talk goes to stderr. Colours are left out where stdout is no terminal, with `NO_COLOR`, and with
-        `TERM=dumb`. A job can be named by the first digits of its id (at least four), if they are of one job only.
+        Data goes to stdout, messages go to stderr. Colours are left out where stdout is no terminal, with `NO_COLOR`, and with
+        `TERM=dumb`. A job can be named by the first digits of its id (at least four), if no other job begins with them.
         Wherever there is `ls`, `list` does the same.
 
         Which App: `-A module:attribute`, then `RELET_APP`, then `app` in `pyproject.toml` or `relet.toml`, then the only App
@@ -81,8 +87,27 @@ def command_line() -> str:
         be changed, and change nothing), `--yes` (do not ask) and `--no-input` (never ask: refuse what would need an answer).
         """,
         f"## Arguments of a task\n\n```text\n{HELP.partition(chr(10))[2].rstrip()}\n```",
+        "## Filters\n\nAll given conditions must hold. A command with `ID …` and a filter takes ids, or a filter, or `--all`.",
+        *(f"`{name}`:\n\n```text\n{chr(10).join(_meanings(_filter(name), 0))}\n```" for name in FILTERS),
         *(_section(name, parser, set(common)) for name, parser in _verbs(build("*"))),
     )
+
+
+def _filter(name: str) -> list[Argument]:
+    parser = ArgumentParser()
+    FILTERS[name](parser)
+    return _arguments(parser)
+
+
+def _own(parser: ArgumentParser, common: set[Argument]) -> list[Argument]:
+    """Its arguments but for the common ones; a filter stands as one word."""
+    found = [one for one in _arguments(parser) if one not in common]
+    for name in FILTERS:
+        flags = set(_filter(name))
+        if flags <= set(found):
+            found = [one for one in found if one not in flags and one.meaning != "all of them"]
+            found.append(Argument(f"[{name}]", name, ""))
+    return found
 
 
 def commands() -> dict[str, ArgumentParser]:
@@ -102,7 +127,7 @@ def _without(flag: str, leaves: Mapping[str, ArgumentParser]) -> str:
 def _section(name: str, parser: ArgumentParser, common: set[Argument]) -> str:
     """One command: what each of its verbs takes. What several take is explained once, below them."""
     leaves = dict(_leaves(name, parser))
-    taken = {leaf: [one for one in _arguments(sub) if one not in common] for leaf, sub in leaves.items()}
+    taken = {leaf: _own(sub, common) for leaf, sub in leaves.items()}
     like = _like(name, leaves)
     if list(leaves) == [name]:
         return _block(name, f"{parser.description}{_asks(parser)}{MORE.get(name, '')}", _meanings(taken[name], 0))
@@ -118,8 +143,8 @@ def _section(name: str, parser: ArgumentParser, common: set[Argument]) -> str:
         lines += _meanings([one for one in found if one not in shared], 4)
         lines += _wrapped(" ".join(one.name for one in found if one in shared and one.is_flag), 4)
     if like:
-        lines.append(f"{', '.join(leaf.partition(' ')[2] for leaf in like)}: as of relet {LIKE[name]}")
-    return _block(name, "", [*lines, *([""] if shared else []), *_meanings(shared, 0)])
+        lines.append(f"{', '.join(leaf.partition(' ')[2] for leaf in like)}: as for relet {LIKE[name]}")
+    return _block(name, "", [*lines, *([""] if _meanings(shared, 0) else []), *_meanings(shared, 0)])
 
 
 def _block(name: str, words: str, lines: list[str]) -> str:
@@ -147,7 +172,7 @@ def _like(name: str, leaves: Mapping[str, ArgumentParser]) -> list[str]:
 
 def _meanings(arguments: Iterable[Argument], indent: int) -> list[str]:
     """A line for each, or more."""
-    found = [one for one in arguments if one.meaning]
+    found = [one for one in arguments if one.meaning and not OBVIOUS.fullmatch(one.meaning)]
     width = indent + max((len(one.usage) for one in found if len(one.usage) <= 26), default=0) + 2
     lines: list[str] = []
     for one in found:

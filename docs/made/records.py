@@ -26,8 +26,8 @@ def records() -> str:
     return page(
         "Records",
         """
-        What the methods of the [API](api.md) return, what `--json` prints, and what the HTTP API answers. `attempts` →
-        `failed_attempts` is called the first in Python, and the second in JSON.
+        What the methods of the [API](api.md) return, what `--json` prints, and what the HTTP API answers. An arrow gives
+        both names of a field: Python → JSON.
 
         In Python, ids are `UUID`s, moments are datetimes in UTC, and nothing is hidden. In JSON they are texts, arguments,
         results and texts have their secrets hidden, and types stand in `/api/v1/openapi.json`. Counts at their cap mean "at
@@ -145,7 +145,7 @@ def _section(name: str, kind: type[Any]) -> str:
     items = "\n".join(f"- {text}: {cell(words[field])}" for field, text in shown.items() if words.get(field))
     whole = cell(inspect.getdoc(kind) or "")
     python = "" if kind.__name__ == name else f"`{kind.__name__}`. "
-    more = f" It has all of a [{names[like]}](#{names[like].lower()}), and:" if like else ""
+    more = f" It has the fields of [{names[like]}](#{names[like].lower()}), and:" if like else ""
     return "\n\n".join(part for part in (f"## {name}", f"{python}{whole}{more}", plain, items) if part)
 
 
