@@ -19,6 +19,7 @@ from relet.web.site import make_site
 from tests.operations.acts import Act
 from tests.operations.dead_acts import DEAD, SCHEDULES
 from tests.operations.job_acts import JOBS
+from tests.operations.operator_acts import OPERATING
 
 DOORS = ("python", "command", "request")
 
@@ -131,6 +132,7 @@ ACTS = (
     *JOBS,
     *DEAD,
     *SCHEDULES,
+    *OPERATING,
     Act(
         "breakers.open",
         lambda app, _: app.breakers["stripe"].open("storm", until="2h"),

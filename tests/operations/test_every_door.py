@@ -50,6 +50,7 @@ BY_ANOTHER_WAY = {
         "jobs.show": "job.info, job.history, job.logs",
         "jobs.search": "app.jobs.list(text=…)",
         "tasks.list": "app.tasks",
+        "cluster.health": "app.cluster_health, which also answers without a store",
         "status.whoami": "app.who",
     },
     "cli": {

@@ -42,7 +42,6 @@ if TYPE_CHECKING:
     from relet.app.on_dead import H
     from relet.app.queues import Queue
     from relet.records.access import AuditEntry
-    from relet.records.cluster import ClusterHealth
     from relet.records.health import Health
     from relet.records.status import Checkup, Status
     from relet.records.uptime import QueueUptime
@@ -285,12 +284,6 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         from relet.operations import health
 
         return do(self, health.doctor, checklist=checklist)
-
-    def nodes(self) -> ClusterHealth:
-        """Which nodes of the store answer, and which one leads: what `relet cluster health` shows."""
-        from relet.operations import cluster
-
-        return do(self, cluster.health)
 
     def health(self) -> Health:
         """How healthy queues and workers are, and for how much of the time all was: judged by the workers, as the settings

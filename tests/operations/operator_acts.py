@@ -1,0 +1,224 @@
+"""What operators do to many jobs, customers, lines, workers, routines and tokens, through each door."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from uuid import UUID
+
+from relet import App
+from relet.clock import Ids, SystemClock
+from relet.testing.hand import Hand
+from tests.app.work import work_off
+from tests.operations.acts import Act
+from tests.operations.dead_acts import bury, cause
+from tests.operations.job_acts import cancelled, enqueued
+
+
+def only_one(app: App) -> str:
+    """The only job of the queue `mail`; it waits."""
+    app.queues["mail"].purge()
+    app.jobs.delete_all(queue="mail")
+    return enqueued(app)
+
+
+def only_ended(app: App) -> str:
+    """The same, cancelled."""
+    app.cancel(job_id := only_one(app))
+    return job_id
+
+
+def session(app: App) -> str:
+    """The id of a live worker, which holds the only job that runs."""
+    app.jobs.release_all(queue="hung")
+    app.queues["hung"].purge()
+    app.task(name="hang", queue="hung")(lambda: None).enqueue()
+    hand = Hand(app.open_store, Ids().session(), app.tasks, SystemClock(), 90_000_000, ())
+    hand.claim(("hang",))
+    hand.close()
+    return str(UUID(bytes=hand.session_id))
+
+
+def running(app: App) -> str:
+    """The id of that job."""
+    session(app)
+    return str(app.jobs.list(state="running")[0].id)
+
+
+def blocked(app: App) -> str:
+    """The key of a new line whose head is dead."""
+
+    @app.task(name="post", retry=1)
+    def post() -> None:
+        raise OSError("refused")
+
+    post.options(order=(key := f"account:{app.ids.job().hex()}")).enqueue()
+    work_off(app)
+    return key
+
+
+def bulk_action(app: App) -> str:
+    """The id of one that is done."""
+    only_one(app)
+    return str(app.bulk.start("cancel", queue="mail").id)
+
+
+def yearly(app: App) -> str:
+    """A schedule whose due times have had no run."""
+    name = f"yearly-{app.ids.job().hex()}"
+    app.schedules.upsert_by_name(name, "report", {}, cron="0 0 1 1 *")
+    return name
+
+
+MAIL = {"queue": "mail"}
+START, END = datetime(2020, 1, 1, tzinfo=UTC), datetime(2020, 2, 1, tzinfo=UTC)
+
+OPERATING = (
+    Act(
+        "jobs.delete-matching",
+        lambda app, _: app.jobs.delete_all(queue="mail"),
+        "jobs rm --queue mail --yes",
+        ("POST", "/jobs/delete", MAIL),
+        only_ended,
+    ),
+    Act(
+        "jobs.run-again",
+        lambda app, one: app.jobs.again(one),
+        "jobs again ID",
+        ("POST", "/jobs/ID/again", {}),
+        cancelled,
+    ),
+    Act(
+        "jobs.run-again-matching",
+        lambda app, _: app.jobs.again_all(queue="mail"),
+        "jobs again --queue mail --yes",
+        ("POST", "/jobs/again", MAIL),
+        only_ended,
+    ),
+    Act(
+        "jobs.retry-matching",
+        lambda app, _: app.jobs.retry_all(queue="wrecks"),
+        "jobs retry --queue wrecks --yes",
+        ("POST", "/jobs/retry", {"queue": "wrecks"}),
+        bury,
+    ),
+    Act(
+        "jobs.prioritize-matching",
+        lambda app, _: app.jobs.prioritize_all("high", queue="mail"),
+        "jobs prioritize --queue mail --to high --yes",
+        ("POST", "/jobs/prioritize", {**MAIL, "priority": "high"}),
+        only_one,
+    ),
+    Act(
+        "jobs.snooze-matching",
+        lambda app, _: app.jobs.snooze_all("2h", queue="mail"),
+        "jobs snooze --queue mail --due 2h --yes",
+        ("POST", "/jobs/snooze", {**MAIL, "due": "2h"}),
+        only_one,
+    ),
+    Act(
+        "jobs.release",
+        lambda app, one: app.jobs.release(one),
+        "jobs release ID",
+        ("POST", "/jobs/ID/release", {}),
+        running,
+    ),
+    Act(
+        "jobs.release-matching",
+        lambda app, _: app.jobs.release_all(queue="hung"),
+        "jobs release --queue hung --yes",
+        ("POST", "/jobs/release", {"queue": "hung"}),
+        running,
+    ),
+    Act(
+        "bulk.start",
+        lambda app, _: app.bulk.start("cancel", queue="mail"),
+        "bulk start cancel --queue mail --yes",
+        ("POST", "/bulk", {**MAIL, "verb": "cancel"}),
+        only_one,
+    ),
+    Act("bulk.undo", lambda app, one: app.bulk.undo(one), "bulk undo ID", ("POST", "/bulk/ID/undo", {}), bulk_action),
+    Act(
+        "customers.hold",
+        lambda app, _: app.customers.hold("acme", reason="unpaid"),
+        "customers pause acme --reason unpaid",
+        ("POST", "/customers/hold", {"value": "acme", "reason": "unpaid"}),
+    ),
+    Act(
+        "customers.resume",
+        lambda app, one: app.customers.resume(one),
+        "customers resume ID",
+        ("POST", "/customers/resume", {"value": "ID"}),
+        lambda app: app.customers.hold("acme").value,
+    ),
+    Act(
+        "views.save",
+        lambda app, _: app.views.save("mine", "state:dead"),
+        "views save mine state:dead",
+        ("PUT", "/views/mine", {"query": "state:dead"}),
+    ),
+    Act(
+        "views.delete",
+        lambda app, one: app.views.delete(one),
+        "views rm ID",
+        ("DELETE", "/views/ID", {}),
+        lambda app: app.views.save("mine", "state:dead").name,
+    ),
+    Act(
+        "flows.emit",
+        lambda app, _: app.flows.emit("paid", 3),
+        "flows emit paid 3",
+        ("POST", "/events/paid", {"value": 3}),
+    ),
+    Act(
+        "dead.note",
+        lambda app, key: app.dead.note(key, "known"),
+        "dead note ID known",
+        ("POST", "/dead/causes/ID/note", {"note": "known"}),
+        cause,
+    ),
+    Act(
+        "queues.unshare",
+        lambda app, _: app.queues["mail"].unshare("gold"),
+        "queues unshare mail gold",
+        ("POST", "/queues/mail/unshare", {"tenant": "gold"}),
+        lambda app: app.queues["mail"].share("gold", 3) or "",
+    ),
+    Act(
+        "workers.drain",
+        lambda app, one: app.workers.drain(one),
+        "workers drain ID",
+        ("POST", "/workers/ID/drain", {}),
+        session,
+    ),
+    Act(
+        "workers.stop",
+        lambda app, one: app.workers.stop(one),
+        "workers stop ID",
+        ("POST", "/workers/ID/stop", {}),
+        session,
+    ),
+    Act("leases.recover", lambda app, _: app.recover(), "recover", ("POST", "/leases/recover", {})),
+    Act(
+        "schedules.backfill",
+        lambda app, name: app.schedules[name].backfill(START, END),
+        f"schedules backfill ID {START.isoformat()} {END.isoformat()} --yes",
+        ("POST", "/schedules/ID/backfill", {"start": START.isoformat(), "end": END.isoformat()}),
+        yearly,
+    ),
+    Act(
+        "lines.retry",
+        lambda app, key: app.lines[key].retry(),
+        "lines retry ID",
+        ("POST", "/lines/ID/retry", {}),
+        blocked,
+    ),
+    Act("lines.skip", lambda app, key: app.lines[key].skip(), "lines skip ID", ("POST", "/lines/ID/skip", {}), blocked),
+    Act(
+        "lines.release",
+        lambda app, key: app.lines[key].release(),
+        "lines release ID",
+        ("POST", "/lines/ID/release", {}),
+        blocked,
+    ),
+    Act("tokens.add", lambda app, _: app.tokens.add("ci"), "tokens add ci", ("POST", "/tokens", {"name": "ci"})),
+)
