@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from relet import App, Retry
-from relet.app.schedules import Schedule
+from relet.app.schedules import ScheduleHandle
 from relet.errors import DefinitionError, NotFound, PayloadError, Refused, UsageError
 from relet.testing import Harness, relet_test
 from tests.app.work import work_off
@@ -89,7 +89,7 @@ def test_its_calls_are_made_by_time_and_when_triggered(app: App, report: Any, ma
 
 def test_what_cannot_be_scheduled_is_refused_with_what_to_do(t: Harness) -> None:
     schedules, report = t.app.schedules, t.app.tasks["report"]
-    refused: list[tuple[Callable[[], Schedule], type[Exception], str]] = [
+    refused: list[tuple[Callable[[], ScheduleHandle], type[Exception], str]] = [
         (lambda: schedules.upsert("x", report_of(t)), UsageError, "either an interval or a cron expression"),
         (lambda: schedules.upsert("x", report.options(delay=3).call(1), every="1h"), UsageError, "Its rule says when"),
         (lambda: schedules.upsert("x", report.options(tx=object()).call(1), every="1h"), UsageError, "transaction"),

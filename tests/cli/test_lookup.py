@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from relet.cli.exits import Problem
-from relet.cli.lookup import Found, find_app
+from relet.cli.lookup import FoundApp, find_app
 from relet.settings import Settings
 from tests.cli.conftest import Cli
 from tests.support.sqlite import put_database
@@ -18,7 +18,7 @@ APP = "from relet import App\napp = App('sqlite:///:memory:')\n"
 pytestmark = pytest.mark.usefixtures("fresh_modules")
 
 
-def find(**given: object) -> Found:
+def find(**given: object) -> FoundApp:
     return find_app(Settings.load(given, env={}))
 
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from relet.clock import MINUTE, SECOND
-from relet.supervise.life import DUMP_US, Action, Launch, Life, Relieved, Said, SendOrder, Signal
+from relet.supervise.life import DUMP_US, Action, Announced, Launch, Life, Relieved, SendOrder, Signal
 from relet.supervise.program import Bounds, Program, ProgramKind, Restarts
 from relet.supervise.slot import Slot, SlotState
 from relet.work.supervisor_protocol import Drain, Phase, Report, StopWorker
@@ -415,4 +415,4 @@ TestAnyLife.settings = settings(max_examples=60, stateful_step_count=40, deadlin
 
 def test_people_are_told_why() -> None:
     play = Play(Program("mail", ProgramKind.WORKER, (), restarts=Restarts(most=0)))
-    assert play.end(1, 1)[-1] == Said("slot.errored", {"slot": "mail", "reason": "it ended 1 times within 60 s"})
+    assert play.end(1, 1)[-1] == Announced("slot.errored", {"slot": "mail", "reason": "it ended 1 times within 60 s"})

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relet.web import words
-from relet.web.pages.asking import FIELDS, Asked
+from relet.web.pages.asking import FIELDS, PageQuery
 from relet.web.pages.charts import SPARK, nice, spark
 
 WORD = st.text("abcxyz019_-.@", min_size=1, max_size=12)
@@ -16,13 +16,13 @@ WORD = st.text("abcxyz019_-.@", min_size=1, max_size=12)
     st.lists(WORD, max_size=3),
 )
 def test_what_is_asked_is_read_as_it_is_written(fields: dict[str, str], text: list[str]):
-    asked = Asked(fields, " ".join(text))
-    assert Asked.read(str(asked)) == asked
+    asked = PageQuery(fields, " ".join(text))
+    assert PageQuery.read(str(asked)) == asked
 
 
 def test_an_unknown_field_is_text_and_the_last_word_of_a_known_one_counts():
-    asked = Asked.read('queue:a colour:red queue:"b c" state: "no such"')
-    assert asked == Asked({"queue": "b c"}, "colour:red state: no such")
+    asked = PageQuery.read('queue:a colour:red queue:"b c" state: "no such"')
+    assert asked == PageQuery({"queue": "b c"}, "colour:red state: no such")
     assert str(asked.with_field("queue", None)) == "colour:red state: no such"
 
 

@@ -27,7 +27,7 @@ from relet.operations.operation import Input
 from relet.operations.python import Steered, changed, do
 from relet.records.schedules import ScheduleStatus
 
-__all__ = ["Schedule", "ScheduleOptions", "ScheduleStatus", "Schedules"]
+__all__ = ["ScheduleHandle", "ScheduleOptions", "ScheduleStatus", "Schedules"]
 
 
 class ScheduleOptions(WhenOptions, total=False):
@@ -37,7 +37,7 @@ class ScheduleOptions(WhenOptions, total=False):
     """So many dead runs in a row disable it. None, the default: never."""
 
 
-class Schedule(RoutineHandle):
+class ScheduleHandle(RoutineHandle):
     """One schedule by name. All methods raise NotFound if there is none."""
 
     kind = ScheduleKind.SCHEDULE
@@ -77,7 +77,7 @@ class Schedules:
     def __init__(self, app: Steered) -> None:
         self._app = app
 
-    def upsert(self, name: str, call: Call[Any], *, by: str = "", **given: Unpack[ScheduleOptions]) -> Schedule:
+    def upsert(self, name: str, call: Call[Any], *, by: str = "", **given: Unpack[ScheduleOptions]) -> ScheduleHandle:
         """Let this call be made by time: `upsert("report-7", report.call(7), cron="0 6 * * *", tz="Europe/Oslo")`.
 
         Makes the schedule, or changes it: its rule, its call and all options are as given now; whether it is paused or
@@ -104,7 +104,7 @@ class Schedules:
         by: str = "",
         options: CallOptions | None = None,
         **given: Unpack[ScheduleOptions],
-    ) -> Schedule:
+    ) -> ScheduleHandle:
         """`upsert` of a task whose code may be elsewhere, with arguments by name; `options` are those of the call.
 
         Checked is what `app.enqueue_by_name` checks."""
@@ -119,20 +119,20 @@ class Schedules:
         known = self._app.tasks.get(task)
         return _definition(name, named_job(known, task, arguments, options, lambda: bytes(16)), given)
 
-    def __getitem__(self, name: str) -> Schedule:
+    def __getitem__(self, name: str) -> ScheduleHandle:
         """The handle of a schedule. Reads nothing yet."""
-        return Schedule(self._app, name)
+        return ScheduleHandle(self._app, name)
 
     def list(self) -> list[ScheduleStatus]:
         """All schedules that were added at run time, by name."""
         return do(self._app, schedules.schedules).schedules
 
-    def __iter__(self) -> Iterator[Schedule]:
-        return (Schedule(self._app, status.name) for status in self.list())
+    def __iter__(self) -> Iterator[ScheduleHandle]:
+        return (ScheduleHandle(self._app, status.name) for status in self.list())
 
-    def _put(self, definition: Definition, by: str) -> Schedule:
+    def _put(self, definition: Definition, by: str) -> ScheduleHandle:
         done = changed(self._app, _PUT, by, name=definition.name, definition=definition)
-        return Schedule(self._app, definition.name, bool(done))
+        return ScheduleHandle(self._app, definition.name, bool(done))
 
 
 def _definition(name: str, job: NewJob, given: ScheduleOptions) -> Definition:

@@ -28,7 +28,7 @@ USUAL = ("app", "tasks", "main")
 """Modules of the present directory in which an App is looked for; then `tasks` of each package there."""
 
 
-class Found(msgspec.Struct, frozen=True):
+class FoundApp(msgspec.Struct, frozen=True):
     """An App, the place where it stands (`module:attribute`), and the rule that led there."""
 
     app: App
@@ -37,10 +37,10 @@ class Found(msgspec.Struct, frozen=True):
 
 
 @overload
-def find_app(settings: Settings, *, required: Literal[True] = True) -> Found: ...
+def find_app(settings: Settings, *, required: Literal[True] = True) -> FoundApp: ...
 @overload
-def find_app(settings: Settings, *, required: bool) -> Found | None: ...
-def find_app(settings: Settings, *, required: bool = True) -> Found | None:
+def find_app(settings: Settings, *, required: bool) -> FoundApp | None: ...
+def find_app(settings: Settings, *, required: bool = True) -> FoundApp | None:
     """The App that the settings name, or the only one in the usual places. The present directory is put on `sys.path`.
 
     Raises Problem: it is named and cannot be loaded, or none (or more than one) is found and one is `required`; or its code
@@ -50,16 +50,16 @@ def find_app(settings: Settings, *, required: bool = True) -> Found | None:
     if here not in sys.path:
         sys.path.insert(0, here)
     if settings.app:
-        return _of_one_store(Found(*_named(settings.app), settings.source("app")), settings)
+        return _of_one_store(FoundApp(*_named(settings.app), settings.source("app")), settings)
     candidates = _detected()
     if len(candidates) == 1:
-        return _of_one_store(Found(*candidates[0], "the only App here"), settings)
+        return _of_one_store(FoundApp(*candidates[0], "the only App here"), settings)
     if required:
         raise _ambiguous(candidates) if candidates else _nothing()
     return None
 
 
-def _of_one_store(found: Found, settings: Settings) -> Found:
+def _of_one_store(found: FoundApp, settings: Settings) -> FoundApp:
     """The same. Refused where a worker would run the jobs of one store, and `relet status`, which needs no code, show another."""
     source, own = settings.source("url"), found.app.settings
     if source == "default" or source.startswith("flag") or _place_of(own.url) == _place_of(settings.url):

@@ -14,7 +14,7 @@ from relet.job.ids import id_text
 from relet.job.state import State
 from relet.operations import bulk
 from relet.operations.bulk import Changes
-from relet.operations.choice import Fitting, Found, ManyJobs, OneJob, chosen, job_of
+from relet.operations.choice import ChosenJob, Fitting, ManyJobs, OneJob, chosen, job_of
 from relet.operations.jobs import enqueued
 from relet.operations.operation import Call, act
 from relet.records.jobs import Change, EnqueuedJob
@@ -50,7 +50,7 @@ def run_again(call: Call, given: RunAgain) -> EnqueuedJob:
 def run_many_again(call: Call, given: ManyJobs) -> Changes:
     """Enqueue every job anew that matches and has succeeded or was cancelled, or those named; with `dry_run`, count them."""
 
-    def again(found: Found) -> Change:
+    def again(found: ChosenJob) -> Change:
         row, of = found.row, id_text(found.id)
         if row is None:
             return ENDED.left(found.id, None)
@@ -65,7 +65,7 @@ def run_many_again(call: Call, given: ManyJobs) -> Changes:
     return bulk.each(call, _in_order(call, chosen(call, given, ENDED)), again, ENDED.stands, dry_run=given.dry_run)
 
 
-def _in_order(call: Call, found: Iterable[Found]) -> Iterator[Found]:
+def _in_order(call: Call, found: Iterable[ChosenJob]) -> Iterator[ChosenJob]:
     """Jobs are found newest first, which would reverse a line: those with an order key come last, the oldest first."""
     ordered: list[bytes] = []
     for one in found:
@@ -73,7 +73,7 @@ def _in_order(call: Call, found: Iterable[Found]) -> Iterator[Found]:
             ordered.append(one.id)
         else:
             yield one
-    yield from (Found(job_id, call.store.insights.job(job_id)) for job_id in sorted(ordered))
+    yield from (ChosenJob(job_id, call.store.insights.job(job_id)) for job_id in sorted(ordered))
 
 
 def _args(row: JobRow) -> dict[str, Any]:
@@ -108,7 +108,7 @@ def retry_many(call: Call, given: ManyJobs) -> Changes:
         row = call.store.insights.job(job_id)
         return DEAD.left(job_id, row and row.state)
 
-    def some(many: list[Found]) -> Iterator[Change]:
+    def some(many: list[ChosenJob]) -> Iterator[Change]:
         together = frozenset(call.store.retry_many_dead([one.id for one in many], call.by))
         for one in many:
             if one.id in together:

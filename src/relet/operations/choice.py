@@ -38,7 +38,7 @@ class ManyJobs(JobQuery, kw_only=True):
     dry_run: bool = False
 
 
-class Found(NamedTuple):
+class ChosenJob(NamedTuple):
     """A job that was chosen; without a row, it is not in the store."""
 
     id: bytes
@@ -59,7 +59,7 @@ class Fitting(NamedTuple):
             return self.left(job_id, state)
         return bulk.done(id_text(job_id), did(state), state)
 
-    def stands(self, found: Found) -> Change:
+    def stands(self, found: ChosenJob) -> Change:
         """How it was found, and why it would be left as it is."""
         state = found.row and found.row.state
         return bulk.refused(id_text(found.id), "", state) if state in self.states else self.left(found.id, state)
@@ -99,7 +99,7 @@ def change_many(
     if spare_undo and given.ids is None and not given.task:
         found = (one for one in found if not is_undo(call.store, one.row))
 
-    def some(many: list[Found]) -> Iterator[Change]:
+    def some(many: list[ChosenJob]) -> Iterator[Change]:
         job_ids = list(dict.fromkeys(one.id for one in many))  # one that went on meanwhile is found twice
         states = change(job_ids)
         return (fitting.became(job_id, states.get(job_id), did) for job_id in job_ids)
@@ -122,28 +122,28 @@ def change_each(
 ) -> Changes:
     """Do it to all that are chosen, one after the other."""
 
-    def one(found: Found) -> Change:
+    def one(found: ChosenJob) -> Change:
         return fitting.became(found.id, change(found.id), did)
 
     return bulk.each(call, chosen(call, given, fitting), one, fitting.stands, dry_run=given.dry_run)
 
 
-def chosen(call: Call, given: ManyJobs, fitting: Fitting) -> Iterator[Found]:
+def chosen(call: Call, given: ManyJobs, fitting: Fitting) -> Iterator[ChosenJob]:
     """Those that are named, or all that match. Raises UsageError if nothing is asked for."""
     bulk.need_a_choice(given, JobQuery)
     if given.ids is None:
         return _walk(call, matcher_of(lambda: call.store, given), fitting.states)
     named = dict.fromkeys([as_uuid(text).bytes for text in given.ids])  # all are read before the first is changed
-    return (Found(job_id, call.store.insights.job(job_id)) for job_id in named)
+    return (ChosenJob(job_id, call.store.insights.job(job_id)) for job_id in named)
 
 
-def _walk(call: Call, matcher: Matcher, fitting: Sequence[State]) -> Iterator[Found]:
+def _walk(call: Call, matcher: Matcher, fitting: Sequence[State]) -> Iterator[ChosenJob]:
     """All that match in one of these states, page by page. A job may have moved on to a later one of them."""
     wanted = matcher.wanted
     for state in fitting if wanted.state is None else [wanted.state] if wanted.state in fitting else []:
         before: bytes | None = None
         while page := call.store.insights.jobs(replace(wanted, state=state, before=before, limit=PAGE)):
-            yield from (Found(row.id, row) for row in page if matcher.fits(row))
+            yield from (ChosenJob(row.id, row) for row in page if matcher.fits(row))
             before = page[-1].id
 
 

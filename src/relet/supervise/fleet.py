@@ -19,7 +19,7 @@ from relet.errors import StoreUnavailable
 from relet.events import Emitter
 from relet.supervise import strays
 from relet.supervise.child import NOT_FOUND, ProcessEnd, SlotProcess
-from relet.supervise.life import Action, Launch, Life, Relieved, Said, SendOrder, Signal
+from relet.supervise.life import Action, Announced, Launch, Life, Relieved, SendOrder, Signal
 from relet.supervise.memory import ProcessUsage, oom_kills, usage
 from relet.supervise.notify import SupervisorState
 from relet.supervise.program import CONFIGURATION, UNFINISHED, Program, ProgramKind
@@ -204,7 +204,7 @@ class Fleet:
                 case Signal(number, signal, to_all) if number in self.children:
                     self.unfinished = self.unfinished or signal in (SIGQUIT, SIGKILL)
                     self.children[number].signal(signal, to_all=to_all)
-                case Said(event, facts):
+                case Announced(event, facts):
                     self._emit(event, **facts)
                 case Relieved(trouble) if self.rolling is not None:
                     self.rolling.came(slot.name, trouble)

@@ -51,7 +51,7 @@ class Signal(NamedTuple):
     to_all: bool
 
 
-class Said(NamedTuple):
+class Announced(NamedTuple):
     """For people."""
 
     event: str
@@ -64,7 +64,7 @@ class Relieved(NamedTuple):
     trouble: str = ""
 
 
-Action = Launch | SendOrder | Signal | Said | Relieved
+Action = Launch | SendOrder | Signal | Announced | Relieved
 
 
 class Life(msgspec.Struct):

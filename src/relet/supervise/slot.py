@@ -13,7 +13,7 @@ from enum import StrEnum
 
 from relet.clock import MINUTE, SECOND, Rng
 from relet.job.duration import format_us
-from relet.supervise.life import DUMP, HURRY_US, KILL, Action, Launch, Life, Relieved, Said, SendOrder
+from relet.supervise.life import DUMP, HURRY_US, KILL, Action, Announced, Launch, Life, Relieved, SendOrder
 from relet.supervise.program import Program, ProgramKind
 from relet.supervise.restarts import Again, EndHistory, Finished, GaveUp, RunEnd
 from relet.work.supervisor_protocol import Drain, Phase, Report, StopWorker
@@ -158,7 +158,7 @@ class Slot:
         if not self.wanted:
             return [Relieved()]
         self._reloading = True
-        actions: list[Action] = [Said("slot.relieving", {"slot": self.name, "reason": reason})]
+        actions: list[Action] = [Announced("slot.relieving", {"slot": self.name, "reason": reason})]
         if self.present is None:
             self.history = self.history.forgiven()
             return actions + self._launch(now)
@@ -251,7 +251,7 @@ class Slot:
 
     def _ready(self, life: Life, now: int) -> list[Action]:
         life.ready_at, life.due_at = now, None
-        actions: list[Action] = [Said("slot.ready", {"slot": self.name, "took": format_us(now - life.started_at)})]
+        actions: list[Action] = [Announced("slot.ready", {"slot": self.name, "took": format_us(now - life.started_at)})]
         if life is self.relief:
             old, self.present, self.relief = self.present, life, None
             actions += self._leave(old, now) if old is not None else []
@@ -295,7 +295,7 @@ class Slot:
             case GaveUp(until, reason):
                 self.again_at, self.trouble, self.over = until, reason, until is None
                 self.misconfigured = status in life.program.restarts.wrong_exit_codes
-                return [Said("slot.errored", {"slot": self.name, "reason": reason})]
+                return [Announced("slot.errored", {"slot": self.name, "reason": reason})]
             case Finished():
                 self.wanted, self.over = False, True
                 return []

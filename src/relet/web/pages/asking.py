@@ -32,7 +32,7 @@ _PART = re.compile(r'([\w.]+):(?:"((?:[^"]|"")*)"|(\S+))|"([^"]*)"|(\S+)')
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class PageQuery:
     """What somebody looks for."""
 
     fields: Mapping[str, str] = field(default_factory=dict[str, str])
@@ -42,7 +42,7 @@ class Asked:
     """What arguments are to be, by the way to them."""
 
     @classmethod
-    def read(cls, line: str) -> Asked:
+    def read(cls, line: str) -> PageQuery:
         """From what was typed. A field said twice counts as said last; an unknown one is text."""
         fields: dict[str, str] = {}
         args: dict[str, str] = {}
@@ -58,7 +58,7 @@ class Asked:
         return cls(fields, " ".join(text), args)
 
     @classmethod
-    def of(cls, given: Mapping[str, Any]) -> Asked:
+    def of(cls, given: Mapping[str, Any]) -> PageQuery:
         """From the conditions that an operation takes, to be shown."""
         fields = {name: compact(given[name]) for name in FIELDS if name in given and name != "internal"}
         causes = {"cause": ",".join(given["causes"])} if "causes" in given else {}
@@ -77,16 +77,16 @@ class Asked:
             found["args"] = [f"{path}={value}" for path, value in self.args.items()]
         return found | ({"text": self.text} if self.text else {})
 
-    def with_field(self, name: str, value: str | None) -> Asked:
+    def with_field(self, name: str, value: str | None) -> PageQuery:
         """The same, but for one field; None takes it away."""
         fields = {known: said for known, said in self.fields.items() if known != name}
-        return Asked(fields if value is None else {**fields, name: value}, self.text, self.args)
+        return PageQuery(fields if value is None else {**fields, name: value}, self.text, self.args)
 
     def __str__(self) -> str:
         """As it is typed."""
         named = {**self.fields, **{ARGS + way: value for way, value in self.args.items()}}
         said = [f"{name}:{quoted(value)}" for name, value in named.items()]
-        text = self.text if Asked.read(self.text) == Asked(text=self.text) else f'"{self.text}"'
+        text = self.text if PageQuery.read(self.text) == PageQuery(text=self.text) else f'"{self.text}"'
         return " ".join([*said, text] if text else said)
 
 

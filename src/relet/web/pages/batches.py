@@ -16,7 +16,7 @@ MEMBERS = 30
 STATES = ("open", "dead", "cancelled", "succeeded")
 
 
-class Part(NamedTuple):
+class BarPart(NamedTuple):
     """Those of its jobs that stand alike, as a part of a bar."""
 
     state: str
@@ -38,9 +38,9 @@ def _batches(look: Look) -> Facts:
     return {"batches": [(batch, parts(batch)) for batch in found.batches], "next": found.next}
 
 
-def parts(batch: BatchInfo) -> list[Part]:
+def parts(batch: BatchInfo) -> list[BarPart]:
     """What has ended, one beside the other; the rest is open."""
-    found: list[Part] = []
+    found: list[BarPart] = []
     x = 0.0
     for state, count in (
         ("succeeded", batch.succeeded),
@@ -48,7 +48,7 @@ def parts(batch: BatchInfo) -> list[Part]:
         ("dead", batch.dead),
     ):
         wide = 100 * count / batch.total if batch.total else 0.0
-        found.append(Part(state, round(x, 2), round(wide, 2)))
+        found.append(BarPart(state, round(x, 2), round(wide, 2)))
         x += wide
     return [part for part in found if part.wide]
 

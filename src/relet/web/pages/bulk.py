@@ -5,14 +5,16 @@ from __future__ import annotations
 from relet.operations.bulk_actions import BulkJobPage
 from relet.records.operating import BulkAction
 from relet.records.shown import shown
-from relet.web.pages.asking import Asked
+from relet.web.pages.asking import PageQuery
 from relet.web.pages.page import Facts, Look, Page
 from relet.web.pages.results import past
 
 
 def _told(action: BulkAction) -> Facts:
     query = shown(action)["query"]
-    matching = "selected by hand" if "ids" in query else str(Asked.of(query).with_field("until", None)) or "all jobs"
+    matching = (
+        "selected by hand" if "ids" in query else str(PageQuery.of(query).with_field("until", None)) or "all jobs"
+    )
     return {"action": action, "past": past(action.verb), "matching": matching}
 
 

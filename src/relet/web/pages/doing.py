@@ -26,13 +26,13 @@ from relet.operations.visitor import Visitor
 from relet.records.words import plural
 from relet.web.api import lists_of
 from relet.web.auth import CSRF_FIELD
-from relet.web.pages.asking import Asked
+from relet.web.pages.asking import PageQuery
 from relet.web.pages.edited import changes_of, json_object
 from relet.web.pages.event_form import value_in
 from relet.web.pages.frame import Frame, back_to, inside
 from relet.web.pages.page import ROOT, Look
 from relet.web.pages.results import label, past, result
-from relet.web.pages.undoing import Undo, undo_of
+from relet.web.pages.undoing import UndoForm, undo_of
 from relet.web.perform import perform
 from relet.web.problem import Problem
 from relet.web.render import zone_name
@@ -127,10 +127,10 @@ class Doing:
         _, body = await perform(self._frame.desk, form.operation, visitor, given, reason=form.reason)
         return self._tell(request, visitor, form, msgspec.json.decode(body), undo)
 
-    async def _undo(self, visitor: Visitor, form: Form) -> Undo | None:
+    async def _undo(self, visitor: Visitor, form: Form) -> UndoForm | None:
         """What would take it back, as things stand now."""
 
-        def undo(look: Look) -> Undo | None:
+        def undo(look: Look) -> UndoForm | None:
             with suppress(Problem, ReletError):  # the act itself will say what is wrong
                 return undo_of(look, form.operation.name, form.fields)
             return None
@@ -150,7 +150,7 @@ class Doing:
             form=form,
             found=found,
             label=label(form.verb, found),
-            matching=str(Asked.of(form.fields)),
+            matching=str(PageQuery.of(form.fields)),
             typed=found is not None and _very_many(found),
             reason=next((name for name in ("reason", "note") if name in known), "note_for_audit"),
         )
@@ -167,7 +167,7 @@ class Doing:
             raise Problem("not-confirmed", 400, said)
 
     def _tell(
-        self, request: Request, visitor: Visitor, form: Form, answer: dict[str, Any], undo: Undo | None
+        self, request: Request, visitor: Visitor, form: Form, answer: dict[str, Any], undo: UndoForm | None
     ) -> Response:
         if form.operation.noun == "bulk":
             return _tell_of_bulk(request, form, answer)
@@ -189,7 +189,7 @@ def _tell_of_bulk(request: Request, form: Form, action: Mapping[str, Any]) -> Re
     place = f"/bulk/{action['id']}"
     if action["state"] != "done" or action["skipped"]:
         return back_to(request, ROOT + place)
-    undo = Undo("bulk.undo", {"id": action["id"]}) if action["undoable"] else None
+    undo = UndoForm("bulk.undo", {"id": action["id"]}) if action["undoable"] else None
     return back_to(request, form.back, f"{plural(action['done'], 'job')} {past(action['verb'])}.", undo, place)
 
 

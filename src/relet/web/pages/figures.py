@@ -10,7 +10,7 @@ from relet.clock import MS, SECOND
 from relet.job.figures import MINUTE, Came, Figure
 from relet.job.moment import time_text
 from relet.store.port.store import Store
-from relet.web.pages.asking import Asked
+from relet.web.pages.asking import PageQuery
 from relet.web.pages.bars import Chart, Series, across, chart
 from relet.web.pages.charts import Spark, ladder, nice, spark
 from relet.web.pages.ranges import Range
@@ -110,5 +110,5 @@ def charts(store: Store, period: Range, *, queue: str = "", task: str = "", dura
         ),
     )
     releases = [(across(at, starts), name, time_text(at)) for name, at in store.insights.releases(starts[0])]
-    q = str(Asked({name: value for name, value in (("queue", queue), ("task", task)) if value}))
+    q = str(PageQuery({name: value for name, value in (("queue", queue), ("task", task)) if value}))
     return [one._replace(form=period.form, q=q, releases=releases) for one in found]

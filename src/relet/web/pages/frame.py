@@ -25,7 +25,7 @@ from relet.store.survey import staleness
 from relet.web.auth import COOKIE, Auth
 from relet.web.desk import Desk
 from relet.web.pages.page import GROUPS, ROOT, Facts, Look, Page
-from relet.web.pages.undoing import Undo, takes_back
+from relet.web.pages.undoing import UndoForm, takes_back
 from relet.web.paths import cookie_path, places_of
 from relet.web.problem import Problem, problem_of
 from relet.web.render import looks, page, zone_name
@@ -224,7 +224,7 @@ def badges(look: Look) -> Facts:
     return found
 
 
-def back_to(request: Request, place: str, said: str = "", undo: Undo | None = None, more: str = "") -> Response:
+def back_to(request: Request, place: str, said: str = "", undo: UndoForm | None = None, more: str = "") -> Response:
     """Send the browser to a page of ours, where it is told what was done, and offered what would undo it. `more`: the
     page with the details, below the dashboard."""
     response = RedirectResponse(request.scope.get("root_path", "") + inside(place), 303)
@@ -240,7 +240,7 @@ def _flash(request: Request) -> Facts:
     """What was done a moment ago, and what would undo it."""
     try:
         said, undo, more = msgspec.json.decode(
-            unquote(request.cookies.get(FLASH_COOKIE, "")), type=tuple[str, Undo | None, str]
+            unquote(request.cookies.get(FLASH_COOKIE, "")), type=tuple[str, UndoForm | None, str]
         )
     except (msgspec.MsgspecError, UnicodeDecodeError):
         said, undo, more = "", None, ""

@@ -14,7 +14,7 @@ from relet.job.state import State
 from relet.operations.bulk_verbs import VERBS
 from relet.operations.perform import Unfit
 from relet.store.port.rows import DeadFilter
-from relet.web.pages.asking import FIELDS, Asked, hints
+from relet.web.pages.asking import FIELDS, PageQuery, hints
 from relet.web.pages.page import Facts, Look, Page
 from relet.web.words import CAP
 
@@ -46,19 +46,19 @@ class Chip(TypedDict):
 
 def typed(look: Look) -> str:
     """The query. Fields may stand in the address, too, as in the API: `/jobs?state=dead`."""
-    beside = Asked({name: look.query[name] for name in FIELDS if look.asked(name)})
+    beside = PageQuery({name: look.query[name] for name in FIELDS if look.asked(name)})
     return f"{beside} {look.query.get('q', '')}".strip()
 
 
 def conditions(look: Look) -> dict[str, Any]:
     """The query as operations take it. Deliveries of webhooks are listed only where they are asked for."""
-    found = Asked.read(typed(look)).conditions(look.query.get("zone", "UTC"))
+    found = PageQuery.read(typed(look)).conditions(look.query.get("zone", "UTC"))
     return found if found.keys() & {"queue", "task", "worker", "causes"} else {"internal": "false", **found}
 
 
 def gather(look: Look) -> Facts:
     """Its facts."""
-    asked, found = Asked.read(typed(look)), _listed(look)
+    asked, found = PageQuery.read(typed(look)), _listed(look)
     state = "dead" if asked.fields.keys() & {"cause", "resolved"} else asked.fields.get("state", "")
     verbs = ("reopen", "retry", "delete") if asked.fields.get("resolved") == "true" else _VERBS.get(state, _WAITING)
     timed = "ended_since" if state in ("dead", "succeeded", "cancelled") or "ended_since" in asked.fields else "since"
@@ -107,10 +107,10 @@ def _blank(signature: Signature) -> str:
 
 
 def _states(look: Look) -> Facts:
-    return {"chips": _chips(look, Asked.read(typed(look)))}
+    return {"chips": _chips(look, PageQuery.read(typed(look)))}
 
 
-def _chips(look: Look, asked: Asked) -> list[Chip]:
+def _chips(look: Look, asked: PageQuery) -> list[Chip]:
     """All states, with counts where these are known without looking at each job."""
     counts: Mapping[State, int] = {}
     asked, insights = asked.with_field("resolved", None), look.call.store.insights
@@ -122,7 +122,7 @@ def _chips(look: Look, asked: Asked) -> list[Chip]:
     return [every, *(_chip(asked, state, counts.get(state), chosen, cut=ended >= CAP) for state in State)]
 
 
-def _chip(asked: Asked, state: State, count: int | None, chosen: str, *, cut: bool) -> Chip:
+def _chip(asked: PageQuery, state: State, count: int | None, chosen: str, *, cut: bool) -> Chip:
     note = ENDED_NOTE if cut and state in (State.SUCCEEDED, State.CANCELLED) else ""
     return Chip(
         state=state.value,

@@ -14,7 +14,7 @@ from relet.job.figures import Figure
 from relet.records.queues import QueueInfo
 from relet.records.workers import WorkerInfo
 from relet.store.port.rows import QueueRow
-from relet.web.pages.asking import Asked
+from relet.web.pages.asking import PageQuery
 from relet.web.pages.figures import charts
 from relet.web.pages.page import Facts, Look, Page
 from relet.web.pages.ranges import range_of
@@ -67,7 +67,7 @@ def gather_one(look: Look) -> Facts:
     return {
         "queue": QueueInfo.of(look.call.store.insights.queue(name, CAP)),
         "period": range_of(look).name,
-        "asked": str(Asked({"queue": name})),
+        "asked": str(PageQuery({"queue": name})),
         "slots": {name: slots_for(workers, name)},
         "workers": [worker for worker in workers if worker.serves(name)],
     }

@@ -13,20 +13,20 @@ from relet.web.pages.page import Look
 Fields = Mapping[str, Any]
 
 
-class Undo(NamedTuple):
+class UndoForm(NamedTuple):
     """An act, and what its form says."""
 
     name: str
     fields: dict[str, str]
 
 
-Inverse = Callable[[Look, Fields], Undo | None]
+Inverse = Callable[[Look, Fields], UndoForm | None]
 
 
-def undo_of(look: Look, name: str, fields: Fields) -> Undo | None:
+def undo_of(look: Look, name: str, fields: Fields) -> UndoForm | None:
     """What would take this act back, asked before it is done. None: nothing would, or they may not."""
     if name in _OPPOSITES:
-        found = Undo(_OPPOSITES[name], {key: str(fields[key]) for key in ("name", "key") if key in fields})
+        found = UndoForm(_OPPOSITES[name], {key: str(fields[key]) for key in ("name", "key") if key in fields})
     else:
         found = _INVERSES[name](look, fields) if name in _INVERSES else None
     return found if found is not None and look.may(found.name) else None
@@ -37,52 +37,52 @@ def takes_back(name: str) -> bool:
     return name in _OFFERED
 
 
-def _queue(look: Look, fields: Fields) -> Undo | None:
+def _queue(look: Look, fields: Fields) -> UndoForm | None:
     """Paused or drained as it was."""
     was: QueueInfo = look.read("queues.show", name=fields["name"])
     if was.state == "open":
         return None
     if was.state == "closed":
-        return Undo("queues.drain", {"name": was.name, "reason": was.close_reason or ""})
+        return UndoForm("queues.drain", {"name": was.name, "reason": was.close_reason or ""})
     ends = {} if was.paused_until is None else {"until": was.paused_until.isoformat()}
-    return Undo("queues.pause", {"name": was.name, "reason": was.pause_reason or "", **ends})
+    return UndoForm("queues.pause", {"name": was.name, "reason": was.pause_reason or "", **ends})
 
 
 def _again(noun: str, verb: str, reason: str) -> Inverse:
     """A routine or a schedule, held for the same reason as before."""
 
-    def inverse(look: Look, fields: Fields) -> Undo | None:
+    def inverse(look: Look, fields: Fields) -> UndoForm | None:
         was = shown(look.read(f"{noun}.show", name=fields["name"]))[reason]
-        return None if was is None else Undo(f"{noun}.{verb}", {"name": str(fields["name"]), "reason": was})
+        return None if was is None else UndoForm(f"{noun}.{verb}", {"name": str(fields["name"]), "reason": was})
 
     return inverse
 
 
-def _priority(look: Look, fields: Fields) -> Undo | None:
+def _priority(look: Look, fields: Fields) -> UndoForm | None:
     job = look.read("jobs.show", id=fields["id"]).job
-    return Undo("jobs.prioritize", {"id": str(job.id), "priority": str(job.priority)})
+    return UndoForm("jobs.prioritize", {"id": str(job.id), "priority": str(job.priority)})
 
 
-def _due(look: Look, fields: Fields) -> Undo | None:
+def _due(look: Look, fields: Fields) -> UndoForm | None:
     job = look.read("jobs.show", id=fields["id"]).job
-    return Undo("jobs.snooze", {"id": str(job.id), "due": "now" if job.run_at is None else job.run_at.isoformat()})
+    return UndoForm("jobs.snooze", {"id": str(job.id), "due": "now" if job.run_at is None else job.run_at.isoformat()})
 
 
-def _resolved(look: Look, fields: Fields) -> Undo | None:
+def _resolved(look: Look, fields: Fields) -> UndoForm | None:
     was: DeadJob = look.read("dead.show", id=fields["id"])
     if not was.resolved:
-        return Undo("dead.resolve", {"id": str(was.id), "resolved": "false"})
+        return UndoForm("dead.resolve", {"id": str(was.id), "resolved": "false"})
     said = {"note": was.notes or "", "by": was.resolved_by or ""}
-    return Undo("dead.resolve", {"id": str(was.id), "resolved": "true", **said})
+    return UndoForm("dead.resolve", {"id": str(was.id), "resolved": "true", **said})
 
 
-def _hold(look: Look, fields: Fields) -> Undo | None:
+def _hold(look: Look, fields: Fields) -> UndoForm | None:
     """The hold that the customer had, or none."""
     whose = {"field": str(fields.get("field", "customer")), "value": str(fields["value"])}
     for was in shown(look.read("customers.holds").holds):
         if whose.items() <= was.items():
-            return Undo("customers.hold", whose | {name: was[name] or "" for name in ("rate", "until", "reason")})
-    return Undo("customers.resume", whose)
+            return UndoForm("customers.hold", whose | {name: was[name] or "" for name in ("rate", "until", "reason")})
+    return UndoForm("customers.resume", whose)
 
 
 _DUE = ("routines", "schedules")

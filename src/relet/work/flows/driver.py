@@ -20,7 +20,7 @@ from relet.work.flows.branches import LoopWaiter
 from relet.work.flows.journal import Journal
 from relet.work.flows.recorder import OUTAGES, Recorder, store_away
 from relet.work.flows.undo import Undo
-from relet.work.flows.verbs import Verbs
+from relet.work.flows.verbs import StepVerbs
 from relet.work.flows.waiting import ThreadWaiter
 from relet.work.flows.work import Workshop
 from relet.work.run import Run
@@ -82,7 +82,7 @@ class Driver:
         return value
 
     def _body(self, flow: Recorder, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Callable[[], Any]:
-        verbs, run, task = Verbs(flow, self._workshop, self._rng), flow.run, self._task
+        verbs, run, task = StepVerbs(flow, self._workshop, self._rng), flow.run, self._task
         if self._undoes:
             return Undo(verbs).run if task.is_async else lambda: completed(Undo(verbs).run())
         kind = AsyncFlow if task.is_async else Flow

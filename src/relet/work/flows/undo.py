@@ -17,7 +17,7 @@ from relet.job.steps import StepKind, StepRow, StepState
 from relet.work.flows.recorder import OUTAGES, store_away
 from relet.work.flows.steps import perform
 from relet.work.flows.tries import idempotency_key
-from relet.work.flows.verbs import Verbs
+from relet.work.flows.verbs import StepVerbs
 from relet.work.flows.work import name_of, queue_option
 
 CANCELLED = 500
@@ -27,7 +27,7 @@ CANCELLED = 500
 class Undo:
     """One run of an undo job."""
 
-    def __init__(self, verbs: Verbs) -> None:
+    def __init__(self, verbs: StepVerbs) -> None:
         self._verbs = verbs
         self._flow = verbs.flow
         self._app = verbs.workshop.app

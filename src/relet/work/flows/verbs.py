@@ -27,7 +27,7 @@ from relet.work.flows.work import Workshop, name_of
 _OPEN, _DONE, _FAILED = StepState.OPEN, StepState.DONE, StepState.FAILED
 
 
-class Verbs:
+class StepVerbs:
     """See `relet.app.flow.Flow` for what each promises."""
 
     def __init__(self, flow: Recorder, workshop: Workshop, rng: Rng) -> None:

@@ -1,5 +1,0 @@
-"""`app.uptime()` answers with these."""
-
-from relet.records.uptime import QueueUptime, Span
-
-__all__ = ["QueueUptime", "Span"]
