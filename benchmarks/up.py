@@ -68,7 +68,7 @@ def seconds_to_run_again(ground: Ground, place: SupervisorPlace, number: int) ->
     hold.enqueue(str(seen))
     busy: list[SlotInfo] = []
     wait_for(lambda: busy.extend(slot for slot in ask(place, AskStatus()).slots if slot.running) or busy, 30, 0.1)
-    victim, killed_at = busy[0]["pid"], time.monotonic()
+    victim, killed_at = busy[0].pid, time.monotonic()
     assert victim is not None
     os.kill(victim, signal.SIGKILL)
     wait_for(lambda: len(seen.read_text().split()) > 1, 60)

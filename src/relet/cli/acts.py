@@ -60,7 +60,8 @@ def change(at: CommandHost, args: Namespace, out: Output, act: Act, /, **given: 
         would = _many(at, act, ids, None, {**given, "dry_run": True})
         fitting = [one for one in would if not one.why]
         if not fitting or not confirm(args, out, act.verb, plural(len(fitting), act.noun), len(fitting)):
-            return _would(out, act, would), would
+            _would(out, act, would)
+            return Exit.OK, would
         agreed = frozenset(one.id for one in fitting)
     return _report(out, act, _many(at, act, ids, agreed, given))
 

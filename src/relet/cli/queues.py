@@ -180,13 +180,10 @@ def run_limit(args: Namespace, out: Output) -> None:
     out.records("queues", found, _state_columns())
 
 
-def run_unlimit(args: Namespace, out: Output) -> int:
-    status = _each(
-        args, out, "forgot the limits of" if args.forget else "unlimited", queues.unlimit, None, forget=args.forget
-    )
+def run_unlimit(args: Namespace, out: Output) -> None:
+    _each(args, out, "forgot the limits of" if args.forget else "unlimited", queues.unlimit, None, forget=args.forget)
     if args.forget:
         out.say("none holds until a worker starts whose code or settings declare one")
-    return status
 
 
 def run_shares(args: Namespace, out: Output) -> None:

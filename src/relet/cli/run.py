@@ -35,7 +35,7 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--slots", metavar="NUMBER", help="with --once: jobs at once")
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> int | None:
     if args.once == (args.task is not None):
         raise UsageError("Give a task to run now, or --once to work off what is ready.")
     if args.once:

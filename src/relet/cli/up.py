@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from relet.cli import up_import, up_systemd
 from relet.cli.exits import Exit, Problem
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, add_talk_flags, count
+from relet.cli.parser import Parser, Run, Verbs, add_output_flags, add_store_flags, add_talk_flags, count
 from relet.cli.slots import asked, place_of, run_describe, run_status, show
 from relet.cli.up_dev import Reloading, Variables
 from relet.cli.up_logs import add_verbs
@@ -95,7 +95,7 @@ def _add_folder(parser: Parser) -> None:
 
 
 # ── run ───────────────────────────────────────────────────────────────────────────────────────────────────────────────
-def run(args: Namespace, out: Output) -> int:
+def run(args: Namespace, out: Output) -> int | None:
     for name, value in (("RELET_URL", args.url), ("RELET_APP", args.app)):
         if value:
             os.environ[name] = value  # for all that is started here
@@ -209,8 +209,8 @@ def _start_daemon(args: Namespace, out: Output) -> None:
 
 
 # ── verbs ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
-def _asks(request: Callable[[tuple[str, ...]], Request]) -> Callable[[Namespace, Output], int]:
-    def run_verb(args: Namespace, out: Output) -> int:
+def _asks(request: Callable[[tuple[str, ...]], Request]) -> Run:
+    def run_verb(args: Namespace, out: Output) -> int | None:
         names = tuple(args.names)
         if request is requests.Stop and not names:
             return _end(args, out)
