@@ -182,7 +182,7 @@ class LogEdge:
 
 
 def print_at_once() -> None:
-    """Let what is printed be there line by line, also in a file or a pipe: who is killed would take the rest with him."""
+    """Let what is printed be there line by line, also in a file or a pipe: a killed process would lose its buffer."""
     out: object = sys.stdout
     if isinstance(out, TextIOWrapper):
         cast("TextIOWrapper[Any]", out).reconfigure(line_buffering=True)

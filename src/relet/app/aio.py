@@ -34,8 +34,8 @@ class Threads:
         self._pools: dict[int, ThreadPoolExecutor] = {}
 
     async def run(self, verb: Callable[[], T]) -> T:
-        """Run a verb that blocks for a short time, in the context of the caller. If he is cancelled before it has begun, it never
-        does; later, what it writes is written. Where no thread can be had (the program ends, or the host gives no more), it is
+        """Run a verb that blocks for a short time, in the context of the caller. If that is cancelled first, the verb never
+        runs; later, what it writes is written. Where no thread can be had (the program ends, or the host gives no more), it is
         done here: it must not be refused and done all the same.
 
         Within a transaction it has a thread of its own: all others may be taken by those who wait for the end of that."""

@@ -4,7 +4,7 @@ closed     everything passes, and is counted
 open       nothing passes until `probe_at`
 half-open  from then on so many probes may be out at once: when that many have succeeded it closes; one that fails opens it
 
-A breaker is half-open when its time has come: nobody has to write that down, so nobody can die before he has. It trips at a
+A breaker is half-open when its time has come: nobody has to write that down, so no crash can prevent it. It trips at a
 failure, never at a success. Times are microseconds since the epoch, of the store's clock.
 """
 

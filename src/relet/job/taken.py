@@ -72,9 +72,9 @@ def way_of(job: NewJob, holder: KeyHolder) -> Way:
         return Way.REPLACE
     if takes_arguments(job) or job.after:
         return Way.MERGE
-    his = holder.options
-    is_bounded = not (his.expires_us is his.deadline_us is job.expires_us is job.deadline_us is None)
-    return Way.MERGE if is_bounded and merged(job, holder)[1] != his else Way.STANDS
+    held = holder.options
+    is_bounded = not (held.expires_us is held.deadline_us is job.expires_us is job.deadline_us is None)
+    return Way.MERGE if is_bounded and merged(job, holder)[1] != held else Way.STANDS
 
 
 def over(job: NewJob, holder: KeyHolder) -> str:
@@ -93,19 +93,19 @@ def over(job: NewJob, holder: KeyHolder) -> str:
 
 def merged(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
     """The arguments and the options of a holder that waits, with what a call says. It lives as long as the call asks for."""
-    mine, his = job.options, holder.options
+    mine, held = job.options, holder.options
     bounds = {
         name: _later(
-            his.bound(getattr(his, name), getattr(job, name)),
+            held.bound(getattr(held, name), getattr(job, name)),
             mine.bound(getattr(mine, name), getattr(job, name)),
             holder,
         )
         for name in ("expires_us", "deadline_us")
     }
     if not takes_arguments(job):
-        return holder.args, _with(his, job, bounds)
-    latest = replace(mine, batch=his.batch, fire=his.fire, trace=his.trace, lifted_us=his.lifted_us)
-    latest = replace(latest, order=his.order, order_continues=his.order_continues)
+        return holder.args, _with(held, job, bounds)
+    latest = replace(mine, batch=held.batch, fire=held.fire, trace=held.trace, lifted_us=held.lifted_us)
+    latest = replace(latest, order=held.order, order_continues=held.order_continues)
     return job.args, _with(latest, job, bounds)
 
 
@@ -131,9 +131,9 @@ def put_off(job: NewJob, holder: KeyHolder) -> int | None:
     return min(due, max(due_now, last))
 
 
-def _later(his: int | None, mine: int | None, holder: KeyHolder) -> int | None:
+def _later(held: int | None, mine: int | None, holder: KeyHolder) -> int | None:
     """The later of two ends, from the holder's enqueue on; None: there is none."""
-    return None if his is None or mine is None else max(his, holder.now - holder.created_at + mine)
+    return None if held is None or mine is None else max(held, holder.now - holder.created_at + mine)
 
 
 def _with(options: Options, job: NewJob, bounds: dict[str, int | None]) -> Options:

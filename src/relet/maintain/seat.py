@@ -10,7 +10,7 @@ from relet.store.port.leadership import Seat
 from relet.store.port.store import Store
 
 COURTESY, BEGINNING = 3, 20
-"""How many looks a free seat is left to who is preferred: if he stands by, and if everybody may be starting just now."""
+"""How many looks a free seat is left to the preferred worker: if it stands by, and if everybody may be starting just now."""
 ABSENT = 30
 """How many looks it is left to whom it was promised."""
 
@@ -69,7 +69,7 @@ class Sit:
         return None
 
     def _waits(self, seat: Seat) -> bool:
-        """Whether somebody better may take it first. Not for long: a lease that is live does not prove that he looks."""
+        """Whether somebody better may take it first. Not for long: a lease that is live does not prove that the worker looks."""
         if seat.heir is not None or not self._rank:
             return False
         self._waited += 1

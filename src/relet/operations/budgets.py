@@ -17,7 +17,7 @@ from relet.store.port.store import Store
 
 
 class BudgetList(Record, frozen=True):
-    """All budgets by name; of those that each tenant has for himself, what is spent is told by `show`."""
+    """All budgets by name; for a budget per tenant, `show` has what is spent."""
 
     budgets: list[BudgetInfo]
 
@@ -93,7 +93,7 @@ class LiftBudget(OneBudget):
     """A budget to be opened until its window ends."""
 
     key: str = ""
-    """The tenant, where each has an amount of his own."""
+    """The tenant, where each has an amount of its own."""
 
 
 @act("budgets.lift", "/budgets/{name}/lift")

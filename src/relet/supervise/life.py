@@ -37,7 +37,7 @@ class Launch(NamedTuple):
 
 
 class SendOrder(NamedTuple):
-    """Send an order over the tether."""
+    """Send an order over the supervisor's socket."""
 
     number: int
     order: Order

@@ -23,9 +23,9 @@ class ProgramKind(StrEnum):
     """What a program is to the supervisor."""
 
     WORKER = "worker"
-    """`relet worker`: it reports over the tether, holds leases, and can be relieved without a gap."""
+    """`relet worker`: it reports over the supervisor's socket, holds leases, and can be relieved without a gap."""
     WEB = "web"
-    """`relet web`: it reports over the tether, and has one port."""
+    """`relet web`: it reports over the supervisor's socket, and has one port."""
     OTHER = "other"
     """Any command: it is up when it runs."""
 
@@ -123,7 +123,7 @@ class Program(msgspec.Struct, frozen=True):
 
     @property
     def reports(self) -> bool:
-        """Whether it says over the tether how it is doing."""
+        """Whether it says over the supervisor's socket how it is doing."""
         return self.kind is not ProgramKind.OTHER
 
     @property

@@ -1,4 +1,4 @@
-"""A supervised process's end of the tether: it says how it is, does what it is ordered, and goes when its supervisor is gone.
+"""A supervised process's end of the supervisor's socket: it says how it is, does what it is ordered, and goes when its supervisor is gone.
 
 Without a supervisor nothing of this exists.
 """

@@ -66,7 +66,7 @@ async def ended(end: Callable[[], T]) -> T:
 
 
 def do(asked: Future[T], verb: Callable[[], T], caller: int) -> None:
-    """Do it for this caller, unless he does not wait for it any more."""
+    """Do it for this caller, unless it does not wait for it any more."""
     act_for(caller)
     if not asked.set_running_or_notify_cancel():
         return

@@ -22,7 +22,7 @@ class Followers:
         self._asleep: deque[Ticket] = deque()
 
     def follow(self, ticket: Ticket, seconds: float) -> None:
-        """Return when the ticket is settled or the caller is to write, or when nobody has woken him for so long."""
+        """Return when the ticket is settled or the caller is to write, or when nobody has woken it for so long."""
         while not ticket.settled:
             if (leader := self._leader) is None:
                 leader = self._leader = ticket, get_ident()

@@ -22,7 +22,7 @@ TOGETHER = 2_000
 
 
 SEARCH_S = 0.25
-"""After so long a caller is asked whether he holds up the one whom he waits for."""
+"""After so long a caller is asked whether it holds up the writer that it waits for."""
 
 
 class Withdrawn(Exception):
@@ -87,7 +87,7 @@ class Room:
     def collect(self, ticket: Ticket) -> list[Enqueued]:
         """Wait until the jobs of a ticket are written, by this thread or by another.
 
-        Who has interrupted this very thread does not wait: his jobs are written when it goes on, and what becomes of them is
+        A caller that has interrupted this thread does not wait: its jobs are written when it goes on, and what becomes of them is
         logged."""
         try:
             self._followers.follow(ticket, SEARCH_S)
@@ -183,7 +183,7 @@ class Room:
         return store
 
     def _pay(self) -> None:
-        """Write what is owed. One who interrupts this finds nobody busy, or owes in his turn."""
+        """Write what is owed. A caller that interrupts this finds nobody busy, or owes in turn."""
         for _ in range(len(self._owed)):
             ticket = self._owed.popleft()
             self._busy = True

@@ -33,7 +33,7 @@ class Ticket:
         """Its caller sleeps until this is released."""
 
     def wake(self) -> bool:
-        """Wake its caller. False: he does not sleep."""
+        """Wake its caller. False: the caller is not asleep."""
         waiter, self.waiter = self.waiter, None
         if waiter is not None:
             with suppress(RuntimeError):  # woken by two at once

@@ -75,7 +75,7 @@ class Link(Protocol):
         ...
 
     def lasting(self) -> AbstractContextManager[Tx]:
-        """A write transaction for somebody who takes his time. Until it ends, each `write` and `read` of this link is a part of
+        """A write transaction for a caller that takes its time. Until it ends, each `write` and `read` of this link is a part of
         it, which is undone alone when it fails, and so is another `lasting`."""
         ...
 
@@ -103,7 +103,7 @@ class Overtaken(Contended):
 
 
 class VainWait(UsageError):
-    """The caller holds the lock that he waits for. It is his affair alone, whoever else's jobs he was about to write."""
+    """The caller holds the lock that it waits for. Only that caller gets this error, whoever else's jobs it was about to write."""
 
 
 class WaitBeside(VainWait):

@@ -36,7 +36,7 @@ class SessionVerbs:
             _lives(tx, former)
 
     def _note_arrival(self) -> None:
-        with self._link.write() as tx:  # whoever comes looks first: he is about to claim what has waited
+        with self._link.write() as tx:  # whoever comes looks first: it is about to claim what has waited
             watch_queues(tx, glance(tx, hold=True), coming=True)
 
     def _add_session(self, info: SessionInfo, lease_us: int) -> int:

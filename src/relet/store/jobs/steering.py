@@ -101,7 +101,7 @@ def _cancel(tx: Tx, job_ids: Iterable[bytes]) -> dict[bytes, State | None]:
     The looks follow the way that a pointer goes (running, waiting, scheduled, ready), each under lock and with a snapshot of its
     own, so that one which moves on meanwhile is met in its next place. One which was claimed between two looks may be
     missed; whoever did that could not see our `control` yet, so we look again until it is found. What follows from the ends
-    comes last: whoever draws it has to hold all that he moves.
+    comes last: whoever draws it has to hold all that it moves.
     """
     found: dict[bytes, State | None] = {}
     moves: list[Moved] = []

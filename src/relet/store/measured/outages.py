@@ -113,7 +113,7 @@ class Scene:
 
     def __init__(self, tx: Tx, look: Glance, *, doubts: bool = False, reads: bool = False) -> None:
         """`doubts`: whoever looks is no worker yet. If nobody has looked for long, those whose lease still seems to be good may
-        all be gone. `reads`: he is none at all, and does not know either whether the store takes writes."""
+        all be gone. `reads`: the caller is no worker, and does not know either whether the store takes writes."""
         self._tx = tx
         self._reads = reads
         self._doubts = (doubts or reads) and look.quiet

@@ -146,7 +146,7 @@ class Store(
     """While a transaction is open, nobody else can write."""
 
     def refuse_callers(self) -> None:
-        """Raise UsageError if the caller has a transaction of his own open that this store would have to wait for."""
+        """Raise UsageError if the caller has a transaction of its own open that this store would have to wait for."""
         ...
 
     def heed(self, asked: Callable[[], bool] | None) -> None:

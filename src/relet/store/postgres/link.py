@@ -346,7 +346,7 @@ _ASK_SETTINGS = ("select " + ", ".join(f"current_setting('{name}')" for name in 
 
 
 def _settings(connection: DeadlineConnection) -> bytes:
-    """What brings back limits and plans as they are now: the caller may have said something of his own."""
+    """What brings back limits and plans as they are now: the caller may have said something of its own."""
     with Cursor(connection, row_factory=tuple_row) as cursor:
         row = cursor.execute(_ASK_SETTINGS).fetchone()
     assert row is not None, "one row without a table"

@@ -42,7 +42,7 @@ def _driver(ref: weakref.ref[Any]) -> Any:
 
 
 def caller_writes(file: str, made: Mapping[int, tuple[str, int]]) -> bool:
-    """Whether the caller is in a transaction that he has opened on this file by `sqlite3`.
+    """Whether the caller is in a transaction that it has opened on this file by `sqlite3`.
 
     `made`: connections by their `id`, with their file and who has made them, as far as that is known."""
     me = who()

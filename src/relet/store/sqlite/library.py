@@ -30,7 +30,7 @@ PATIENCE_S = 5.0
 """So long an `sqlite3.connect` waits for transactions that are under way: as long as `sqlite3` itself waits for a lock."""
 
 SEARCH_US = 250 * MS
-"""After so long a wait for a lock it is asked whether the caller waits for himself: that takes a search."""
+"""After so long a wait for a lock it is asked whether the caller waits for itself: that takes a search."""
 
 BUSY_LOOKS = 5_000
 """So often, once in a millisecond, a busy connection is asked which file it has open."""
@@ -92,7 +92,7 @@ class Libraries:
         return file is not None and file.shared
 
     def refuse_callers(self, file: str, url: str) -> None:
-        """Raise UsageError if a transaction on this file, which is waited for, is that of the caller himself."""
+        """Raise UsageError if a transaction on this file, which is waited for, is that of the caller itself."""
         known = self._files.get(file)
         if (known is None or known.shared) and caller_writes(file, self._theirs):
             raise VainWait(
