@@ -1,4 +1,4 @@
-"""A supervised process's end of the supervisor's socket: it says how it is, does what it is ordered, and goes when its supervisor is gone.
+"""A supervised process's end of the socket to its supervisor: it reports, obeys orders, and ends when that is gone."""
 
 Without a supervisor nothing of this exists.
 """

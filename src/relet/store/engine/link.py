@@ -103,7 +103,7 @@ class Overtaken(Contended):
 
 
 class VainWait(UsageError):
-    """The caller holds the lock that it waits for. Only that caller gets this error, whoever else's jobs it was about to write."""
+    """The caller holds the lock that it waits for. Other callers whose jobs it was about to write do not get this error."""
 
 
 class WaitBeside(VainWait):
