@@ -1,4 +1,4 @@
-"""A supervised process's end of the socket to its supervisor: it reports, obeys orders, and ends when that is gone."""
+"""A supervised process's end of the socket to its supervisor: it reports, obeys orders, and ends when that is gone.
 
 Without a supervisor nothing of this exists.
 """
