@@ -11,7 +11,7 @@ from relet.testing.hand import Hand
 from tests.app.work import work_off
 from tests.operations.acts import Act
 from tests.operations.dead_acts import bury, cause
-from tests.operations.job_acts import cancelled, enqueued
+from tests.operations.job_acts import enqueued
 
 
 def only_one(app: App) -> str:
@@ -72,6 +72,7 @@ def yearly(app: App) -> str:
 MAIL = {"queue": "mail"}
 START, END = datetime(2020, 1, 1, tzinfo=UTC), datetime(2020, 2, 1, tzinfo=UTC)
 
+# `relet jobs again ID` and `jobs retry ID` use the operation for many jobs, also for one.
 OPERATING = (
     Act(
         "jobs.delete-matching",
@@ -79,13 +80,6 @@ OPERATING = (
         "jobs rm --queue mail --yes",
         ("POST", "/jobs/delete", MAIL),
         only_ended,
-    ),
-    Act(
-        "jobs.run-again",
-        lambda app, one: app.jobs.again(one),
-        "jobs again ID",
-        ("POST", "/jobs/ID/again", {}),
-        cancelled,
     ),
     Act(
         "jobs.run-again-matching",
