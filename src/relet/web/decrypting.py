@@ -15,7 +15,7 @@ from relet.store.port.store import Store
 
 ACT = "values.decrypt"
 REPEAT_US = 60 * SECOND
-"""A live page is read every second: the same look by the same visitor is written down once in this time."""
+"""A page that stays open refreshes itself every second: that is written down once in this time."""
 
 
 class Decrypting:
@@ -23,19 +23,25 @@ class Decrypting:
 
     def __init__(self, app: App) -> None:
         self._app = app
-        self._written: tuple[int, set[tuple[str, ...]]] = (0, set())
+        self._refreshed: tuple[int, set[tuple[str, ...]]] = (0, set())
 
-    def sharing(self, visitor: Visitor) -> object:
-        """Part of the key under which an answer is shared: with encryption, nobody gets that of another visitor."""
-        return (visitor.name, visitor.role, visitor.via) if self._app.settings.keys else None
+    def sharing(self, visitor: Visitor, *, refresh: bool = False) -> object:
+        """Part of the key under which an answer is shared. Whoever may see values gets none that was made for another request:
+        that look would not be written down."""
+        if not (self._app.settings.keys and self._may_see(visitor)):
+            return None
+        return (visitor.name, visitor.role, visitor.via) if refresh else object()
 
     @contextmanager
-    def for_visitor(self, store: Store, visitor: Visitor, subject: str, asked: object = None) -> Generator[None]:
+    def for_visitor(
+        self, store: Store, visitor: Visitor, subject: str, asked: object = None, *, refresh: bool = False
+    ) -> Generator[None]:
         """Within this block the store decrypts, if the visitor may see that. Raises if the look cannot be written down.
 
-        `subject` is what is looked at; empty for an act, which has its own line in the audit log."""
-        keys, least = store.encryption, self._app.settings.decrypt_role
-        if keys is None or least == "nobody" or visitor.role < Role.read(least):
+        `subject` is what is looked at; empty for an act, which has its own line in the audit log. `refresh`: no request asks,
+        but a stream that is open."""
+        keys = store.encryption
+        if keys is None or not self._may_see(visitor):
             yield
             return
         keys.concealing, before = False, keys.decrypted
@@ -45,14 +51,22 @@ class Decrypting:
             keys.concealing = True
         if keys.decrypted > before and subject:
             said = clip(msgspec.json.encode(asked or {}, enc_hook=str).decode(), 4_000)
-            self._write(store, visitor, storable(clip(subject, 512)), said, keys.decrypted - before)
+            write = self._write_once if refresh else self._write
+            write(store, visitor, storable(clip(subject, 512)), said, keys.decrypted - before)
+
+    def _may_see(self, visitor: Visitor) -> bool:
+        least = self._app.settings.decrypt_role
+        return least != "nobody" and visitor.role >= Role.read(least)
 
     def _write(self, store: Store, visitor: Visitor, subject: str, asked: str, values: int) -> None:
+        audit_id = self._app.ids.job()
+        store.begin_audit(audit_id, visitor.name, visitor.role.word, visitor.via, ACT, subject, asked, "")
+        store.end_audit(audit_id, "done", values, None, None)
+
+    def _write_once(self, store: Store, visitor: Visitor, subject: str, asked: str, values: int) -> None:
         minute, look = self._app.clock.steady() // REPEAT_US, (visitor.name, visitor.via, subject, asked)
-        if self._written[0] != minute:
-            self._written = (minute, set())
-        if look not in self._written[1]:
-            audit_id = self._app.ids.job()
-            store.begin_audit(audit_id, visitor.name, visitor.role.word, visitor.via, ACT, subject, asked, "")
-            store.end_audit(audit_id, "done", values, None, None)
-            self._written[1].add(look)
+        if self._refreshed[0] != minute:
+            self._refreshed = (minute, set())
+        if look not in self._refreshed[1]:
+            self._write(store, visitor, subject, asked, values)
+            self._refreshed[1].add(look)

@@ -54,12 +54,12 @@ class EventStreams:
         job_id = request.path_params["id"]
         with_steps = visitor.may(flows.steps.name, flows.steps.role)
 
-        def news(store: Store) -> list[JobEvent]:
-            with self._desk.decrypting.for_visitor(store, visitor, job_id):
+        def news(store: Store, refresh: bool = True) -> list[JobEvent]:
+            with self._desk.decrypting.for_visitor(store, visitor, job_id, refresh=refresh):
                 found = seen.read(store.insights, job_of(store, job_id))
             return [event for event in found if with_steps or event.step is None]
 
-        first = await self._desk.run(news)
+        first = await self._desk.run(lambda store: news(store, refresh=False))
         if (seen.over and not first) or request.method == "HEAD":
             return Response(status_code=204)  # which tells an EventSource not to reconnect
         headers = {"cache-control": "no-store", "x-accel-buffering": "no"}

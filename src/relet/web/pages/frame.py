@@ -115,20 +115,22 @@ class Frame:
             facts.way, facts.drawn = way, bytes(response.body)
         return response
 
-    async def facts(self, visitor: Visitor, one: Page, places: Mapping[str, str], query: Mapping[str, str]) -> Gathered:
-        """The facts of a page. Raises Problem, and what the store raises."""
+    async def facts(
+        self, visitor: Visitor, one: Page, places: Mapping[str, str], query: Mapping[str, str], *, refresh: bool = False
+    ) -> Gathered:
+        """The facts of a page, or for the `refresh` of one that is open. Raises Problem, and what the store raises."""
         check(BY_NAME[one.needs], visitor)
 
         def work(store: Store) -> Gathered:
             look = Look(Call(self.desk.app, store, visitor, b""), query, places)
             around = {"badges": badges(look), "store": store_name(store.url), "stale": staleness(store.url)}
-            with self._decrypting(look, one.name):
+            with self._decrypting(look, one.name, refresh=refresh):
                 facts = one.facts(look)
             now = time_text(store.now())  # last, so that nothing that was read lies in the future
             return Gathered(**around, **facts, now=now)
 
         asked = one.name, frozenset(places.items()), frozenset(query.items()), visitor.role, tuple(visitor.scopes)
-        return await self.desk.shared((asked, self.desk.decrypting.sharing(visitor)), work)
+        return await self.desk.shared((asked, self.desk.decrypting.sharing(visitor, refresh=refresh)), work)
 
     async def look(
         self,
@@ -146,9 +148,9 @@ class Frame:
 
         return await self.desk.run(work)
 
-    def _decrypting(self, look: Look, name: str) -> AbstractContextManager[None]:
+    def _decrypting(self, look: Look, name: str, *, refresh: bool = False) -> AbstractContextManager[None]:
         subject, asked = next(iter(look.places.values()), "") or name, {name: {**look.query, **look.places}}
-        return self.desk.decrypting.for_visitor(look.call.store, look.call.visitor, subject, asked)
+        return self.desk.decrypting.for_visitor(look.call.store, look.call.visitor, subject, asked, refresh=refresh)
 
     def page(self, request: Request, visitor: Visitor, template: str, status: int = 200, /, **facts: Any) -> Response:
         """A template with all that surrounds it."""

@@ -92,7 +92,7 @@ class Live:
         self, request: Request, visitor: Visitor, one: Page, places: Mapping[str, str], query: Mapping[str, str]
     ) -> AsyncGenerator[bytes]:
         key = (one.name, *sorted(places.items()), *sorted(query.items()), visitor.role, tuple(visitor.scopes))
-        key = (*key, self._frame.desk.decrypting.sharing(visitor))
+        key = (*key, self._frame.desk.decrypting.sharing(visitor, refresh=True))
         source = self._sources.setdefault(key, Source())
         source.listeners += 1
         self._listening += 1
@@ -155,7 +155,7 @@ class Live:
         try:
             while source.listeners and not self._probes.stopping:
                 try:
-                    source.tell(await self._frame.facts(visitor, one, places, query), "")
+                    source.tell(await self._frame.facts(visitor, one, places, query, refresh=True), "")
                 except (Problem, ReletError) as error:
                     problem = problem_of(error)
                     source.tell({}, "Not available" if problem is None else problem.detail[:200])
