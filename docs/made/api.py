@@ -86,6 +86,7 @@ INTERNAL = {
             "submit_batch",
             "asubmit_batch",
             "left_by_parents",
+            "hash_key",
             "keep_at",
             "warn_on_loop",
             "try_out",

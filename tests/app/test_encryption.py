@@ -10,11 +10,14 @@ import psycopg
 import pytest
 from starlette.testclient import TestClient
 
-from relet import App, Breaker, Context, Flow
+from relet import App, Breaker, Context, Flow, Limit
 from relet.cli import main
-from relet.errors import PayloadError, Refused, SettingsError
+from relet.clock import SECOND, ManualClock
+from relet.errors import PayloadError, Refused, SettingsError, UsageError
 from relet.operations import bulk_actions
+from relet.operations.visitor import Role, Visitor
 from relet.settings import Settings
+from relet.web.decrypting import Decrypting
 from relet.web.site import make_site
 from tests.support.receiver import Receiver, status
 from tests.support.waiting import until
@@ -124,6 +127,51 @@ def test_an_operator_sees_values_and_is_written_down_and_a_viewer_sees_none(app:
     looks = app.audit(act="values.decrypt")
     assert {look.who for look in looks} == {"operator"}
     assert {str(job.id), "jobs.list", "dead"} <= {look.subject for look in looks}
+    assert len(looks) == 2 * (3 + len(pages))
+
+
+@one_engine
+def test_a_page_that_stays_open_is_written_down_once_a_minute(url: str):
+    clock, settings = ManualClock(), Settings.load({"url": url, "keys": OLD})
+    with App(settings=settings, clock=clock) as app, closing(app.open().open_store()) as store:
+        job, decrypting = app.enqueue_by_name("greet", {"name": WORD}), Decrypting(app)
+        for seconds in (0, 0, 0, 60, 0):
+            clock.advance(seconds * SECOND)
+            with decrypting.for_visitor(store, Visitor("ann", Role.OPERATOR, "web"), "page", refresh=True):
+                store.insights.job(job.id.bytes)
+        assert len(app.audit(act="values.decrypt")) == 2
+
+
+@both_engines
+def test_keys_of_hashed_arguments_tell_nothing_and_outlast_a_rotation(url: str, tmp_path: Path):
+    ran: list[int] = []
+
+    def mailer(**settings: str) -> App:
+        app, per = App(settings=Settings.load({"url": url, **settings})), "{to:hash}"
+        limit = Limit("box", concurrency=1, per=per)
+
+        @app.task(name="mail", order=f"to:{per}", unique=f"{per}:{{n}}", fair_by=per, limits=[limit])
+        def mail(to: str, n: int) -> None:
+            ran.append(n)
+
+        return app
+
+    with mailer(keys=OLD) as app, pytest.raises(UsageError, match="RELET_HASH_KEY"):
+        app.tasks["mail"].enqueue(WORD, 0)
+    with mailer(keys=OLD, hash_key="h" * 43) as app:
+        first = app.tasks["mail"].enqueue(WORD, 1)
+        app.schedules.upsert("daily", app.tasks["mail"].options(unique=False).call(WORD, 9), every="1d")
+    with mailer(keys=f"{NEW},{OLD}", hash_key="h" * 43 + "=") as app:
+        app.keys.rotate()
+        assert app.tasks["mail"].enqueue(WORD, 1).id == first.id
+        app.enqueue_by_name("mail", {"to": WORD, "n": 2})
+        other = app.enqueue_by_name("elsewhere", {"to": WORD}, order="to:{to:hash}")
+        assert [job.id for job in app.lines[f"to:{app.keys.hash(WORD)}"].waiting()][-1] == other.id
+        assert [row for row in dump(url) if app.keys.hash(WORD) in row]
+        assert [row for row in dump(url) if WORD in row or "h" * 43 in row] == []
+        with app.worker():
+            until(lambda: ran == [1, 2], 60)
+    assert not [file for file in tmp_path.glob("jobs.db*") if WORD.encode() in file.read_bytes()]
 
 
 @one_engine

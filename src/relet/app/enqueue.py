@@ -97,7 +97,8 @@ class Produces(Declares, Moves):
         check_names("app.enqueue_by_name()", CallOptions, given)
         _ = self.settings
         task = self.tasks.get(name)
-        jobs = [named_job(task, name, arguments, given, self.ids.job if job_id is None else lambda: job_id.bytes)]
+        make_id = self.ids.job if job_id is None else lambda: job_id.bytes
+        jobs = [named_job(task, name, arguments, given, make_id, self.hash_key)]
         tx = self._transaction(given.get("tx"))
         ((found, created),) = self._write(jobs, tx)
         return Job(self, found, task, created, self._inside(tx))
@@ -196,6 +197,10 @@ class Produces(Declares, Moves):
         with suppress(SettingsError):
             if self.settings.url != url:
                 self.settings = self.settings.override({"url": url})
+
+    def hash_key(self) -> str:
+        """The setting of that name."""
+        return self.settings.hash_key
 
     def left_by_parents(self, job_id: bytes) -> list[ParentResult]:
         """What the parents of a job returned: what `ctx.parents` is."""

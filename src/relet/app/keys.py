@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from relet.job.keys import hashed
 from relet.operations import keys
 from relet.operations.python import Steered, do
 from relet.records.keys import EncryptionKey, KeyReport
@@ -22,3 +23,9 @@ class EncryptionKeys:
 
         Raises Refused without keys, and, unless forced, while a live worker does not have that key."""
         return do(self._app, keys.rotate, by, force=force)
+
+    def hash(self, value: object) -> str:
+        """What keys show of this value in a field `{name:hash}`: `app.lines[f"mail:{app.keys.hash(email)}"]`.
+
+        Raises UsageError without the setting `hash_key`."""
+        return hashed(value, self._app.settings.hash_key)

@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 
 from relet.errors import DefinitionError, UsageError
-from relet.job.keys import KeyTemplate
+from relet.job.keys import HashKey, KeyTemplate
 from relet.job.limits import MOST, QueueRule, limit_name, rule_of
 from relet.job.textsafe import shown
 
@@ -62,10 +62,10 @@ class AskedLimit(msgspec.Struct, frozen=True):
     per: KeyTemplate | None
     units: KeyTemplate | None
 
-    def gate(self, arguments: Mapping[str, Any]) -> tuple[str, str, int]:
+    def gate(self, arguments: Mapping[str, Any], hash_key: HashKey) -> tuple[str, str, int]:
         """Its name, and the key and the weight of a call with these arguments. Raises UsageError."""
         limit = self.limit
-        key = "" if self.per is None else self.per.render(arguments)
+        key = "" if self.per is None else self.per.render(arguments, hash_key)
         units = limit.units if self.units is None else self.units.render(arguments)
         return limit.name, key, _whole(units, limit.name)
 

@@ -13,6 +13,7 @@ from relet.app.task import Call, Producer, Task, job_of
 from relet.errors import PayloadError, UniqueConflict, UsageError
 from relet.job.by_name import encode_by_name
 from relet.job.job import After, NewBatch, NewJob, Options, ParentEnd
+from relet.job.keys import HashKey
 from relet.job.names import task_name
 
 R = TypeVar("R")
@@ -87,6 +88,7 @@ def named_job(
     arguments: Mapping[str, Any],
     given: CallOptions,
     make_id: Callable[[], bytes],
+    hash_key: HashKey,
 ) -> NewJob:
     """The job of a task by its name, whose code may be elsewhere. Raises PayloadError and UsageError."""
     if task is not None:
@@ -98,7 +100,7 @@ def named_job(
     keyword = inspect.Parameter.KEYWORD_ONLY
     signature = inspect.Signature([inspect.Parameter(argument, keyword) for argument in arguments])
     said = call_spec(CallSpec(), name, signature, given)
-    return job_of(make_id(), name, TaskSpec(), said, text, lambda: arguments)
+    return job_of(make_id(), name, TaskSpec(), said, text, lambda: arguments, hash_key)
 
 
 def in_batch(jobs: Sequence[NewJob], batch: NewBatch, needs: Sequence[ParentEnd]) -> list[NewJob]:

@@ -117,7 +117,8 @@ class Schedules:
     ) -> Definition:
         """What `upsert_by_name` would put into the store. Raises UsageError and PayloadError."""
         known = self._app.tasks.get(task)
-        return _definition(name, named_job(known, task, arguments, options, lambda: bytes(16)), given)
+        job = named_job(known, task, arguments, options, lambda: bytes(16), lambda: self._app.settings.hash_key)
+        return _definition(name, job, given)
 
     def __getitem__(self, name: str) -> ScheduleHandle:
         """The handle of a schedule. Reads nothing yet."""

@@ -34,7 +34,7 @@ from relet.forksafe import cached_property
 from relet.job.breaker import Breaker, queue_breaker, task_breaker
 from relet.job.codec import Codec
 from relet.job.job import After, NewJob, OnConflict, Options, ParentEnd
-from relet.job.keys import KeyTemplate
+from relet.job.keys import HashKey, KeyTemplate
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -103,6 +103,10 @@ class Producer(Protocol):
 
     async def aenqueue_many(self, calls: Iterable[Call[R]], *, tx: object | None = None) -> list[Job[R]]:
         """The same from async code."""
+        ...
+
+    def hash_key(self) -> str:
+        """The setting of that name."""
         ...
 
     def left_by_parents(self, job_id: bytes) -> list[ParentResult]:
@@ -240,7 +244,7 @@ class Task(TaskAdvice, Generic[P, R]):
 
     def job_of(self, job_id: bytes, encoded: str, arguments: Callable[[], Mapping[str, Any]]) -> NewJob:
         """The job of encoded arguments; `arguments` gives them by name, if the key needs them."""
-        return job_of(job_id, self.name, self.spec, self._said, encoded, arguments)
+        return job_of(job_id, self.name, self.spec, self._said, encoded, arguments, self.app.hash_key)
 
     def _with_context(self, args: tuple[Any, ...]) -> tuple[Any, ...]:
         if not self.takes_context or (args and isinstance(args[0], Context)):
@@ -290,6 +294,7 @@ def _rendered(
     tenant: KeyTemplate | None,
     limits: Sequence[AskedLimit],
     arguments: Mapping[str, Any],
+    hash_key: HashKey,
 ) -> Options:
     return Options(
         options.timeout_us,
@@ -297,11 +302,11 @@ def _rendered(
         options.deadline_us,
         options.max_attempts,
         options.max_crashes,
-        None if key is None else key.render(arguments),
+        None if key is None else key.render(arguments, hash_key),
         options.tags,
-        fair=None if tenant is None else tenant.render(arguments),
+        fair=None if tenant is None else tenant.render(arguments, hash_key),
         notify=options.notify,
-        gates=tuple([limit.gate(arguments) for limit in limits]),
+        gates=tuple([limit.gate(arguments, hash_key) for limit in limits]),
     )
 
 
@@ -327,6 +332,7 @@ def job_of(
     said: CallSpec,
     encoded: str,
     arguments: Arguments,
+    hash_key: HashKey,
 ) -> NewJob:
     """What a task and a call say, as one job; `arguments` gives the arguments by name, if the key, the tenant or the limits need
     them."""
@@ -338,7 +344,7 @@ def job_of(
         spec.queue if said.queue is None else said.queue,
         spec.priority if said.priority is None else said.priority,
         encoded,
-        said.travels if plain else _rendered(said.travels, key, tenant, spec.limits, arguments()),
+        said.travels if plain else _rendered(said.travels, key, tenant, spec.limits, arguments(), hash_key),
         spec.needs if said.needs is None else said.needs,
         said.delay_us,
         said.run_at,
@@ -356,7 +362,8 @@ def job_of(
         return job
     check_order(order, job.on_conflict, job.rerun)
     continues = (said.order_on_dead or spec.order_on_dead) == "continue"
-    return replace(job, options=replace(job.options, order=order.render(arguments()), order_continues=continues))
+    line = order.render(arguments(), hash_key)
+    return replace(job, options=replace(job.options, order=line, order_continues=continues))
 
 
 def _with_wishes(job: NewJob, spec: TaskSpec, said: CallSpec) -> NewJob:

@@ -1,4 +1,4 @@
-"""Keys made from a call's arguments: "order:{order_id}", "mail:{user.email}".
+"""Keys made from a call's arguments: "order:{order_id}", "mail:{user.email:hash}".
 
 A template is checked against the task's signature when the task is defined. Two calls get the same key only if each of
 their fields reads the same, for a key shared by mistake would drop a job. Hence fields need a separator between them,
@@ -11,7 +11,7 @@ from __future__ import annotations
 import inspect
 import re
 import string
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum
@@ -27,7 +27,11 @@ from relet.job.textsafe import shown
 
 _FIELD = re.compile(r"[^\W\d]\w*(?:\.[^\W\d_]\w*)*")
 _MISSING = object()
+_HASH = "hash"
 _DIGEST_CHARS = 32
+_BEYOND_64_BITS = 2**64
+_SURELY_SHORT = KEY_BYTES // 4
+"""Characters that fit into a key, however many bytes each has."""
 
 
 class _Field(msgspec.Struct, frozen=True):
@@ -39,6 +43,12 @@ class _Field(msgspec.Struct, frozen=True):
     """Characters that a value may not show, because they end this field."""
     suffix: str
     """The text behind the field."""
+    hashed: bool
+    """Written `{email:hash}`: the key shows a keyed hash in the place of the value."""
+
+
+HashKey = Callable[[], str]
+"""Gives the setting `hash_key`, which is asked for only by fields that need it."""
 
 
 class KeyTemplate(msgspec.Struct, frozen=True):
@@ -54,6 +64,7 @@ class KeyTemplate(msgspec.Struct, frozen=True):
         """Check `text` against the parameters that a job of the task carries.
 
         A field is the name of a parameter, or a public attribute or dictionary key of one: `{order_id}`, `{order.id}`.
+        `{email:hash}` stands for a keyed hash of the value.
         A template without fields is a constant. `{{` and `}}` stand for braces. Raises `DefinitionError`.
         """
         try:
@@ -61,7 +72,7 @@ class KeyTemplate(msgspec.Struct, frozen=True):
         except ValueError as flaw:
             raise DefinitionError(f"task {task_name!r}: the key template {shown(text)} is wrong: {flaw}") from None
 
-    def render(self, arguments: Mapping[str, object]) -> str:
+    def render(self, arguments: Mapping[str, object], hash_key: HashKey = str) -> str:
         """The key of a call with these arguments by parameter name; what is not given has its default.
 
         Values may be text, integers, booleans, UUID, Decimal, dates, aware datetimes, enums and paths. A key of more
@@ -69,10 +80,16 @@ class KeyTemplate(msgspec.Struct, frozen=True):
         """
         if not self.fields:
             return self.prefix
-        parts = [self.prefix]
+        key = self.prefix
         for field in self.fields:
-            parts += (_escape(self._value(field, arguments), field.escaped), field.suffix)
-        return _shortened("".join(parts))
+            value = arguments.get(field.name)
+            if field.hashed:
+                key = f"{key}{hashed(self._value(field, arguments), hash_key())}{field.suffix}"
+            elif type(value) is int and 0 <= value < _BEYOND_64_BITS:  # most are ids, and no digit is ever escaped
+                key = f"{key}{value}{field.suffix}"
+            else:
+                key = f"{key}{_escape(self._value(field, arguments), field.escaped)}{field.suffix}"
+        return key if len(key) <= _SURELY_SHORT else _shortened(key)
 
     def _value(self, field: _Field, arguments: Mapping[str, object]) -> str:
         try:
@@ -82,6 +99,22 @@ class KeyTemplate(msgspec.Struct, frozen=True):
                 f"task {self.task!r}: the key {shown(self.text)} cannot be made, because {{{field.name}}} {flaw}. "
                 "Nothing was written."
             ) from None
+
+
+def hashed(value: object, hash_key: str) -> str:
+    """What a key shows of this value in a field `{name:hash}`: the first half of its HMAC-SHA256. Raises UsageError."""
+    import hmac
+
+    if not hash_key:
+        raise UsageError(
+            "A key has a field with ':hash', and the setting hash_key is missing. Nothing was written. Make one with "
+            "`relet keys new`, and give it to every process that enqueues, as RELET_HASH_KEY."
+        )
+    try:
+        text = _canonical(value)
+    except ValueError as flaw:
+        raise UsageError(f"The value cannot be a part of a key, because it {flaw}.") from None
+    return hmac.digest(hash_key.encode(), text.encode(errors="surrogatepass"), "sha256").hex()[:_DIGEST_CHARS]
 
 
 def _parse(text: str, signature: inspect.Signature, task_name: str) -> KeyTemplate:
@@ -103,15 +136,15 @@ def _parse(text: str, signature: inspect.Signature, task_name: str) -> KeyTempla
 
 
 def _split(pieces: list[tuple[str, str | None, str | None, str | None]]) -> tuple[str, list[str], list[str]]:
-    """The text before the first field, the fields' names, and the text behind each."""
+    """The text before the first field, the fields as `name:format`, and the text behind each."""
     texts, names = [""], list[str]()
     for literal, name, spec, conversion in pieces:
         texts[-1] += literal
         if name is None:
             continue
-        if spec or conversion:
-            raise ValueError(f"{{{name}}} has a format or a conversion; a field is a plain name")
-        names.append(name)
+        if conversion or spec not in ("", _HASH):
+            raise ValueError(f"{{{name}}} has a format or a conversion; a field is a plain name, or {{{name}:{_HASH}}}")
+        names.append(f"{name}:{spec}")
         texts.append("")
     return texts[0], names, texts[1:]
 
@@ -120,7 +153,8 @@ def _splitters(separator: str) -> frozenset[str]:
     return frozenset(char for char in separator if not char.isalnum() and char not in "_\\")
 
 
-def _field(name: str, signature: inspect.Signature, escaped: frozenset[str], suffix: str) -> _Field:
+def _field(written: str, signature: inspect.Signature, escaped: frozenset[str], suffix: str) -> _Field:
+    name, _, spec = written.rpartition(":")
     if not _FIELD.fullmatch(name):
         raise ValueError(f"{{{name}}} is no field; write a parameter's name, or public attributes of one: {{order.id}}")
     path = tuple(name.split("."))
@@ -131,7 +165,7 @@ def _field(name: str, signature: inspect.Signature, escaped: frozenset[str], suf
     if parameter.kind is not parameter.VAR_KEYWORD:
         _check_path(name, path[1:], parameter.annotation)
     default = _MISSING if parameter.default is parameter.empty else parameter.default
-    return _Field(name, path, default, escaped, suffix)
+    return _Field(name, path, default, escaped, suffix, spec == _HASH)
 
 
 def _check_path(name: str, path: tuple[str, ...], hint: object) -> None:
@@ -181,6 +215,8 @@ def _reach(field: _Field, arguments: Mapping[str, object]) -> object:
 
 def _canonical(value: Any) -> str:
     """The one text of a value. Equal values of a field's type have equal texts, different values different texts."""
+    if type(value) is str and value:
+        return value
     if isinstance(value, Enum):
         return _canonical(value.value)
     if isinstance(value, bool):
@@ -220,7 +256,7 @@ def _decimal(value: Decimal) -> str:
 def _escape(value: str, escaped: frozenset[str]) -> str:
     """`value` with what would end the field, and what no key may hold, as `\\x3a`, `\\u202e`."""
     is_plain = value.isascii() and value.isprintable() and "\\" not in value and value == value.strip()
-    if is_plain and not any(char in value for char in escaped):
+    if is_plain and escaped.isdisjoint(value):
         return value
     begin, end = len(value) - len(value.lstrip()), len(value.rstrip())
     return "".join(

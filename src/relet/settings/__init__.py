@@ -78,6 +78,7 @@ class Settings(msgspec.Struct, frozen=True):
     webhook_patience_us: int
     webhook_secret: str
     keys: str
+    hash_key: str
     decrypt_role: str
     mock: str
     """ "0", "1" or "always"."""

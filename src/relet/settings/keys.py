@@ -1,4 +1,4 @@
-"""The setting `keys`: how it is written. No message here repeats any of it."""
+"""The settings `keys` and `hash_key`: how they are written. No message here repeats any of them."""
 
 from __future__ import annotations
 
@@ -26,6 +26,13 @@ def keys_setting(value: object, name: str) -> str:
     if isinstance(value, str) and names_function(value.strip()):
         return value.strip()
     return ",".join(listed_keys(value, name))
+
+
+def one_key(value: object, name: str) -> str:
+    """A key, without padding; or nothing. Raises UsageError."""
+    if not isinstance(value, str) or not re.fullmatch(f"({_KEY})?", value.strip()):
+        raise UsageError(f"{name}: it is not 32 bytes in base64. Make a key with: relet keys new")
+    return value.strip().rstrip("=")
 
 
 def listed_keys(value: object, name: str) -> list[str]:

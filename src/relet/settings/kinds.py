@@ -20,7 +20,7 @@ from relet.job.redact import HIDDEN, redact_url
 from relet.job.requirements import offers, parse
 from relet.job.textsafe import one_line, shown
 from relet.job.webhook import checked_secret
-from relet.settings.keys import keys_setting, names_function
+from relet.settings.keys import keys_setting, names_function, one_key
 
 _MOST_SHARES = 10_000
 _SAFE = "%!$&'()*+,;=:"
@@ -244,4 +244,5 @@ PRICES = Kind("model=in/out, …", _prices, _shown_prices)
 OFFERS = Kind("key=value, …", _offers, ",".join)
 NETWORKS = Kind("network, …", _networks, ",".join)
 SECRET = Kind("secret", _secret, _hidden)
+KEY = Kind("key", one_key, _hidden)
 KEYS = Kind("key, …", keys_setting, lambda keys: keys if names_function(keys) else _hidden(keys))

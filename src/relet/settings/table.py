@@ -351,6 +351,13 @@ TABLE: tuple[Setting, ...] = (
         default_words="none: nothing is encrypted",
     ),
     Setting(
+        "hash_key",
+        kinds.KEY,
+        "",
+        "Hashes the fields of key templates that are written `{email:hash}`. It is never rotated. Not for a command line.",
+        "",
+    ),
+    Setting(
         "decrypt_role",
         kinds.one_of("viewer", "operator", "admin", "nobody"),
         "operator",

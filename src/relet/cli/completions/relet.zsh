@@ -3333,6 +3333,7 @@ _shtab_relet_worker_options=(
   "--webhook-patience[A webhook that has failed for so long without a success is disabled\; 0\: never. (5d)]:DURATION:"
   "--webhook-secret[Signs what jobs tell to addresses of their own (notify). Not for a command line. (none\: it goes unsigned)]:SECRET:"
   "--keys[Encrypt what jobs carry with the first of these keys, and decrypt with any\; or module\:function, which returns them. (none\: nothing is encrypted)]:KEY:"
+  "--hash-key[Hashes the fields of key templates that are written \{email\:hash\}. It is never rotated. Not for a command line. ()]:KEY:"
   "--decrypt-role[The least role that sees encrypted values on the dashboard and over HTTP. (operator)]:viewer|operator|admin|nobody:"
   "--mock[1\: calls that the app declares by app.mock go to their stand-ins, and not to the outside world. always\: also with a store that others share. (0)]:0|1|always:"
   "--release[The version of your application. Charts mark when the first worker of each release started. (none)]:TEXT:"
