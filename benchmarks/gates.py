@@ -12,9 +12,11 @@ from itertools import cycle
 from benchmarks import raw
 from benchmarks.figures import Figure
 from benchmarks.ground import Ground, wait_for
-from relet.job.job import NewJob, Options
+from relet.job.job import Claim, NewJob, Options
 from relet.job.limits import QueueRule, parse_rates
+from relet.job.outcome import Ended
 from relet.job.settlement import Settle
+from relet.job.state import State
 from relet.store.port.records import Lane, Notes, SessionInfo, Want
 from relet.store.port.store import Store
 
@@ -72,8 +74,13 @@ def medians(kinds: Mapping[str, tuple[Store, str]], size: int, rounds: int) -> d
         if number >= 5 * len(kinds):
             took[name].append(time.perf_counter() - began)
         assert len(turned.claims) == size, name
-        settles[name] = raw.successes(turned.claims)
+        settles[name] = successes(turned.claims)
     return {name: statistics.median(times) * 1e6 for name, times in took.items()}
+
+
+def successes(claims: Sequence[Claim]) -> list[Settle]:
+    """With the flags of their claims, as a worker says them: by those the store chooses its way."""
+    return [Settle(c.job_id, c.epoch, Ended.SUCCESS, State.SUCCEEDED, flags=c.flags, result="null") for c in claims]
 
 
 def session(store: Store) -> bytes:

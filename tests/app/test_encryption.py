@@ -137,7 +137,7 @@ def test_a_page_that_stays_open_is_written_down_once_a_minute(url: str):
         job, decrypting = app.enqueue_by_name("greet", {"name": WORD}), Decrypting(app)
         for seconds in (0, 0, 0, 60, 0):
             clock.advance(seconds * SECOND)
-            with decrypting.for_visitor(store, Visitor("ann", Role.OPERATOR, "web"), "page", refresh=True):
+            with decrypting.for_visitor(store, Visitor("ann", Role.OPERATOR, "browser"), "page", refresh=True):
                 store.insights.job(job.id.bytes)
         assert len(app.audit(act="values.decrypt")) == 2
 

@@ -151,7 +151,7 @@ STATEMENTS = (
     _postgres("part_due", "d.run_at > d.created_at", "d.run_at >= d.created_at"),
     _postgres("turn_flagged", "r.session_id is not distinct from :session_id", ":session_id is not null"),
     _postgres("turn_flagged", "r.epoch = e.epoch", "e.epoch is not null"),
-    _postgres("part_settle", " and r.flags & ~577 = 0", ""),
+    _postgres("part_settle", " and r.flags & ~(:flags) = 0", ""),
     _postgres("promote_due", "order by run_at, job_id", "order by job_id"),
 )
 
@@ -169,6 +169,8 @@ LIMITS = (
         "delete from relet.slot where job_id = :job_id",
         "delete from relet.slot where job_id = :job_id and false",
     ),
+    Mutant("gate_refill", "r.concurrency = :most +", "r.concurrency <= :most +", suites=GATES),
+    Mutant("gate_refill", "(r.rates = '[]' or", "(true or", suites=GATES),
     Mutant("promote_special", "d.flags & 68 <> 0", "d.flags & 64 <> 0"),
 )
 

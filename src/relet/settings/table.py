@@ -2,30 +2,14 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
-from typing import Any
 
 from relet.clock import DAY, MINUTE, SECOND
 from relet.job.limits import parse_rule
 from relet.job.prices import parse_price
 from relet.settings import kinds
+from relet.settings.defaults import host_and_pid, poll_within_lease, third_of_lease
 from relet.settings.setting import Setting, at_least, between, engine_known, engine_meant, none_or_at_least
-
-
-# ── defaults that follow from something ───────────────────────────────────────────────────────────────────────────────
-def _third_of_lease(values: Mapping[str, Any]) -> int:
-    return values["lease_us"] // 3
-
-
-def poll_within_lease(values: Mapping[str, Any]) -> int:
-    """How often to look for work at most, so that a lease does not lapse meanwhile."""
-    return min(2 * SECOND, values["lease_us"] // 4)
-
-
-def _host_and_pid(_values: Mapping[str, Any]) -> str:
-    return kinds.host_and_pid(os.getpid())
-
 
 TABLE: tuple[Setting, ...] = (
     Setting(
@@ -49,7 +33,7 @@ TABLE: tuple[Setting, ...] = (
     Setting(
         "worker",
         kinds.WORKER,
-        _host_and_pid,
+        host_and_pid,
         "Name of this worker in the registry and in log lines. Only a label: each process start has an identity of its own.",
         "worker-1",
         also_env=("WORKER_ID",),
@@ -107,7 +91,7 @@ TABLE: tuple[Setting, ...] = (
     Setting(
         "heartbeat",
         kinds.DURATION,
-        _third_of_lease,
+        third_of_lease,
         "How often a worker renews its lease; at most a third of it, or half if it is 2 minutes or more.",
         30 * SECOND,
         at_least(SECOND // 20, "is shorter than 50ms: renewals would be most of what the store does"),

@@ -7,8 +7,9 @@ from typing import Any
 
 from relet.clock import DAY, SECOND
 from relet.job.duration import format_us
+from relet.settings.defaults import poll_within_lease
 from relet.settings.setting import Given, is_local
-from relet.settings.table import BY_NAME, poll_within_lease
+from relet.settings.table import BY_NAME
 
 
 def longest_heartbeat(lease_us: int) -> int:

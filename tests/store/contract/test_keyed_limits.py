@@ -348,6 +348,52 @@ def test_a_job_that_weighs_more_than_the_rate_takes_all_of_it(store: Store):
     assert states(store, jobs) == "rw"
 
 
+def test_slots_go_to_the_first_of_each_line_in_their_order(store: Store, bed: Bed):
+    limit(store, concurrency=2)
+    ones, twos, worker = several(5, 'é"\\'), several(3, "2"), Worker(store)
+    put(store, *ones, *twos)
+    worker.settle(*[decide(claim, Ended.SUCCESS) for claim in worker.claim()])
+
+    assert (states(store, ones), states(store, twos)) == ("SSrrw", "SSr")
+    assert [job_id for job_id in ids(worker.claim()) if job_id != twos[2].id] == [job.id for job in ones[2:4]]
+    assert len(bed.rows("select job_id from relet.slot")) == 3
+
+
+@pytest.mark.parametrize(("units", "after"), [(1, "SSSw"), (2, "SSww")])
+def test_a_slot_is_not_handed_over_beyond_the_rate(store: Store, bed: Bed, units: int, after: str):
+    limit(store, concurrency=1, rate="3/min")
+    jobs, worker = [gated(), gated(units=units), gated(), gated()], Worker(store)
+    put(store, *jobs)
+    while claims := worker.claim():
+        worker.end(claims[0])
+    assert states(store, jobs) == after
+
+    bed.advance(2 * MINUTE)
+    store.promote(10)
+    assert states(store, jobs) == after.replace("w", "r", 1)
+
+
+@pytest.mark.parametrize("key", ["", None])
+def test_a_slot_is_not_handed_over_during_a_pause(store: Store, key: str | None):
+    limit(store, concurrency=1)
+    jobs, worker = several(2), Worker(store)
+    put(store, *jobs)
+    store.pause_limit("stripe", key, None, "ann")
+    worker.end(worker.take())
+
+    assert states(store, jobs) == "Sw"
+
+
+def test_a_slot_is_not_handed_over_to_a_job_whose_other_limit_is_full(store: Store):
+    limit(store, concurrency=1)
+    limit(store, "tax", concurrency=1)
+    jobs, worker = [gated(), gated(name="tax", queue="other"), gated("", ("tax", "", 1)), gated()], Worker(store)
+    put(store, *jobs)
+    worker.end(worker.take())
+
+    assert states(store, jobs) == "Srwr"
+
+
 def test_a_higher_limit_lets_in_at_once(store: Store):
     limit(store, concurrency=1)
     jobs = several(4)

@@ -6,7 +6,7 @@ import pytest
 
 from relet.clock import SECOND
 from relet.errors import UsageError
-from relet.job.job import After, NewBatch, NewJob, Options
+from relet.job.job import After, NewBatch, NewJob, Options, ParentEnd
 from relet.job.limits import QueueRule
 from relet.store.port.store import Store
 from tests.store.beds import Bed
@@ -127,11 +127,36 @@ def test_a_call_of_several_statements_keeps_its_order(store: Store, bed: Bed):
     assert [job_id for (job_id,) in bed.rows("select job_id from relet.waiting order by order_place")] == line[1:]
 
 
-def test_a_release_frees_a_head_that_holds_for_a_parent_retried_behind_it(store: Store):
+@pytest.mark.parametrize("before", [0, 1])
+def test_a_retried_job_goes_before_a_child_that_holds_for_it_in_its_line(store: Store, before: int):
     parent, worker = ordered(continues=True), Worker(store)
-    line = put(store, parent, ordered(after=(After(parent.id, hold=True),)))
+    _, *line = put(store, parent, *[ordered()] * before, ordered(after=(After(parent.id, hold=True),)), ordered())
     worker.bury(worker.take())
     store.retry_dead(parent.id, None, "ann")
-    assert drained(worker) == []
-    store.release_line(line[1])
-    assert drained(worker) == line
+    assert drained(worker) == [*line[:before], parent.id, *line[before:]]
+
+
+def test_a_retried_job_goes_before_the_callback_of_its_batch(store: Store):
+    batch, worker = NewBatch(IDS.job()), Worker(store)
+    member = new(options=Options(order="k", order_continues=True, batch=batch.id.hex()))
+    other, callback = new("p", options=Options(batch=batch.id.hex())), ordered(after=(After(batch.id, ParentEnd.END),))
+    store.enqueue([member, other, callback], [batch])
+    worker.bury(worker.take())
+    store.retry_dead(member.id, None, "ann")
+    assert drained(Worker(store, tasks=("p",))) == [other.id]
+    assert drained(worker) == [member.id, callback.id]
+
+
+def test_retried_jobs_that_hold_up_each_others_lines_go_first_and_take_their_slots(store: Store, bed: Bed):
+    store.set_limit("a", QueueRule(1), "ann")
+    parents = [new(options=Options(order=key, order_continues=True, gates=(("a", "", 1),))) for key in "kl"]
+    children = [ordered(key, after=(After(one.id, hold=True),)) for key, one in zip("lk", parents, strict=True)]
+    line, worker = put(store, *parents, *children), Worker(store)
+    for _ in parents:
+        worker.bury(worker.take())
+    store.retry_many_dead(line[:2], "ann")
+    for job_id in line[:2]:
+        assert bed.rows("select job_id from relet.slot") == [(job_id,)]
+        worker.end(worker.take())
+    store.tie(10)
+    assert sorted(ids(worker.claim())) == sorted(line[2:])

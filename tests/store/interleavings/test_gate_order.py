@@ -73,6 +73,20 @@ def test_a_line_whose_first_a_caller_holds_is_looked_at_again_but_not_at_once(be
     assert worker.take().job_id == jobs[1].id
 
 
+def test_who_holds_its_own_gate_does_not_wait_for_another_one_of_the_next_in_line(bed: PostgresBed):
+    store, a, b = bed.open(), ("a", "", 1), ("b", "", 1)
+    store.set_limit("a", QueueRule(5), "ann")
+    store.set_limit("b", QueueRule(1), "ann")
+    jobs, worker = [new(options=Options(gates=gates)) for gates in ((b,), (a, b), (b,))], Worker(store)
+    put(store, *jobs)
+    with psycopg.connect(bed.url) as other:
+        other.execute("select 1 from relet.gate where limit_name = 'a' for update")
+        assert worker.end(worker.take()) is SettleAnswer.ACCEPTED
+        assert worker.claim() == ()
+    store.promote(10)
+    assert worker.take().job_id == jobs[1].id
+
+
 def test_a_caller_that_replaces_a_job_with_limits_keeps_nobody_waiting_who_leaves_them(bed: PostgresBed):
     store = bed.open()
     store.set_limit("a", QueueRule(2), "ann")

@@ -6,6 +6,8 @@ import psycopg
 import pytest
 
 from relet.clock import SystemClock
+from relet.errors import Contended
+from relet.job.job import After
 from relet.job.outcome import Ended
 from relet.store.foreign.enlist import Transactions
 from relet.store.port.records import Notes
@@ -44,6 +46,43 @@ def test_a_job_that_somebody_holds_is_neither_waited_for_nor_overtaken(bed: Bed)
         caller.execute("select 1 from relet.waiting where job_id = %s for update", (line[1].hex(),))
         assert drained(worker) == line[:1]
     assert drained(worker) == line[1:]
+
+
+def test_a_retry_does_not_go_behind_a_child_that_somebody_holds(bed: Bed):
+    store, parent = bed.open(), ordered(continues=True)
+    line, worker = put(store, parent, ordered(after=(After(parent.id, hold=True),))), Worker(store)
+    worker.bury(worker.take())
+    with psycopg.connect(bed.url) as caller:
+        caller.execute("select 1 from relet.waiting where job_id = %s for update", (line[1].hex(),))
+        with pytest.raises(Contended):
+            store.retry_dead(parent.id, None, "ann")
+    assert store.retry_dead(parent.id, None, "ann")
+    assert drained(worker) == line
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pair", list(permutations(("settle", "retry"))), ids="-".join)
+def test_between_any_two_statements_a_retried_parent_gets_before_its_child(bed: Bed, pair: tuple[str, str]):
+    store, mine, theirs = bed.open(), bed.open(), bed.open()
+    stepper, worker = Stepper(mine), Worker(store)
+
+    def played(place: int) -> bool:
+        parent = ordered(continues=True)
+        *_, child = put(store, parent, ordered(), ordered(after=(After(parent.id, hold=True),)))
+        worker.bury(worker.take())
+        settles = [decide(worker.take(), Ended.SUCCESS)]
+        acts: dict[str, Act] = {
+            "settle": lambda on: on.turn(worker.id, settles, Notes(), None),
+            "retry": lambda on: on.retry_dead(parent.id, None, "ann"),
+        }
+        answers = interleave(bed, stepper, mine, acts[pair[0]], [Happening(place, theirs, acts[pair[1]])])
+        if answers is None:
+            return False
+        assert not [answer for answer in answers if isinstance(answer, Exception)]
+        assert drained(worker) == [parent.id, child]
+        return True
+
+    assert next(place for place in count() if not played(place)) > 2
 
 
 @pytest.mark.slow

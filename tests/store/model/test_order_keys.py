@@ -5,7 +5,7 @@ import random
 import pytest
 
 from relet.clock import SECOND
-from relet.job.job import Claim
+from relet.job.job import After, Claim
 from relet.job.state import State
 from tests.store.beds import Bed
 from tests.store.contract.test_order_keys import ordered
@@ -20,6 +20,8 @@ class Play:
         self.worker = Worker(self.store, lease_us=_DAY_US)
         self.lines: dict[str, list[bytes]] = {key: [] for key in ("a", 'é"\\', "c")}
         self.known: dict[bytes, tuple[str, bool]] = {}
+        self.parents: dict[bytes, bytes] = {}
+        """Of the jobs that still hold for one."""
         self.claims: list[Claim] = []
         self.dead: list[bytes] = []
         self.ran = 0
@@ -31,14 +33,22 @@ class Play:
             self.known[job_id] = said
             self.lines[said[0]].append(job_id)
 
+    def follow(self) -> None:
+        """A job that holds for another one, of any line."""
+        if open_jobs := [*self.dead, *(job_id for line in self.lines.values() for job_id in line)]:
+            parent, key = self.rng.choice(open_jobs), self.rng.choice(list(self.lines))
+            (child,) = put(self.store, ordered(key, continues=True, after=(After(parent, hold=True),)))
+            self.known[child], self.parents[child] = (key, True), parent
+            self.lines[key].append(child)
+
     def claim(self) -> None:
-        """Exactly the heads that are not dead run: no other job, and none is left behind."""
+        """Exactly the heads run that are not dead and hold for nobody: no other job, and none is left behind."""
         self.bed.advance(300 * SECOND)
-        self.store.tie(100)
+        self._tie()
         self.store.promote(100)
         self.claims += self.worker.claim()
         heads = {line[0] for line in self.lines.values() if line}
-        assert {claim.job_id for claim in self.claims} == heads - set(self.dead)
+        assert {claim.job_id for claim in self.claims} == heads - set(self.dead) - set(self.parents)
 
     def settle(self) -> None:
         if self.claims:
@@ -57,7 +67,7 @@ class Play:
         busy = {*self.dead, *(claim.job_id for claim in self.claims)}
         idle = [job_id for line in self.lines.values() for job_id in line if job_id not in busy]
         for job_id in self.store.cancel_many(self.rng.sample(idle, min(2, len(idle))), "", "ann", 0):
-            self._leave(job_id)
+            self._give_up(job_id)
 
     def decide(self) -> None:
         if not self.dead:
@@ -65,22 +75,54 @@ class Play:
         job_id, how = self.rng.choice(self.dead), self.rng.choice(("retry", "delete", "skip", "release"))
         line = self.lines[self.known[job_id][0]]
         if how == "retry":
-            assert self.store.retry_dead(job_id, None, "ann")
-            line += [] if job_id in line else [job_id]
+            self._retry(job_id)
+        elif how == "delete":
+            assert self.store.delete_dead(job_id)
+            self.dead.remove(job_id)
+            self._give_up(job_id)
         else:
             if how == "release":
                 assert self.store.release_line(job_id) is (job_id in line)
             else:
-                assert self.store.delete_dead(job_id) if how == "delete" else self.store.skip_dead(job_id, "ann", "")
+                assert self.store.skip_dead(job_id, "ann", "")
             self._leave(job_id)
-        if how in ("retry", "delete"):
-            self.dead.remove(job_id)
+
+    def finish(self) -> None:
+        """When the dead are retried and all succeed, no line stalls."""
+        while self.dead:
+            self._retry(self.dead[0])
+        while any(self.lines.values()):
+            self.claim()
+            assert self.claims
+            while self.claims:
+                self.worker.end(self.claims[-1])
+                self._moved(self.claims.pop().job_id)
+
+    def _retry(self, job_id: bytes) -> None:
+        self._tie()
+        assert self.store.retry_dead(job_id, None, "ann")
+        self.dead.remove(job_id)
+        if job_id not in (line := self.lines[self.known[job_id][0]]):
+            next_up = 0 if line and line[0] in self.parents else 1
+            line.insert(next_up if job_id in self.parents.values() else len(line), job_id)
+
+    def _tie(self) -> None:
+        while self.store.tie(100):
+            pass
+
+    def _give_up(self, job_id: bytes) -> None:
+        self._leave(job_id)
+        self.parents.pop(job_id, None)
+        for child in [child for child, parent in self.parents.items() if parent == job_id]:
+            self._give_up(child)
 
     def _moved(self, job_id: bytes) -> None:
         row = self.store.insights.job(job_id)
         assert row is not None
         if row.state is State.DEAD:
             self.dead.append(job_id)
+        if row.state is State.SUCCEEDED:
+            self.parents = {child: parent for child, parent in self.parents.items() if parent != job_id}
         if row.state is State.SUCCEEDED or (row.state is State.DEAD and self.known[job_id][1]):
             self._leave(job_id)
 
@@ -92,7 +134,8 @@ class Play:
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, 4))])
 def test_exactly_the_heads_of_the_model_run(bed: Bed, seed: int):
     play = Play(bed, seed)
-    moves = (play.enqueue, play.claim, play.settle, play.kill, play.cancel, play.decide)
-    for move in play.rng.choices(moves, (3, 6, 8, 1, 1, 3), k=300):
+    moves = (play.enqueue, play.follow, play.claim, play.settle, play.kill, play.cancel, play.decide)
+    for move in play.rng.choices(moves, (3, 2, 6, 8, 1, 1, 3), k=300):
         move()
     assert play.ran > 20
+    play.finish()

@@ -9,7 +9,7 @@ edges, schedules, lines of order keys, rules of limits, gates, shares; each in t
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 from uuid import UUID
 
@@ -17,6 +17,7 @@ from relet.job.after import satisfied
 from relet.job.figures import Came
 from relet.job.firing import AGAIN_US
 from relet.job.job import Flag
+from relet.job.settlement import Settle
 from relet.job.state import State
 from relet.store.dependencies import lines
 from relet.store.dependencies.crowds import Crowds
@@ -42,6 +43,9 @@ _SAID = {
 
 OF_NOTE = int(Flag.PARENT | Flag.BATCH | Flag.FIRED | Flag.GATED | Flag.NOTIFY | Flag.ORDERED | Flag.UNDO)
 """A pointer without one of these flags leaves nothing behind."""
+
+IN_LINE = int(Flag.GATED | Flag.ORDERED)
+"""Those of them that a pointer has from its enqueue on, and for which its end only lets the next job go."""
 
 _FAIR, _GATED, _ORDERED = int(Flag.FAIR), int(Flag.GATED), int(Flag.ORDERED)
 _OTHERS = OF_NOTE & ~_ORDERED
@@ -88,6 +92,29 @@ def consequences(
         yield Step("outbox_notify", [{"job_id": job_id, "event": f"job.{to}"} for job_id, _, to in sorted(notable)])
     if ordered and not later:  # else the sweep of lines finds them
         came += yield from _next_in_line(ordered)
+    return (yield from _admit(came, left, due, pauses, later=later))
+
+
+def in_line_of(kinds: Collection[int]) -> int:
+    """The flags `IN_LINE` that any of these has."""
+    return sum(flag for flag in (_GATED, _ORDERED) if any(flags & flag for flags in kinds))
+
+
+def let_next_go(successes: Sequence[Settle]) -> Steps[None]:
+    """The `consequences` of successes that have no flags of note but those `IN_LINE`."""
+    heads = yield from lines.leave([one.job_id for one in successes if one.flags & _ORDERED])
+    came = (yield from let_go(heads)) if heads else []
+    yield from _admit(came, [one.job_id for one in successes if one.flags & _GATED])
+
+
+def _admit(
+    came: Sequence[Moved],
+    left: Sequence[bytes],
+    due: Iterable[Row] = (),
+    pauses: Sequence[LimitPause] = (),
+    *,
+    later: bool = False,
+) -> Steps[Counter[str]]:
     newcomers = [moved.job_id for moved in came if moved.flags & _GATED]
     pass_now = leave_for_later(newcomers, left) if later else pass_gates(newcomers, left, due, pauses)
     passed = yield from pass_now

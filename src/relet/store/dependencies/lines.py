@@ -5,10 +5,11 @@ Only a head ever leaves `waiting`, so claims know nothing of order.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 
+from relet.errors import Contended
 from relet.job.job import NewJob
 from relet.store.engine.options import options_of
 from relet.store.engine.script import Step, Steps
@@ -35,8 +36,29 @@ def join(jobs: Sequence[tuple[bytes, str]]) -> Steps[None]:
 
 def start(keys: Iterable[str]) -> Steps[Heads]:
     """Give a head to those of these lines that have none."""
-    opened = yield Step("order_open", [{"keys": _json(sorted(set(keys)))}], fetch=True)
-    return (yield from _advance([key for (key,) in opened]))
+    return (yield from _advance((yield from _open(keys))))
+
+
+def rejoin(jobs: Mapping[bytes, str], awaited: Collection[bytes]) -> Steps[Heads]:
+    """Put retried jobs (id: key) that were just written into `waiting` back into lines that have gone on without them.
+
+    They go to the end, but for those that are `awaited`: whoever waits for these may stand in the same line, and would never
+    make way. They come next, also before a head that waits for its parents. Raises Contended if somebody holds such a head."""
+    yield Step("order_requeue", [{"job_id": job_id} for job_id in jobs])
+    yield from join([(job_id, key) for job_id, key in jobs.items() if job_id not in awaited])
+    first = [{"job_id": job_id, "key": key} for job_id, key in jobs.items() if job_id in awaited]
+    if not first:
+        return {}
+    keys = sorted({key for job_id, key in jobs.items() if job_id in awaited})
+    opened = yield from _open(keys)
+    heads = yield Step("order_held_back", [{"key": key} for key in keys], fetch=True)
+    if not all(is_ours for *_, is_ours in heads):
+        raise Contended("The head of a line is being changed by somebody else. Nothing was retried; repeat the call.")
+    back = [{"job_id": job_id, "key": key} for key, job_id, _ in heads]
+    if back:
+        yield Step("order_step_back", back)
+    yield Step("order_jump", [*back, *reversed(first)])
+    return (yield from _advance(sorted([*opened, *(key for key, *_ in heads)])))
 
 
 def lock(job_ids: Sequence[bytes]) -> Steps[dict[bytes, str]]:
@@ -47,7 +69,8 @@ def lock(job_ids: Sequence[bytes]) -> Steps[dict[bytes, str]]:
 
 def leave(job_ids: Sequence[bytes]) -> Steps[Heads]:
     """The lines of which these jobs are heads go on without them."""
-    return (yield from _advance(sorted((yield from lock(job_ids)).values())))
+    rows = (yield Step("order_leave", [{"job_id": job_id} for job_id in job_ids], fetch=True)) if job_ids else []
+    return (yield from _advance(sorted(key for (key,) in rows)))
 
 
 def continuing(dead: Sequence[bytes]) -> Steps[list[bytes]]:
@@ -56,19 +79,23 @@ def continuing(dead: Sequence[bytes]) -> Steps[list[bytes]]:
     return [job_id for job_id, options in rows if options_of(options).order_continues]
 
 
+def _open(keys: Iterable[str]) -> Steps[list[str]]:
+    """Lock these lines; returns those that are new, and have no head."""
+    return [key for (key,) in (yield Step("order_open", [{"keys": _json(sorted(set(keys)))}], fetch=True))]
+
+
 def _advance(keys: Sequence[str]) -> Steps[Heads]:
     """The next job of each of these lines, which are locked, becomes its head."""
     if not keys:
         return {}
     found = yield Step("order_advance", [{"keys": _json(keys)}], fetch=True)
-    if empty := [key for key, head, _ in found if head is None]:
+    if empty := [key for key, head, _, _ in found if head is None]:
         yield Step("order_close", [{"keys": _json(empty)}])
-    others = {head for _, head, is_ready in found if head is not None and not is_ready}
-    if undecided := sorted((head, key) for key, head, is_ready in found if head is not None and is_ready is None):
-        named = [{"keys": _json([key for _, key in undecided])}]
-        yield Step("order_ready", named)
-        others -= {head for (head,) in (yield Step("order_readied", named, fetch=True))}
-    rows = (yield Step("order_front", [{"job_id": head} for head in sorted(others)], fetch=True)) if others else []
+    if free := [{"job_id": head} for _, head, is_plain, is_ready in found if is_plain and not is_ready]:
+        yield Step("free_ready", free)
+        yield Step("free_waiting", free)
+    others = sorted(head for _, head, is_plain, _ in found if head is not None and not is_plain)
+    rows = (yield Step("order_front", [{"job_id": head} for head in others], fetch=True)) if others else []
     return {head: flags for head, flags, edges in rows if edges <= 0}
 
 

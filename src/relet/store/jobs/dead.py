@@ -14,12 +14,12 @@ from relet.clock import Clock
 from relet.errors import Refused, UniqueConflict
 from relet.job.cause import cause_key
 from relet.job.duration import MAX_US
-from relet.job.job import Flag
+from relet.job.job import Flag, Options
 from relet.job.redact import Redactor
 from relet.job.state import State
 from relet.job.textsafe import storable
 from relet.store.dependencies import lines
-from relet.store.dependencies.consequences import DELETED, Moved, consequences, tell_children
+from relet.store.dependencies.consequences import DELETED, Moved, consequences, let_go, tell_children
 from relet.store.dependencies.tie import tell_whole_crowds
 from relet.store.engine.arguments import set_arguments
 from relet.store.engine.contention import repeated
@@ -132,7 +132,7 @@ def _revive(tx: Tx, held: Sequence[_Held], keyed: Mapping[bytes, int], by: str) 
         flags[flow.job_id] |= int(Flag.FLOW if flow.undoes is None else Flag.FLOW | Flag.UNDO)
         children += reopen(tx, flow)
     moves = [Moved(one.job_id, flags[one.job_id] | keyed[one.job_id], State.WAITING) for one in held]
-    moves = _into_lines(tx, held, moves)
+    moves, heads = _into_lines(tx, held, moves)
     waiting = [moved for moved in moves if moved.flags & _ASKS]
     for name, some in (
         ("retry_ready", [moved for moved in moves if not moved.flags & _ASKS]),
@@ -142,22 +142,30 @@ def _revive(tx: Tx, held: Sequence[_Held], keyed: Mapping[bytes, int], by: str) 
             tx.many(name, [{"job_id": moved.job_id, "flags": moved.flags} for moved in some])
     tx.many("erase_control", rows)
     tx.many("erase_dead", rows)
-    if waiting:
-        drive(tx, consequences(waiting))
+    if waiting or heads:
+        drive(tx, consequences([*waiting, *drive(tx, let_go(heads))]))
     if children:  # the dead jobs of which these flows died
         _retry_all(tx, children, by)
 
 
-def _into_lines(tx: Tx, held: Sequence[_Held], moves: Sequence[Moved]) -> list[Moved]:
-    """Those whose line has gone on without them join it again, at its end; returns the others."""
-    keys = {one.job_id: key for one in held if (key := options_of(one.options).order) is not None}
-    heads = drive(tx, lines.lock(list(keys)))
-    late = {job_id: key for job_id, key in keys.items() if job_id not in heads}
-    if rows := [{"job_id": moved.job_id, "flags": moved.flags} for moved in moves if moved.job_id in late]:
-        tx.many("retry_waiting", rows)
-        tx.many("order_requeue", rows)
-        drive(tx, lines.join(list(late.items())))
-    return [moved for moved in moves if moved.job_id not in late]
+def _into_lines(tx: Tx, held: Sequence[_Held], moves: Sequence[Moved]) -> tuple[list[Moved], lines.Heads]:
+    """Those whose line has gone on without them join it again; returns the others, and the heads that this has made."""
+    ordered = {one.job_id: known for one in held if (known := options_of(one.options)).order is not None}
+    heads = drive(tx, lines.lock(list(ordered)))
+    late = [moved for moved in moves if moved.job_id in ordered and moved.job_id not in heads]
+    if not late:
+        return list(moves), {}
+    tx.many("retry_waiting", [{"job_id": moved.job_id, "flags": moved.flags} for moved in late])
+    keys = {moved.job_id: ordered[moved.job_id].order or "" for moved in late}
+    awaited = {moved.job_id for moved in late if _is_awaited(tx, moved, ordered[moved.job_id])}
+    return [moved for moved in moves if moved.job_id not in keys], drive(tx, lines.rejoin(keys, awaited))
+
+
+def _is_awaited(tx: Tx, moved: Moved, options: Options) -> bool:
+    """Whether a job or a flow waits for it, or a job for its batch."""
+    if moved.flags & Flag.PARENT or options.flow is not None:
+        return True
+    return options.batch is not None and bool(tx.all("edge_awaited", job_id=bytes.fromhex(options.batch)))
 
 
 def _come_back(tx: Tx, held: Sequence[_Held]) -> dict[bytes, int]:

@@ -2,6 +2,7 @@
 
 A script without I/O, the last part of the `consequences`. Everything is decided at once for all jobs and gates of a transaction,
 so that gates are locked in one go, in the order of their names and keys: after pointers, before nothing. Rules come first.
+Where jobs only leave, `freed_slots.py` tries a shorter way before that.
 """
 
 from __future__ import annotations
@@ -22,10 +23,11 @@ from relet.job.keyed_limits import (
     place_of,
     weight,
 )
-from relet.job.limits import STEPS, LimitTally, QueueRule, decode_rates, implied
+from relet.job.limits import LimitTally, QueueRule, decode_rates, implied
 from relet.store.engine.link import Row
 from relet.store.engine.options import options_of
 from relet.store.engine.script import Step, Steps
+from relet.store.limits.freed_slots import FreedSlot, hand_over, keep_tallies
 from relet.store.limits.shares import newly_shared
 from relet.store.port.records import LimitPause
 
@@ -34,14 +36,6 @@ LOOK = 100
 """So many of one line are looked at in one transaction. What is left is looked at in the next one."""
 SPARE = 3
 """So many more than have left: some may have been put off, or stand before another gate as well."""
-
-
-class FreedSlot(NamedTuple):
-    """A slot that is free."""
-
-    key: GateKey
-    units: int
-    started_at: int | None
 
 
 class _Rule(NamedTuple):
@@ -53,7 +47,7 @@ class LetIn(NamedTuple):
     """Who was let in."""
 
     queues: Counter[str]
-    """How many, by their queues."""
+    """How many, by their queues; but for those to whom a slot was handed over."""
     fair: list[bytes]
     """Those with shares: they have yet to get a place."""
 
@@ -65,7 +59,12 @@ def pass_gates(
 
     `newcomers` wait, held by the caller, for nothing but their gates; `left` are no longer ready, do not run, or have left a
     line; the lines of `due` gates are looked at besides. `pauses` hold from now on: for whoever stands behind those that left."""
-    look = dict.fromkeys(due, LOOK)
+    look, lock = dict.fromkeys(due, LOOK), _hold
+    if left and not (newcomers or look or pauses):
+        vacated, unfilled = yield from hand_over(left)
+        if vacated:
+            look, lock = {key: min(count + SPARE, LOOK) for key, count in unfilled.items()}, _try
+            left = [job_id for job_id in left if job_id not in vacated]
     if not (newcomers or left or look or pauses):
         return LetIn(Counter(), [])
     freed, comers = (yield from _free(sorted(left))), (yield from _comers(sorted(newcomers)))
@@ -77,12 +76,12 @@ def pass_gates(
     if not (keys or paused):
         return (yield from _write(decide(comers, {})))
     rules = yield from _rules({name for name, _ in keys})
-    held = yield from _hold(sorted({*keys, *paused}))
+    held = yield from lock(sorted({*keys, *paused}))
     if paused:
         yield Step("note_limit_pause", [pause._asdict() for pause in sorted(pauses, key=lambda pause: pause[:2])])
         held = yield from _hold(keys)
     now = int((yield Step("session_now", [{}], fetch=True))[0][0])
-    yield from _keep_tallies([slot for slot in freed if slot.started_at is not None], rules, now)
+    yield from keep_tallies(freed, {name: known.rule.rates for name, known in rules.items()}, now)
     gates = yield from _count(held, rules, now)
     lined = yield from _line_up(gates, look)
     decision = decide([*comers, *lined], gates)
@@ -189,26 +188,11 @@ def _hold(keys: Sequence[GateKey]) -> Steps[Held]:
     return held
 
 
-def _keep_tallies(slots: Sequence[FreedSlot], rules: Mapping[str, _Rule], now: int) -> Steps[None]:
-    """What has started counts on in its windows when its slot is gone."""
-    units: Counter[tuple[str, str, int, int]] = Counter()
-    for (name, key), weighs, started_at in slots:
-        for rate in rules[name].rule.rates:
-            if started_at is not None and now - started_at <= 2 * rate.window_us:
-                units[name, key, rate.window_us, rate.step(started_at)] += weight(rate, weighs)
-    if not units:
-        return
-    names = ("limit_name", "key", "window_us", "step")
-    yield Step("tally_keep", [dict(zip(names, of, strict=True)) | {"units": units[of]} for of in sorted(units)])
-    windows = sorted({of[:3] for of in units})
-    spans = [(now * STEPS // window_us) for _, _, window_us in windows]
-    yield Step(
-        "tally_old",
-        [
-            dict(zip(names, of, strict=False)) | {"first_step": step - STEPS, "last_step": step + STEPS}
-            for of, step in zip(windows, spans, strict=True)
-        ],
-    )
+def _try(keys: Sequence[GateKey]) -> Steps[Held]:
+    """As `_hold`, out of order: so it leaves out those that somebody else holds."""
+    yield Step("gate_new", _named(keys))
+    rows = yield Step("gate_try", _named(keys), fetch=True)
+    return {(name, key): (paused_until, line_at) for name, key, paused_until, line_at in rows}
 
 
 def _count(held: Held, rules: Mapping[str, _Rule], now: int) -> Steps[dict[GateKey, KeyedLimit]]:

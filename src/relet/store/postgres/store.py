@@ -11,6 +11,7 @@ from msgspec.structs import asdict, replace
 from relet.errors import Contended, OutcomeUnknown, StoreError
 from relet.job.job import Claim, Flag, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
+from relet.store.dependencies.consequences import IN_LINE
 from relet.store.engine.contention import Reconnecting, repeated
 from relet.store.engine.link import Row, Tx
 from relet.store.flows.recording import write_records
@@ -40,7 +41,7 @@ from relet.store.postgres.link import PostgresLink, PostgresTx
 from relet.store.postgres.overlap import Overlap
 from relet.store.postgres.returned_steps import fit_one_statement, fused_with_steps
 from relet.store.postgres.tidy import make_room, prune_rows, retire, sweep
-from relet.store.postgres.turn import Fused, all_plain, fused, settle_special
+from relet.store.postgres.turn import Fused, all_plain, fused, settle_in_line, settle_special
 from relet.store.relational.store import RelationalStore
 
 _FAIR, _ORDERED = int(Flag.FAIR), int(Flag.ORDERED)
@@ -190,6 +191,10 @@ class PostgresStore(RelationalStore):
             with self._link.alone() as tx:
                 done, recorded = fused_with_steps(tx, self._schema, session_id, settles, notes, want)
             return replace(self._ended(session_id, settles, done), recorded=recorded)
+        if not notes and all_plain(settles, but=IN_LINE):
+            with self._link.write() as tx:  # the claim comes last, to see the jobs that were next
+                answers = settle_in_line(tx, self._schema, session_id, settles)
+                return self._turned(tx, fused(tx, self._schema, session_id, (), want), answers)
         with self._link.write() as tx:
             # Held from here on: the statements that follow are many, and a reclaim must not come between them.
             tx.all("session_hold", session_id=session_id)

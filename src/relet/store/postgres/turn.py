@@ -15,11 +15,12 @@ from relet.job.job import Claim, Counters, Flag
 from relet.job.limits import rule_name
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
-from relet.store.dependencies.consequences import Moved
+from relet.store.dependencies.consequences import Moved, in_line_of, let_next_go
+from relet.store.engine.drive import drive
 from relet.store.engine.link import Row
 from relet.store.engine.statements import load
 from relet.store.jobs.turn import write_settles
-from relet.store.measured.ran import counted
+from relet.store.measured.ran import count_runs, counted
 from relet.store.port.records import LimitedQueue, LimitPause, Want
 from relet.store.postgres.arrays import ids, integers, texts
 from relet.store.postgres.link import PostgresTx, prepare
@@ -74,9 +75,11 @@ def load_parts() -> dict[str, str]:
     return {name: text for name, text in load("postgres").items() if name.startswith("part_")}
 
 
-def all_plain(settles: Sequence[Settle]) -> bool:
-    """Whether the one statement can write them: successes, as most are, of different jobs that nobody waits for."""
-    jobs = {settle.job_id for settle in settles if settle.to is _SUCCEEDED and not settle.flags & _SPECIAL}
+def all_plain(settles: Sequence[Settle], but: int = 0) -> bool:
+    """Whether the one statement can write them: successes, as most are, of different jobs that nobody waits for. The caller draws
+    the consequences of the flags `but`."""
+    special = _SPECIAL & ~but
+    jobs = {settle.job_id for settle in settles if settle.to is _SUCCEEDED and not settle.flags & special}
     return len(jobs) == len(settles)
 
 
@@ -110,6 +113,7 @@ def composed(
     if settles:
         settles = sorted(settles, key=_JOB)
         params["settle_ids"] = ids([settle.job_id for settle in settles])
+        params["flags"] = ~_SPECIAL | in_line_of(kinds)
         params["epoch_integers"] = integers([settle.epoch for settle in settles])
         params["result_texts"] = texts([settle.result for settle in settles])
         ran = counted(settles)
@@ -180,6 +184,21 @@ def _claims(rows: list[Row], now: int, want: Want, cipher: Cipher | None) -> tup
             )
         ]
     return tuple(chain.from_iterable(sorted(claims, key=_SEQ) for claims in lanes.values() if claims))
+
+
+def settle_in_line(
+    tx: PostgresTx, schema: str, session_id: bytes, settles: Sequence[Settle]
+) -> tuple[SettleAnswer, ...]:
+    """Settle and count successes that are plain but for order keys and keyed limits, and let the next jobs go."""
+    missing = frozenset(fused(tx, schema, session_id, settles, None).missing)
+    if not missing:
+        drive(tx, let_next_go(settles))
+        return (SettleAnswer.ACCEPTED,) * len(settles)
+    moves = [Moved(one.job_id, one.flags, _SUCCEEDED) for place, one in enumerate(settles) if place not in missing]
+    others = iter(write_settles(tx, session_id, [settles[place] for place in sorted(missing)], moves))
+    answers = tuple([next(others) if place in missing else SettleAnswer.ACCEPTED for place in range(len(settles))])
+    count_runs(tx, settles, answers)
+    return answers
 
 
 def settle_special(

@@ -127,8 +127,8 @@ from relet.waiting w where w.job_id = :job_id and w.run_at > relet.now_us();
 insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
 select w.queue, w.rank, relet.next_seq(), w.job_id, w.task, w.needs, w.flags, w.epoch,
        w.attempt, w.crashes, w.suspicions, w.releases, relet.now_us()
-from relet.waiting w
-where w.job_id = :job_id and not exists (select 1 from relet.scheduled s where s.job_id = w.job_id);
+from (values (:job_id)) e cross join relet.waiting w
+where w.job_id = e.column1 and not exists (select 1 from relet.scheduled s where s.job_id = w.job_id);
 
 -- name: free_put_off
 -- A job in line that was put off meanwhile: its limits are asked again when it is due.
@@ -137,7 +137,7 @@ select w.job_id, w.run_at, w.queue, w.rank, w.task, w.needs, w.flags, w.epoch, w
 from relet.waiting w where w.job_id = :job_id;
 
 -- name: free_waiting
-delete from relet.waiting where job_id = :job_id;
+delete from relet.waiting where job_id in (values (:job_id));
 
 -- name: skip_finished
 -- waiting -> cancelled: it can never run.

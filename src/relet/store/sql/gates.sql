@@ -10,6 +10,38 @@ returning limit_name, key, units, coalesce(
     (select max(a.started_at) from relet.attempt a
      where a.job_id = relet.slot.job_id and a.epoch > max(relet.slot.epoch, -1 - relet.slot.epoch))), job_id;
 
+-- name: slot_vacate
+-- The same of a job that has just one slot, whose gate is then held; and the rates of its limit, for which alone its start counts.
+delete from relet.slot
+where job_id in (values (:job_id)) and (select count(*) from relet.slot s where s.job_id = relet.slot.job_id) = 1
+returning limit_name, key, job_id, units,
+    (select nullif(r.rates, '[]') from relet.limit_rule r where r.name = relet.slot.limit_name), relet.now_us(),
+    case when (select r.rates from relet.limit_rule r where r.name = relet.slot.limit_name) <> '[]' then coalesce(
+        (select f.started_at from relet.finished f
+         where f.job_id = relet.slot.job_id and f.epoch > max(relet.slot.epoch, -1 - relet.slot.epoch)),
+        (select max(a.started_at) from relet.attempt a
+         where a.job_id = relet.slot.job_id and a.epoch > max(relet.slot.epoch, -1 - relet.slot.epoch))) end;
+
+-- name: gate_refill
+-- The first of a line, as many as have just left, and whether each can simply take the place of one: the gate was full and is
+-- not paused, its rates have room even if all that they remember counts, and the job is due and needs one unit of it and nothing else.
+select w.limit_name, w.limit_key, w.job_id, w.epoch,
+       (select r.concurrency = :most + (select count(*) from relet.slot s where s.limit_name = :limit_name and s.key = :key)
+               and max(coalesce(r.paused_until, 0), coalesce(g.paused_until, 0)) <= relet.now_us()
+               and (r.rates = '[]' or not exists (
+                   select 1 from json_each(r.rates) e
+                   where json_extract(e.value, '$[0]') < :most
+                       + (select total(s.units) from relet.slot s where s.limit_name = :limit_name and s.key = :key)
+                       + (select total(t.units) from relet.tally t
+                          where t.limit_name = :limit_name and t.key = :key and t.window_us = json_extract(e.value, '$[1]'))))
+        from relet.limit_rule r cross join relet.gate g where r.name = :limit_name and g.limit_name = :limit_name and g.key = :key)
+       and w.flags & 64 = 0 and coalesce(w.run_at, 0) <= relet.now_us()
+       and not exists (select 1 from relet.queue q where q.name = w.queue and q.fair = 1)
+       and instr(j.options, '"gates":[' || json_array(:limit_name, :key, 1) || ']') > 0
+from relet.waiting w cross join relet.job j
+where w.limit_name = :limit_name and w.limit_key = :key and j.id = w.job_id
+order by w.line_place, w.job_id limit :most;
+
 -- name: slot_leave
 -- A job has left in a transaction that must not wait for gates, or keep others waiting: marked, to be freed by the next tie.
 update relet.slot set epoch = -1 - epoch where job_id = :job_id and epoch >= 0;
@@ -44,6 +76,11 @@ insert into relet.gate (limit_name, key) values (:limit_name, :key) on conflict 
 select g.limit_name, g.key, g.paused_until, g.next_at from relet.gate g where g.limit_name = :limit_name and g.key = :key
 for update;
 
+-- name: gate_try
+-- For whoever holds gates already, and so must not wait for others.
+select g.limit_name, g.key, g.paused_until, g.next_at from relet.gate g where g.limit_name = :limit_name and g.key = :key
+for update skip locked;
+
 -- name: gate_slots
 select s.limit_name, s.key, count(*) from relet.slot s where s.limit_name = :limit_name and s.key = :key
 group by s.limit_name, s.key;
@@ -76,7 +113,8 @@ for update skip locked;
 update relet.waiting set limit_name = :limit_name, limit_key = :key, line_place = :line_place where job_id = :job_id;
 
 -- name: slot_take
-insert into relet.slot (limit_name, key, job_id, units, epoch) values (:limit_name, :key, :job_id, :units, :epoch)
+insert into relet.slot (limit_name, key, job_id, units, epoch)
+select * from (values (:limit_name, :key, :job_id, :units, :epoch)) where true
 on conflict (limit_name, key, job_id) do update set units = excluded.units, epoch = excluded.epoch;
 
 -- name: tally_keep

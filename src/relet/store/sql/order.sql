@@ -18,6 +18,21 @@ returning job_id, flags, edges;
 -- A dead job that is retried after its line has gone on: it is about to join it again.
 update relet.waiting set edges = 1, told = 2 where job_id = :job_id;
 
+-- name: order_jump
+-- Before all that wait in the line, which is locked.
+update relet.waiting
+set order_key = :key, order_place = coalesce((select min(o.order_place) from relet.waiting o where o.order_key = :key), 2) - 1
+where job_id = :job_id;
+
+-- name: order_held_back
+-- The head of a line, if it waits for its parents; and again, unless somebody else holds it.
+select l.key, w.job_id, (select 1 from relet.waiting h where h.job_id = w.job_id and h.edges > 0 for update skip locked)
+from relet.order_line l cross join relet.waiting w where l.key = :key and w.job_id = l.job_id and w.edges > 0;
+
+-- name: order_step_back
+-- Undoes `order_front`.
+update relet.waiting set edges = edges + 1, told = 2 where job_id = :job_id;
+
 -- name: order_heads
 -- A page of lines: whether the head is dead, and whether it has finished or is gone.
 select l.key, l.job_id,

@@ -11,8 +11,7 @@ from relet.errors import StoreUnavailable
 from relet.job.job import Claim, Flag, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
-from relet.store.dependencies import lines
-from relet.store.dependencies.line_verbs import advance
+from relet.store.dependencies.consequences import IN_LINE, in_line_of, let_next_go
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Tx
 from relet.store.jobs.enqueue import refuse_closed, write_batches
@@ -31,8 +30,7 @@ from relet.store.sqlite.turn import USUAL, claims_of, finish, take, takeable
 from relet.store.sqlite.tx import ConstraintViolated, SqliteTx
 
 _UNIQUE, _COUNTED = int(Flag.UNIQUE), int(Flag.COUNTED)
-_ORDERED = int(Flag.ORDERED)
-_SPECIAL = ~(USUAL | _COUNTED | _ORDERED)
+_SPECIAL = ~(USUAL | _COUNTED | IN_LINE)
 """As numbers: an operation on flags makes a member of the enum."""
 
 _TELLING = ("finished", "dead", "attempt", "pause", "queue", "schedule", "breaker", "health")
@@ -164,12 +162,12 @@ class SqliteStore(RelationalStore):
 
 
 def _succeed(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle]) -> list[SettleAnswer]:
-    """Finish claims, and advance the lines of those with an order key."""
-    if not any(settle.flags & _ORDERED for settle in settles):
-        return _finish(tx, session_id, settles, USUAL)
-    answers = _finish(tx, session_id, settles, USUAL | _ORDERED)
-    accepted = SettleAnswer.ACCEPTED
-    advance(tx, lines.leave([one.job_id for one, answer in zip(settles, answers, strict=True) if answer is accepted]))
+    """Finish claims; then the next jobs in their lines and at their limits go."""
+    in_line = in_line_of({settle.flags for settle in settles})
+    answers = _finish(tx, session_id, settles, USUAL | in_line)
+    if in_line:
+        accepted = SettleAnswer.ACCEPTED
+        drive(tx, let_next_go([one for one, answer in zip(settles, answers, strict=True) if answer is accepted]))
     return answers
 
 

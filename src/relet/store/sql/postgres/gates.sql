@@ -7,6 +7,72 @@ returning s.limit_name, s.key, s.units, coalesce(
     (select max(a.started_at) from relet.attempt a where a.job_id = s.job_id and a.epoch > greatest(s.epoch, -1 - s.epoch))),
     s.job_id;
 
+-- name: slot_vacate
+-- Of all these jobs or of none: for the others, the gates of those in line have to be locked in order with their own.
+with mine as materialized (select s.job_id from relet.slot s where s.job_id = any(:job_ids)),
+freed as (
+    delete from relet.slot s
+    where s.job_id = any(:job_ids)
+      and (select count(*) = cardinality(:job_ids) and count(*) = count(distinct m.job_id) from mine m)
+    returning s.*),
+gate as materialized (select distinct f.limit_name, f.key from freed f order by 1, 2),
+rule as materialized (
+    select jsonb_object_agg(r.name, nullif(r.rates, '[]')) as rates
+    from (select distinct g.limit_name from gate g order by 1) n
+    cross join lateral (select r.name, r.rates from relet.limit_rule r where r.name = n.limit_name limit 1 for key share) r),
+held as materialized (
+    -- Sums, so that all rules are locked before any gate, and all gates before any row is returned.
+    select count(*) as gates from gate c
+    cross join lateral (select 1 from relet.gate g where g.limit_name = c.limit_name and g.key = c.key limit 1 for update) g
+    where (select count(*) from rule) > 0)
+select f.limit_name, f.key, f.job_id, f.units, r.rates ->> f.limit_name, (select relet.now_us() from held),
+       case when r.rates ->> f.limit_name is not null then coalesce(
+           (select e.started_at from relet.finished e where e.job_id = f.job_id and e.epoch > greatest(f.epoch, -1 - f.epoch)),
+           (select max(a.started_at) from relet.attempt a
+            where a.job_id = f.job_id and a.epoch > greatest(f.epoch, -1 - f.epoch))) end
+from rule r cross join freed f;
+
+-- name: gate_refill
+-- Where all of them can, it lets them in itself, and returns only the other gates. One that somebody else holds is passed by; if
+-- that leaves a place free, the gate is among the others.
+with gate as materialized (
+    select c.name, c.key, c.most, l.job_ids, l.n, l.n = c.most or l.n = (
+               select count(*) from (
+                   select 1 from relet.waiting w where w.limit_name = c.name and w.limit_key = c.key limit c.most) w) as whole,
+           l.n = 0 or l.plain and (
+               select r.concurrency = c.most + s.slots
+                      and greatest(r.paused_until, g.paused_until, 0) <= (select relet.now_us())
+                      and (r.rates = '[]' or not exists (
+                          select 1 from jsonb_array_elements(r.rates::jsonb) e
+                          where (e->>0)::bigint < c.most + s.units + (
+                              select coalesce(sum(t.units), 0) from relet.tally t
+                              where t.limit_name = c.name and t.key = c.key and t.window_us = (e->>1)::bigint)))
+               from relet.limit_rule r, relet.gate g, (
+                   select count(*) as slots, coalesce(sum(s.units), 0) as units from relet.slot s
+                   where s.limit_name = c.name and s.key = c.key) s
+               where r.name = c.name and g.limit_name = c.name and g.key = c.key) as fits
+    from unnest(:limit_name_texts, :key_texts, :most_integers) as c(name, key, most)
+    cross join lateral (select '"gates":[[' || to_json(c.name) || ',' || to_json(c.key) || ',1]]' as alone offset 0) a
+    cross join lateral (
+        select array_agg(w.job_id) as job_ids, count(*) as n, bool_and(
+                   w.flags & 64 = 0 and coalesce(w.run_at, 0) <= (select relet.now_us())
+                   and w.queue <> all(array(select q.name from relet.queue q where q.fair = 1))
+                   and coalesce((select strpos(j.options, a.alone) from relet.job j where j.id = w.job_id), 0) > 0) as plain
+        from (select w.job_id, w.flags, w.run_at, w.queue from relet.waiting w where w.limit_name = c.name and w.limit_key = c.key
+              order by w.line_place, w.job_id limit c.most for update skip locked) w) l),
+gone as (
+    delete from relet.waiting w where w.job_id = any(array(select unnest(g.job_ids) from gate g where g.whole and g.fits))
+    returning w.*),
+taken as (
+    insert into relet.slot (limit_name, key, job_id, units, epoch) select g.limit_name, g.limit_key, g.job_id, 1, g.epoch from gone g
+    on conflict (limit_name, key, job_id) do update set units = excluded.units, epoch = excluded.epoch),
+readied as (
+    insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
+    select g.queue, g.rank, relet.next_seq(), g.job_id, g.task, g.needs, g.flags, g.epoch,
+           g.attempt, g.crashes, g.suspicions, g.releases, (select relet.now_us())
+    from (select * from gone g order by g.line_place, g.job_id) g)
+select g.name, g.key, null::uuid, 0, false from gate g where (g.whole and g.fits) is not true;
+
 -- name: gate_comers
 select w.job_id, w.queue, w.rank, w.since, w.epoch, w.flags, case when w.run_at > (select relet.now_us()) then 0 else 1 end, j.options, null, null
 from unnest(:job_ids) as c(id)
@@ -26,6 +92,11 @@ on conflict do nothing;
 select g.limit_name, g.key, g.paused_until, g.next_at
 from unnest(:limit_name_texts, :key_texts) as c(name, key)
 cross join lateral (select g.* from relet.gate g where g.limit_name = c.name and g.key = c.key limit 1 for update) g;
+
+-- name: gate_try
+select g.limit_name, g.key, g.paused_until, g.next_at
+from unnest(:limit_name_texts, :key_texts) as c(name, key)
+cross join lateral (select g.* from relet.gate g where g.limit_name = c.name and g.key = c.key limit 1 for update skip locked) g;
 
 -- name: gate_slots
 select c.name, c.key, (select count(*) from relet.slot s where s.limit_name = c.name and s.key = c.key)

@@ -17,9 +17,32 @@ select l.key, l.job_id from relet.order_line l where l.job_id = any(:job_ids)
 order by l.key || ''
 for update;
 
+-- name: order_leave
+-- Locks as above, and at once advances those lines whose next job can be ready; returns the keys of the others. It may not see a job
+-- that came while it waited for a line: only `order_advance` can tell that one is empty.
+with line as materialized (
+    select l.key from relet.order_line l where l.job_id = any(:job_ids) order by l.key || '' for update),
+gone as (
+    delete from relet.waiting w where w.ctid = any(array(
+        select n.ctid from relet.waiting n
+        where n.ctid = any(array(
+                select (select f.ctid from relet.waiting f where f.order_key = l.key order by f.order_place limit 1) from line l))
+          and n.edges = 1 and n.run_at is null and n.flags & 68 = 0
+          and n.queue <> all(array(select q.name from relet.queue q where q.fair = 1))
+        for update skip locked))
+    returning w.*),
+readied as (
+    insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
+    select g.queue, g.rank, relet.next_seq(), g.job_id, g.task, g.needs, g.flags, g.epoch,
+           g.attempt, g.crashes, g.suspicions, g.releases, (select relet.now_us())
+    from gone g),
+moved as (
+    update relet.order_line l set job_id = g.job_id from gone g where l.key = g.order_key)
+select l.key from line l where l.key not in (select g.order_key from gone g);
+
 -- name: order_advance
 -- A first one that somebody else holds is neither waited for, since they may want a line, nor overtaken: see `order_close`.
--- It does the work of `order_ready` and `order_readied` as well, and says of each head whether it is ready.
+-- It makes those ready itself that nothing else can hold back.
 with head as materialized (
     select k.key, w.job_id, w.edges = 1 and w.run_at is null and w.flags & 68 = 0
            and w.queue <> all(array(select q.name from relet.queue q where q.fair = 1)) as plain
@@ -39,7 +62,7 @@ moved as (
     update relet.order_line l set job_id = h.job_id
     from head h cross join lateral (select o.ctid from relet.order_line o where o.key = h.key limit 1) o
     where l.ctid = o.ctid and h.job_id is not null)
-select h.key, h.job_id, h.plain from head h;
+select h.key, h.job_id, h.plain, h.plain from head h;
 
 -- name: order_close
 -- Lines in which jobs wait all the same are left to the next tie.

@@ -24,8 +24,8 @@ gone as (
       and r.epoch = (:epoch_integers)[width_bucket(r.job_id, :settle_ids)]
       -- Written so that no index answers it: a plan that began with all rows of the session would look at each for each.
       and coalesce(r.session_id = (select me.id from me), false)
-      -- Those with other flags than those of a unique key and of a share are passed by: more than this has to be written for them.
-      and r.flags & ~577 = 0
+      -- Those with other flags than these are passed by: more than this has to be written for them.
+      and r.flags & ~(:flags) = 0
     returning r.job_id, r.epoch, r.attempt, r.claimed_at, r.flags, r.queue, r.counted),
 done as (
     insert into relet.finished (job_id, outcome, session_id, epoch, attempt, started_at, finished_at, result)

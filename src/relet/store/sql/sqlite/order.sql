@@ -23,27 +23,20 @@ insert or ignore into relet.order_line (key) select value from json_each(:keys) 
 -- The line of which this job is the head.
 select l.key, l.job_id from relet.order_line l where l.job_id = :job_id;
 
+-- name: order_leave
+-- The lines that are to go on without these jobs.
+select l.key from (values (:job_id)) e cross join relet.order_line l where l.job_id = e.column1;
+
 -- name: order_advance
--- The first that waits in each line is its head now; null: there is none. Whether it is ready is left to the next two.
+-- The first that waits in each line is its head now; null: there is none. With whether nothing else can hold it back (parents, due
+-- time, limits, shares), and whether it has been made ready.
 update relet.order_line
 set job_id = (select w.job_id from relet.waiting w where w.order_key = relet.order_line.key order by w.order_place limit 1)
 where key in (select value from json_each(:keys))
-returning key, job_id, null;
-
--- name: order_ready
--- waiting -> ready, of heads that nothing else can hold back: no parents, due time, limits or shares.
-insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
-select w.queue, w.rank, (select n from relet.counter where name = 'ready') + 1 + k.key, w.job_id, w.task, w.needs, w.flags, w.epoch,
-       w.attempt, w.crashes, w.suspicions, w.releases, relet.now_us()
-from json_each(:keys) k cross join relet.order_line l cross join relet.waiting w
-where l.key = k.value and w.job_id = l.job_id and w.edges = 1 and w.run_at is null and w.flags & 68 = 0
-  and not exists (select 1 from relet.queue q where q.name = w.queue and q.fair = 1);
-
--- name: order_readied
-delete from relet.waiting where job_id in (
-    select l.job_id from json_each(:keys) k cross join relet.order_line l cross join relet.ready r
-    where l.key = k.value and r.job_id = l.job_id)
-returning job_id;
+returning key, job_id, (
+    select w.edges = 1 and w.run_at is null and w.flags & 68 = 0
+           and not exists (select 1 from relet.queue q where q.name = w.queue and q.fair = 1)
+    from relet.waiting w where w.job_id = relet.order_line.job_id), false;
 
 -- name: order_close
 delete from relet.order_line where key in (select value from json_each(:keys));
