@@ -84,6 +84,7 @@ SHOWN = {
     ),
     "web": (
         Line("a page over 2,000,000 jobs, p95 of all", "a page over 2,000,000 jobs, p95"),
+        Line("a page over 2,000,000 jobs, p95 of the slowest", "the slowest of these pages, p95"),
         Line(
             "drain beside 200 requests a second",
             "jobs run beside 200 requests a second, of those without",

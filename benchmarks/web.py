@@ -9,7 +9,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import cycle
 from typing import NamedTuple
@@ -19,31 +19,15 @@ import psutil
 from benchmarks import raw
 from benchmarks.figures import Figure
 from benchmarks.ground import Ground, wait_for
-from relet.job.job import NewJob
+from benchmarks.shop import ENDED, OTHERS, READY, fill, pages
 
-PAGES = (
-    *(
-        "",
-        "/jobs",
-        "/jobs?q=state:succeeded",
-        "/jobs?q=state:ready",
-        "/jobs?q=queue:other",
-        "/queues",
-        "/queues/default",
-    ),
-    *("/dead", "/workers", "/routines", "/limits", "/audit"),
-    *("?range=7d", "/tasks", "/customers", "/bulk", "/costs"),
-)
-"""Of the dashboard."""
 ASKED = ("/api/v1/status", "/api/v1/jobs?limit=50", "/admin/workers", "/api/v1/queues", "/livez", "/metrics")
 """What is asked for beside a busy worker."""
 RATE = 200
 CLIENTS = 16
-ENDED, READY, MORE = 190_000, 10_000, 300_000
-"""Jobs a unit of scale: two million in all, and what the busy worker has to do."""
-OTHERS = 1_000
-"""Jobs of a small queue."""
-LOOKS = 30
+MORE = 300_000
+"""Jobs a unit of scale that the busy worker has to do."""
+LOOKS = 40
 MOMENT_S = 1.0
 MOST_S = 60.0
 
@@ -61,13 +45,10 @@ def web_figures(ground: Ground, scale: int) -> Iterator[Figure]:
     """Pages first, then the load, over the same jobs."""
     url = ground.fresh()
     with ground.opened(url) as store:
-        for _ in range(scale):
-            store.enqueue(raw.jobs(ENDED))
-            raw.drain(store, 1000, 120)
-        store.enqueue(raw.jobs(READY * scale))
-        store.enqueue([NewJob(one, raw.TASK, "other") for one in raw.IDS.jobs(OTHERS)])
+        fill(store, scale)
+        paths = pages(store)
     with served(ground, url) as (server, port):
-        yield from page_figures(ground, server, port, f"a page over {(ENDED + READY) * scale:,} jobs")
+        yield from page_figures(ground, server, port, paths, f"a page over {(ENDED + READY) * scale:,} jobs")
         yield Figure(ground.engine, "web server's memory", psutil.Process(server).memory_info().rss / 2**20, "MB RSS")
         with ground.opened(url) as store:
             for _ in range(scale):
@@ -75,12 +56,12 @@ def web_figures(ground: Ground, scale: int) -> Iterator[Figure]:
         yield from load_figures(ground, url, server, port, (READY + MORE) * scale + OTHERS)
 
 
-def page_figures(ground: Ground, server: int, port: int, words: str) -> Iterator[Figure]:
+def page_figures(ground: Ground, server: int, port: int, paths: Sequence[str], words: str) -> Iterator[Figure]:
     """Each page again and again, made anew each time, for what is asked differs a little. The slowest of them by its 95th
     percentile, and the dearest by what it takes of the processors, which says more where others use them, too."""
     took: dict[str, list[float]] = {}
     used: dict[str, float] = {}
-    for path in PAGES:
+    for path in paths:
         before = cpu(ground, server)
         took[path] = _timed(port, f"/admin/workers{path}", LOOKS)
         used[path] = (cpu(ground, server) - before) / LOOKS

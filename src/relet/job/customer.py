@@ -53,7 +53,10 @@ def field_value(field: str, args: str, options: str | None) -> str:
     if tenant or field == TENANT:
         return tenant
     given = _decoded(args)
-    return next((text for name in NAMES if name in given and (text := _text(given[name]))), "") if given else ""
+    for name in NAMES:
+        if name in given and (text := _text(given[name])):
+            return text
+    return ""
 
 
 def _text(value: object) -> str:

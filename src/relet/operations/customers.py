@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from decimal import Decimal
-from functools import cache, partial
+from functools import partial
+from itertools import starmap
 
 from relet.errors import NotFound, UsageError
 from relet.job.cause import cause_key
@@ -82,7 +83,7 @@ class _Tally:
     hold: HoldInfo | None = None
 
     def record(self, value: str) -> CustomerInfo:
-        keys = [cause_key(*failure) for failure in self.errors]
+        keys = list(starmap(cause_key, self.errors))
         cause = Counter(keys).most_common(1)[0][0] if keys else None
         error = self.errors[keys.index(cause)][1].strip().partition("\n")[0] if cause else None
         spent = [Cost(unit, amount) for unit, amount in sorted(self.costs.items())]
@@ -94,7 +95,7 @@ class _Tally:
 def ls(call: Call, given: ListCustomers) -> CustomerList:
     """Count waiting, running and dead jobs, and sum costs, by customer, tenant or any argument."""
     insights, since = call.store.insights, when(given.since, call.store.now(), name="since") or 0
-    whose = cache(partial(field_value, checked_field(given.field)))
+    whose = partial(field_value, checked_field(given.field))
     tallies, seen = defaultdict[str, _Tally](_Tally), Counter[str]()
     for state, task, args, options, error in insights.customer_jobs(since, LOOKED_AT):
         seen[state] += 1
@@ -128,7 +129,8 @@ def _spent(call: Call, given: ListCustomers, since: int) -> tuple[list[tuple[str
         sums = costs.add_up.run(call, costs.SumCosts([TENANT], given.since)).costs
         return [(one.tenant or "", one.unit, one.amount) for one in sums], 0
     rows = call.store.insights.customer_usage(since, LOOKED_AT)
-    found = [(field_value(given.field, *row[:2]), unit_of(*row[2:4]), Decimal(row[4])) for row in rows]
+    alike = Counter((field_value(given.field, *row[:2]), *row[2:]) for row in rows)
+    found = [(value, unit_of(kind, unit), n * Decimal(amount)) for (value, kind, unit, amount), n in alike.items()]
     return found, len(rows)
 
 

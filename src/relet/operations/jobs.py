@@ -28,7 +28,7 @@ from relet.operations.choice import (
     change_one,
     job_of,
 )
-from relet.operations.matching import PAGE, JobQuery, Matcher, matcher_of
+from relet.operations.matching import PAGE, WINDOW, JobQuery, Matcher, matcher_of
 from relet.operations.operation import Call, Id, Ids, Input, Name, Note, PageSize, act, query
 from relet.records.jobs import AttemptInfo, BondInfo, Change, EnqueuedJob, JobInfo, LogEntry, UsageEntry
 from relet.records.record import Record
@@ -36,7 +36,6 @@ from relet.records.words import moment
 from relet.store.port.rows import JobFilter, JobRow
 
 AT_MOST_US = SECOND
-WINDOW = 20_000
 LOG_LINES = 500
 
 
@@ -75,7 +74,7 @@ class JobPage(Record, frozen=True):
 def ls(call: Call, given: ListJobs) -> JobPage:
     """List jobs, newest first."""
     matcher = matcher_of(lambda: call.store, given)
-    wanted = replace(matcher.wanted, before=id_or_none(given.before), limit=given.limit)
+    wanted = replace(matcher.wanted, mentions=matcher.mentions, before=id_or_none(given.before), limit=given.limit)
     found, after = _sifted(call, matcher, wanted) if matcher.tests else found_within(call, wanted)
     back_to = None if after is None or len(found) == given.limit else call.store.insights.job(after)
     return JobPage(
@@ -88,8 +87,10 @@ def ls(call: Call, given: ListJobs) -> JobPage:
 def _sifted(call: Call, matcher: Matcher, wanted: JobFilter) -> tuple[list[JobRow], bytes | None]:
     """As `found_within`, where each job has to be looked into."""
     until, after, found = call.app.clock.steady() + AT_MOST_US, wanted.before, list[JobRow]()
+    size = wanted.limit
     while True:
-        rows, after = found_within(call, replace(wanted, before=after, limit=wanted.limit if after is None else PAGE))
+        rows, after = found_within(call, replace(wanted, before=after, limit=size))
+        size = max(size, min(2 * size, PAGE))
         found += islice(filter(matcher.fits, rows), wanted.limit - len(found))
         if len(found) == wanted.limit:
             return found, found[-1].id
@@ -102,10 +103,10 @@ def found_within(call: Call, wanted: JobFilter) -> tuple[list[JobRow], bytes | N
     looked at some ten thousand jobs at a time, for a second at most."""
     insights, until = call.store.insights, call.app.clock.steady() + AT_MOST_US
     every = wanted == JobFilter(before=wanted.before, limit=wanted.limit)  # then the next ones by id are the page
-    far = not every and wanted.state in (None, State.SUCCEEDED, State.CANCELLED)
+    far = wanted.mentions or (not every and wanted.state in (None, State.SUCCEEDED, State.CANCELLED))
     found: list[JobRow] = []
     while True:
-        least = insights.window(wanted.before, WINDOW) if far else None
+        least = insights.window(wanted.before, WINDOW, wanted.state) if far else None
         found += insights.jobs(replace(wanted, least=least, limit=wanted.limit - len(found)))
         if len(found) == wanted.limit:
             return found, found[-1].id

@@ -6,6 +6,7 @@ it could be guessed letter by letter.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Annotated, NamedTuple
@@ -29,8 +30,11 @@ from relet.store.port.rows import JobFilter, JobRow
 from relet.store.port.store import Store
 
 PAGE = 500
+WINDOW = 20_000
+"""Jobs that one read looks through, where its conditions have no index."""
 _REDACTOR = Redactor()
 _ABSENT = object()
+_MANY_SPELLINGS = re.compile(r"[\[{]|-?\d+[.e]|.*[^ -~\w]", re.DOTALL)
 
 Test = Callable[[JobRow], bool]
 Argument = Annotated[str, msgspec.Meta(min_length=3, max_length=1_000)]
@@ -82,6 +86,8 @@ class Matcher(NamedTuple):
     """What the store is asked for."""
     tests: list[Test]
     """What its rows have to pass besides."""
+    mentions: str | None
+    """A value by which the store can leave out most of the others; see `JobFilter`."""
 
     def fits(self, row: JobRow) -> bool:
         """Whether a row that the store has found matches."""
@@ -89,8 +95,10 @@ class Matcher(NamedTuple):
 
     def page(self, store: Store, state: State | None, before: bytes | None) -> tuple[list[JobRow], bytes | None]:
         """The matches among the next few hundred jobs of a state, newest first, and where to go on; None: at the end."""
-        rows = store.insights.jobs(replace(self.wanted, state=state, before=before, limit=PAGE))
-        return list(filter(self.fits, rows)), rows[-1].id if len(rows) == PAGE else None
+        least = store.insights.window(before, WINDOW, state) if self.mentions else None
+        wanted = replace(self.wanted, state=state, mentions=self.mentions, before=before, least=least, limit=PAGE)
+        rows = store.insights.jobs(wanted)
+        return list(filter(self.fits, rows)), rows[-1].id if len(rows) == PAGE else least
 
 
 def matcher_of(store: Callable[[], Store], given: JobQuery, now: int | None = None) -> Matcher:
@@ -111,7 +119,13 @@ def matcher_of(store: Callable[[], Store], given: JobQuery, now: int | None = No
         stuck_us=None if given.stuck is None else to_us(given.stuck, name="stuck"),
         resolved=bool(given.resolved) if dead else None,
     )
-    return Matcher(wanted, [*_of_times(given, now), *_of_content(store, given)])
+    return Matcher(wanted, [*_of_times(given, now), *_of_content(store, given)], _mentioned(given))
+
+
+def _mentioned(given: JobQuery) -> str | None:
+    """The longest value asked for that JSON can write in only one way, escapes aside: no fraction, list or object."""
+    values = (given.tenant, given.customer, *(said.partition("=")[2] for said in given.args or ()))
+    return max((one for one in values if one and not _MANY_SPELLINGS.match(one)), key=len, default=None)
 
 
 def _of_times(given: JobQuery, now: int) -> Iterator[Test]:

@@ -340,10 +340,6 @@ def test_health_tells_from_rows_what_is_wrong(bed: Bed, store: Store) -> None:
     facts = store.insights.health(cap=2)
     expected = {
         "now": BEGINNING + 2 * SECOND,
-        "ready": 1,
-        "scheduled": 1,
-        "running": 1,
-        "dead": 1,
         "capped_at": 2,
         "oldest_ready_at": BEGINNING,
         "next_due_at": BEGINNING + 5 * SECOND,

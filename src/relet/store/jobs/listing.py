@@ -32,9 +32,9 @@ class JobReading:
             page = [_job(row) for row in tx.all("insight_jobs", **_conditions(wanted))]
         return sorted(page, key=lambda job: job.id, reverse=True)
 
-    def window(self, before: bytes | None, count: int) -> bytes | None:
+    def window(self, before: bytes | None, count: int, state: State | None = None) -> bytes | None:
         with self._link.read() as tx:
-            rows = tx.all("insight_window", before=before or LAST_ID, n=count)
+            rows = tx.all("insight_window", before=before or LAST_ID, n=count, state=str(state or ANY_STATE))
             return rows[0][0] if rows else None
 
     def search(self, text: str, before: bytes | None = None, window: int = 1_000) -> Found:
@@ -85,6 +85,7 @@ def _conditions(wanted: JobFilter) -> dict[str, Any]:
         "created_before": ANY_TIME if wanted.created_before is None else wanted.created_before,
         "stuck_us": wanted.stuck_us if wanted.stuck_us is not None else -1,
         "resolved": -1 if wanted.resolved is None else int(wanted.resolved),
+        "text_like": contains(wanted.mentions),
         "job_id": LAST_ID,
         "before": wanted.before or LAST_ID,
         "least": wanted.least or FIRST_ID,

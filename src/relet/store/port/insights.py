@@ -154,8 +154,9 @@ class Insights(FlowInsights, OrderInsights, OperatingInsights, MetricsInsights, 
         """Muted causes, the latest word first."""
         ...
 
-    def window(self, before: bytes | None, count: int) -> bytes | None:
-        """The id of the job that is `count` behind this one (None: behind the newest), by an index.
+    def window(self, before: bytes | None, count: int, state: State | None = None) -> bytes | None:
+        """The id of the job that is `count` behind this one (None: behind the newest), by an index; among those of
+        a state, unless that is an end that `finished` holds.
 
         None: there are not so many."""
         ...
@@ -226,7 +227,7 @@ class Insights(FlowInsights, OrderInsights, OperatingInsights, MetricsInsights, 
         ...
 
     def health(self, cap: int = 100_000) -> dict[str, Any]:
-        """Facts for `doctor`. From rows, on every engine: `now`, a count per state, `capped_at`, `oldest_ready_at`,
+        """Facts for `doctor`. From rows, on every engine: `now`, `capped_at`, `oldest_ready_at`,
         `next_due_at`, `dead_unresolved`, `dead_oldest_at`, `sessions_live`, `sessions_lapsed`, `claims_expired`,
         `queues_paused`, `queues_closed`, `schema_version`, `schema_floor`. And what only the engine knows: its name,
         version, durability, sizes, clock offset, pooler, file system."""

@@ -15,7 +15,7 @@ from relet.store.jobs.muting import MutedReading
 from relet.store.limits.breakers import BreakerReading
 from relet.store.limits.budgets import BudgetReading
 from relet.store.limits.keyed_limit_reading import KeyedLimitReading
-from relet.store.limits.queues import QueueReading, count_states, oldest_ready
+from relet.store.limits.queues import QueueReading, oldest_ready
 from relet.store.measured.costs import CostReading
 from relet.store.measured.figures import FigureReading
 from relet.store.measured.health import HealthReading
@@ -111,5 +111,4 @@ def _health(tx: Tx, cap: int) -> dict[str, Any]:
     )
     facts: dict[str, Any] = dict(zip(names, tx.all("health_facts", cap=cap)[0], strict=True))
     facts["schema_version"], facts["schema_floor"] = _schema(tx)
-    facts |= {str(state): count for state, count in count_states(tx, cap).items()}
     return facts | {"capped_at": cap, "oldest_ready_at": oldest_ready(tx)}

@@ -84,12 +84,14 @@ order by d.job_id desc
 limit :limit;
 
 -- name: dead_count
--- As many as the same filter finds, up to a cap.
+-- As many as the same filter finds, up to a cap. Their jobs are looked up only for a task or a queue.
 select count(*) from (
-    select 1 from relet.dead d join relet.job j on j.id = d.job_id
-    where (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue) and (:reason = '' or d.reason = :reason)
+    select 1 from relet.dead d
+    where (:reason = '' or d.reason = :reason)
       and (:failed_after < 0 or d.failed_at >= :failed_after) and (:failed_before < 0 or d.failed_at < :failed_before)
       and (:resolved = -1 or d.resolved = :resolved)
+      and (:task = '' or :task = (select j.task from relet.job j where j.id = d.job_id))
+      and (:queue = '' or :queue = (select j.queue from relet.job j where j.id = d.job_id))
     limit :cap) found;
 
 -- name: dead_failures

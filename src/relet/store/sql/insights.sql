@@ -6,14 +6,20 @@
 -- Of the parts of `page`, all but one are ruled out by `state` before they read anything. '' stands for any text.
 -- (Pointers are put in order before the join, so that no engine walks the jobs instead. The page is put in order by the
 -- caller, for the same reason.)
-with page(id) as materialized (
+with fitting as not materialized (
+    select j.id, j.task, j.queue from relet.job j
+    where (:created_after < 0 or j.created_at >= :created_after) and (:created_before < 0 or j.created_at < :created_before)
+      -- What is escaped or encrypted may have the text, too.
+      and (:text_like = '%' or j.args like :text_like escape '!' or j.options like :text_like escape '!'
+           or j.args like '%\%' escape '!' or j.options like '%\%' escape '!' or j.args like '{ "$encrypted"%')
+),
+page(id) as materialized (
     select j.id from relet.job j where :state = 'this' and j.id = :job_id
     union all
     select id from (
-        select j.id from relet.job j
+        select j.id from fitting j
         where :state = 'any' and j.id < :before and j.id >= :least
           and (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue)
-          and (:created_after < 0 or j.created_at >= :created_after) and (:created_before < 0 or j.created_at < :created_before)
           and (:worker = ''
                or exists (select 1 from relet.running u join relet.session w on w.id = u.session_id
                           where u.job_id = j.id and w.worker = :worker)
@@ -28,9 +34,8 @@ with page(id) as materialized (
         from (select job_id from relet.waiting
               where job_id < :before and job_id >= :least and (:task = '' or task = :task) and (:queue = '' or queue = :queue)
               order by job_id desc) p
-        join relet.job j on j.id = p.job_id
+        join fitting j on j.id = p.job_id
         where :state = 'waiting' and :worker = ''
-          and (:created_after < 0 or j.created_at >= :created_after) and (:created_before < 0 or j.created_at < :created_before)
         order by p.job_id desc limit :limit) held_back
     union all
     select id from (
@@ -38,9 +43,8 @@ with page(id) as materialized (
         from (select job_id from relet.scheduled
               where job_id < :before and job_id >= :least and (:task = '' or task = :task) and (:queue = '' or queue = :queue)
               order by job_id desc) p
-        join relet.job j on j.id = p.job_id
+        join fitting j on j.id = p.job_id
         where :state = 'scheduled' and :worker = ''
-          and (:created_after < 0 or j.created_at >= :created_after) and (:created_before < 0 or j.created_at < :created_before)
         order by p.job_id desc limit :limit) due
     union all
     select id from (
@@ -48,19 +52,17 @@ with page(id) as materialized (
         from (select job_id from relet.ready
               where job_id < :before and job_id >= :least and (:task = '' or task = :task) and (:queue = '' or queue = :queue)
               order by job_id desc) p
-        join relet.job j on j.id = p.job_id
+        join fitting j on j.id = p.job_id
         where :state = 'ready' and :worker = ''
-          and (:created_after < 0 or j.created_at >= :created_after) and (:created_before < 0 or j.created_at < :created_before)
         order by p.job_id desc limit :limit) queued
     union all
     select id from (
         select j.id
         from (select job_id, session_id, claimed_at from relet.running where job_id < :before and job_id >= :least order by job_id desc) p
-        join relet.job j on j.id = p.job_id
+        join fitting j on j.id = p.job_id
         left join relet.session w on w.id = p.session_id
         where :state = 'running'
           and (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue) and (:worker = '' or w.worker = :worker)
-          and (:created_after < 0 or j.created_at >= :created_after) and (:created_before < 0 or j.created_at < :created_before)
           -- Stuck: running for too long, or held by a session that is not live.
           and (:stuck_us < 0 or p.claimed_at < relet.now_us() - :stuck_us or w.id is null or w.ended_at is not null
                or w.boot <> relet.boot() or w.lease_until <= relet.lease_clock())
@@ -70,22 +72,20 @@ with page(id) as materialized (
         select j.id
         from (select job_id, session_id from relet.dead
               where job_id < :before and job_id >= :least and (:resolved = -1 or resolved = :resolved) order by job_id desc) p
-        join relet.job j on j.id = p.job_id
+        join fitting j on j.id = p.job_id
         where :state = 'dead'
           and (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue)
           and (:worker = '' or p.session_id in (select w.id from relet.session w where w.worker = :worker))
-          and (:created_after < 0 or j.created_at >= :created_after) and (:created_before < 0 or j.created_at < :created_before)
         order by p.job_id desc limit :limit) buried
     union all
     select id from (
         select j.id
         from (select job_id, session_id from relet.finished
               where outcome = :state and job_id < :before and job_id >= :least order by job_id desc) p
-        join relet.job j on j.id = p.job_id
+        join fitting j on j.id = p.job_id
         where :state in ('succeeded', 'cancelled')
           and (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue)
           and (:worker = '' or p.session_id in (select w.id from relet.session w where w.worker = :worker))
-          and (:created_after < 0 or j.created_at >= :created_after) and (:created_before < 0 or j.created_at < :created_before)
         order by p.job_id desc limit :limit) ended
 )
 select j.id, j.task, j.queue, j.priority,
@@ -122,8 +122,17 @@ left join relet.control c on c.job_id = j.id and c.verb = 'cancel' and d.job_id 
 where j.id = page.id;
 
 -- name: insight_window
--- The id of the job that is so many behind this one.
-select j.id from relet.job j where j.id < :before order by j.id desc limit 1 offset :n;
+-- The id that is so many behind this one: among the jobs of a state that has a table of its own, else among all.
+select job_id from (select job_id from relet.waiting where :state = 'waiting' and job_id < :before order by job_id desc limit 1 offset :n) w
+union all
+select job_id from (select job_id from relet.scheduled where :state = 'scheduled' and job_id < :before order by job_id desc limit 1 offset :n) s
+union all
+select job_id from (select job_id from relet.ready where :state = 'ready' and job_id < :before order by job_id desc limit 1 offset :n) r
+union all
+select job_id from (select job_id from relet.dead where :state = 'dead' and job_id < :before order by job_id desc limit 1 offset :n) d
+union all
+select id from (select id from relet.job where :state in ('any', 'succeeded', 'cancelled') and id < :before
+                order by id desc limit 1 offset :n) j;
 
 -- name: insight_search
 -- Which of the next jobs have a text in their task, arguments or errors. As many jobs as `limit` are looked at, by their ids

@@ -14,6 +14,7 @@ from relet.job.redact import Redactor
 from relet.operations.causes import MOST_FAILURES, CauseList
 from relet.operations.dead import DeadPage
 from relet.operations.matching import JobQuery, matcher_of
+from relet.records.dead import CauseInfo
 from relet.records.record import Record
 from relet.records.shown import Said
 from relet.store.port.page import LONGEST_PAGE
@@ -62,7 +63,11 @@ def gather(look: Look) -> Facts:
         "matching": matching,
     }
     facts |= _causes(look, cause, matching) if view == "causes" or (cause and view == "open") else {"causes": []}
-    return facts if view == "causes" else facts | _letters(look, view == "resolved")
+    return (
+        facts
+        if view == "causes"
+        else facts | _letters(look, view == "resolved", facts["causes"] if facts.get("all") else [])
+    )
 
 
 def _causes(look: Look, only: str | None, matching: Facts) -> Facts:
@@ -82,11 +87,11 @@ def _affected(look: Look, matching: Facts) -> dict[str, list[Affected]]:
     return {key: [Affected(*one) for one in counts.most_common(NAMED)] for key, counts in found.items()}
 
 
-def _letters(look: Look, resolved: bool) -> Facts:
-    found: DeadPage = look.read(
-        "dead.list", **conditions(look), resolved=resolved, before=look.asked("before"), limit=PAGE
-    )
-    return {"letters": found.dead, "total": found.total, "next": found.next}
+def _letters(look: Look, resolved: bool, known: list[CauseInfo]) -> Facts:
+    """`known`: their cause, if all its jobs were counted."""
+    page = {"resolved": resolved, "before": look.asked("before"), "limit": PAGE, "counted": not known}
+    found: DeadPage = look.read("dead.list", **conditions(look), **page)
+    return {"letters": found.dead, "total": known[0].jobs if known else found.total, "next": found.next}
 
 
 def place_of(look: Look, job_id: UUID) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from relet.doctor.health import health_of
 from relet.operations.status import status_of
 from relet.records.status import Finding
 from relet.web.pages.page import Facts, Look, Page
@@ -17,7 +18,8 @@ def gather(look: Look) -> Facts:
     """All of it."""
     found: list[Finding] = look.read("health.doctor").findings if look.may("health.doctor") else []
     worst_first = [finding for level in LEVELS for finding in found if finding.level == level]
-    status, health = status_of(look.call.store, CAP, look.call.loaded_tasks), look.read("health.show")
+    status = status_of(look.call.store, CAP, look.call.loaded_tasks)
+    health = health_of(look.call.store, look.call.app.settings.health_rules, cap=0)  # jobs are counted by the status
     return {
         "health": health,
         "problems": problems(look, status, health),

@@ -1,0 +1,68 @@
+"""A store with something for each page of the dashboard to show, and the addresses of those pages."""
+
+from __future__ import annotations
+
+from benchmarks import raw
+from relet.job.cause import cause_key
+from relet.job.ids import id_text
+from relet.job.job import Claim, NewJob
+from relet.job.outcome import Ended
+from relet.job.settlement import DeadReason, Settle
+from relet.job.state import State
+from relet.store.port.records import JobUsage, Notes, Want
+from relet.store.port.rows import DeadFilter
+from relet.store.port.store import Store
+from relet.web.pages.routes import ALL
+
+ENDED, READY = 190_000, 10_000
+"""Jobs a unit of scale: two million in all."""
+COSTLY = 1_000
+"""Of those that have ended, so many have cost something, and every other one of these is dead."""
+OTHERS = 1_000
+"""Jobs of a small queue."""
+CUSTOMERS = 200
+ERRORS = ("no exchange rate", "the card was declined", "the mailbox is full", "timed out", "no such product")
+
+
+def fill(store: Store, scale: int) -> None:
+    """Jobs of many customers: succeeded, dead and ready ones."""
+    for _ in range(scale):
+        store.enqueue(_orders(ENDED - COSTLY))
+        raw.drain(store, 1000, 120)
+    me = raw.session(store)
+    for _ in range(scale):
+        store.enqueue(_orders(COSTLY))
+        claims = store.turn(me, (), Notes(), Want(COSTLY, raw.LANES, (raw.TASK,))).claims
+        used = [JobUsage(one.job_id, one.epoch, 1, "cost", "0.02", "USD", '{"model":"large"}') for one in claims]
+        store.turn(me, [_ended(n, one) for n, one in enumerate(claims)], Notes(usage=used), None)
+    store.enqueue(_orders(READY * scale))
+    store.enqueue([NewJob(one, raw.TASK, "other") for one in raw.IDS.jobs(OTHERS)])
+    store.track_causes()
+
+
+def _orders(count: int) -> list[NewJob]:
+    args = '{{"customer":"shop-{}","order":{}}}'.format
+    return [NewJob(one, raw.TASK, args=args(n % CUSTOMERS, n)) for n, one in enumerate(raw.IDS.jobs(count))]
+
+
+def _ended(n: int, claim: Claim) -> Settle:
+    ran = (claim.queue, claim.task, 1_000 * n, 500 * n)
+    if n % 2:
+        return Settle(claim.job_id, claim.epoch, Ended.SUCCESS, State.SUCCEEDED, result="null", ran=ran)
+    error = f"ValueError: {ERRORS[n % len(ERRORS)]}, order {n}"
+    return Settle(
+        claim.job_id, claim.epoch, Ended.FAILURE, State.DEAD, error=error, dead_reason=DeadReason.PERMANENT, ran=ran
+    )
+
+
+def pages(store: Store) -> list[str]:
+    """Each page of the menu, the pages of single things, and everyday queries."""
+    (dead,) = store.insights.dead(DeadFilter(limit=1))
+    job = f"/jobs/{id_text(dead.job_id)}"
+    queries = ("state:succeeded", "state:ready", "state:dead", "queue:other", "customer:shop-7")
+    return [
+        *(one.path for one in ALL if "{" not in one.path),
+        *(f"/jobs?q={query}" for query in queries),
+        *("?range=7d", "/tasks?range=7d", "/customers?field=args.order", "/queues/default", "/workers/raw"),
+        *(job, f"{job}/compare", f"/dead?cause={cause_key(dead.task, dead.error)}", "/dead?view=open"),
+    ]
