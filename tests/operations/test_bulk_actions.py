@@ -8,8 +8,9 @@ import pytest
 from relet import App
 from relet.clock import SECOND
 from relet.errors import Refused, UsageError
+from relet.job.job import NewJob
 from relet.maintain.operating import AdvanceBulk
-from relet.operations import bulk_actions, bulk_steps, matching
+from relet.operations import bulk_actions, bulk_steps, jobs, matching
 from relet.operations.python import do
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop, states
@@ -70,6 +71,19 @@ def test_lists_previews_and_actions_agree_on_every_condition(app: App):
         assert (listed, counted, app.jobs.retry_all(dry_run=True, **query)) == (count,) * 3, query
 
 
+def test_a_value_is_found_however_json_spells_it_and_beyond_one_read(app: App, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(matching, "WINDOW", 2)
+    monkeypatch.setattr(jobs, "WINDOW", 2)
+    spelt = ('{"customer":"M\\u00fc_%"}', '{"customer": "Mü_%"}', '{"customer":"Müxy"}', '{"n":1e2}', '{"n":[1, 2]}')
+    with app.shared.use() as store:
+        store.enqueue([NewJob(app.ids.job(), "charge", args=args) for args in spelt])
+    charges(app, "other", 5)
+    queries: list[Any] = [{"customer": "Mü_%"}, {"args": {"n": 100.0}}, {"args": {"n": [1, 2]}}]
+    for query, count in zip(queries, (2, 1, 1), strict=True):
+        listed = [len(list(app.jobs.walk(**one))) for one in (query, query | {"state": "ready"})]
+        assert [*listed, app.bulk.preview("cancel", **query).matched] == [count] * 3, query
+
+
 def test_cancelled_jobs_come_back_with_their_tenant_tags_and_due_time(app: App):
     was = app.enqueue_by_name("charge", {"customer": "a"}, fair_by="gold", tags={"k": "v"}, delay="1h").info()
     app.enqueue_by_name(
@@ -104,8 +118,6 @@ def test_an_undo_restores_each_job_and_touches_no_other(app: App):
         app.bulk.undo(action.id)
         assert app.jobs.list(customer="b") == before
     assert app.bulk.start("delete", customer="acme").selected == 0, "dead letters only if they are asked for"
-    with pytest.raises(Refused, match="cannot be undone"):
-        app.bulk.undo(app.bulk.start("retry", customer="acme").id)
 
 
 @pytest.mark.usefixtures("by_steps")
@@ -123,7 +135,7 @@ def test_workers_go_on_with_it_until_it_is_stopped_and_later_jobs_are_left_out(a
 
 
 @pytest.mark.usefixtures("by_steps")
-def test_a_step_that_was_cut_off_before_its_record_is_repeated_without_harm(app: App, monkeypatch: pytest.MonkeyPatch):
+def test_a_step_that_was_cut_off_has_recorded_what_it_changed(app: App, monkeypatch: pytest.MonkeyPatch):
     def crash() -> None:
         with app.shared.use() as store, monkeypatch.context() as patch:
             patch.setattr(bulk_steps, "LEASE_US", 0)
@@ -136,7 +148,7 @@ def test_a_step_that_was_cut_off_before_its_record_is_repeated_without_harm(app:
     while app.bulk.get(action.id).state == "selecting":
         advance(app, 1)
     crash()
-    assert (states(app, "acme").count("cancelled"), app.bulk.get(action.id).done) == (2, 0)
+    assert (states(app, "acme").count("cancelled"), app.bulk.get(action.id).done) == (2, 2)
     advance(app)
     assert app.bulk.undo(action.id).done == 3
     crash()

@@ -11,7 +11,9 @@ from relet import App, Flow
 from relet.clock import DAY
 from relet.errors import Refused
 from relet.job.outcome import Ended, Outcome
-from relet.operations import bulk_actions, bulk_steps
+from relet.operations import bulk_actions, bulk_steps, bulk_verbs
+from relet.operations.python import do
+from relet.store.port.operating import BulkRow
 from relet.testing.hand import Hand
 from tests.app.work import work_off
 from tests.operations.shop import charges, make_shop, states
@@ -58,29 +60,94 @@ def standing(app: App) -> list[object]:
     return [app.dead.count(), *sorted(str((job.args, job.state, job.priority, job.run_at)) for job in jobs)]
 
 
-@pytest.mark.parametrize("verb", ["cancel", "snooze", "prioritize", "resolve", "reopen", "again"])
-def test_an_undo_covers_what_a_step_changed_before_it_crashed(app: App, verb: Any, monkeypatch: pytest.MonkeyPatch):
-    charges(app, "acme", 3, "" if verb == "again" else "declined")
-    if verb in ("resolve", "reopen", "again"):
+VERBS = ["cancel", "snooze", "prioritize", "resolve", "reopen", "again", "retry", "delete"]
+
+
+def three_for(app: App, verb: str) -> dict[str, Any]:
+    """Jobs that a verb changes, and what its action is started with."""
+    charges(app, "acme", 3, "" if verb in ("again", "delete") else "declined")
+    if verb not in ("cancel", "snooze", "prioritize"):
         work_off(app)
     if verb == "reopen":
         app.bulk.start("resolve", customer="acme")
-    before = standing(app)
+    return {"customer": "acme", "due": "1h", "priority": "high"}
+
+
+@pytest.mark.parametrize("verb", VERBS)
+def test_a_step_that_wakes_after_the_undo_changes_nothing(app: App, verb: Any, monkeypatch: pytest.MonkeyPatch):
+    given, before = three_for(app, verb), standing(app)
+    monkeypatch.setattr(bulk_steps, "AT_ONCE", 2)
     with monkeypatch.context() as patch:
         patch.setattr(bulk_actions, "AT_ONCE_US", 0)
-        patch.setattr(bulk_steps, "LEASE_US", 0)
-        action = app.bulk.start(verb, customer="acme", due="1h", priority="high")
-        with app.shared.use() as store:
+        action = app.bulk.start(verb, **given)
+    with closing(app.open_store()) as store:
+        while not app.bulk.get(action.id).done:
             bulk_steps.step(store, action.id.bytes, app.ids)
-            patch.setattr(bulk_steps, "AT_ONCE", 2)  # of the three that the step would change
-            patch.setattr(store, "settle_bulk", None)
-            with pytest.raises(TypeError):
-                bulk_steps.step(store, action.id.bytes, app.ids)
-    assert standing(app) != before
-    offered = app.bulk.stop(action.id).undoable
-    action = app.bulk.undo(action.id)
+        assert standing(app) != before
+        fence = store.fence_bulk
+
+        def frozen(row: BulkRow, token: bytes) -> Any:
+            app.bulk.undo(action.id)
+            return fence(row, token)
+
+        monkeypatch.setattr(bulk_steps, "LEASE_US", 0)
+        monkeypatch.setattr(store, "fence_bulk", frozen)
+        assert bulk_steps.step(store, action.id.bytes, app.ids)
+    action = app.bulk.get(action.id)
     assert standing(app) == before
-    assert (offered, action.done, action.undone, action.undoable) == (True, 2, 2, False)
+    assert (action.state, action.done, action.undone) == ("undone", 2, 2)
+
+
+def test_of_two_cancels_at_the_same_moment_one_is_undone(app: App, monkeypatch: pytest.MonkeyPatch):
+    charges(app, "acme")
+    with closing(Hand(app.open_store, app.ids.session(), app.tasks, app.clock, DAY, ())) as hand:
+        claim = hand.claim(["charge"])
+        assert claim is not None
+        with monkeypatch.context() as patch:
+            patch.setattr(bulk_actions, "AT_ONCE_US", 0)
+            slower = app.bulk.start("cancel", customer="acme")
+        with closing(app.open_store()) as store:
+            fence = store.fence_bulk
+
+            def overtaken(row: BulkRow, token: bytes) -> Any:
+                app.bulk.start("cancel", customer="acme")
+                return fence(row, token)
+
+            monkeypatch.setattr(store, "fence_bulk", overtaken)
+            while bulk_steps.step(store, slower.id.bytes, app.ids):
+                pass
+        hand.settle(hand.run(claim)[0], Outcome(Ended.CANCEL))
+    assert [app.bulk.undo(action.id).undone for action in app.bulk.list()] == [1, 0]
+    assert states(app, "acme") == ["cancelled", "ready"]
+
+
+def test_retried_jobs_are_dead_as_before_unless_they_have_started(app: App):
+    with app.batch("all") as batch:
+        batch.add_many(app.tasks["charge"].call("acme", n, "declined") for n in range(2))
+        batch.add(app.tasks["charge"].options(delay="1h").call("other"))
+    app.enqueue_by_name("charge", {"customer": "acme", "fails": "no"}, unique="u", order="o", fair_by="acme")
+    work_off(app)
+    app.dead.resolve(app.dead.list()[0].id, by="ann", note="known")
+    before = app.dead.list(resolved=None), app.batches.list()
+    action = do(app, bulk_actions.start, verb="retry", ids=[one.id for one in before[0]])
+    assert (action.done, app.dead.list(resolved=None)) == (3, [])
+    assert app.bulk.undo(action.id).undone == 3
+    assert (app.dead.list(resolved=None), app.batches.list()) == before
+
+    action = app.bulk.start("retry", customer="acme")
+    work_off(app)
+    assert app.bulk.undo(action.id).kept == 2
+
+
+def test_large_jobs_are_copied_in_several_transactions_and_not_deleted_without_a_backup(
+    app: App, monkeypatch: pytest.MonkeyPatch
+):
+    for module in (bulk_steps, bulk_verbs):
+        monkeypatch.setattr(module, "MOST_CHARS", 50)
+    charges(app, "acme", 3)
+    app.bulk.undo(app.bulk.start("cancel", customer="acme").id)
+    assert app.bulk.start("delete", customer="acme").skipped == 3
+    assert states(app, "acme") == ["cancelled"] * 3 + ["ready"] * 3
 
 
 def test_a_running_job_that_two_actions_cancelled_comes_back_once(app: App):

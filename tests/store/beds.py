@@ -36,6 +36,7 @@ class Bed(ABC):
         *("spend", "budget", "budget_use"),
         *("figure", "event_count", "done_last", "depth", "health", "health_change", "watched", "outage"),
         *("webhook", "outbox", "delivery", "delivery_attempt"),
+        *("bulk_action", "bulk_item"),
     )
 
     def __init__(self, url: str) -> None:

@@ -58,7 +58,7 @@ class BulkActions:
         return do(self._app, bulk_actions.stop, by, id=action_id)
 
     def undo(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
-        """Undo it; cancelled jobs come back as copies. Raises NotFound, and Refused for a retry or a deletion."""
+        """Undo it; cancelled jobs come back as copies. Raises NotFound, and Refused if it has been undone before."""
         return do(self._app, bulk_actions.undo, by, id=action_id)
 
     def list(self, limit: int = 20) -> list[BulkAction]:

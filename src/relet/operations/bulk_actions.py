@@ -15,7 +15,7 @@ from relet.job.ids import as_uuid, id_or_none, id_text
 from relet.job.moment import from_at, from_at_or_none, time_text
 from relet.job.priority import to_priority
 from relet.operations import bulk
-from relet.operations.bulk_steps import Position, request_of, select, sighted, step, was_of
+from relet.operations.bulk_steps import Position, backup_of, request_of, select, sighted, step, was_of
 from relet.operations.bulk_verbs import Request, VerbName, verb_of
 from relet.operations.matching import JobQuery, matcher_of
 from relet.operations.operation import Call, Id, Ids, Input, PageSize, act, query
@@ -25,7 +25,7 @@ from relet.records.jobs import JobInfo
 from relet.records.operating import BulkAction, BulkJob, BulkPreview
 from relet.records.record import Record
 from relet.records.words import due, when
-from relet.store.port.operating import UNRECORDED, BulkRow
+from relet.store.port.operating import BulkRow
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
@@ -154,13 +154,13 @@ def stop(call: Call, given: OneBulk) -> BulkAction:
 
 @act("bulk.undo", "/bulk/{id}/undo", status=202)
 def undo(call: Call, given: OneBulk) -> BulkAction:
-    """Undo a bulk action. Cancelled jobs come back as copies with new ids; a retry and a deletion cannot be undone."""
+    """Undo a bulk action. Cancelled jobs come back as copies with new ids; retried jobs that have not started are dead again."""
     row = _row(call.store, given.id)
     request = request_of(row)
     _check(call, request)
     if verb_of(request).undo is None:
         raise Refused(f"Jobs were {verb_of(request).past}, which cannot be undone. Nothing was changed.")
-    if request.verb == "cancel":
+    if request.verb in ("cancel", "delete"):
         _need_keys(call.store, row.id)
     if not call.store.move_bulk(row.id, ("selecting", "running", "done", "stopped"), "undoing"):
         raise Refused(f"Bulk action {given.id} has been undone before. Nothing was changed.")
@@ -170,12 +170,13 @@ def undo(call: Call, given: OneBulk) -> BulkAction:
 
 
 def _need_keys(store: Store, action_id: bytes) -> None:
-    """A cancel needs no key, but a copy does, and there is only one undo. The first jobs stand for all."""
+    """A cancel or a deletion needs no key, but its undo does, and there is only one undo. The first jobs stand for all."""
     here = (None, *(store.encryption.key_ids if store.encryption else ()))
     for item in store.insights.bulk_items(action_id, "done", bulk.AT_ONCE):
-        if (job := store.insights.job(item.job_id)) and (key_id := key_of(job.args)) not in here:
+        job = store.insights.job(item.job_id)
+        if (key_id := key_of(job.args if job else backup_of(item))) not in here:
             raise Refused(
-                f"The jobs cannot be copied here: key {key_id} is not among RELET_KEYS. Nothing was changed. "
+                f"The jobs cannot be brought back here: key {key_id} is not among RELET_KEYS. Nothing was changed. "
                 "Undo the action where that key is set."
             )
 
@@ -232,7 +233,6 @@ def _row(store: Store, text: str) -> BulkRow:
 def _record(store: Store, row: BulkRow) -> BulkAction:
     request, counts = request_of(row), store.insights.bulk_counts(row.id)
     done, skipped, undone, kept = (counts.get(name, 0) for name in ("done", "skipped", "undone", "kept"))
-    has_changed = done > 0 or row.position == UNRECORDED
     conditions = {name: value for name, value in asdict(request.query).items() if value is not None}
     if store.encryption is not None and store.encryption.concealing:
         conditions, request = {"text": "[encrypted]"}, replace(request, note="")
@@ -247,7 +247,7 @@ def _record(store: Store, row: BulkRow) -> BulkAction:
         skipped=skipped,
         undone=undone,
         kept=kept,
-        undoable=verb_of(request).undo is not None and has_changed and row.state != "undoing",
+        undoable=verb_of(request).undo is not None and done > 0 and row.state != "undoing",
         created_by=row.created_by,
         created_at=from_at(row.created_at),
         ended_at=from_at_or_none(row.ended_at),

@@ -3,11 +3,12 @@
     selecting → running → done → undoing → undone        (the first two can be stopped, or undone at once)
 
 Whoever started it does the steps, and so does any worker: it needs no free slot, and outlives a request or a process.
+A change and its record are one transaction, fenced by the lease and the state: a late process changes nothing.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 
 import msgspec
@@ -17,11 +18,11 @@ from relet.clock import SECOND, Ids
 from relet.job.envelope import key_of, readable
 from relet.job.state import State
 from relet.job.textsafe import storable
-from relet.operations.bulk_verbs import WAS_DONE, Change, Doing, Jobs, Request, Was, verb_of
+from relet.operations.bulk_verbs import MOST_CHARS, Backup, Change, Doing, Request, Was, bring_back, verb_of
 from relet.operations.choice import is_undo
 from relet.operations.matching import matcher_of
 from relet.store.engine.options import options_of
-from relet.store.port.operating import UNRECORDED, BulkItem, BulkRow
+from relet.store.port.operating import BulkItem, BulkRow
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
@@ -30,6 +31,10 @@ AT_ONCE = 100
 """Jobs that one step changes."""
 PAGES = 10
 """Pages of jobs that one step looks through at most."""
+_MARKS = ("resolve", "reopen")
+_DO, _UNDO = ("pending", "done", "skipped"), ("done", "undone", "kept")
+"""The outcome of an item before a change, after it, and if it was refused."""
+Found = list[tuple[JobRow | None, BulkItem]]
 
 
 class Position(msgspec.Struct, frozen=True):
@@ -55,7 +60,7 @@ def select(
     states = [state for state in verb.states if wanted.state in (None, state)]
     if request.ids is not None:
         return [row for row in map(store.insights.job, request.ids) if row and _fits(store, request, row, states)], None
-    if not states or (verb.undo and verb.resolved is not None and wanted.resolved not in (None, verb.resolved)):
+    if not states or (request.verb in _MARKS and wanted.resolved not in (None, verb.resolved)):
         return [], None
     states *= 2 if twice and len(states) > 1 and not states[0].ended else 1
     until = now + 1 if wanted.created_before is None else min(now + 1, wanted.created_before)
@@ -75,7 +80,7 @@ def select(
 def _fits(store: Store, request: Request, row: JobRow, states: Sequence[State]) -> bool:
     """Of a job that is named. One that is resolved already is not selected to be resolved: an undo would reopen it."""
     verb = verb_of(request)
-    letter = store.insights.dead_letter(row.id) if verb.undo and verb.resolved is not None else None
+    letter = store.insights.dead_letter(row.id) if request.verb in _MARKS else None
     return row.state in states and (letter is None or letter.resolved == verb.resolved)
 
 
@@ -87,25 +92,14 @@ def step(store: Store, action_id: bytes, ids: Ids) -> bool:
     row = store.lease_bulk(action_id, token, LEASE_US)
     if row is None:
         return False
-    request = request_of(row)
-    doing, verb = Doing(store, row.id, request, row.created_by), verb_of(request)
     if row.state == "selecting":
-        jobs, at = _select_some(store, request, row)
+        jobs, at = _select_some(store, request_of(row), row)
         items = [_selected(store, job, copy_id) for job, copy_id in zip(jobs, ids.jobs(len(jobs)), strict=True)]
-        row, state = row._replace(position=_json(at)), "selecting" if at else "running"
-    elif items := _renumbered(doing, row, ids):
-        row, state = row._replace(position=""), row.state
-    elif row.state == "running":
-        items = _changed(doing, verb.do, "pending", "done", "skipped")
-        row, state = row._replace(position=""), "running" if len(items) == AT_ONCE else "done"
-    elif row.position == UNRECORDED:
-        items = _unrecorded(doing)
-        row, state = row._replace(position=""), "undoing"
+        store.settle_bulk(row._replace(position=_json(at)), token, items, "selecting" if at else "running")
     else:
-        assert verb.undo is not None, "only such an action comes into this state"
-        items = _changed(doing, verb.undo, "done", "undone", "kept")
-        state = "undoing" if len(items) == AT_ONCE else "undone"
-    store.settle_bulk(row, token, items, state)
+        with _sight(store, decrypts=True):
+            more = _change_some(Doing(store, row.id, request_of(row), row.created_by, ids, {}), row, token)
+        store.settle_bulk(row, token, (), row.state if more else "done" if row.state == "running" else "undone")
     return True
 
 
@@ -160,43 +154,53 @@ def _selected(store: Store, job: JobRow, copy_id: bytes) -> BulkItem:
     return BulkItem(job.id, "pending", _json(was))
 
 
-def _renumbered(doing: Doing, row: BulkRow, ids: Ids) -> list[BulkItem]:
-    """Final ids for the ordered jobs that the next step copies, recorded before it does.
-
-    Jobs are selected newest first, but ids have to rise along a line: a later action goes by them."""
-    outcome = {("again", "running"): "pending", ("cancel", "undoing"): "done"}.get((doing.request.verb, row.state))
-    if outcome is None or (row.state == "undoing" and row.position == UNRECORDED):
-        return []
-    return [
-        item._replace(was=_json(replace(was, copy_id=ids.job(), provisional=False)))
-        for item in doing.store.insights.bulk_items(doing.id, outcome, AT_ONCE)
-        if (was := was_of(item)).provisional
-    ]
-
-
-def _unrecorded(doing: Doing) -> list[BulkItem]:
-    """What a step had changed when it was cut off. To repeat it before the undo would change more jobs, some for good."""
-    was_done = WAS_DONE[doing.request.verb]
-
-    def look(_doing: Doing, jobs: Jobs) -> list[str]:
-        return ["" if was_done(doing, row, was) else "unchanged" for row, was in jobs]
-
-    return [item for item in _changed(doing, look, "pending", "done", "pending") if item.outcome == "done"]
+def _change_some(doing: Doing, row: BulkRow, token: bytes) -> bool:
+    """Do or undo the next jobs. False: these were the last."""
+    store, verb = doing.store, verb_of(doing.request)
+    change, (former, *outcomes) = (verb.do, _DO) if row.state == "running" else (verb.undo, _UNDO)
+    assert change is not None, "only such an action is undone"
+    items = store.insights.bulk_items(row.id, former, AT_ONCE)
+    for jobs in _portions(store, items, alone=verb.alone):
+        with store.fence_bulk(row, token) as record:
+            if record is None:
+                return True
+            record += _changed(doing, change, jobs, *outcomes)
+    store.tie(AT_ONCE)  # copies that have limits or an order key
+    return len(items) == AT_ONCE
 
 
-def _changed(doing: Doing, change: Change, former: str, good: str, bad: str) -> list[BulkItem]:
-    insights = doing.store.insights
-    items = insights.bulk_items(doing.id, former, AT_ONCE)
-    with _sight(doing.store, decrypts=True):
-        jobs = [(row, was_of(item)) for item in items if (row := insights.job(item.job_id))]
+def _portions(store: Store, items: Sequence[BulkItem], *, alone: bool) -> Iterator[Found]:
+    """Items with their jobs, as many as go into one transaction."""
+    portion, size = Found(), 0
+    for item in items:
+        row = store.insights.job(item.job_id)
+        portion.append((row, item))
+        size += len(row.args) if row else 0
+        if alone or size > MOST_CHARS or item is items[-1]:
+            yield portion
+            portion, size = Found(), 0
+
+
+def _changed(doing: Doing, change: Change, found: Found, good: str, bad: str) -> Iterator[BulkItem]:
+    jobs = [(row, was_of(item)) for row, item in found if row and not backup_of(item)]
     whys = dict(zip((row.id for row, _ in jobs), change(doing, jobs) if jobs else (), strict=True))
-    told = ((item, storable(whys.get(item.job_id, "it is deleted"))) for item in items)
-    return [item._replace(outcome=bad if why else good, why=why) for item, why in told]
+    for _, item in found:
+        if backup := backup_of(item):
+            why = bring_back(doing, item.job_id, backup)
+        else:
+            why = storable(whys.get(item.job_id, "it is deleted"))
+        was = doing.remembered.get(item.job_id)
+        yield BulkItem(item.job_id, bad if why else good, item.was if was is None else _json(was), why)
 
 
 def was_of(item: BulkItem) -> Was:
     """How its job was when it was selected."""
     return msgspec.json.decode(item.was, type=Was)
+
+
+def backup_of(item: BulkItem) -> str:
+    """What is kept of its job, if the action has deleted it; else an empty text."""
+    return msgspec.json.decode(item.was, type=Backup).rows if item.was.startswith("{") else ""
 
 
 def _json(value: object) -> str:

@@ -1,7 +1,4 @@
-"""What a bulk action can do to jobs, and how each is undone.
-
-A step that was cut off is done again, so every change here is safe to repeat.
-"""
+"""What a bulk action can do to jobs, and how each is undone."""
 
 from __future__ import annotations
 
@@ -11,20 +8,24 @@ from typing import Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from relet.clock import Ids
 from relet.errors import NotFound, Refused, UsageError
-from relet.job.envelope import readable
+from relet.job.envelope import key_of, readable
 from relet.job.ids import id_text
 from relet.job.job import NewJob
 from relet.job.state import State
 from relet.operations.matching import JobQuery
 from relet.records.record import words_of
 from relet.store.engine.options import options_of
+from relet.store.port.operating import Letter
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
 VerbName = Literal["cancel", "snooze", "prioritize", "retry", "resolve", "reopen", "again", "delete"]
 WAITS = (State.WAITING, State.SCHEDULED, State.READY)
 FINISHED = (State.SUCCEEDED, State.CANCELLED)
+MOST_CHARS = 2_000_000
+"""Of the copies or the backup that one transaction writes: a cluster takes no more than 8 MB."""
 
 
 class Request(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -54,6 +55,14 @@ class Was(msgspec.Struct, frozen=True, array_like=True):
     """The id of its copy, if one is ever enqueued: chosen beforehand, so that there is never a second one."""
     provisional: bool = False
     """The job has an order key, and `copy_id` is still to be replaced by one that sorts as the line does."""
+    letter: Letter | None = None
+    """Its dead letter, if the action has retried it."""
+
+
+class Backup(msgspec.Struct, frozen=True):
+    """What stands for `Was` when the job is deleted."""
+
+    rows: str
 
 
 class Doing(NamedTuple):
@@ -63,10 +72,13 @@ class Doing(NamedTuple):
     id: bytes
     request: Request
     by: str
+    ids: Ids
+    remembered: dict[bytes, Was | Backup]
+    """What changes have to add for their undo, by job."""
 
     @property
     def reason(self) -> str:
-        """What cancelled jobs are told. A repeated step knows its own work by it."""
+        """What cancelled jobs are told. An action knows its own cancels by it."""
         return f"{self.request.note or 'cancelled'} (bulk action {id_text(self.id)})"
 
 
@@ -92,18 +104,14 @@ def _unless(state: State | None, *fitting: State) -> str:
 def _cancel(doing: Doing, jobs: Jobs) -> list[str]:
     met = doing.store.cancel_many([row.id for row, _ in jobs], doing.reason, doing.by, doing.request.grace_us)
 
-    def why_not(row: JobRow, was: Was) -> str:
-        if _was_cancelled(doing, row, was):
+    def why_not(job_id: bytes) -> str:
+        """The first cancel of a job gives it its reason, and only that one is undone: two undos would bring it back twice."""
+        row = doing.store.insights.job(job_id)
+        if row and any(doing.reason in (text or "") for text in (row.error, row.cancel_asked)):
             return ""
-        if row.cancel_asked is not None:  # or two undos would bring it back twice
-            return "it was being cancelled already"
-        return _unless(met[row.id], *WAITS, State.RUNNING)
+        return _unless(met[job_id], *WAITS, State.RUNNING) or "it was being cancelled already"
 
-    return [why_not(row, was) for row, was in jobs]
-
-
-def _was_cancelled(doing: Doing, row: JobRow, _was: Was) -> bool:
-    return any(doing.reason in (text or "") for text in (row.error, row.cancel_asked))
+    return [why_not(row.id) for row, _ in jobs]
 
 
 def _restore(doing: Doing, row: JobRow, was: Was) -> str:
@@ -122,6 +130,10 @@ def _copy(doing: Doing, row: JobRow, was: Was) -> str:
         return "it depends on other jobs, which a copy would not wait for"
     if options_of(row.options).flow is not None:
         return "it is part of a flow, which would not wait for a copy"
+    if (
+        was.provisional
+    ):  # jobs are selected newest first, but ids have to rise along a line: a later action goes by them
+        was = doing.remembered[row.id] = replace(was, copy_id=doing.ids.job(), provisional=False)
     options = replace(options_of(row.options), batch=None, fire=None, admitted=(), lifted_us=None)
     needs = tuple(words_of(row.needs))
     job = NewJob(
@@ -138,9 +150,9 @@ def _copy(doing: Doing, row: JobRow, was: Was) -> str:
     return "" if made == job.id else f"job {id_text(made)} has its unique key"
 
 
-def _cancel_copy(doing: Doing, _row: JobRow, was: Was) -> str:
-    met = doing.store.cancel(was.copy_id, doing.reason, doing.by, doing.request.grace_us)
-    return _unless(met, *WAITS, State.RUNNING, State.CANCELLED)
+def _cancel_copies(doing: Doing, jobs: Jobs) -> list[str]:
+    met = doing.store.cancel_many([was.copy_id for _, was in jobs], doing.reason, doing.by, doing.request.grace_us)
+    return [_unless(met[was.copy_id], *WAITS, State.RUNNING, State.CANCELLED) for _, was in jobs]
 
 
 def _snooze(doing: Doing, row: JobRow, _was: Was) -> str:
@@ -162,6 +174,9 @@ def _former_priority(doing: Doing, row: JobRow, was: Was) -> str:
 
 
 def _retry(doing: Doing, jobs: Jobs) -> list[str]:
+    for row, was in jobs:
+        if dead := doing.store.insights.dead_letter(row.id):
+            doing.remembered[row.id] = replace(was, letter=Letter(*(getattr(dead, name) for name in Letter._fields)))
     together = frozenset(doing.store.retry_many_dead([row.id for row, was in jobs if row.epoch == was.epoch], doing.by))
 
     def alone(_doing: Doing, row: JobRow, was: Was) -> str:
@@ -170,6 +185,18 @@ def _retry(doing: Doing, jobs: Jobs) -> list[str]:
         return "" if row.id in together or doing.store.retry_dead(row.id, None, doing.by) else "it is not dead"
 
     return _each(alone)(doing, jobs)
+
+
+def _bury(doing: Doing, jobs: Jobs) -> list[str]:
+    flows = {row.id for row, _ in jobs if doing.store.insights.flow(row.id)}
+    buried = doing.store.bury_again([(row.id, was.letter) for row, was in jobs if was.letter and row.id not in flows])
+
+    def why_not(row: JobRow) -> str:
+        if row.id in flows:
+            return "it is a flow, whose steps were reopened"
+        return "it is cancelled" if row.state is State.CANCELLED else "it has started again"
+
+    return ["" if row.id in buried else why_not(row) for row, _ in jobs]
 
 
 def _resolve(doing: Doing, row: JobRow, was: Was) -> str:
@@ -184,17 +211,34 @@ def _reopen(doing: Doing, row: JobRow, _was: Was) -> str:
     return "" if doing.store.resolve_dead(row.id, False, doing.by, "") else "it is not dead"
 
 
-def _is_resolved(doing: Doing, row: JobRow) -> bool:
-    letter = doing.store.insights.dead_letter(row.id)
-    return letter is not None and letter.resolved
-
-
 def _delete(doing: Doing, row: JobRow, was: Was) -> str:
     if row.epoch != was.epoch:
         return "it has run again meanwhile"
+    backup = "" if doing.store.insights.flow(row.id) else doing.store.back_up(row.id)
+    if len(backup) > MOST_CHARS:
+        return "it is too large for a backup; delete it on its own"
     if row.state is State.DEAD:
-        return "" if doing.store.delete_dead(row.id) else "it is not dead"
-    return _unless(doing.store.delete_job(row.id), *FINISHED)
+        why = "" if doing.store.delete_dead(row.id) else "it is not dead"
+    else:
+        why = _unless(doing.store.delete_job(row.id), *FINISHED)
+    if backup and not why:
+        doing.remembered[row.id] = Backup(backup)
+    return why
+
+
+def _not_deleted(_doing: Doing, _row: JobRow, _was: Was) -> str:
+    """The undo of an item without a backup; for the others see `bring_back`."""
+    return "another job has its id"
+
+
+def bring_back(doing: Doing, job_id: bytes, backup: str) -> str:
+    """Undo the deletion of a job; returns why that was not done, or an empty text."""
+    if key_id := key_of(backup):
+        return f"key {key_id} is not among RELET_KEYS"
+    if not doing.store.restore(job_id, backup):
+        return "another job has its id"
+    doing.remembered[job_id] = Backup("")
+    return ""
 
 
 def _hold(doing: Doing, jobs: Jobs) -> list[str]:
@@ -218,29 +262,24 @@ class Verb(NamedTuple):
     undo: Change | None = None
     resolved: bool | None = None
     """Of dead jobs, unless the query says: only those that are resolved, or are not."""
+    alone: bool = False
+    """Each job has a transaction of its own: several would lock limits and lines in another order than workers do."""
 
 
 _DEAD = (State.DEAD,)
 VERBS: Mapping[str, Verb] = {
     "cancel": Verb("cancelled", "jobs.cancel-matching", (*WAITS, State.RUNNING), _cancel, _each(_restore)),
-    "snooze": Verb("rescheduled", "jobs.snooze-matching", WAITS, _each(_snooze), _each(_former_due)),
-    "prioritize": Verb("reprioritized", "jobs.prioritize-matching", WAITS, _each(_prioritize), _each(_former_priority)),
-    "retry": Verb("retried", "dead.retry-matching", _DEAD, _retry, resolved=False),
+    "snooze": Verb("rescheduled", "jobs.snooze-matching", WAITS, _each(_snooze), _each(_former_due), alone=True),
+    "prioritize": Verb(
+        "reprioritized", "jobs.prioritize-matching", WAITS, _each(_prioritize), _each(_former_priority), alone=True
+    ),
+    "retry": Verb("retried", "dead.retry-matching", _DEAD, _retry, _bury, resolved=False),
     "resolve": Verb("resolved", "dead.resolve-matching", _DEAD, _each(_resolve), _each(_reopen), resolved=False),
     "reopen": Verb("reopened", "dead.resolve-matching", _DEAD, _each(_reopen), _each(_resolve), resolved=True),
-    "again": Verb("enqueued again", "jobs.run-again-matching", FINISHED, _each(_again), _each(_cancel_copy)),
-    "delete": Verb("deleted", "jobs.delete-matching", FINISHED, _each(_delete)),
-    "hold": Verb("put on hold", "customers.hold", (State.WAITING, State.READY), _hold),
+    "again": Verb("enqueued again", "jobs.run-again-matching", FINISHED, _each(_again), _cancel_copies),
+    "delete": Verb("deleted", "jobs.delete-matching", FINISHED, _each(_delete), _each(_not_deleted), alone=True),
+    "hold": Verb("put on hold", "customers.hold", (State.WAITING, State.READY), _hold, alone=True),
 }
-WAS_DONE: Mapping[str, Callable[[Doing, JobRow, Was], bool]] = {
-    "cancel": _was_cancelled,
-    "snooze": lambda doing, row, was: row.run_at != was.run_at and row.run_at in (None, doing.request.run_at),
-    "prioritize": lambda doing, row, _was: row.priority == doing.request.priority,
-    "resolve": lambda doing, row, _was: _is_resolved(doing, row),
-    "reopen": lambda doing, row, _was: not _is_resolved(doing, row),
-    "again": lambda doing, _row, was: doing.store.insights.job(was.copy_id) is not None,
-}
-"""For each verb with an undo: whether a job shows its change. Asked only about the jobs of a step that was cut off."""
 _DELETE_DEAD = VERBS["delete"]._replace(scope="dead.delete-matching", states=_DEAD)
 
 

@@ -44,13 +44,18 @@ class Table:
     def least_key(self) -> dict[str, Any]:
         """A primary key below all others, as parameters whose names give their types."""
         return dict(
-            ("id", bytes(16)) if name.endswith("id") else (f"{name}_after", -1) if name in _NUMBERS else (name, "")
-            for name in self.key
+            (name if place else "id", bytes(16))
+            if name.endswith("id")
+            else (f"{name}_after", -1)
+            if name in _NUMBERS
+            else (name, "")
+            for place, name in enumerate(self.key)
         )
 
 
 _NUMBERS = ("epoch", "n", "round")
 _DEFINITION = Column("definition", "schedule_new schedule_change", member="args", plain="{}")
+_BACKUP = Column("was", "bulk_item_put", member="rows")
 _DETAILS = Column("details", member="error")
 
 JOB = Table("job", "id", Column("args"))
@@ -64,18 +69,28 @@ TABLES = (
     Table(
         "finished",
         "job_id",
-        Column("result", "settle_finished"),
-        Column("error", "settle_finished skip_finished purge_finished:reason"),
+        Column("result", "settle_finished restore_finished"),
+        Column("error", "settle_finished skip_finished purge_finished:reason restore_finished"),
     ),
-    Table("dead", "job_id", Column("error", "settle_dead reclaim_poison:cause"), Column("stack", "settle_dead")),
+    Table(
+        "dead",
+        "job_id",
+        Column("error", "settle_dead reclaim_poison:cause restore_dead"),
+        Column("stack", "settle_dead restore_dead"),
+    ),
     Table(
         "attempt",
         "job_id epoch",
-        Column("error", "settle_attempt reclaim_attempts:cause"),
-        Column("stack", "settle_attempt"),
+        Column("error", "settle_attempt reclaim_attempts:cause restore_attempt"),
+        Column("stack", "settle_attempt restore_attempt"),
     ),
-    Table("log_line", "job_id epoch n", Column("message", "note_log retry_noted"), Column("fields", "note_log")),
-    Table("usage", "job_id epoch n", Column("details", "note_usage")),
+    Table(
+        "log_line",
+        "job_id epoch n",
+        Column("message", "note_log retry_noted restore_log_line"),
+        Column("fields", "note_log restore_log_line"),
+    ),
+    Table("usage", "job_id epoch n", Column("details", "note_usage restore_usage")),
     Table("event", "id", Column("value", "event_new")),
     Table(
         "step",
@@ -86,6 +101,7 @@ TABLES = (
         Column("stack", "step_write"),
     ),
     Table("bulk_action", "id", Column("request", "bulk_new")),
+    Table("bulk_item", "action_id job_id", _BACKUP),
     Table("hold", "name", Column("value", "hold_put")),
     Table("muted", "cause", Column("line", "muted_keep")),
     Table("breaker", "name", Column("error", "breaker_write")),
@@ -103,7 +119,7 @@ TABLES = (
     ),
 )
 
-READ_MEMBERS = {"schedule_rows": (2, _DEFINITION), "delivery_rows": (7, _DETAILS)}
+READ_MEMBERS = {"schedule_rows": (2, _DEFINITION), "delivery_rows": (7, _DETAILS), "bulk_items": (2, _BACKUP)}
 """Statements that return a column with a `member`, and its place in their rows."""
 
 

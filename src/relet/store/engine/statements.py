@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
+from relet.store.engine.backup_rows import backup_statements
 from relet.store.engine.secret_columns import rotation_statements
 
 if TYPE_CHECKING:
@@ -46,7 +47,7 @@ def load(engine: str) -> dict[str, str]:
     texts = [f.read_text() for f in sorted(root.iterdir(), key=lambda f: f.name) if f.name.endswith(".sql")]
     own = root.joinpath(engine)
     texts += [f.read_text() for f in sorted(own.iterdir(), key=lambda f: f.name) if f.name.endswith(".sql")]
-    found = rotation_statements()
+    found = rotation_statements() | backup_statements()
     for text in texts:
         found.update(parse(text))
     return found

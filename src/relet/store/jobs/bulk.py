@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager
 
 from relet.clock import Clock
 from relet.job.textsafe import storable
@@ -29,17 +30,29 @@ class BulkVerbs:
             rows = tx.all("bulk_lease", id=action_id, token=token, lease_us=lease_us)
             return BulkRow(*rows[0]) if rows else None
 
+    @contextmanager
+    def fence_bulk(self, row: BulkRow, token: bytes) -> Generator[list[BulkItem] | None]:
+        with self._link.lasting() as tx:
+            items = list[BulkItem]()
+            yield items if tx.all("bulk_fence", id=row.id, token=token, state=row.state) else None
+            _record(tx, row, items)
+
     @repeated
     def settle_bulk(self, row: BulkRow, token: bytes, items: Sequence[BulkItem], state: str) -> None:
         with self._link.write() as tx:
             if tx.run("bulk_release", id=row.id, token=token, position=row.position):
-                tx.many("bulk_item_put", [{"id": row.id, **item._asdict()} for item in items])
+                _record(tx, row, items)
                 _move(tx, row.id, row.state, state)
 
     @repeated
     def move_bulk(self, action_id: bytes, former: Sequence[str], state: str) -> bool:
         with self._link.write() as tx:
             return any(_move(tx, action_id, one, state) for one in former)
+
+
+def _record(tx: Tx, row: BulkRow, items: Sequence[BulkItem]) -> None:
+    if items:
+        tx.many("bulk_item_put", [{"id": row.id, **item._asdict()} for item in items])
 
 
 def _move(tx: Tx, action_id: bytes, former: str, state: str) -> bool:

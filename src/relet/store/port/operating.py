@@ -1,6 +1,7 @@
 """What operators use: bulk actions, holds, the history of causes, saved views, releases. See `store.py` for the rules."""
 
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
 from relet.job.cause import CauseHistory
@@ -8,8 +9,6 @@ from relet.job.customer import CustomerHold
 
 OPEN = ("selecting", "running", "undoing")
 """The states of a bulk action that has work left. The others are "done", "stopped" and "undone"."""
-UNRECORDED = "unrecorded"
-"""The position that a lease gives a running action: until the step is settled, pending jobs may have been changed."""
 
 
 class BulkRow(NamedTuple):
@@ -34,6 +33,19 @@ class BulkItem(NamedTuple):
     why: str = ""
 
 
+class Letter(NamedTuple):
+    """What a dead letter says beside the error of its last attempt."""
+
+    epoch: int
+    reason: str
+    attempt: int
+    crashes: int
+    failed_at: int
+    resolved_at: int | None
+    resolved_by: str | None
+    notes: str | None
+
+
 class OperatingPort(Protocol):
     """The verbs."""
 
@@ -45,12 +57,30 @@ class OperatingPort(Protocol):
         """Take the right to do its next step. None: it has ended, or somebody else has that right."""
         ...
 
+    def fence_bulk(self, row: BulkRow, token: bytes) -> AbstractContextManager[list[BulkItem] | None]:
+        """One transaction, of whatever this store is asked in the block and of the items that the block adds to the list.
+
+        None: the lease is lost, or the action has left its state. Neither can happen before the block ends."""
+        ...
+
     def settle_bulk(self, row: BulkRow, token: bytes, items: Sequence[BulkItem], state: str) -> None:
         """Record a step and end its lease; nothing, if the lease was lost. A stop or an undo meanwhile wins over `state`."""
         ...
 
     def move_bulk(self, action_id: bytes, former: Sequence[str], state: str) -> bool:
         """Change its state. False: it was in none of the `former` ones."""
+        ...
+
+    def bury_again(self, letters: Sequence[tuple[bytes, Letter]]) -> list[bytes]:
+        """Put retried jobs back into the dead letters as they were; returns them. Those that have started since are left."""
+        ...
+
+    def back_up(self, job_id: bytes) -> str:
+        """All rows of a job that has ended, but the steps of a flow, as a text for `restore`."""
+        ...
+
+    def restore(self, job_id: bytes, backup: str) -> bool:
+        """Write a deleted job back. False: another job has its id."""
         ...
 
     def put_hold(self, field: str, value: str, rate: str, until_at: int | None, by: str, reason: str) -> None:

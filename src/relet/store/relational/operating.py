@@ -8,12 +8,13 @@ from relet.job.textsafe import storable
 from relet.store.engine.contention import repeated
 from relet.store.jobs.bulk import BulkReading, BulkVerbs, forget_bulk
 from relet.store.jobs.holds import HoldReading, HoldVerbs
+from relet.store.jobs.undoing import UndoingVerbs
 from relet.store.relational.causes import CauseReading, CauseVerbs
 
 KEEP_CAUSES_US = 90 * DAY
 
 
-class OperatingVerbs(BulkVerbs, HoldVerbs, CauseVerbs):
+class OperatingVerbs(BulkVerbs, UndoingVerbs, HoldVerbs, CauseVerbs):
     """See `relet.store.port.operating.OperatingPort`."""
 
     @repeated

@@ -16,11 +16,14 @@ select a.id from relet.bulk_action a where a.ended_at is null order by a.id limi
 
 -- name: bulk_lease
 -- (A lease that ends later than a new one would: the clock was set back.)
-update relet.bulk_action set token = :token, leased_until = relet.now_us() + :lease_us,
-    position = case when state = 'running' then 'unrecorded' else position end
+update relet.bulk_action set token = :token, leased_until = relet.now_us() + :lease_us
 where id = :id and ended_at is null
   and (leased_until <= relet.now_us() or leased_until > relet.now_us() + 2 * :lease_us)
 returning id, request, state, position, created_by, created_at, ended_at;
+
+-- name: bulk_fence
+-- No row: the lease went to somebody else, or the action was stopped or undone. Whoever does one of these waits for our commit.
+select 1 from relet.bulk_action a where a.id = :id and a.token = :token and a.state = :state for update;
 
 -- name: bulk_release
 -- No row: the lease went to somebody else.
@@ -53,6 +56,26 @@ delete from relet.bulk_item where action_id = :id and job_id in (
 
 -- name: bulk_prune
 delete from relet.bulk_action where id = :id;
+
+-- name: bury_again
+-- waiting, scheduled or ready -> dead, if it has not been claimed since it was retried, and nobody has cancelled it.
+insert into relet.dead (job_id, epoch, session_id, reason, error, stack, attempt, crashes, failed_at,
+                        resolved, resolved_at, resolved_by, notes)
+select a.job_id, a.epoch, a.session_id, :reason, a.error, a.stack, :attempt, :crashes, :failed_at,
+       case when :resolved_at is null then 0 else 1 end, :resolved_at, :resolved_by, :notes
+from relet.attempt a
+where a.job_id = :job_id and a.epoch = :epoch
+  and a.epoch = coalesce((select w.epoch from relet.waiting w where w.job_id = :job_id),
+                         (select s.epoch from relet.scheduled s where s.job_id = :job_id),
+                         (select r.epoch from relet.ready r where r.job_id = :job_id))
+  and not exists (select 1 from relet.control c where c.job_id = :job_id);
+
+-- name: untold_mark
+select coalesce(max(o.id), 0) from relet.outbox o;
+
+-- name: untold_drop
+-- By primary key.
+delete from relet.outbox where id > :n and job_id = :job_id;
 
 -- name: hold_put
 insert into relet.hold (name, field, value, rate, reason, created_by, created_at, until_at, next_at)

@@ -1,0 +1,25 @@
+"""The rows of a job that has ended: the one list by which they are copied before a deletion, and written back by its undo."""
+
+from __future__ import annotations
+
+COLUMNS = {
+    "job": "id task queue priority args options needs created_at trace",
+    "finished": "job_id outcome session_id epoch attempt started_at finished_at result error",
+    "dead": "job_id epoch session_id reason error stack attempt crashes failed_at resolved resolved_at resolved_by notes",
+    "attempt": "job_id epoch session_id started_at ended_at outcome error stack",
+    "log_line": "job_id epoch n at level message fields",
+    "usage": "job_id epoch n at kind amount unit details",
+    "edge": "child_id parent_id place need hold outcome",
+}
+"""Of each table; the first is the id of the job."""
+
+
+def backup_statements() -> dict[str, str]:
+    """For each table `backup_TABLE`, the rows of a job by primary key, and `restore_TABLE`, which writes one."""
+    found: dict[str, str] = {}
+    for table, columns in COLUMNS.items():
+        names = columns.split()
+        listed, values = ", ".join(names), ", ".join(f":{name}" for name in names)
+        found[f"backup_{table}"] = f"select {listed} from relet.{table} where {names[0]} = :job_id"
+        found[f"restore_{table}"] = f"insert into relet.{table} ({listed}) values ({values}) on conflict do nothing"
+    return found

@@ -1,0 +1,76 @@
+"""What takes back a retry or a deletion. The job has ended before, so neither webhooks nor schedules hear of its end again."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+import msgspec
+
+from relet.job.job import Flag
+from relet.job.state import State
+from relet.store.dependencies.consequences import Moved, consequences
+from relet.store.engine.arguments import set_arguments
+from relet.store.engine.backup_rows import COLUMNS
+from relet.store.engine.drive import drive
+from relet.store.engine.link import Link, Tx
+from relet.store.engine.options import options_of
+from relet.store.jobs.reorder import CANCELLED, WAITS
+from relet.store.port.operating import Letter
+
+_TOLD = int(Flag.NOTIFY | Flag.FIRED)
+
+
+class UndoingVerbs:
+    """The verbs, over any link."""
+
+    _link: Link
+
+    def bury_again(self, letters: Sequence[tuple[bytes, Letter]]) -> list[bytes]:
+        left, moves = dict(letters), list[Moved]()
+        with self._link.write() as tx, _untold(tx, list(left)):
+            for waits in WAITS * 2:  # one that is due goes back to `waiting` if it has limits
+                held = tx.each(f"lock_{waits}", [{"job_id": job_id} for job_id in sorted(left)]) if left else []
+                buried = [
+                    Moved(job_id, flags & ~_TOLD, State.DEAD)
+                    for job_id, flags in held
+                    if tx.run("bury_again", job_id=job_id, **left.pop(job_id)._asdict())
+                ]
+                for name in CANCELLED[waits] if buried else ():
+                    tx.many(name, [{"job_id": moved.job_id} for moved in buried])
+                moves += buried
+            if moves:
+                tx.each("firing_end", [{"job_id": moved.job_id, "outcome": State.DEAD.value} for moved in moves])
+                drive(tx, consequences(moves))
+        return [moved.job_id for moved in moves]
+
+    def back_up(self, job_id: bytes) -> str:
+        with self._link.read() as tx:
+            return msgspec.json.encode({table: tx.all(f"backup_{table}", job_id=job_id) for table in COLUMNS}).decode()
+
+    def restore(self, job_id: bytes, backup: str) -> bool:
+        rows = {table: [_row(table, cells) for cells in found] for table, found in msgspec.json.decode(backup).items()}
+        (job,) = rows.pop("job")
+        with self._link.write() as tx, _untold(tx, [job_id]):
+            if tx.cipher is not None:
+                job["args"] = tx.cipher.arguments(job["args"], options_of(job["options"]))
+            if not tx.run("restore_job", **job):
+                return False
+            for table in (table for table in rows if rows[table]):
+                tx.many(f"restore_{table}", rows[table])
+            drive(tx, set_arguments({job_id: job["args"]}))  # the key that it needs may be a newer one
+            return True
+
+
+def _row(table: str, cells: list[Any]) -> dict[str, Any]:
+    named = zip(COLUMNS[table].split(), cells, strict=True)
+    return {name: msgspec.convert(cell, bytes) if cell and name.endswith("id") else cell for name, cell in named}
+
+
+@contextmanager
+def _untold(tx: Tx, job_ids: Sequence[bytes]) -> Generator[None]:
+    """Drop what triggers tell webhooks of these jobs in this block, before anybody can see it."""
+    ((last,),) = tx.all("untold_mark")
+    yield
+    tx.many("untold_drop", [{"job_id": job_id, "n": last} for job_id in job_ids])

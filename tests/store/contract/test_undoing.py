@@ -1,0 +1,87 @@
+"""A deleted job is written back whole, and a retried one is buried again; nobody hears of their ends twice."""
+
+import msgspec
+import pytest
+
+from relet.job.job import After, Options
+from relet.store.engine.backup_rows import COLUMNS
+from relet.store.port.operating import BulkItem, Letter
+from relet.store.port.records import JobUsage, LogLine, Notes
+from relet.store.port.store import Store
+from tests.store.beds import Bed
+from tests.store.conftest import BY_TURNS
+from tests.store.contract.test_encryption import ARGS, NEW, NEW_ID, OLD, keyed, scanned
+from tests.store.contract.test_webhooks import listen, outbox
+from tests.store.hands import IDS, LEASE_US, Worker, new, put, put_new
+
+
+@pytest.fixture(params=[*BY_TURNS, "cluster"])
+def engine(request: pytest.FixtureRequest) -> str:
+    name: str = request.param
+    return name
+
+
+def rows(bed: Bed) -> list[object]:
+    return [sorted(found, key=str) for found in bed.all_rows([f"select * from relet.{table}" for table in COLUMNS])]
+
+
+def two_that_ended(store: Store) -> list[bytes]:
+    """One has succeeded; its child has said and consumed something, and is dead."""
+    parent = put_new(store, args=ARGS, needs=("gpu=a",))
+    child, worker = put_new(store, args=ARGS, after=(After(parent),)), Worker(store, offers=("gpu=a",))
+    worker.end(worker.take(), result="7")
+    claim = worker.take()
+    said = Notes([], [LogLine(child, 1, 1, 5, "info", "é", "{}")], [JobUsage(child, 1, 1, "cost", "2", "USD", "{}")])
+    worker.turn(notes=said)
+    worker.bury(claim)
+    store.resolve_dead(child, True, "ann", "known")
+    return [parent, child]
+
+
+def test_a_deleted_job_comes_back_with_every_column_of_every_row(bed: Bed, store: Store):
+    parent, child = two_that_ended(store)
+    listen(store)
+    before, backups = rows(bed), {job_id: store.back_up(job_id) for job_id in (parent, child)}
+    assert all(before)
+    assert store.delete_dead(child)
+    assert store.delete_job(parent)
+    assert [store.restore(*one) for one in [*backups.items()] * 2] == [True, True, False, False]
+    assert (rows(bed), outbox(bed)) == (before, [])
+
+
+def test_a_backup_is_encrypted_and_follows_a_rotation(bed: Bed):
+    old, only, action = keyed(bed, OLD), keyed(bed, NEW), IDS.session()
+    _, child = two_that_ended(old)
+    before = old.insights.dead_letter(child)
+    old.begin_bulk(action, "{}", "ann")
+    row = old.lease_bulk(action, action, LEASE_US)
+    assert row is not None
+    with old.fence_bulk(row, action) as record:
+        assert record is not None
+        record.append(BulkItem(child, "done", msgspec.json.encode({"rows": old.back_up(child)}).decode()))
+        old.delete_dead(child)
+    assert "4242 " not in str(bed.rows("select was from relet.bulk_item"))
+    scanned(keyed(bed, NEW, OLD), rotate=True)
+    (item,) = only.insights.bulk_items(action, "done", 1)
+    only.restore(child, msgspec.json.decode(item.was)["rows"])
+    assert (only.insights.dead_letter(child), list(scanned(only))) == (before, [NEW_ID])
+    only.retry_dead(child, None, "ann")
+    assert Worker(only).take().args == ARGS
+
+
+def test_retried_jobs_are_buried_wherever_they_wait_but_not_when_they_have_started(bed: Bed, store: Store):
+    worker, ordered = Worker(store), Options(order="o", order_continues=True)
+    jobs = put(store, new(), new(), new(unique="u"), new(options=ordered), new(options=ordered))
+    for _ in jobs:
+        worker.bury(worker.take())
+    listen(store)
+    before = [store.insights.dead_letter(job_id) for job_id in jobs]
+    store.retry_many_dead(jobs, "ann")
+    store.tie(10)
+    assert worker.take().job_id == jobs[0]
+    store.snooze(jobs[1], store.now() + LEASE_US)
+    letters = [(one.job_id, Letter(*(getattr(one, name) for name in Letter._fields))) for one in before if one]
+    assert sorted(store.bury_again(letters)) == jobs[1:]
+    assert [store.insights.dead_letter(job_id) for job_id in jobs] == [None, *before[1:]]
+    assert outbox(bed) == []
+    assert put_new(store, options=ordered) == worker.take().job_id
