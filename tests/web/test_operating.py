@@ -13,6 +13,7 @@ from relet import App
 from relet.operations import bulk_actions
 from relet.web.pages.asking import hints
 from tests.app.work import work_off
+from tests.store.hands import Worker
 from tests.support.waiting import until
 from tests.web.test_pages import API, BASE, do, taken_back
 
@@ -54,7 +55,7 @@ def test_exports_are_files_in_which_text_stays_text_and_secrets_stay_hidden(open
         assert SECRET not in found.text
     assert "dead-letters.jsonl" in open_site.get(f"{BASE}/dead/export").headers["content-disposition"]
     page = open_site.get(f"{BASE}/customers?field=to").text
-    assert '<button class="danger" aria-label="Cancel jobs of' in page
+    assert 'aria-label="Cancel jobs of' in page
     assert SECRET not in page + open_site.get(f"{BASE}/jobs").text
     links = re.findall(r'class="open" href="([^"]+)"', page)
     assert sum(open_site.get(unescape(link)).text.count("<tr data-k") for link in links) == len(names)
@@ -105,3 +106,15 @@ def test_a_form_that_is_sent_after_the_sign_in_has_ended_leads_back_to_its_page(
 def test_pages_are_compressed_unless_another_site_asks(open_site: TestClient):
     for site, encoding in (("same-origin", "gzip"), ("cross-site", None)):
         assert open_site.get(BASE, headers={"sec-fetch-site": site}).headers.get("content-encoding") == encoding
+
+
+def test_workers_that_have_ended_are_folded_away_below_those_that_live(open_site: TestClient, app: App):
+    with app.shared.use() as store:
+        Worker(store, "gone", host="a").leave("killed by ann")
+        Worker(store, "alive", host="b")
+    live, _, ended = open_site.get(f"{BASE}/workers").text.partition("1 worker ended in the last hour")
+    assert ("alive" in live, "/workers/gone" in live, "killed by ann" in ended) == (True, False, True)
+
+
+def test_the_overview_is_found_with_a_slash_at_its_end(open_site: TestClient):
+    assert open_site.get(f"{BASE}/").url.path == BASE

@@ -231,7 +231,7 @@ def amount(used: Mapping[str, str]) -> str:
 def cpu(worker: Mapping[str, Any]) -> str:
     """Which part of one processor a worker has taken since it began."""
     lives = (words.at_of(worker["renewed_at"]) - words.at_of(worker["started_at"])) / SECOND
-    return f"{100 * worker['cpu_seconds'] / lives:.0f} %" if lives > 0 and worker["cpu_seconds"] else "-"
+    return f"{100 * worker['cpu_seconds'] / lives:.0f} %" if lives > 0 and worker["cpu_seconds"] else ""
 
 
 def store_name(url: str) -> str:

@@ -125,12 +125,12 @@ def seed(app: App) -> None:
 
 @pytest.fixture(scope="module")
 def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[App]:
-    """With one worker, which holds a job until the end."""
+    """With one worker, which holds a job until the end, and sends no webhooks."""
     let_go = threading.Event()
     with make_app(tmp_path_factory.mktemp("browser") / "jobs.db", let_go) as app:
         seed(app)
         held = app.enqueue_by_name("site.build", {"pages": 3})
-        with app.worker(queues=["sites"]):
+        with app.worker(queues=["sites"], webhook_slots=0):
             until(lambda: held.info().state == "running")
             yield app
             let_go.set()

@@ -1,21 +1,33 @@
-"""Every form is filled in and sent in a real browser; and what happens when the server or the sign-in is gone."""
+"""Every form is filled in and sent in a real browser; and what happens when the server or the sign-in is gone.
+
+`forms.py` gives each form a name. The first test fails for one that this file does not name.
+"""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import pytest
+from jinja2 import FunctionLoader
 
-from relet import App
-from relet.operations.tokens import make_token
+from relet import App, Context
+from relet.maintain.operating import AdvanceBulk
+from relet.operations import bulk_actions
+from relet.operations.tokens import make_link, make_token
 from relet.operations.visitor import Role
+from relet.web.render import templates
 from relet.web.site import make_site
-from tests.support.pages import ROOT
+from tests.app.work import work_off
+from tests.operations.test_flows import declare
+from tests.store.hands import Worker
 from tests.support.waiting import until
 from tests.web.browser.conftest import Served
+from tests.web.browser.forms import TEMPLATES, every_form, named
 
-pytestmark = pytest.mark.slow
 NewPage = Callable[..., Any]
+slow = pytest.mark.slow
 
 TYPED = {
     "name": "typed",
@@ -38,65 +50,370 @@ TYPED = {
     "args": '{"tenant": "gold"}',
     "edited": '{"to": "eve", "n": 1}',
 }
-"""What is typed into a field of each name."""
-FIELDS = "input:not([type=hidden], [type=checkbox]), textarea"
-SENT = {
-    "/queues/email": "queues.limit queues.share queues.unlimit queues.pause queues.resume queues.drain queues.resume",
-    "/limits/crm": "limits.set limits.pause limits.resume",
-    "/limits": "breakers.close breakers.open breakers.reset limits.pause limits.resume",
-    "/customers": "customers.hold customers.resume",
-    "/jobs?q=queue:email": "views.save views.delete jobs.enqueue",
-    "/jobs/{waiting}": "jobs.prioritize jobs.snooze jobs.cancel jobs.run-again jobs.delete",
-    "/dead?cause={cause}": "dead.note",
-    "/jobs/{dead}": "dead.resolve dead.resolve dead.retry",
-    "/jobs/{dead}?": "dead.delete",
-    "/routines/tick": "routines.pause routines.resume routines.disable routines.enable",
-    "/schedules/nightly": "schedules.trigger schedules.pause schedules.resume schedules.disable schedules.enable",
-    "/schedules/nightly?": "schedules.delete",
-    "/webhooks": "webhooks.disable webhooks.enable webhooks.rotate webhooks.put webhooks.delete",
-    "/costs": "budgets.set budgets.forget",
-    "/audit": "tokens.add tokens.revoke",
-    "/queues/closed": "queues.purge",
-}
-"""The forms of each page, in an order in which each is there."""
+"""What is typed into a field of each name; a digit into those that a flow asks for."""
+FIELDS = "input:not([type=hidden], [type=checkbox], [type=submit]), textarea"
+
+
+def waiting(app: App) -> str:
+    return f"/jobs/{app.enqueue_by_name('mail.send', {'to': 'x'}, delay='1h').id}"
+
+
+def cancelled(app: App) -> str:
+    job = app.enqueue_by_name("mail.send", {"to": "x"}, delay="1h")
+    job.cancel()
+    return f"/jobs/{job.id}"
+
+
+def die(app: App, **options: Any) -> UUID:
+    job = app.enqueue_by_name("mail.send", {"to": "bad"}, **options)
+    work_off(app)
+    return job.id
+
+
+def dead(app: App) -> str:
+    return f"/jobs/{die(app)}"
+
+
+def cause(app: App) -> str:
+    die(app)
+    return f"/dead?cause={app.dead.causes(task='mail.send')[0].key}"
+
+
+def causes(app: App) -> str:
+    die(app)
+    return "/dead?task=mail.send"
+
+
+def muted(app: App) -> str:
+    app.dead.mute(cause(app).partition("=")[2])
+    return "/dead/muted"
+
+
+def line(app: App) -> str:
+    key = app.ids.job().hex()
+    die(app, order=key)
+    for _ in range(4):
+        app.enqueue_by_name("mail.send", {"to": "ann"}, order=key, delay="1h")
+    return f"/lines/{key}"
+
+
+def flow(app: App, *, bug: bool = False) -> str:
+    job = app.enqueue_by_name("order", {"bug": bug})
+    work_off(app)
+    return f"/jobs/{job.id}"
+
+
+def broken_flow(app: App) -> str:
+    return flow(app, bug=True)
+
+
+def workers(app: App) -> str:
+    """Two that share a seat, which come last on the page."""
+    name = app.ids.job().hex()
+    with app.shared.use() as store:
+        for n in range(2):
+            Worker(store, f"{name}-{n}", host="zz", seat=name)
+    return "/workers"
+
+
+def worker(app: App) -> str:
+    with app.shared.use() as store:
+        return f"/workers/{Worker(store, app.ids.job().hex()).info.worker}"
+
+
+def lapsed(app: App) -> str:
+    with app.shared.use() as store:
+        Worker(store, "lapsed", lease_us=0)
+    return "/workers"
+
+
+def limit_key(app: App) -> str:
+    app.enqueue_by_name("crm.sync", {"tenant": "bronze"})
+    return "/limits/crm"
+
+
+def own_limit(app: App) -> str:
+    app.limits["zz"].set(concurrency=1)
+    return "/limits"
+
+
+def spent(app: App) -> str:
+    app.budgets["small"].set("1 USD/day", queue="spends")
+    app.enqueue_by_name("spend", {})
+    work_off(app)
+    return "/costs"
+
+
+def delivery(app: App) -> str:
+    """One that was dropped."""
+    message = app.webhooks["ops"].test()
+    app.jobs.cancel(task="webhooks:deliver")
+    return f"/deliveries/{message}"
+
+
+def deliveries(app: App) -> str:
+    delivery(app)
+    return "/webhooks"
+
+
+def done(app: App) -> str:
+    waiting(app)
+    return f"/bulk/{app.bulk.start('prioritize', priority='low', task='mail.send').id}"
+
+
+def actions(app: App) -> str:
+    done(app)
+    return "/bulk"
+
+
+def disabled(app: App) -> str:
+    app.routines["tick"].disable()
+    return "/routines"
+
+
+def schedule(app: App) -> str:
+    app.schedules.upsert_by_name("yearly", "mail.send", {"to": "ann"}, every="365d")
+    return "/schedules/yearly"
+
+
+def customer(app: App) -> str:
+    app.enqueue_by_name("mail.send", {"to": "only"}, delay="1h", tags={"tenant": "zinc"})
+    return "/customers"
+
+
+def on_hold(app: App) -> str:
+    app.customers.hold("tin")
+    return ""
+
+
+SENT: list[tuple[str | Callable[[App], str], str]] = [
+    (
+        "/queues/email",
+        "queue:queues.limit queue:queues.share queue:queues.unlimit queue:queues.pause queue:queues.resume",
+    ),
+    ("/queues/email", "queue:queues.drain queue:queues.resume"),
+    ("/queues", "queues_table:queues.pause queues_table:queues.resume"),
+    (limit_key, "limit:limits.set limit:limits.pause limit:limits.resume"),
+    ("/limits", "limits:breakers.close limits:breakers.open limits:breakers.reset"),
+    (own_limit, "limits:limits.pause limits:limits.resume limits:limits.forget"),
+    (
+        "/customers",
+        "customers:customers.hold customers:customers.resume customers:customers.hold#2 customers:customers.resume",
+    ),
+    ("/customers", "customers:customers.hold#3 customers:customers.resume"),
+    (on_hold, "problems:form"),
+    ("/jobs?q=queue:email", "jobs:views.save jobs:views.delete jobs:jobs.enqueue"),
+    (waiting, "job:jobs.prioritize job:jobs.snooze#2 job:jobs.snooze job:jobs.cancel"),
+    (cancelled, "job:jobs.run-again job:form job:jobs.delete"),
+    (dead, "job:dead.resolve#2 job:dead.resolve job:form"),
+    (dead, "job:dead.retry"),
+    (dead, "job:dead.delete"),
+    (cause, "cause:dead.note cause:bulk.start"),
+    (cause, "cause:bulk.start#2"),
+    (causes, "dead:bulk.start"),
+    (muted, "muted:dead.unmute"),
+    (line, "line:jobs.cancel line_parts:lines.retry line_parts:lines.skip line_parts:lines.release"),
+    (flow, "steps:flows.emit"),
+    (broken_flow, "steps:dead.undo"),
+    (workers, "workers:workers.promote workers:workers.drain workers:workers.stop#2 workers:workers.stop"),
+    (worker, "worker:workers.drain worker:workers.stop"),
+    (lapsed, "workers:leases.recover"),
+    ("/routines", "due:trigger due:pause due:resume"),
+    ("/routines/tick", "routine:trigger routine:pause routine:resume routine:disable routine:enable"),
+    (disabled, "due:enable"),
+    ("/schedules/nightly", "routine:trigger routine:pause routine:resume routine:disable routine:enable"),
+    (schedule, "routine:delete"),
+    (delivery, "delivery:webhooks.redeliver"),
+    (
+        deliveries,
+        "webhooks:webhooks.redeliver webhooks:webhooks.test webhooks:webhooks.disable webhooks:webhooks.enable",
+    ),
+    ("/webhooks", "webhooks:webhooks.rotate webhooks:webhooks.put webhooks:webhooks.delete"),
+    (spent, "costs:budgets.lift costs:budgets.set costs:budgets.forget"),
+    (done, "action:bulk.undo"),
+    (actions, "bulk:bulk.undo"),
+    ("/audit", "audit:tokens.add audit:tokens.revoke"),
+    (customer, "customers:bulk.start"),
+    ("/queues/closed", "queue:queues.purge"),
+]
+"""A page, or what prepares one and says where it is; and its forms, in an order in which each is there."""
+
+
+def test_no_form_of_any_template_is_left_out():
+    sent = set(re.findall(r"(?<![\w=])\w+:[a-z][\w.#-]+", Path(__file__).read_text()))
+    assert len(every_form()) > 90
+    assert every_form() - sent == set()
+
+
+@pytest.fixture(scope="module")
+def served(served: str, app: App) -> Iterator[str]:
+    """With names on its forms, flows, and a task that costs money."""
+
+    @app.task(name="spend", queue="spends")
+    def spend(ctx: Context) -> None:
+        ctx.cost("2")
+
+    declare(app)
+    plain = templates().loader
+    templates().loader = FunctionLoader(lambda name: named(name, (TEMPLATES / name).read_text()))
+    yield served
+    templates().loader = plain
+
+
+@pytest.fixture(scope="module")
+def page(browser: Any) -> Iterator[Any]:
+    """One without scripts, for many tests: a new profile costs as much as several forms."""
+    with browser.new_context(java_script_enabled=False, viewport={"width": 1_000, "height": 300}) as context:
+        context.set_default_timeout(45_000)
+        yield context.new_page()
+
+
+def idle(*_given: object) -> None: ...
+
+
+def form(page: Any, name: str) -> Any:
+    """The last one of this name, in sight."""
+    page.evaluate("document.querySelectorAll('details:not(#display)').forEach((one) => (one.open = true))")
+    return page.locator(f'[data-form="{name}"]').last
 
 
 def press(page: Any, button: Any) -> None:
-    """Press it, and confirm if that is asked for."""
+    """Press it by keyboard, and confirm if that is asked for."""
     with page.expect_navigation() as went:
-        button.click()
+        button.press("Enter")
     assert went.value.ok, page.inner_text("main")
-    if page.locator("button.strong").count():
-        press(page, page.locator("button.strong"))
+    if page.locator(".confirm button.strong").count():
+        press(page, form(page, "confirm:form").locator("button"))
 
 
-@pytest.mark.parametrize("place", SENT)
-def test_each_form_does_its_action_with_all_fields_filled_in(new_page: NewPage, served: str, app: App, place: str):
-    page, waiting = new_page(java_script_enabled=False), app.enqueue_by_name("mail.send", {"to": "x"}, delay="1h")
-    address = served + place.format(waiting=waiting.id, dead=app.dead.list()[0].id, cause=app.dead.causes()[0].key)
-    for name in SENT[place].split():
-        if page.url != address:
+def send(page: Any, name: str, **typed: str) -> None:
+    found = form(page, name)
+    for field, text in typed.items():
+        found.locator(f"[name={field}]").fill(text)
+    press(page, found.locator("button").first)
+
+
+@slow
+@pytest.mark.parametrize(("place", "names"), SENT, ids=[names.split()[0] for _, names in SENT])
+def test_each_form_does_its_action_with_all_fields_filled_in(
+    page: Any, served: str, app: App, place: str | Callable[[App], str], names: str
+):
+    address = served + (place if isinstance(place, str) else place(app))
+    for n, name in enumerate(names.split()):
+        if not n or page.url != address:
             page.goto(address)
-        page.evaluate("document.querySelectorAll('details:not(#display)').forEach((one) => (one.open = true))")
-        form = page.locator(f'form[action$="/do/{name}"]:not(#undo)').last
-        for field in form.locator(FIELDS).all():
-            field.fill(TYPED[field.get_attribute("name")])
-        for box in form.locator("[value='cause.new']").all():
+        found = form(page, name)
+        assert found.count(), name
+        for field in found.locator(FIELDS).all():
+            field.fill(TYPED.get(field.get_attribute("name"), "7"))
+        for box in found.locator("[value='cause.new']").all():
             box.check()
-        press(page, form.locator("button"))
-        assert [(one.act, one.outcome) for one in app.audit(limit=1)] == [(name, "done")]
+        for choice in found.locator("select[name=task]").all():
+            choice.select_option("crm.sync")
+        button = (page.locator("button[form=retry]") if name == "dead:bulk.start" else found.locator("button")).first
+        act, before = button.evaluate("one => one.form.action").rpartition("/")[2], app.audit(limit=1)
+        press(page, button)
+        (last,) = app.audit(limit=1)
+        assert (last.act, last.outcome, [last] != before) == (act, "done", True), name
+        assert "did not work" not in page.inner_text("#said"), name
 
 
-def test_no_form_with_a_field_is_left_out():
-    """Those of flows and lines have tests of their own."""
-    texts = "".join(file.read_text() for file in (ROOT / "src/relet/web/templates").iterdir())
-    named = set(re.findall(r'/do/((?!flows|lines)[\w.-]+)" class="fields', texts))
-    assert len(named) > 10
-    assert named <= set(" ".join(SENT.values()).split())
+@slow
+def test_filters_narrow_their_lists(new_page: NewPage, served: str, app: App):
+    page, job = new_page(java_script_enabled=False), die(app, queue="filtered")
+    die(app)
+    page.goto(f"{served}/dead?view=open")
+    send(page, "dead:form", queue="filtered", task="mail.send", error="mailbox", since="1h")
+    assert [row.get_attribute("data-k") for row in page.locator("tbody tr").all()] == [str(job)]
+    app.queues["filtered"].pause(by="eve")
+    page.goto(f"{served}/audit")
+    send(page, "audit:form", who="eve", act="queues.pause", subject="filtered")
+    assert page.locator("table").first.locator("tbody tr").count() == 1
+    page.goto(f"{served}/customers")
+    send(page, "customers:form", field="args.to")
+    assert page.is_visible("tr[data-k=bad]")
+    form(page, "base:form#2").locator("input").fill("queue:filtered")
+    with page.expect_navigation():
+        page.keyboard.press("Enter")
+    assert page.inner_text("#rows h2").startswith("Found 1 job")
 
 
+@slow
+def test_a_cause_is_muted_and_a_bulk_action_is_stopped(
+    new_page: NewPage, served: str, app: App, monkeypatch: pytest.MonkeyPatch
+):
+    page, key = new_page(java_script_enabled=False), cause(app).partition("=")[2]
+    page.goto(f"{served}/dead")
+    page.check(f"input[value='{key}']")
+    page.fill(".bulk [name=note]", "known")
+    press(page, form(page, "dead:dead.mute"))
+    assert [(one.key, one.notes) for one in app.dead.muted()] == [(key, "known")]
+    app.dead.unmute(key)
+    monkeypatch.setattr(bulk_actions, "AT_ONCE_US", 0)
+    monkeypatch.setattr(AdvanceBulk, "run", idle)  # or the worker finishes it
+    action = app.bulk.start("cancel", task="mail.send")
+    page.goto(f"{served}/bulk/{action.id}")
+    send(page, "action:bulk.stop")
+    assert app.bulk.get(action.id).state == "stopped"
+
+
+@slow
+def test_a_form_of_an_older_page_is_continued_when_its_time_is_up(
+    new_page: NewPage, served: str, app: App, monkeypatch: pytest.MonkeyPatch
+):
+    page, job = new_page(java_script_enabled=False), die(app, queue="older")
+    page.goto(f"{served}/jobs?q=queue:older")
+    page.check("tbody input")
+    page.locator(".bulk [value=retry]").evaluate(f"one => one.formAction = '{served}/do/dead.retry-matching'")
+    with monkeypatch.context() as patch:
+        patch.setattr("relet.web.perform.AT_MOST_US", -1)
+        page.click(".bulk [value=retry]")
+        send(page, "confirm:form", typed="retry")
+    send(page, "done:form")
+    assert app.jobs.list(queue="older", state="ready")[0].id == job
+
+
+@slow
+def test_the_display_is_set_and_the_help_is_closed(new_page: NewPage, served: str):
+    page = new_page(java_script_enabled=False)
+    page.goto(f"{served}/queues")
+    for name, typed, seen in (
+        ("base:form#3", {}, "html[data-theme=dark]"),
+        ("base:form#5", {"zone": "Asia/Tokyo"}, "text=Display · Tokyo"),
+        ("base:form#4", {}, "text=Display · UTC"),
+    ):
+        page.click("#display summary")
+        send(page, name, **typed)
+        assert page.is_visible(seen)
+    page = new_page()
+    page.goto(f"{served}/queues")
+    send(page, "queues_table:queues.pause")
+    send(page, "base:form#6")  # Undo
+    assert page.inner_text(".said").endswith("resumed.")
+    page.keyboard.press("?")
+    form(page, "base:form#7").locator("button").click()
+    assert not page.is_visible("#help")
+
+
+@slow
+@pytest.mark.usefixtures("served")
+def test_a_link_signs_in_and_a_button_signs_out(new_page: NewPage, app: App):
+    page = new_page(java_script_enabled=False)
+    with app.shared.use() as store:
+        link = make_link(store, Role.ADMIN, "the start")
+    with Served(make_site(app)) as server:
+        page.goto(f"{server.base.removesuffix('/admin/workers')}/sign-in/link?code={link.text}")
+        send(page, "sign_in_link:form")
+        send(page, "base:form")
+        page.goto(server.base)
+        assert form(page, "sign_in:form").is_visible()
+
+
+@slow
 def test_each_button_for_selected_rows_starts_its_action(new_page: NewPage, served: str, app: App):
     page = new_page(java_script_enabled=False)
+    for _ in range(3):
+        die(app)
     app.enqueue_by_name("mail.send", {"to": "selected"})
     for place, verbs in (
         ("/jobs?q=args.to:selected", "snooze prioritize cancel"),
@@ -109,11 +426,12 @@ def test_each_button_for_selected_rows_starts_its_action(new_page: NewPage, serv
             page.check("[data-all]" if "q=" in place else "tbody input")
             for field in page.locator(".bulk input").all():
                 field.fill(TYPED[field.get_attribute("name")])
-            press(page, page.locator(f".bulk [value={verb}]"))
+            press(page, form(page, "jobs:form" if "q=" in place else "dead:form#2").locator(f"[value={verb}]"))
             until(lambda: app.bulk.list()[0].state == "done")
             assert (app.bulk.list()[0].verb, app.bulk.list()[0].done) == (verb, 1)
 
 
+@slow
 def test_a_refused_form_is_corrected_in_place_and_escape_leaves_a_confirmation(new_page: NewPage, served: str):
     page = new_page()
     page.goto(f"{served}/costs")
@@ -123,8 +441,7 @@ def test_a_refused_form_is_corrected_in_place_and_escape_leaves_a_confirmation(n
     page.press("[name=amount]", "Enter")
     assert "twenty" in page.inner_text("[role=alert]")
     assert page.is_visible("nav")
-    page.fill("[name=amount]", "20 USD/day")
-    page.click("text=Try again")
+    send(page, "refused:form", amount="20 USD/day")
     assert page.inner_text(".said") == "Budget models saved."
     page.click("[aria-label='Remove models']")
     page.wait_for_url("**/do/*")
@@ -132,6 +449,7 @@ def test_a_refused_form_is_corrected_in_place_and_escape_leaves_a_confirmation(n
     page.wait_for_selector("tr[data-k=models]")
 
 
+@slow
 def test_local_time_is_named_remembered_and_meant_by_what_is_typed(new_page: NewPage, served: str, app: App):
     page, job = new_page(timezone_id="America/Los_Angeles"), app.enqueue_by_name("mail.send", {"to": "x"}, delay="1h")
     page.goto(f"{served}/jobs/{job.id}")
@@ -144,6 +462,7 @@ def test_local_time_is_named_remembered_and_meant_by_what_is_typed(new_page: New
     assert page.locator("time[title^='2040-01-01 10:00:00 PST']").count()
 
 
+@slow
 def test_a_page_says_when_its_token_is_revoked_and_when_the_server_is_gone(new_page: NewPage, app: App):
     page = new_page()
 

@@ -14,7 +14,7 @@ from relet.records.record import Record
 from relet.records.shown import Said
 from relet.records.words import at_of
 from relet.web.pages.bars import Chart, Series, chart
-from relet.web.pages.charts import Spark, nice, spark
+from relet.web.pages.charts import nice
 from relet.web.pages.page import Facts, Look, Page
 from relet.web.pages.ranges import RANGES, Range
 
@@ -42,8 +42,6 @@ class Total(NamedTuple):
 
     unit: str
     amount: str
-    days: Spark | None
-    """Day by day, or hour by hour."""
 
 
 class BudgetSpent(NamedTuple):
@@ -75,10 +73,7 @@ def _amounts(look: Look) -> dict[str, Decimal]:
 
 
 def _totals(look: Look) -> Facts:
-    known = look.once(days)
-    return {
-        "totals": [Total(unit, money_text(all_, unit), _line(known, unit)) for unit, all_ in _amounts(look).items()]
-    }
+    return {"totals": [Total(unit, money_text(all_, unit)) for unit, all_ in _amounts(look).items()]}
 
 
 def _tables(look: Look) -> Facts:
@@ -131,10 +126,6 @@ def sums(look: Look, *by: str) -> list[Cost]:
 
 def _units(costs: Sequence[Cost]) -> list[str]:
     return sorted({one.unit for one in costs}, key=lambda unit: (not is_money(unit), unit))
-
-
-def _line(costs: Sequence[Cost], unit: str) -> Spark | None:
-    return spark([float(one.amount) for one in costs if one.unit == unit])
 
 
 def _lines(costs: Sequence[Cost], by: str, units: Sequence[str]) -> list[CostLine]:

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from decimal import Decimal
 
+from relet.clock import HOUR
 from relet.doctor.health import health_of
 from relet.job.figures import Figure
 from relet.job.money import is_money, money_text
@@ -85,8 +86,7 @@ def sentence(status: Status) -> str:
     if not live:
         return "No worker is running."
     if not any(counts[state] for state in ("ready", "running", "scheduled", "waiting")):
-        ready = f"{plural(len(live), 'worker')} with {plural(slots, 'slot')} would start at once"
-        return f"Nothing waits: what there was is done. {ready}."
+        return f"No job is waiting. {plural(len(live), 'worker')} with {plural(slots, 'slot')}, all idle."
     return f"{plural(len(live), 'worker')}: {counts['running']:,} of {plural(slots, 'slot')} in use."
 
 
@@ -123,8 +123,10 @@ def _spent(look: Look) -> Kpi | None:
     money = next((unit for unit in sums if is_money(unit)), None)
     if money is None:
         return None
-    note = money_text(sums["tokens"], "tokens") if "tokens" in sums else "in 24 h"
-    hours = [float(one.amount) for one in found if one.unit == money]
+    note = money_text(sums["tokens"], "tokens") if "tokens" in sums else "all tasks"
+    spent = {at_of(one.at) // HOUR: float(one.amount) for one in found if one.unit == money and one.at}
+    last = look.call.store.now() // HOUR
+    hours = [spent.get(hour, 0.0) for hour in range(last - 24, last + 1)]
     return Kpi(
         "Cost, 24 h", money_text(round(sums[money], 2), money), note, "/costs?since=24h", "retrying", spark(hours)
     )

@@ -87,6 +87,7 @@ def routes(desk: Desk, auth: Auth, probes: Probes) -> list[Route]:
 
     return [
         Route("/", root),
+        Route(f"{ROOT}/", root),
         Route(f"{ROOT}/static/{{name}}", assets.serve),
         Route(f"{ROOT}/places", frame.handler(partial(places.answer, frame))),
         Route(f"{ROOT}/looks", looks, methods=["POST"]),

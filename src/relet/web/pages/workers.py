@@ -24,10 +24,11 @@ def _hosts(look: Look) -> Facts:
     every = look.once(workers)
     own = {(worker.host, worker.pid) for worker in every if worker.queues != (webhook.QUEUE,)}
     known = [worker for worker in every if worker.queues != (webhook.QUEUE,) or (worker.host, worker.pid) not in own]
-    by_host = sorted(known, key=lambda worker: (worker.host, worker.state == "ended", worker.name))
-    before = Counter((worker.host, worker.name) for worker in known if worker.state == "ended")
+    ended = [worker for worker in known if worker.state == "ended"]
+    by_host = sorted((one for one in known if one.state != "ended"), key=lambda worker: (worker.host, worker.name))
     return {
-        "before": before,
+        "ended": sorted(ended, key=lambda worker: worker.ended_at or worker.started_at, reverse=True),
+        "before": Counter((worker.host, worker.name) for worker in ended),
         "sending": {(worker.host, worker.pid) for worker in every if worker.queues == (webhook.QUEUE,)},
         "hosts": [(host, list(found)) for host, found in groupby(by_host, key=lambda worker: worker.host)],
         "lapsed": sum(worker.state == "lapsed" for worker in known),

@@ -175,11 +175,6 @@
   addEventListener("pageshow", listen);
   listen();
 
-  // ── where the navigation is a line, the page that is shown is in sight ──
-  const links = one(".links");
-  const current = one("[aria-current]", links ?? document);
-  if (links && current) links.scrollLeft = current.offsetLeft - links.offsetLeft - 60;
-
   // ── times are told in the reader's own zone, too ──
   document.addEventListener("pointerover", ({ target }) => {
     const time = target.closest?.("time[title]");
