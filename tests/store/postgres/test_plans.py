@@ -196,7 +196,7 @@ def test_the_plan_is_made_once(store: PostgresStore, raw: Raw):
         "select name, generic_plans, custom_plans from pg_prepared_statements where name like 'relet_turn%%'"
     ).fetchall()
 
-    assert {name: custom for name, _, custom in plans} == {"relet_turn_100": 0, "relet_turn_001": 0}
+    assert {name: custom for name, _, custom in plans} == {"relet_turn_1000": 0, "relet_turn_0010": 0}
 
 
 @pytest.mark.parametrize("shunned", [("hashagg", "sort"), ("hashjoin", "mergejoin", "indexscan", "bitmapscan")])
