@@ -105,10 +105,12 @@ $(MADE):
 	touch $@
 
 # `complete` includes `runtime`: whoever has the one does not wait for the other.
+# It compiles, too: under PYTHONDONTWRITEBYTECODE each command would do that anew.
 define install
 	@echo "Installing relet$(1) into $(VENV)"
 	@if [ -n "$(UV)" ]; then uv pip install --quiet --python $(BIN)/python -e ".$(1)"; \
 	else $(BIN)/python -m pip install --quiet --disable-pip-version-check -e ".$(1)"; fi
+	@$(BIN)/python -m compileall -q src
 endef
 
 $(RUNTIME): $(MADE) pyproject.toml
