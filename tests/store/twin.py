@@ -18,7 +18,7 @@ from relet.store.cluster.copy import Copy
 from relet.store.cluster.folder import NodeState
 from relet.store.cluster.leases import LeaseWatch
 from relet.store.cluster.link import ClusterLink
-from relet.store.cluster.log import FORMAT, Entry, Logged, NoAnswer, Queued, Ticket
+from relet.store.cluster.log import FORMAT, Entry, LoggedEntry, NoAnswer, Queued, WriterTicket
 from relet.store.cluster.store import ClusterStore
 from relet.store.cluster.writer import Writer
 from relet.store.sqlite.driver import ApswDriver
@@ -33,14 +33,14 @@ class MemoryLog:
     """See `relet.store.cluster.log.Log`. Revisions equal numbers, and a writer in the line is never overtaken by chance."""
 
     def __init__(self, layout: int, seed: str | None) -> None:
-        self.entries = [Logged(1, 1, Entry(0, b"", layout).encode())]
+        self.entries = [LoggedEntry(1, 1, Entry(0, b"", layout).encode())]
         self.fates: list[str] = []
         """Of the next appends; after these chance decides, if there is a seed."""
         self._rng = None if seed is None else Random(seed)
         self._late: list[tuple[int, bytes]] = []
         self._lock = RLock()
 
-    def append(self, after: int, data: bytes, ticket: Ticket) -> Logged | Queued:
+    def append(self, after: int, data: bytes, ticket: WriterTicket) -> LoggedEntry | Queued:
         with self._lock:
             while self._late:
                 self._put(*self._late.pop())
@@ -55,22 +55,22 @@ class MemoryLog:
                 raise NoAnswer(fate)
             return answer
 
-    def _put(self, after: int, data: bytes) -> Logged | Queued:
+    def _put(self, after: int, data: bytes) -> LoggedEntry | Queued:
         if after != self.head():
             return Queued(self.head(), 1)
-        self.entries.append(Logged(after + 1, after + 1, data))
+        self.entries.append(LoggedEntry(after + 1, after + 1, data))
         return self.entries[-1]
 
     def head(self) -> int:
         return len(self.entries)
 
-    def following(self, revision: int) -> Logged:
+    def following(self, revision: int) -> LoggedEntry:
         return self.entries[revision]
 
-    def join(self, ticket: Ticket) -> Queued:
+    def join(self, ticket: WriterTicket) -> Queued:
         return Queued(self.head(), 1)
 
-    def leave(self, ticket: Ticket) -> None:
+    def leave(self, ticket: WriterTicket) -> None:
         pass
 
     def close(self) -> None:

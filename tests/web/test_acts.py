@@ -16,7 +16,7 @@ from relet.operations.visitor import Role, Visitor
 from relet.records.jobs import Change
 from relet.web.desk import Desk
 from relet.web.perform import perform
-from relet.web.problem import Problem
+from relet.web.problem import HttpProblem
 
 ANN = Visitor("ann", Role.OPERATOR, "token")
 BOB = Visitor("bob", Role.OPERATOR, "token")
@@ -45,7 +45,7 @@ def test_of_two_requests_with_one_key_at_once_one_is_done(desk: Desk):
     async def ask() -> None:
         first = asyncio.create_task(perform(desk, act, ANN, Input(), key="k"))
         assert await asyncio.to_thread(begun.wait, 20)
-        with pytest.raises(Problem, match="being worked on") as refused:
+        with pytest.raises(HttpProblem, match="being worked on") as refused:
             await perform(desk, act, ANN, Input(), key="k")
         assert (refused.value.status, refused.value.headers) == (409, {"Retry-After": "1"})
         go_on.set()
@@ -68,7 +68,7 @@ def test_a_key_is_each_visitors_own(desk: Desk):
         for _ in range(2):
             answers = [await perform(desk, act, who, Input(), key="1") for who in (ANN, BOB, ANN_HERSELF)]
             assert len(set(answers)) == 3
-        with pytest.raises(Problem, match="another request"):
+        with pytest.raises(HttpProblem, match="another request"):
             await perform(desk, Operation("things.undo", "POST", "/un", Role.OPERATOR, note), BOB, Input(), key="1")
 
     asyncio.run(ask())

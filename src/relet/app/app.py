@@ -10,7 +10,7 @@ from uuid import UUID
 from relet.app.budgets import Budget
 from relet.app.emit import Emits
 from relet.app.handles import Job
-from relet.app.inbound import Hook, Received, hook_of, sender_of
+from relet.app.inbound import InboundHook, Received, hook_of, sender_of
 from relet.app.mocks import answered_by
 from relet.app.options import TaskOptions, check_names
 from relet.app.other_queues import AppAdvice
@@ -76,7 +76,7 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         `settings` are then read at the first use. `clock` and `ids` are for tests.
         """
         super().__init__(url, settings, clock, ids)
-        self.inbound_hooks: dict[str, Hook] = {}
+        self.inbound_hooks: dict[str, InboundHook] = {}
         """What `inbound` has declared, by name."""
         self.mocked: list[str] = []
         """Names of the functions that `mock` has given a stand-in."""

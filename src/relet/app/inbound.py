@@ -47,7 +47,7 @@ class Received(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Hook:
+class InboundHook:
     """A place that receives events, and who may send them."""
 
     name: str
@@ -88,15 +88,17 @@ def sender_of(
     return Sender(label_name(name), style, keys, (header or PLAIN_HEADER).lower(), known_by)
 
 
-def hook_of(task: Task[[Received], Any], sender: Sender) -> Hook:
+def hook_of(task: Task[[Received], Any], sender: Sender) -> InboundHook:
     """The hook of a task. Raises DefinitionError for one that does not take an event."""
     parameters = list(task.codec.signature.parameters.values())
     if not parameters or any(other.default is other.empty for other in parameters[1:]):
         raise DefinitionError(f"{task.name} has to take one event, as in: def {task.fn.__name__}(event: Received).")
-    return Hook(sender.name, task, sender.style, sender.keys, sender.header, sender.known_by, parameters[0].name)
+    return InboundHook(sender.name, task, sender.style, sender.keys, sender.header, sender.known_by, parameters[0].name)
 
 
-def received(hook: Hook, event_id: str, kind: str, at: datetime, body: bytes, headers: Mapping[str, str]) -> Received:
+def received(
+    hook: InboundHook, event_id: str, kind: str, at: datetime, body: bytes, headers: Mapping[str, str]
+) -> Received:
     """What its task is given."""
     shown = {name: value for name, value in headers.items() if name not in _CREDENTIALS}
     return Received(hook.name, event_id, kind, at, body.decode("utf-8", "replace"), shown)

@@ -23,7 +23,7 @@ _WEEKS = {n: set(range(7 * n - 6, min(7 * n, 31) + 1)) for n in range(1, 6)}
 _CARRIED = ("queue", "expires", "time_limit")
 
 
-class Entry(NamedTuple):
+class BeatEntry(NamedTuple):
     """What became of one entry."""
 
     name: str
@@ -42,18 +42,18 @@ def load(name: str) -> Any:
     return celery
 
 
-def entries(celery: Any) -> Iterator[Entry]:
+def entries(celery: Any) -> Iterator[BeatEntry]:
     """Each entry of its `beat_schedule`. Connects to no broker."""
     for name, entry in celery.conf.beat_schedule.items():
         try:
             yield _entry(celery, name, entry)
         except UsageError as flaw:
-            yield Entry(name, "", str(flaw))
+            yield BeatEntry(name, "", str(flaw))
         except (KeyError, TypeError, ValueError, AttributeError) as error:
-            yield Entry(name, "", describe(error))
+            yield BeatEntry(name, "", describe(error))
 
 
-def _entry(celery: Any, name: str, entry: Mapping[str, Any]) -> Entry:
+def _entry(celery: Any, name: str, entry: Mapping[str, Any]) -> BeatEntry:
     when = _when(celery, entry["schedule"], relative=entry.get("relative", False))
     Recurrence.of(**when)
     options = _options(celery, entry)
@@ -61,7 +61,7 @@ def _entry(celery: Any, name: str, entry: Mapping[str, Any]) -> Entry:
     parts += [f"{key}={value!r}" for key, value in {**when, "overlap": "allow", "options": options}.items() if value]
     dropped = sorted(set(entry.get("options") or ()).difference(_CARRIED))
     note = f"options that were left out: {', '.join(dropped)}" if dropped else ""
-    return Entry(name, f"app.schedules.upsert_by_name({', '.join(parts)})", note)
+    return BeatEntry(name, f"app.schedules.upsert_by_name({', '.join(parts)})", note)
 
 
 def _when(celery: Any, given: Any, *, relative: bool) -> dict[str, Any]:

@@ -6,7 +6,7 @@ from argparse import Namespace
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from relet.cli.parser import Arguments, Parser, add_change_flags
+from relet.cli.parser import FlagGroup, Parser, add_change_flags
 from relet.job.state import State
 
 JOB_FILTERS = (
@@ -19,7 +19,7 @@ DEAD_FILTERS = ("task", "queue", "reason", "error", "since", "until")
 """The same of dead letters, beside `cause`."""
 
 
-def add_job_filter(group: Arguments) -> None:
+def add_job_filter(group: FlagGroup) -> None:
     """These flags."""
     group.add_argument("--state", choices=[state.value for state in State], help="only jobs in this state")
     group.add_argument("--task", help="only jobs of this task, by its whole name")
@@ -48,7 +48,7 @@ def add_job_filter(group: Arguments) -> None:
     group.add_argument("--failed", action="store_true", help="only jobs that are dead or have a failed attempt")
 
 
-def add_dead_filter(group: Arguments) -> None:
+def add_dead_filter(group: FlagGroup) -> None:
     """Flags that choose dead letters."""
     group.add_argument("--task", help="only of this task, by its whole name")
     group.add_argument("--queue", help="only of this queue")
@@ -64,7 +64,7 @@ def said(args: Namespace, names: Sequence[str]) -> dict[str, Any]:
     return {name: value for name in names if (value := getattr(args, name)) not in (None, False)}
 
 
-def add_choice(parser: Parser, add_filter: Callable[[Arguments], None]) -> Parser:
+def add_choice(parser: Parser, add_filter: Callable[[FlagGroup], None]) -> Parser:
     """Arguments of a command that changes what is chosen."""
     parser.add_argument("ids", nargs="*", metavar="ID", help="job ids, or their first digits; or give a filter:")
     add_filter(parser)

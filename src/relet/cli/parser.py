@@ -19,7 +19,7 @@ Run = Callable[[argparse.Namespace, "Output"], int | None]
 _CHOICE = re.compile(r"invalid choice: '?(?P<word>.*?)'? \(choose from (?P<known>.*)\)", re.DOTALL)
 
 
-class Arguments(Protocol):
+class FlagGroup(Protocol):
     """A parser, or a group of its arguments."""
 
     def add_argument(self, *names: str, **how: Any) -> Any: ...
@@ -42,10 +42,10 @@ class Parser(argparse.ArgumentParser):
     names_app = False
     """A word that is too much is probably the App."""
 
-    rare: Arguments | None = None
+    rare: FlagGroup | None = None
     """The group of flags that `--help` only names."""
 
-    def add_rare_group(self, title: str) -> Arguments:
+    def add_rare_group(self, title: str) -> FlagGroup:
         """A group that only `--help-all` explains."""
         self.add_argument("--help-all", action=_HelpAll, nargs=0, dest="help", help=f"also show {title}")
         self.rare = self.add_argument_group(title)
@@ -205,7 +205,7 @@ def add_output_flags(parser: argparse.ArgumentParser) -> None:
     add_talk_flags(group)
 
 
-def add_talk_flags(group: Arguments) -> None:
+def add_talk_flags(group: FlagGroup) -> None:
     """The flags of every command."""
     group.add_argument("--quiet", action="store_true", help="say nothing but data and errors")
     group.add_argument("--no-color", action="store_true", help="no colours (as with NO_COLOR, or off a terminal)")
@@ -218,7 +218,7 @@ def add_store_flags(parser: argparse.ArgumentParser) -> None:
     add_app_flag(group)
 
 
-def add_app_flag(group: Arguments) -> None:
+def add_app_flag(group: FlagGroup) -> None:
     """The flag that names the App."""
     group.add_argument("-A", "--app", metavar="MODULE[:ATTR]", help="where the App is (RELET_APP)")
 

@@ -44,7 +44,7 @@ class Input(msgspec.Struct, forbid_unknown_fields=True):
     """What an operation takes. Over HTTP it comes from the path, the query and the body together."""
 
 
-class Enqueued(Protocol):
+class EnqueuedHandle(Protocol):
     """What is known of a job that was just enqueued."""
 
     @property
@@ -87,7 +87,7 @@ class Host(Protocol):
         ...
 
     @property
-    def enqueue_by_name(self) -> Callable[..., Enqueued]:
+    def enqueue_by_name(self) -> Callable[..., EnqueuedHandle]:
         """Enqueue a task whose code may be elsewhere: see `App.enqueue_by_name`."""
         ...
 

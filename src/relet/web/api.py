@@ -20,7 +20,7 @@ from relet.web.auth import Auth
 from relet.web.desk import Desk
 from relet.web.paths import places_of
 from relet.web.perform import perform
-from relet.web.problem import MEDIA_TYPE, Problem, invalid
+from relet.web.problem import MEDIA_TYPE, HttpProblem, invalid
 
 ROOT = "/api/v1"
 KEY_HEADER = "idempotency-key"
@@ -94,7 +94,7 @@ async def asked(request: Request, operation: AnyOperation) -> Input:
 
 async def _body(request: Request) -> Mapping[str, Any]:
     if await request.body() and (media_type := media_type_of(request)) != JSON:
-        raise Problem(
+        raise HttpProblem(
             "media-type", 415, f"Send the body as {JSON}, not as {media_type or 'nothing'}. Nothing was done."
         )
     return await json_body(request)
@@ -124,7 +124,7 @@ def _is_list(kind: Any) -> bool:
     return get_origin(kind) in (list, tuple) or any(_is_list(part) for part in get_args(kind) if get_origin(kind))
 
 
-def problem_response(request: Request, problem: Problem) -> Response:
+def problem_response(request: Request, problem: HttpProblem) -> Response:
     """A problem as the answer to a request."""
     problem = problem.told_to(request.scope)
     return Response(problem.body(request.url.path), problem.status, problem.headers, MEDIA_TYPE)

@@ -9,7 +9,7 @@ from importlib.resources import files
 from starlette.requests import Request
 from starlette.responses import Response
 
-from relet.web.problem import Problem
+from relet.web.problem import HttpProblem
 
 KINDS = {
     "relet.css": "text/css; charset=utf-8",
@@ -24,7 +24,7 @@ async def serve(request: Request) -> Response:
     """One of these files."""
     name = request.path_params["name"]
     if name not in KINDS:
-        raise Problem("not-found", 404, f"There is nothing at {request.url.path}.")
+        raise HttpProblem("not-found", 404, f"There is nothing at {request.url.path}.")
     same = request.query_params.get("v") == version()
     kept = "public, max-age=31536000, immutable" if same else "no-cache"
     return Response(content(name), media_type=KINDS[name], headers={"cache-control": kept})

@@ -11,7 +11,7 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from relet.web.paths import sent_path, with_mount_point
-from relet.web.problem import MEDIA_TYPE, Problem, too_large
+from relet.web.problem import MEDIA_TYPE, HttpProblem, too_large
 
 TOLD = "relet.told"
 """In the scope of a request: its error has been answered and logged."""
@@ -78,22 +78,22 @@ class Door:
             if TOLD not in scope:
                 raise  # in the middle of an answer: the server cuts it off
 
-    def _refusal(self, headers: Headers) -> Problem | None:
+    def _refusal(self, headers: Headers) -> HttpProblem | None:
         said = headers.get("host", "")
         try:
             host = urlsplit(f"//{said}").hostname or ""
         except ValueError:
             host = None
         if host is None or not _NO_HOST.isdisjoint(said):
-            return Problem("host", 400, "The Host header is no name of a host. Nothing was done.")
+            return HttpProblem("host", 400, "The Host header is no name of a host. Nothing was done.")
         if self._hosts and host not in self._hosts:
-            return Problem(
+            return HttpProblem(
                 "host",
                 421,
                 f"This server does not answer to the name {host!r}. Allow it with: relet web --allow-host {host}",
             )
         if "transfer-encoding" in headers and "content-length" in headers:
-            return Problem(
+            return HttpProblem(
                 "length",
                 400,
                 "The request says its length in two ways, so a proxy before us may take what follows it for its end, or the "
@@ -126,6 +126,6 @@ def _complete(headers: MutableHeaders) -> None:
     headers.setdefault("cache-control", "no-store")
 
 
-async def _told(problem: Problem, scope: Scope, receive: Receive, send: Send) -> None:
+async def _told(problem: HttpProblem, scope: Scope, receive: Receive, send: Send) -> None:
     response = Response(problem.body(scope["path"]), problem.status, problem.headers, MEDIA_TYPE)
     await response(scope, receive, send)

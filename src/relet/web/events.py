@@ -23,7 +23,7 @@ from relet.web.api import ROOT
 from relet.web.auth import Auth, check_site
 from relet.web.desk import Desk
 from relet.web.probes import Probes
-from relet.web.problem import Problem, too_many
+from relet.web.problem import HttpProblem, too_many
 
 MOST = 200
 LEAST_PAUSE_US = SECOND // 4
@@ -75,7 +75,7 @@ class EventStreams:
         self._open += 1
         try:
             yield b"retry: 1000\n\n" + b"".join(map(_frame, events))
-            with suppress(ReletError, Problem):  # the client reconnects, and is told why then
+            with suppress(ReletError, HttpProblem):  # the client reconnects, and is told why then
                 while not (seen.over or self._probes.stopping):
                     await asyncio.sleep(seen.pause_us and max(seen.pause_us, LEAST_PAUSE_US) / SECOND)
                     if events := await self._desk.run(news):

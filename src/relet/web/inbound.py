@@ -11,7 +11,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from relet.app.inbound import Hook, received
+from relet.app.inbound import InboundHook, received
 from relet.clock import SECOND
 from relet.errors import NotFound
 from relet.job.ids import id_text
@@ -20,7 +20,7 @@ from relet.job.moment import from_at
 from relet.store.port.store import Store
 from relet.web.desk import Desk
 from relet.web.paths import places_of
-from relet.web.problem import Problem
+from relet.web.problem import HttpProblem
 
 
 def routes(desk: Desk) -> list[Route]:
@@ -37,7 +37,7 @@ def routes(desk: Desk) -> list[Route]:
                 hook.style, hook.keys, headers, body, desk.app.clock.now() // SECOND, hook.header, hook.known_by
             )
         except Forged as error:
-            raise Problem("forged", 401, str(error)) from None
+            raise HttpProblem("forged", 401, str(error)) from None
         if (challenge := challenge_of(headers, body)) is not None:
             return JSONResponse({"challenge": challenge})
         job_id, created = await desk.run(lambda store: _enqueued(desk, store, hook, event, body, headers))
@@ -47,7 +47,7 @@ def routes(desk: Desk) -> list[Route]:
 
 
 def _enqueued(
-    desk: Desk, store: Store, hook: Hook, event: InboundEvent, body: bytes, headers: dict[str, str]
+    desk: Desk, store: Store, hook: InboundHook, event: InboundEvent, body: bytes, headers: dict[str, str]
 ) -> tuple[bytes, bool]:
     """The job of an event, and whether it is new. The event is remembered with the id of its job before that is made, so
     that one whose answer was lost makes no second one."""

@@ -20,7 +20,7 @@ from relet.operations.visitor import Visitor
 from relet.records.shown import shown
 from relet.store.port.store import Store
 from relet.web.desk import Desk
-from relet.web.problem import Problem, invalid
+from relet.web.problem import HttpProblem, invalid
 
 KEY_CHARS = 255
 
@@ -83,7 +83,7 @@ def _once(
     request = sha256(operation.name.encode() + b"\0" + msgspec.json.encode(given, order="sorted")).hexdigest()
     row = store.begin_once(scope, key, request, job_id, 0 if operation.repeatable else HELD_US)
     if row.request != request:
-        raise Problem(
+        raise HttpProblem(
             "key-reused",
             422,
             f"The Idempotency-Key {key!r} was used for another request. Nothing was done; use a new key.",
@@ -91,7 +91,7 @@ def _once(
     if row.status is not None:
         return row.status, (row.answer or "").encode()
     if not row.ours:
-        raise Problem(
+        raise HttpProblem(
             "in-progress",
             409,
             f"A request with the Idempotency-Key {key!r} is being worked on, so this one did nothing. Send it again in a "

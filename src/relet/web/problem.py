@@ -40,7 +40,7 @@ _BY_KIND: tuple[tuple[type[BaseException], str, HTTPStatus], ...] = (
 
 
 @dataclass
-class Problem(Exception):
+class HttpProblem(Exception):
     """Why a request was not done."""
 
     kind: str
@@ -51,7 +51,7 @@ class Problem(Exception):
     public: str = ""
     """What is told to those who have not said who they are, if not all of it is for them."""
 
-    def told_to(self, scope: Scope) -> Problem:
+    def told_to(self, scope: Scope) -> HttpProblem:
         """The problem as whoever made this request may know it."""
         return self if not self.public or KNOWN in scope else replace(self, detail=self.public, public="")
 
@@ -68,9 +68,9 @@ class Problem(Exception):
         return msgspec.json.encode(said)
 
 
-def problem_of(error: BaseException) -> Problem | None:
+def problem_of(error: BaseException) -> HttpProblem | None:
     """The problem that an error means; None: it is a defect of ours."""
-    if isinstance(error, Problem):
+    if isinstance(error, HttpProblem):
         return error
     for kind, name, status in _BY_KIND:
         if isinstance(error, kind):
@@ -83,7 +83,7 @@ def problem_of(error: BaseException) -> Problem | None:
             public = (
                 (type(error).__doc__ or "") if isinstance(error, errors.StoreError) else ""
             )  # its errors say where it is
-            return Problem(name, status, str(error), more, headers, public.partition("\n")[0])
+            return HttpProblem(name, status, str(error), more, headers, public.partition("\n")[0])
     return None
 
 
@@ -99,28 +99,28 @@ TOKEN_UNKNOWN = (
 )
 
 
-def unauthorized(detail: str = TOKEN_WANTED) -> Problem:
+def unauthorized(detail: str = TOKEN_WANTED) -> HttpProblem:
     """Nobody has said who asks."""
-    return Problem("unauthorized", 401, detail, headers={"WWW-Authenticate": 'Bearer realm="relet"'})
+    return HttpProblem("unauthorized", 401, detail, headers={"WWW-Authenticate": 'Bearer realm="relet"'})
 
 
-def forbidden(detail: str) -> Problem:
+def forbidden(detail: str) -> HttpProblem:
     """Whoever asks may not."""
-    return Problem("forbidden", 403, detail)
+    return HttpProblem("forbidden", 403, detail)
 
 
-def invalid(detail: str, errors: Sequence[Mapping[str, str]] = ()) -> Problem:
+def invalid(detail: str, errors: Sequence[Mapping[str, str]] = ()) -> HttpProblem:
     """What was sent does not fit."""
-    return Problem("usage", 400, detail, {"errors": list(errors)} if errors else {})
+    return HttpProblem("usage", 400, detail, {"errors": list(errors)} if errors else {})
 
 
-def too_large(most: int) -> Problem:
+def too_large(most: int) -> HttpProblem:
     """More was sent than is taken."""
-    return Problem(
+    return HttpProblem(
         "too-large", 413, f"The request has more than {most:,} bytes, so nothing was done. Send less at a time."
     )
 
 
-def too_many(seconds: int, detail: str) -> Problem:
+def too_many(seconds: int, detail: str) -> HttpProblem:
     """Too many requests in a time."""
-    return Problem("too-many-requests", 429, detail, headers={"Retry-After": str(seconds)})
+    return HttpProblem("too-many-requests", 429, detail, headers={"Retry-After": str(seconds)})

@@ -36,7 +36,7 @@ from relet.web.openapi import describe
 from relet.web.pages import routes as pages
 from relet.web.pages.frame import is_page, told
 from relet.web.probes import Probes
-from relet.web.problem import Problem, problem_of
+from relet.web.problem import HttpProblem, problem_of
 from relet.web.turns import Turns
 
 
@@ -124,7 +124,7 @@ def _failures(emit: Emitter) -> dict[Any, Any]:
             stack=stack_of(error),
         )
         said = f"This is a defect of Relet, logged under {number}. What was asked may or may not have been done: look."
-        problem = Problem("defect", 500, said)
+        problem = HttpProblem("defect", 500, said)
         return told(request, problem) if is_page(request) else problem_response(request, problem)
 
     return {
@@ -133,24 +133,24 @@ def _failures(emit: Emitter) -> dict[Any, Any]:
         HTTPException: _unreadable,
         ClientDisconnect: _gone,
         ReletError: refused,
-        Problem: refused,
+        HttpProblem: refused,
         Exception: failed,
     }
 
 
 async def _not_found(request: Request, _error: Exception) -> Response:
-    return problem_response(request, Problem("not-found", 404, f"There is nothing at {request.url.path}."))
+    return problem_response(request, HttpProblem("not-found", 404, f"There is nothing at {request.url.path}."))
 
 
 async def _wrong_method(request: Request, error: Exception) -> Response:
     headers = dict(getattr(error, "headers", None) or {})
     said = f"{request.method} is not what {request.url.path} takes, but {headers.get('Allow', 'another method')}."
-    return problem_response(request, Problem("method", 405, said, headers=headers))
+    return problem_response(request, HttpProblem("method", 405, said, headers=headers))
 
 
 async def _unreadable(request: Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException), "what Starlette itself refuses, such as a form without an end"
-    return problem_response(request, Problem("usage", error.status_code, f"{error.detail} Nothing was done."))
+    return problem_response(request, HttpProblem("usage", error.status_code, f"{error.detail} Nothing was done."))
 
 
 async def _gone(_request: Request, _error: Exception) -> Response:

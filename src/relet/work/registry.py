@@ -133,9 +133,9 @@ def _surrounded(task: Runnable, libraries: RunLibraries, *, lent: bool) -> Calla
 
 def _body(task: Runnable, *, lent: bool) -> Callable[..., Any]:
     if task.spec.flow:
-        from relet.work.flows.driver import Driver
+        from relet.work.flows.driver import FlowDriver
 
-        return Driver(task, alone=lent).fn
+        return FlowDriver(task, alone=lent).fn
     return task.fn if task.is_async else whole(task.fn)
 
 

@@ -26,7 +26,7 @@ from relet.store.cluster.copy import connect
 from relet.store.cluster.etcd import Etcd
 from relet.store.cluster.etcd_log import MEAN_BYTES, EtcdLog
 from relet.store.cluster.local import LocalCluster
-from relet.store.cluster.log import FORMAT, NoAnswer, Ticket, Trimmed
+from relet.store.cluster.log import FORMAT, NoAnswer, Trimmed, WriterTicket
 from relet.store.cluster.members import make_room
 from relet.store.open import open_store
 from tests.store.hands import Worker, new, put_new
@@ -266,7 +266,7 @@ def test_a_process_that_is_stopped_while_it_writes_is_overtaken(nodes: LocalClus
 
 def test_nobody_waits_for_a_writer_that_died_in_the_line(nodes: LocalCluster, traffic: Traffic):
     with etcd_of(nodes, 2) as etcd:
-        eventually(lambda: EtcdLog(etcd, 2).join(Ticket("dead", HOUR)))
+        eventually(lambda: EtcdLog(etcd, 2).join(WriterTicket("dead", HOUR)))
     traffic.goes_on(1, 3)
 
 

@@ -16,7 +16,7 @@ from relet.job.state import State
 from relet.operations.status import status_of
 from relet.store.cluster.folder import NodeState
 from relet.store.cluster.leases import LeaseWatch
-from relet.store.cluster.log import Entry, Logged, NoAnswer, NotSent
+from relet.store.cluster.log import Entry, LoggedEntry, NoAnswer, NotSent
 from relet.store.cluster.store import ClusterStore
 from relet.store.cluster.upkeep import run_step
 from relet.store.engine.migrate import SchemaStep, newest
@@ -70,7 +70,7 @@ def test_a_write_is_in_doubt_only_if_it_was_sent(bed: ClusterBed, failure: type[
 def test_a_write_is_not_repeated_because_the_watch_skipped_its_entry(bed: ClusterBed):
     link = bed.link()
     bed.log.fates = ["answer lost"]
-    bed.log.following = lambda revision: Logged(revision + 2, revision + 2, b"a later entry")
+    bed.log.following = lambda revision: LoggedEntry(revision + 2, revision + 2, b"a later entry")
     with pytest.raises(OutcomeUnknown):
         count_up(link)
     assert bed.rows("select n from t") == [(1,)]

@@ -6,12 +6,12 @@ from relet.clock import HOUR, SECOND, ManualClock
 from relet.store.cluster.etcd import Event, Pair
 from relet.store.cluster.node.clocks import ClockWatch
 from relet.store.cluster.node.line import Line
-from relet.store.cluster.reports import KEEP_BYTES, Report, common_format, is_outvoted, trim_point
+from relet.store.cluster.reports import KEEP_BYTES, NodeReport, common_format, is_outvoted, trim_point
 
 
 @pytest.mark.parametrize(("revisions", "small", "large"), [((5, 9, 7), 5, 7), ((9, 7), 0, 7), ((9,), 0, 0)])
 def test_the_log_keeps_what_fewer_than_two_disks_have(revisions: tuple[int, ...], small: int, large: int):
-    reports = {node: Report(1, revision) for node, revision in enumerate(revisions, 1)}
+    reports = {node: NodeReport(1, revision) for node, revision in enumerate(revisions, 1)}
     assert (trim_point(reports, KEEP_BYTES), trim_point(reports, KEEP_BYTES + 1)) == (small, large)
 
 
@@ -20,7 +20,7 @@ def test_the_log_keeps_what_fewer_than_two_disks_have(revisions: tuple[int, ...]
 )
 def test_a_copy_gives_way_only_to_two_that_agree_at_the_same_entry(found: str, outvoted: list[int]):
     reports = {
-        node: Report(9, 9, compared=int(at), digest=digest) for node, (at, digest) in enumerate(found.split(), 1)
+        node: NodeReport(9, 9, compared=int(at), digest=digest) for node, (at, digest) in enumerate(found.split(), 1)
     }
     assert [node for node in reports if is_outvoted(node, reports)] == outvoted
 
@@ -66,4 +66,4 @@ def test_a_turn_has_an_end_only_if_another_node_waits():
 
 @pytest.mark.parametrize(("formats", "common"), [((2, 2, 2), 2), ((2, 1, 2), 1), ((2, 2), 1)])
 def test_a_new_format_is_written_only_when_all_three_nodes_read_it(formats: tuple[int, ...], common: int):
-    assert common_format({node: Report(1, 1, format=one) for node, one in enumerate(formats, 1)}) == common
+    assert common_format({node: NodeReport(1, 1, format=one) for node, one in enumerate(formats, 1)}) == common

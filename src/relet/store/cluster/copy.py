@@ -14,7 +14,7 @@ import apsw
 import msgspec
 
 from relet.errors import UsageError
-from relet.store.cluster.log import Entry, Logged, Replayed
+from relet.store.cluster.log import Entry, LoggedEntry, Replayed
 from relet.store.sqlite.driver import ApswDriver, Driver
 from relet.store.sqlite.open import COPY_ID
 from relet.store.sqlite.tx import SqliteTx, statements
@@ -81,7 +81,7 @@ class Copy:
     def position(self) -> Position:
         return Position(*self._sql.all("copy_position")[0])
 
-    def advance(self, to: Logged, layout: int) -> None:
+    def advance(self, to: LoggedEntry, layout: int) -> None:
         """Note, within its transaction, that an entry is in the copy."""
         self._sql.run("copy_advance", number=to.number, revision=to.revision, layout=layout)
 
@@ -117,7 +117,7 @@ class Copy:
                     "was written. Put the clause into the statements instead, as in `insert or ignore`."
                 )
 
-    def apply(self, logged: Logged, entry: Entry) -> None:
+    def apply(self, logged: LoggedEntry, entry: Entry) -> None:
         """Apply the next entry, unless a writer of this machine has committed it meanwhile. Raises Damaged."""
         with self.transaction("begin immediate"):
             number = self.checked_position().number

@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 
 from relet.clock import SECOND
 from relet.store.cluster.etcd import Etcd, Pair, Reply, Request, delete, has_version, look, put
-from relet.store.cluster.log import Logged, NoAnswer, Queued, Ticket
+from relet.store.cluster.log import LoggedEntry, NoAnswer, Queued, WriterTicket
 
 LOG = b"log"
 LINE = b"line/"
@@ -15,9 +15,9 @@ MEAN_BYTES = 24_000
 """etcd keeps its last 5,500 requests in memory, whatever their size. Empty ones follow a larger one, to keep this mean."""
 
 
-def logged(pair: Pair) -> Logged:
+def logged(pair: Pair) -> LoggedEntry:
     """A version of the log's key."""
-    return Logged(pair.version, pair.mod_revision, pair.value)
+    return LoggedEntry(pair.version, pair.mod_revision, pair.value)
 
 
 def node_of(key: bytes) -> int:
@@ -39,7 +39,7 @@ class EtcdLog:
         self._own = own = LINE + b"%d/" % node
         self._nobody_waits = (has_version(LINE, 0, own), has_version(own + b"\xff", 0, LINE + b"\xff"))
 
-    def append(self, after: int, data: bytes, ticket: Ticket) -> Logged | Queued:
+    def append(self, after: int, data: bytes, ticket: WriterTicket) -> LoggedEntry | Queued:
         key = self._key(ticket)
         still_in_line: Request = {"key": key, "target": "CREATE", "create_revision": ticket.place}
         when = (has_version(LOG, after), *((still_in_line,) if ticket.place else self._nobody_waits))
@@ -47,30 +47,30 @@ class EtcdLog:
         with suppress(NoAnswer):
             for _ in range(len(data) // MEAN_BYTES):
                 self._etcd.transact(delete(b"nothing"))
-        return Logged(after + 1, reply.header.revision, data) if reply.succeeded else self._queued(reply, ticket)
+        return LoggedEntry(after + 1, reply.header.revision, data) if reply.succeeded else self._queued(reply, ticket)
 
     def head(self) -> int:
         return head_of(self._etcd)
 
-    def following(self, revision: int) -> Logged:
+    def following(self, revision: int) -> LoggedEntry:
         with closing(self._etcd.watch({"key": LOG}, revision, 10 * SECOND)) as changes:
             return logged(next(changes)[0].kv)
 
-    def join(self, ticket: Ticket) -> Queued:
+    def join(self, ticket: WriterTicket) -> Queued:
         return self._queued(self._etcd.transact(*self._joining(ticket)), ticket)
 
-    def leave(self, ticket: Ticket) -> None:
+    def leave(self, ticket: WriterTicket) -> None:
         self._etcd.transact(delete(self._key(ticket)))
 
     def close(self) -> None:
         self._etcd.close()
 
-    def _key(self, ticket: Ticket) -> bytes:
+    def _key(self, ticket: WriterTicket) -> bytes:
         return self._own + ticket.name.encode()
 
-    def _joining(self, ticket: Ticket) -> tuple[Request, ...]:
+    def _joining(self, ticket: WriterTicket) -> tuple[Request, ...]:
         return put(self._key(ticket), b"%d" % ticket.hold_us), look(self._key(ticket)), look(LOG)
 
-    def _queued(self, reply: Reply, ticket: Ticket) -> Queued:
+    def _queued(self, reply: Reply, ticket: WriterTicket) -> Queued:
         found = reply.found()
         return Queued(found[LOG].version if LOG in found else 0, found[self._key(ticket)].create_revision)

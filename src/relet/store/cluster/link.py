@@ -10,8 +10,8 @@ from relet.clock import SECOND, Clock, Ids
 from relet.errors import Contended, ReletError, StoreError, Unstorable, UsageError
 from relet.store.cluster.copy import Copy, Damaged, Position
 from relet.store.cluster.folder import NodeState
-from relet.store.cluster.log import FORMAT, Entry, Logged, NoAnswer, Queued
-from relet.store.cluster.recorder import Recorder
+from relet.store.cluster.log import FORMAT, Entry, LoggedEntry, NoAnswer, Queued
+from relet.store.cluster.recorder import ChangeRecorder
 from relet.store.cluster.writer import Writer
 from relet.store.connections.open_transactions import WAIT_US
 from relet.store.engine.link import ENDED_EARLY, GaveWay, Overtaken
@@ -37,7 +37,7 @@ class _Attempt:
         self.after = after
         self.began_at = began_at
         self.data = b""
-        self.answer: Logged | Queued | NoAnswer | None = None
+        self.answer: LoggedEntry | Queued | NoAnswer | None = None
         """None: nothing was sent."""
 
 
@@ -62,14 +62,14 @@ class ClusterLink(SqliteLink):
         self.writer = writer
         self._log_id = log_id
         self._ids = Ids()
-        self._recorder: Recorder
+        self._recorder: ChangeRecorder
         self._depth = 0
         self._is_current = False
         """The copy has everything that was acknowledged before the present call began."""
         self._has_read = False
 
     def _recorded(self, driver: Driver) -> Driver:
-        self._recorder = Recorder(Copy(driver))
+        self._recorder = ChangeRecorder(Copy(driver))
         return driver
 
     def clocks(self) -> dict[str, object]:
@@ -169,7 +169,7 @@ class ClusterLink(SqliteLink):
         self._is_current = True
 
     def run_script(self, statements: Sequence[str]) -> None:
-        """As all that the open write block does; see `Recorder.run_script`."""
+        """As all that the open write block does; see `ChangeRecorder.run_script`."""
         self._recorder.run_script(statements)
 
     def order_comparison(self) -> int:
@@ -197,7 +197,7 @@ class ClusterLink(SqliteLink):
             self._conclude(attempt)
         except ReletError as error:
             if attempt is not None and isinstance(
-                attempt.answer, Logged
+                attempt.answer, LoggedEntry
             ):  # the local commit failed, but the log has it
                 self._conclude(attempt)
                 return
@@ -239,7 +239,7 @@ class ClusterLink(SqliteLink):
             attempt.answer = self.writer.append(attempt.after, attempt.data, min(hold_us, WAIT_US))
         except NoAnswer as failure:
             attempt.answer = failure
-        if not isinstance(attempt.answer, Logged) or entry.compare:
+        if not isinstance(attempt.answer, LoggedEntry) or entry.compare:
             raise _RollBack
         self._recorder.copy.advance(attempt.answer, entry.layout)
         self._is_current = self._recorder.may_commit = True

@@ -58,7 +58,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.msgpack.decode(zlib.decompress(data[1:]), type=Entry)
 
 
-class Logged(NamedTuple):
+class LoggedEntry(NamedTuple):
     """An encoded entry at its place. Numbers have no gaps; revisions are etcd's, and other keys move them too."""
 
     number: int
@@ -66,7 +66,7 @@ class Logged(NamedTuple):
     data: bytes
 
 
-class Ticket(NamedTuple):
+class WriterTicket(NamedTuple):
     """A writer's place in the line, in which nodes take turns."""
 
     name: str
@@ -98,7 +98,7 @@ class Trimmed(Exception):
 class Log(Protocol):
     """One writer's connection to the log. Every call is linearizable, and may raise NoAnswer."""
 
-    def append(self, after: int, data: bytes, ticket: Ticket) -> Logged | Queued:
+    def append(self, after: int, data: bytes, ticket: WriterTicket) -> LoggedEntry | Queued:
         """Append an entry and leave the line, if the head is `after` and no other node is ahead in the line. Otherwise join
         the line. A writer that has joined calls this only when its follower has said that it is its turn."""
         ...
@@ -107,15 +107,15 @@ class Log(Protocol):
         """The number of the last entry."""
         ...
 
-    def following(self, revision: int) -> Logged:
+    def following(self, revision: int) -> LoggedEntry:
         """The first entry after this revision, which must exist. Raises Trimmed."""
         ...
 
-    def join(self, ticket: Ticket) -> Queued:
+    def join(self, ticket: WriterTicket) -> Queued:
         """Join the line."""
         ...
 
-    def leave(self, ticket: Ticket) -> None:
+    def leave(self, ticket: WriterTicket) -> None:
         """Leave the line without appending."""
         ...
 

@@ -38,7 +38,7 @@ class _Traced(NamedTuple):
     after_rows: bool
 
 
-class Recorder:
+class ChangeRecorder:
     """Belongs to one connection, on which it prevents every commit that the log does not have."""
 
     def __init__(self, copy: Copy) -> None:

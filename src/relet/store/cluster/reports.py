@@ -18,7 +18,7 @@ FULL_BYTES = 2**30
 _PREFIX = b"node/"
 
 
-class Report(msgspec.Struct, frozen=True):
+class NodeReport(msgspec.Struct, frozen=True):
     """A node without a usable copy has none."""
 
     number: int
@@ -39,24 +39,24 @@ def report_key(node: int) -> bytes:
     return _PREFIX + b"%d" % node
 
 
-def read_reports(etcd: Etcd) -> dict[int, Report]:
+def read_reports(etcd: Etcd) -> dict[int, NodeReport]:
     """By node. Only a majority answers."""
     pairs = etcd.call("kv/range", under(_PREFIX)).kvs
-    return {node_of(pair.key): msgspec.json.decode(pair.value, type=Report) for pair in pairs}
+    return {node_of(pair.key): msgspec.json.decode(pair.value, type=NodeReport) for pair in pairs}
 
 
-def trim_point(reports: Mapping[int, Report], log_bytes: int) -> int:
+def trim_point(reports: Mapping[int, NodeReport], log_bytes: int) -> int:
     """The revision up to which the log may go: what all three disks have, or what two have once it has grown large."""
     revisions = sorted(reports[node].revision if node in reports else 0 for node in NODES)
     return revisions[1 if log_bytes > KEEP_BYTES else 0]
 
 
-def common_format(reports: Mapping[int, Report]) -> int:
+def common_format(reports: Mapping[int, NodeReport]) -> int:
     """The newest format of entries that all nodes are known to read."""
     return min(reports[node].format if node in reports else 1 for node in NODES)
 
 
-def is_outvoted(node: int, reports: Mapping[int, Report]) -> bool:
+def is_outvoted(node: int, reports: Mapping[int, NodeReport]) -> bool:
     """Whether the other two copies were equal at the last comparison, and this one was not."""
     if len(reports) < len(NODES) or len({report.compared for report in reports.values()}) > 1:
         return False

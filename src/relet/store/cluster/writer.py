@@ -10,7 +10,7 @@ from relet.clock import MS, SECOND, SystemClock, pause, secret
 from relet.errors import OutcomeUnknown, StoreError, StoreFull, StoreUnavailable
 from relet.store.cluster.copy import Position
 from relet.store.cluster.folder import NodeState
-from relet.store.cluster.log import Log, Logged, NoAnswer, NotSent, Queued, Ticket, Trimmed
+from relet.store.cluster.log import Log, LoggedEntry, NoAnswer, NotSent, Queued, Trimmed, WriterTicket
 from relet.store.connections.open_transactions import WAIT_US
 
 T = TypeVar("T")
@@ -36,7 +36,7 @@ class Writer:
         self.log = log
         self.node = node
         self._clock = SystemClock()
-        self._ticket = Ticket(secret(9), 0)
+        self._ticket = WriterTicket(secret(9), 0)
 
     def state(self) -> NodeState:
         """That of a node that takes writes. Raises StoreUnavailable or StoreFull."""
@@ -56,21 +56,21 @@ class Writer:
     def head(self) -> int:
         return self._insist(self.log.head)
 
-    def append(self, after: Position, data: bytes, hold_us: int) -> Logged | Queued:
+    def append(self, after: Position, data: bytes, hold_us: int) -> LoggedEntry | Queued:
         """One try. Raises NoAnswer, after which `resolve` must be called."""
         self._ticket = self._ticket._replace(hold_us=hold_us)
         answer = self.log.append(after.number, data, self._ticket)
         self._ticket = self._ticket._replace(place=answer.place if isinstance(answer, Queued) else 0)
         return answer
 
-    def resolve(self, after: Position, data: bytes, failure: NoAnswer) -> Logged | Queued:
+    def resolve(self, after: Position, data: bytes, failure: NoAnswer) -> LoggedEntry | Queued:
         """The outcome of an append without an answer. Raises OutcomeUnknown, or StoreUnavailable if nothing was ever sent.
 
         The entry is offered again until its place is taken, by it or by another. After that no delayed request can succeed.
         """
         failures = [failure]
 
-        def offer() -> Logged | Queued:
+        def offer() -> LoggedEntry | Queued:
             while isinstance(answer := self.append(after, data, self._ticket.hold_us), Queued):
                 if answer.head > after.number:
                     there = self.log.following(after.revision)
@@ -99,7 +99,7 @@ class Writer:
     def leave(self) -> None:
         """Give up the place in the line, if there is one. Followers remove a ticket that is left behind."""
         if self._ticket.place:
-            left, self._ticket = self._ticket, Ticket(secret(9), 0)
+            left, self._ticket = self._ticket, WriterTicket(secret(9), 0)
             with suppress(NoAnswer):
                 self.log.leave(left)
 

@@ -23,7 +23,7 @@ from relet.store.postgres.arrays import is_packed, packed
 from relet.store.postgres.connection import DEADLINE_US, LIMITS, PLAN, STRICT, DeadlineConnection
 from relet.store.postgres.contact import Contact
 from relet.store.postgres.failures import READ_ONLY, DeadlinePassed, lost, translate
-from relet.store.postgres.wire import ENCODE, Prepared, Result, Wire
+from relet.store.postgres.wire import ENCODE, Prepared, StatementResult, Wire
 
 if TYPE_CHECKING:
     from relet.store.engine.cipher import Cipher
@@ -107,7 +107,7 @@ class PostgresTx:
         """psycopg's connection, in this transaction."""
         return self.wire.connection
 
-    def after(self, name: str, params: Params, statement: Prepared, values: Sequence[bytes | None]) -> Result:
+    def after(self, name: str, params: Params, statement: Prepared, values: Sequence[bytes | None]) -> StatementResult:
         """Run a composed statement behind a named one, in one transaction: alone, that takes one round trip."""
         first = self._statements[name]
         if self.alone:
@@ -121,7 +121,7 @@ class PostgresTx:
         which are there afterwards."""
         first, execute, rows = self._statements[name], self.execute, list[Row]()
 
-        def both(statement: Prepared, values: Sequence[bytes | None]) -> Result:
+        def both(statement: Prepared, values: Sequence[bytes | None]) -> StatementResult:
             if self.alone:
                 before, result = self.wire.both_alone(first, first.values(params), statement, values)
             else:

@@ -65,7 +65,7 @@ class Prepared(NamedTuple):
         return found
 
 
-class Result(msgspec.Struct, frozen=True):
+class StatementResult(msgspec.Struct, frozen=True):
     """What a statement gave: its rows, and how many were written."""
 
     rows: list[Row]
@@ -95,20 +95,20 @@ class Wire:
         self.refused = False
         """It has refused a write, because it only reads."""
 
-    def execute(self, statement: Prepared, values: Sequence[bytes | None]) -> Result:
+    def execute(self, statement: Prepared, values: Sequence[bytes | None]) -> StatementResult:
         """Run one statement. Raises psycopg.Error."""
         if self._keep and statement.name not in self._kept:
             self._prepare(statement)
         self._send(statement, values)
         return self._only_result()
 
-    def each(self, statement: Prepared, rows: Sequence[Sequence[bytes | None]]) -> list[Result]:
+    def each(self, statement: Prepared, rows: Sequence[Sequence[bytes | None]]) -> list[StatementResult]:
         """Run one statement once per row of values, in one round trip. Raises the first psycopg.Error."""
         if len(rows) < 2:
             return [self.execute(statement, values) for values in rows]
         return self.stream(statement, iter(rows), len(rows))
 
-    def stream(self, statement: Prepared, rows: Iterator[Sequence[bytes | None]], count: int) -> list[Result]:
+    def stream(self, statement: Prepared, rows: Iterator[Sequence[bytes | None]], count: int) -> list[StatementResult]:
         """The same for `count` rows that are made one by one, while the server is busy with those before."""
         if self._keep and statement.name not in self._kept:
             self._prepare(statement)
@@ -119,7 +119,7 @@ class Wire:
     def _send_next(self, statement: Prepared, rows: Iterator[Sequence[bytes | None]]) -> None:
         self._send(statement, next(rows))
 
-    def execute_alone(self, statement: Prepared, values: Sequence[bytes | None]) -> Result:
+    def execute_alone(self, statement: Prepared, values: Sequence[bytes | None]) -> StatementResult:
         """Run one statement that is its own transaction. Behind a pooler its settings go with it, in the same round trip."""
         if self._keep:
             return self.execute(statement, values)
@@ -134,7 +134,7 @@ class Wire:
 
     def both_alone(
         self, first: Prepared, first_values: Sequence[bytes | None], second: Prepared, values: Sequence[bytes | None]
-    ) -> list[Result]:
+    ) -> list[StatementResult]:
         """Run two statements that are a transaction of their own, in one round trip; what each gave. The second sees what
         was committed until the first one had its locks."""
         for statement in (first, second):
@@ -199,13 +199,13 @@ class Wire:
         else:
             self._pg.send_query_params(statement.sql, values, None, formats, Format.BINARY)
 
-    def _only_result(self) -> Result:
+    def _only_result(self) -> StatementResult:
         """What one statement gave. A second answer says that the connection ended behind the first one, as poolers do."""
         first, *later = map(self._result, self.connection.wait(generators.execute(self._pg)))
         assert not later, "a statement has one answer"
         return first
 
-    def _result(self, answer: PGresult) -> Result:
+    def _result(self, answer: PGresult) -> StatementResult:
         status = answer.status
         if status in _FAILED:
             raise error_from_result(answer)
@@ -215,4 +215,4 @@ class Wire:
         if status == ExecStatus.TUPLES_OK and answer.ntuples:
             self._decode.set_pgresult(answer, format=Format.BINARY)
             rows = self._decode.load_rows(0, answer.ntuples, tuple)
-        return Result(rows, answer.command_tuples or 0)
+        return StatementResult(rows, answer.command_tuples or 0)

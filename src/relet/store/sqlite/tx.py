@@ -27,7 +27,7 @@ _NAMED_VALUES = re.compile(r"(?<=\(values )\(:\w+(?:, :\w+)*\)(?=\))")
 """`(values (:job_id))`: the statement takes all rows of parameters at once. Its other parameters are clocks."""
 
 
-class Prepared(NamedTuple):
+class SqliteStatement(NamedTuple):
     """A statement in positional form, and how to take its values out of named ones."""
 
     sql: str
@@ -38,7 +38,7 @@ class Prepared(NamedTuple):
     """Where it takes many rows at once: the values of one. They are bound behind the others."""
 
 
-def prepare(_name: str, text: str) -> Prepared:
+def prepare(_name: str, text: str) -> SqliteStatement:
     """A named statement in SQLite's form, with its parameters numbered."""
     sql = for_sqlite(text)
     makes_work, row = any(words in sql for words in _MAKES_WORK), _NAMED_VALUES.search(sql)
@@ -46,11 +46,13 @@ def prepare(_name: str, text: str) -> Prepared:
         sql = sql.replace(row[0], rename(row[0], lambda _name: "?"))
     names = parameters(sql)
     places = {name: f"?{place}" for place, name in enumerate(names, 1)}
-    return Prepared(rename(sql, places.__getitem__), _picker(names), makes_work, row and _picker(parameters(row[0])))
+    return SqliteStatement(
+        rename(sql, places.__getitem__), _picker(names), makes_work, row and _picker(parameters(row[0]))
+    )
 
 
 @cache
-def statements() -> dict[str, Prepared]:
+def statements() -> dict[str, SqliteStatement]:
     """All named statements."""
     return MadeOnUse(load("sqlite"), prepare)
 
@@ -101,7 +103,11 @@ class SqliteTx:
     """An open transaction. Its clocks were read when it began, after the wait for the writer."""
 
     def __init__(
-        self, driver: Driver, statements: dict[str, Prepared], clocks: dict[str, Any], cipher: Cipher | None = None
+        self,
+        driver: Driver,
+        statements: dict[str, SqliteStatement],
+        clocks: dict[str, Any],
+        cipher: Cipher | None = None,
     ) -> None:
         self.cipher = cipher
         self.driver = driver

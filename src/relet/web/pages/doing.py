@@ -34,7 +34,7 @@ from relet.web.pages.page import ROOT, Look
 from relet.web.pages.results import label, past, result
 from relet.web.pages.undoing import UndoForm, undo_of
 from relet.web.perform import perform
-from relet.web.problem import Problem
+from relet.web.problem import HttpProblem
 from relet.web.render import zone_name
 from relet.web.words import zoned
 
@@ -131,7 +131,7 @@ class Doing:
         """What would take it back, as things stand now."""
 
         def undo(look: Look) -> UndoForm | None:
-            with suppress(Problem, ReletError):  # the act itself will say what is wrong
+            with suppress(HttpProblem, ReletError):  # the act itself will say what is wrong
                 return undo_of(look, form.operation.name, form.fields)
             return None
 
@@ -164,7 +164,7 @@ class Doing:
     async def _check_typed(self, visitor: Visitor, form: Form) -> None:
         if form.typed != form.verb and _very_many(found := await self._preview(visitor, form)):
             said = f"{found['matched']:,} match. Go back and type {form.verb!r} to {form.verb} them. Nothing was done."
-            raise Problem("not-confirmed", 400, said)
+            raise HttpProblem("not-confirmed", 400, said)
 
     def _tell(
         self, request: Request, visitor: Visitor, form: Form, answer: dict[str, Any], undo: UndoForm | None
@@ -196,7 +196,7 @@ def _tell_of_bulk(request: Request, form: Form, action: Mapping[str, Any]) -> Re
 def _form(name: str, data: FormData, zone: str) -> Form:
     operation = BY_NAME.get(name)
     if operation is None or not operation.changes:
-        raise Problem("not-found", 404, f"There is no act {name!r}. Nothing was done.")
+        raise HttpProblem("not-found", 404, f"There is no act {name!r}. Nothing was done.")
     many, known = lists_of(operation.takes), operation.takes.__struct_fields__
     fields: dict[str, Any] = {
         field: data.getlist(field) if field in many else str(value)

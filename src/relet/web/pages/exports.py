@@ -25,7 +25,7 @@ from relet.web.pages import access, costs, customers, dead, jobs
 from relet.web.pages.frame import Frame, query_of
 from relet.web.pages.page import Look
 from relet.web.pages.ranges import range_of
-from relet.web.problem import Problem
+from relet.web.problem import HttpProblem
 
 MOST = 10_000
 AT_MOST_US = 5 * SECOND
@@ -39,7 +39,7 @@ async def table(frame: Frame, request: Request, visitor: Visitor) -> Response:
     """The list of a page, with the same query, as CSV."""
     name = request.path_params["name"]
     if name not in _LISTS:
-        raise Problem("not-found", 404, f"There is no export {name!r}. There are: {', '.join(_LISTS)}.")
+        raise HttpProblem("not-found", 404, f"There is no export {name!r}. There are: {', '.join(_LISTS)}.")
     kind, find = _LISTS[name]
 
     def make(look: Look) -> Response:

@@ -18,7 +18,7 @@ from relet.records.shown import Said, Value
 from relet.records.words import at_of, plural
 from relet.web.pages.event_form import fields_of
 from relet.web.pages.page import Facts, Look, Page
-from relet.web.pages.timeline import Lane, Timeline, TimelineSpan, lanes_around, timeline
+from relet.web.pages.timeline import Timeline, TimelineRow, TimelineSpan, lanes_around, timeline
 
 ROWS = 200
 FORMS = 10
@@ -93,7 +93,7 @@ def _on_axis(look: Look, rows: Sequence[StepBar], now: int) -> tuple[Timeline, l
     jobs = [
         one for one in lanes_around(look.call.store.insights, UUID(look.places["id"]).bytes) if one.link not in linked
     ]
-    steps = [Lane("", "", [TimelineSpan(at_of(row.start), at_of(row.end), row.state, "")]) for row in rows]
+    steps = [TimelineRow("", "", [TimelineSpan(at_of(row.start), at_of(row.end), row.state, "")]) for row in rows]
     whole = timeline([*jobs, *steps], now)
     places = (bars[0] for _, bars in whole.rows[len(jobs) :])
     drawn = [replace(row, x=x, width=width) for row, (x, width, _, _) in zip(rows, places, strict=True)]

@@ -27,7 +27,7 @@ from relet.web.desk import Desk
 from relet.web.pages.page import GROUPS, ROOT, Facts, Look, Page
 from relet.web.pages.undoing import UndoForm, takes_back
 from relet.web.paths import cookie_path, places_of
-from relet.web.problem import Problem, problem_of
+from relet.web.problem import HttpProblem, problem_of
 from relet.web.render import looks, page, zone_name
 from relet.web.signing import to_sign_in
 from relet.web.words import CAP, store_name
@@ -73,14 +73,14 @@ class Frame:
                 return (
                     to_sign_in(request, await _came_from(request)) if visitor is None else await shown(request, visitor)
                 )
-            except (Problem, ReletError) as error:
+            except (HttpProblem, ReletError) as error:
                 problem = problem_of(error)
                 assert problem is not None, "these kinds of error are problems"
                 return told(request, problem) if visitor is None else await self._refused(request, visitor, problem)
 
         return handle
 
-    async def _refused(self, request: Request, visitor: Visitor, problem: Problem) -> Response:
+    async def _refused(self, request: Request, visitor: Visitor, problem: HttpProblem) -> Response:
         """What went wrong, with the menu and a way back. A form with a wrong value is shown again, as it was filled in."""
         again = request.method == "POST" and problem.status in (400, 422)
         response = self.aside(
@@ -176,7 +176,7 @@ class Frame:
         }
 
 
-def told(request: Request, problem: Problem) -> Response:
+def told(request: Request, problem: HttpProblem) -> Response:
     """What went wrong, as a page that needs nothing of the store."""
     problem = problem.told_to(request.scope)
     base, detail = request.scope.get("root_path", "") + ROOT, _REDACTOR.text(problem.detail)
@@ -191,7 +191,7 @@ async def _came_from(request: Request) -> str:
         return here(request)
     try:
         return inside(str((await request.form(max_fields=2_000)).get("back", ROOT)))
-    except (Problem, RuntimeError):  # it is too large, or could not be read before
+    except (HttpProblem, RuntimeError):  # it is too large, or could not be read before
         return ROOT
 
 

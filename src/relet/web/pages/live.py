@@ -25,7 +25,7 @@ from relet.web.pages.frame import Frame
 from relet.web.pages.page import ROOT, Facts, Page
 from relet.web.paths import places_of
 from relet.web.probes import Probes
-from relet.web.problem import Problem, problem_of, too_many, unauthorized
+from relet.web.problem import HttpProblem, problem_of, too_many, unauthorized
 from relet.web.render import drawn, drawn_block, surroundings, zone_name
 
 EVERY_S = 1.0
@@ -81,12 +81,12 @@ class Live:
         try:
             address = urlsplit(at)
         except ValueError:
-            raise Problem("not-found", 404, "There is nothing live there.") from None
+            raise HttpProblem("not-found", 404, "There is nothing live there.") from None
         path = address.path.removeprefix(ROOT) or "/"
         for pattern, one in self._pages:
             if match := pattern.match(path):
                 return one, places_of(match.groupdict()), dict(parse_qsl(address.query))
-        raise Problem("not-found", 404, "There is nothing live there.")
+        raise HttpProblem("not-found", 404, "There is nothing live there.")
 
     async def _stream(
         self, request: Request, visitor: Visitor, one: Page, places: Mapping[str, str], query: Mapping[str, str]
@@ -114,7 +114,7 @@ class Live:
         """Whether they still have the same rights: a revoked token sees nothing new."""
         try:
             now = await self._frame.auth.visitor(request)
-        except (Problem, ReletError):
+        except (HttpProblem, ReletError):
             return False
         return now is not None and (now.role, now.scopes) == (visitor.role, visitor.scopes)
 
@@ -156,7 +156,7 @@ class Live:
             while source.listeners and not self._probes.stopping:
                 try:
                     source.tell(await self._frame.facts(visitor, one, places, query, refresh=True), "")
-                except (Problem, ReletError) as error:
+                except (HttpProblem, ReletError) as error:
                     problem = problem_of(error)
                     source.tell({}, "Not available" if problem is None else problem.detail[:200])
                 except Exception:

@@ -12,7 +12,7 @@ from relet.job.textsafe import clip
 from relet.operations.every import BY_NAME
 from relet.operations.operation import Call
 from relet.operations.perform import check, taken
-from relet.web.problem import Problem
+from relet.web.problem import HttpProblem
 
 T = TypeVar("T")
 
@@ -43,10 +43,10 @@ class Look:
         if make not in self.made:
             try:
                 self.made[make] = make(self)
-            except (Problem, ReletError) as error:
+            except (HttpProblem, ReletError) as error:
                 self.made[make] = error
         found = self.made[make]
-        if isinstance(found, (Problem, ReletError)):
+        if isinstance(found, (HttpProblem, ReletError)):
             raise found
         return found
 
@@ -101,7 +101,7 @@ class Page:
             try:
                 with look.call.store.insights.within(PANEL_US):
                     facts |= gather(look)
-            except (Problem, ReletError) as error:
+            except (HttpProblem, ReletError) as error:
                 facts["troubles"][name] = _trouble(error)
         return facts
 
@@ -116,8 +116,8 @@ class Page:
         return self.under or self.name
 
 
-def _trouble(error: Problem | ReletError) -> str:
+def _trouble(error: HttpProblem | ReletError) -> str:
     """Why a panel is empty."""
     if isinstance(error, Contended):
         return f"The store took longer than {PANEL_US / SECOND:g} s for it, and was not waited for."
-    return clip(error.detail if isinstance(error, Problem) else str(error), MOST_SAID)
+    return clip(error.detail if isinstance(error, HttpProblem) else str(error), MOST_SAID)

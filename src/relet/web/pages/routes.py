@@ -46,7 +46,7 @@ from relet.web.pages.live import Live
 from relet.web.pages.page import ROOT, Page
 from relet.web.paths import cookie_path
 from relet.web.probes import Probes
-from relet.web.problem import Problem
+from relet.web.problem import HttpProblem
 from relet.web.render import DENSITIES, DENSITY_COOKIE, THEME_COOKIE, THEMES, ZONE_COOKIE
 
 ALL: tuple[Page, ...] = (
@@ -83,7 +83,7 @@ def routes(desk: Desk, auth: Auth, probes: Probes) -> list[Route]:
         return RedirectResponse(request.scope.get("root_path", "") + ROOT, 302)
 
     async def nowhere(request: Request, _visitor: Visitor) -> Response:
-        raise Problem("not-found", 404, f"There is no page {request.url.path}.")
+        raise HttpProblem("not-found", 404, f"There is no page {request.url.path}.")
 
     return [
         Route("/", root),

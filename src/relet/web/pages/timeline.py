@@ -37,7 +37,7 @@ class TimelineSpan(NamedTuple):
     title: str
 
 
-class Lane(NamedTuple):
+class TimelineRow(NamedTuple):
     """One row. Its texts are shown as they are: hide secrets before."""
 
     label: str
@@ -51,11 +51,11 @@ class Lane(NamedTuple):
 class Timeline(NamedTuple):
     """Lanes with their bars, each (x, width, state, title) in percent; and the labels of the axis."""
 
-    rows: list[tuple[Lane, list[tuple[float, float, str, str]]]]
+    rows: list[tuple[TimelineRow, list[tuple[float, float, str, str]]]]
     axis: list[str]
 
 
-def timeline(lanes: Sequence[Lane], now: int) -> Timeline:
+def timeline(lanes: Sequence[TimelineRow], now: int) -> Timeline:
     """From the first start to the last end."""
     spans = [span for lane in lanes for span in lane.spans]
     first = min((span.start_at for span in spans), default=now)
@@ -69,10 +69,10 @@ def timeline(lanes: Sequence[Lane], now: int) -> Timeline:
     return Timeline([(lane, [*map(bar, lane.spans)]) for lane in lanes], [format_us(whole * n // 2) for n in range(3)])
 
 
-def lane_of(insights: Insights, job: JobRow) -> Lane:
+def lane_of(insights: Insights, job: JobRow) -> TimelineRow:
     """A job with its attempts, and the waits between them."""
     note = arguments(shown(JobInfo.of(job))["args"])
-    return Lane(job.task, f"/jobs/{id_text(job.id)}", list(_spans(insights, job)), job.state, note)
+    return TimelineRow(job.task, f"/jobs/{id_text(job.id)}", list(_spans(insights, job)), job.state, note)
 
 
 def _spans(insights: Insights, job: JobRow) -> Iterator[TimelineSpan]:
@@ -92,7 +92,7 @@ def _spans(insights: Insights, job: JobRow) -> Iterator[TimelineSpan]:
         yield TimelineSpan(at, job.ended_at, "waiting", "waited")
 
 
-def lanes_around(insights: Insights, job_id: bytes) -> list[Lane]:
+def lanes_around(insights: Insights, job_id: bytes) -> list[TimelineRow]:
     """A job and its relatives, but for the undo job of a flow that never needed it."""
     rows = _relatives(insights, job_id)
     return [

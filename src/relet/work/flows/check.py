@@ -23,7 +23,7 @@ from relet.store.port.flows import FlowFilter, FlowRow
 from relet.store.port.records import Note
 from relet.store.port.rows import JobRow
 from relet.store.port.step_records import Writing
-from relet.work.flows.driver import Driver
+from relet.work.flows.driver import FlowDriver
 from relet.work.flows.journal import Journal
 from relet.work.flows.recorder import Recorder
 from relet.work.flows.waiting import Waiter
@@ -58,7 +58,7 @@ class Checked(NamedTuple):
 def check(app: App, task: str = "") -> Iterator[Checked]:
     """Of each flow that has records and has not finished, the newest first. Runs no step and writes nothing; code between steps
     does run. Raises StoreError."""
-    drivers: dict[str, Driver] = {}
+    drivers: dict[str, FlowDriver] = {}
     for flow, job, now in _half_way(app, task):
         found = app.tasks.get(flow.task)
         if found is None:
@@ -66,7 +66,7 @@ def check(app: App, task: str = "") -> Iterator[Checked]:
         elif not found.spec.flow:
             yield Checked(job.id, job.task, error="its task is no flow any more, and would begin anew")
         else:
-            driver = drivers.get(job.task) or drivers.setdefault(job.task, Driver(found, alone=True))
+            driver = drivers.get(job.task) or drivers.setdefault(job.task, FlowDriver(found, alone=True))
             claim = Claim(
                 job.id,
                 job.epoch + 1,
@@ -98,7 +98,7 @@ def _half_way(app: App, task: str) -> Iterator[tuple[FlowRow, JobRow, int]]:
         wanted = replace(wanted, before=page[-1].job_id)
 
 
-async def _replay(app: App, driver: Driver, run: Run) -> Checked:
+async def _replay(app: App, driver: FlowDriver, run: Run) -> Checked:
     run.options = options_of(run.claim.options)
     if (unfit := run.decode()) is not None:
         return Checked(run.claim.job_id, run.claim.task, error=unfit.error)

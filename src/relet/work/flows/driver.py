@@ -29,7 +29,7 @@ NAMED = 5
 """Rows that are named in one message."""
 
 
-class Driver:
+class FlowDriver:
     """Runs the jobs of one flow task."""
 
     def __init__(self, task: object, *, alone: bool) -> None:

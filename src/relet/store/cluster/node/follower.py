@@ -14,7 +14,7 @@ from relet.store.cluster.copy import Copy, Damaged, connect
 from relet.store.cluster.etcd import Event, under
 from relet.store.cluster.etcd_log import LINE, LOG, logged
 from relet.store.cluster.etcd_process import has_data
-from relet.store.cluster.log import Entry, Logged, Trimmed
+from relet.store.cluster.log import Entry, LoggedEntry, Trimmed
 from relet.store.cluster.node.line import Line
 from relet.store.cluster.node.resync import UNREADABLE, resync
 from relet.store.cluster.node.situation import Obstacle, Situation
@@ -95,7 +95,7 @@ class Follower:
         self._reached(copy.position().number, events[-1].kv.mod_revision)
         return True
 
-    def _apply(self, copy: Copy, one: Logged) -> None:
+    def _apply(self, copy: Copy, one: LoggedEntry) -> None:
         """While the lock is taken, it may be by the writer of this very entry, which then commits it itself."""
         entry, wait_us = None, 200.0
         while copy.position().number < one.number:

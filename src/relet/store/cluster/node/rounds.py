@@ -16,7 +16,7 @@ from relet.store.cluster.log import FORMAT, Entry
 from relet.store.cluster.node.clocks import MOST_US, ClockWatch
 from relet.store.cluster.node.situation import Obstacle, Situation
 from relet.store.cluster.open import open_link
-from relet.store.cluster.reports import Report, common_format, is_outvoted, read_reports, report_key, trim_point
+from relet.store.cluster.reports import NodeReport, common_format, is_outvoted, read_reports, report_key, trim_point
 from relet.store.engine.migrate import newest
 
 ROUND_US = SECOND
@@ -58,7 +58,7 @@ class Rounds:
             self._open_log()
         self._trim(reports)
 
-    def _report(self) -> dict[int, Report]:
+    def _report(self) -> dict[int, NodeReport]:
         """Sync first: the log is trimmed by what the reports say. Returns all of them."""
         node = self._node
         with node.reporting:
@@ -68,7 +68,7 @@ class Rounds:
             with closing(Copy(connect(node.folder.copy))) as copy:
                 number, revision, *_ = copy.sync()
             compared = status.compared if status.digest else 0
-            report = Report(number, revision, node.clock.now(), newest("sqlite"), compared, status.digest, FORMAT)
+            report = NodeReport(number, revision, node.clock.now(), newest("sqlite"), compared, status.digest, FORMAT)
             self._etcd.transact(put(report_key(node.number), msgspec.json.encode(report)))
             node.note(synced=number)
             self._reported_at, reports = node.clock.steady(), read_reports(self._etcd)
@@ -81,7 +81,7 @@ class Rounds:
         entry = Entry(self._node.number, b"", self._link.position().layout)
         self._etcd.transact(put(LOG, entry.encode()), when=[has_version(LOG, 0)])
 
-    def _trim(self, reports: Mapping[int, Report]) -> None:
+    def _trim(self, reports: Mapping[int, NodeReport]) -> None:
         """Any node may; it is enough that one does."""
         status = self._node.status
         revision = trim_point(reports, status.log_bytes)
@@ -97,7 +97,7 @@ class Rounds:
         elif now - self._compared[1] > COMPARE_US + node.number * MINUTE:
             self._link.order_comparison()
 
-    def _check_clock(self, reports: Mapping[int, Report]) -> None:
+    def _check_clock(self, reports: Mapping[int, NodeReport]) -> None:
         node = self._node
         error_us = self._clocks.error_us({other: reports[other].now for other in node.others if other in reports})
         side = "ahead of" if error_us > 0 else "behind"
