@@ -70,12 +70,13 @@ FLOWS = {
 
 def serve() -> None:
     """One worker after the other, until SIGTERM. They are forked, so that Python starts only once."""
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit())
     while worker := os.fork():
         try:
-            os.waitpid(worker, 0)
+            _, status = os.waitpid(worker, 0)
         except SystemExit:
             os.kill(worker, signal.SIGKILL)
             raise
+        assert os.WIFSIGNALED(status), "a worker has ended without being killed"
     os.environ["WORKER_PID"] = str(os.getpid())
     app.run()
