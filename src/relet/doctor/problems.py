@@ -61,7 +61,7 @@ def problems_of_schedules(counts: ScheduleCountsRow) -> Iterator[ProblemInfo]:
 
 def problems_of_node(store: Store) -> Iterator[ProblemInfo]:
     """In a cluster, why this machine takes no writes."""
-    if store.url.startswith("cluster:") and (facts := store.insights.engine_facts())["obstacle"]:
+    if store.url.startswith("cluster:") and (facts := store.insights.health(cap=1))["obstacle"]:
         yield ProblemInfo(what=f"node {facts['node']} {facts['obstacle']}", next="relet cluster health")
 
 
