@@ -181,6 +181,22 @@ def customer(app: App) -> str:
     return "/customers"
 
 
+def without_runs(place: str) -> Callable[[App], str]:
+    """A routine or a schedule is not triggered while its last run is open."""
+
+    def prepare(app: App) -> str:
+        for queue in ("default", "email"):
+            app.jobs.cancel(queue=queue)
+        return place
+
+    return prepare
+
+
+def full_queue(app: App) -> str:
+    app.enqueue_by_name("mail.send", {"to": "x"}, queue="purged", delay="1h")
+    return "/queues/purged"
+
+
 def on_hold(app: App) -> str:
     app.customers.hold("tin")
     return ""
@@ -218,10 +234,10 @@ SENT: list[tuple[str | Callable[[App], str], str]] = [
     (workers, "workers:workers.promote workers:workers.drain workers:workers.stop#2 workers:workers.stop"),
     (worker, "worker:workers.drain worker:workers.stop"),
     (lapsed, "workers:leases.recover"),
-    ("/routines", "due:trigger due:pause due:resume"),
-    ("/routines/tick", "routine:trigger routine:pause routine:resume routine:disable routine:enable"),
+    (without_runs("/routines"), "due:trigger due:pause due:resume"),
+    (without_runs("/routines/tick"), "routine:trigger routine:pause routine:resume routine:disable routine:enable"),
     (disabled, "due:enable"),
-    ("/schedules/nightly", "routine:trigger routine:pause routine:resume routine:disable routine:enable"),
+    (without_runs("/schedules/nightly"), "routine:trigger routine:pause routine:resume routine:disable routine:enable"),
     (schedule, "routine:delete"),
     (delivery, "delivery:webhooks.redeliver"),
     (
@@ -234,7 +250,7 @@ SENT: list[tuple[str | Callable[[App], str], str]] = [
     (actions, "bulk:bulk.undo"),
     ("/audit", "audit:tokens.add audit:tokens.revoke"),
     (customer, "customers:bulk.start"),
-    ("/queues/closed", "queue:queues.purge"),
+    (full_queue, "queue:queues.purge"),
 ]
 """A page, or what prepares one and says where it is; and its forms, in an order in which each is there."""
 
