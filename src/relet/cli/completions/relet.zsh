@@ -3301,6 +3301,7 @@ _shtab_relet_worker_options=(
   "--log-level[The least level of log lines that are written. (info)]:debug|info|warning|error:"
   "--queue-limits[What queues are held to in all workers together, such as lead\=5 50\/min 2\/worker\: at once, in a time, and in each worker. A person may say something else at run time. (none)]:QUEUE=LIMIT:"
   "--turn-size[Jobs that one transaction settles and claims at most. (500)]:NUMBER:"
+  "--claims[quick\: a job starts without waiting for the disk\; after a crash of the database its token may come twice. (durable)]:durable|quick:"
   "--lease[How long a worker that is not heard of keeps its jobs. Not a limit for the run of a job\: that is its timeout. (1m30s)]:DURATION:"
   "--heartbeat[How often a worker renews its lease\; at most a third of it, or half if it is 2 minutes or more. (a third of the lease)]:DURATION:"
   "--hold-lease[For how long a process beside the worker renews the lease while native code lets none of the worker\'s threads run. (not at all\: the lease lapses)]:DURATION:"
