@@ -35,9 +35,9 @@ def _columns(now: int) -> list[Column]:
         Column("when", lambda one: ago(one.at, now), right=True),
         Column("who", lambda one: one.who, flexible=True),
         Column("via", lambda one: one.via, spare=True),
-        Column("act", lambda one: one.act),
-        Column("to", lambda one: one.subject, flexible=True),
+        Column("action", lambda one: one.act),
+        Column("target", lambda one: one.subject, flexible=True),
         Column("changed", lambda one: "" if one.done is None else one.done, right=True),
         Column("outcome", lambda one: one.outcome or "not known", flexible=True),
-        Column("why", lambda one: one.reason, flexible=True, spare=True),
+        Column("reason", lambda one: one.reason, flexible=True, spare=True),
     ]

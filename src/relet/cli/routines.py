@@ -13,6 +13,7 @@ from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, add_change_flags, count
 from relet.cli.table import Column
 from relet.errors import Refused
+from relet.job.firing import MADE_UP
 from relet.job.schedule import ScheduleKind
 from relet.operations import schedules
 from relet.operations.operation import Operation
@@ -169,7 +170,11 @@ def _became(firing: FiringInfo) -> str:
 
 
 def _line(firing: FiringInfo) -> str:
-    return f"{clock(firing.due_at)}  {_became(firing)}  {firing.job_id or ''}  {firing.cause}".rstrip()
+    return f"{clock(firing.due_at)}  {_became(firing)}  {firing.job_id or ''}  {_cause(firing)}".rstrip()
+
+
+def _cause(firing: FiringInfo) -> str:
+    return firing.cause.replace(MADE_UP, "backfilled by ", 1)
 
 
 def run_history(args: Namespace, out: Output) -> None:
@@ -189,7 +194,7 @@ def _history_columns() -> list[Column]:
         Column("due", lambda firing: clock(firing.due_at)),
         Column("outcome", _became),
         Column("job", lambda firing: firing.job_id or ""),
-        Column("cause", lambda firing: firing.cause, flexible=True),
+        Column("cause", _cause, flexible=True),
         Column("ended", lambda firing: clock(firing.ended_at), spare=True),
     ]
 

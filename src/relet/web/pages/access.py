@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from relet.web.pages.page import Facts, Look, Page
+from relet.web.pages.ranges import in_range, with_range
 
 PAGE = 50
 ASKED = ("who", "act", "subject", "before")
@@ -10,7 +11,7 @@ ASKED = ("who", "act", "subject", "before")
 
 def gather(look: Look) -> Facts:
     """What is asked."""
-    return {"asked": conditions(look)}
+    return {"asked": with_range(look, conditions(look))}
 
 
 def conditions(look: Look) -> dict[str, str]:
@@ -19,7 +20,7 @@ def conditions(look: Look) -> dict[str, str]:
 
 
 def _rows(look: Look) -> Facts:
-    found = look.read("audit.list", **conditions(look), limit=PAGE)
+    found = in_range(look, look.read("audit.list", **conditions(look), limit=PAGE), "audit", "at")
     return {"rows": found.audit, "next": found.next}
 
 

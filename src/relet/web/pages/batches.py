@@ -9,6 +9,7 @@ from msgspec.structs import asdict
 from relet.operations.batches import BatchPage, MemberPage, ShownBatch
 from relet.records.jobs import BatchInfo, JobInfo
 from relet.web.pages.page import Facts, Look, Page
+from relet.web.pages.ranges import in_range, with_range
 from relet.web.pages.timeline import lane_of, timeline
 
 PAGE = 50
@@ -26,7 +27,7 @@ class BarPart(NamedTuple):
 
 def gather(look: Look) -> Facts:
     """What is asked."""
-    return {"asked": _asked(look)}
+    return {"asked": with_range(look, _asked(look))}
 
 
 def _asked(look: Look) -> dict[str, str]:
@@ -34,7 +35,7 @@ def _asked(look: Look) -> dict[str, str]:
 
 
 def _batches(look: Look) -> Facts:
-    found: BatchPage = look.read("batches.list", **_asked(look), limit=PAGE)
+    found: BatchPage = in_range(look, look.read("batches.list", **_asked(look), limit=PAGE), "batches", "created_at")
     return {"batches": [(batch, parts(batch)) for batch in found.batches], "next": found.next}
 
 

@@ -24,7 +24,7 @@ from relet.store.port.page import LONGEST_PAGE
 from relet.web.pages import access, costs, customers, dead, jobs
 from relet.web.pages.frame import Frame, query_of
 from relet.web.pages.page import Look
-from relet.web.pages.ranges import range_of
+from relet.web.pages.ranges import in_range, range_of
 from relet.web.problem import HttpProblem
 
 MOST = 10_000
@@ -83,11 +83,13 @@ def _file(name: str, ending: str, kind: str, text: str, found: Found) -> Respons
     )
 
 
-def _pages(look: Look, noun: str, asked: Mapping[str, Any]) -> Found:
+def _pages(look: Look, noun: str, asked: Mapping[str, Any], time: str = "") -> Found:
+    """`time`: the field by which the list keeps to a range."""
     steady, found = look.call.app.clock.steady, list[Record]()
     until, before = steady() + AT_MOST_US, None
     while len(found) < MOST and steady() < until:
         page = look.read(f"{noun}.list", **{**asked, "before": before}, limit=PAGE)
+        page = in_range(look, page, noun, time) if time else page
         found += getattr(page, noun)
         if page.next is None:
             return found, True
@@ -116,5 +118,5 @@ _LISTS: Mapping[str, tuple[type[Record], Callable[[Look], Found]]] = {
     "tasks": (TaskStats, lambda look: (look.read("tasks.stats", since=range_of(look, "24h").name).tasks, True)),
     "customers": (CustomerInfo, _customers),
     "costs": (Cost, _costs),
-    "audit": (AuditEntry, lambda look: _pages(look, "audit", access.conditions(look))),
+    "audit": (AuditEntry, lambda look: _pages(look, "audit", access.conditions(look), "at")),
 }

@@ -18,6 +18,7 @@ from relet.records.shown import Said, Value
 from relet.records.words import at_of, plural
 from relet.web.pages.event_form import fields_of
 from relet.web.pages.page import Facts, Look, Page
+from relet.web.pages.ranges import in_range, with_range
 from relet.web.pages.timeline import Timeline, TimelineRow, TimelineSpan, lanes_around, timeline
 
 ROWS = 200
@@ -105,7 +106,7 @@ def _asked(look: Look) -> Facts:
 
 
 def _flows(look: Look) -> Facts:
-    found: FlowPage = look.read("flows.list", **_asked(look))
+    found: FlowPage = in_range(look, look.read("flows.list", **_asked(look)), "flows", "created_at")
     return {"flows": found.flows, "next": found.next}
 
 
@@ -115,7 +116,7 @@ PAGES = (
         "/flows",
         "Flows",
         "flows.list",
-        lambda look: {"asked": _asked(look)},
+        lambda look: {"asked": with_range(look, _asked(look))},
         {"list": _flows},
         key="f",
         group="Work",

@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Mapping
+from typing import Any, NamedTuple, TypeVar
+
+from msgspec.structs import replace
 
 from relet.clock import HOUR, MINUTE
+from relet.job.moment import from_at
+from relet.records.record import Record
 from relet.web.pages.page import Look
+
+P = TypeVar("P", bound=Record)
 
 
 class Range(NamedTuple):
@@ -34,3 +41,19 @@ RANGES = {
 def range_of(look: Look, default: str = "1h") -> Range:
     """The range that a page is asked for."""
     return RANGES.get(look.query.get("range", ""), RANGES[default])
+
+
+def with_range(look: Look, asked: Mapping[str, Any]) -> dict[str, Any]:
+    """The filter of a list, and the range that it is asked for, if any: for the links of its page."""
+    return {**asked, "range": name} if (name := look.asked("range")) in RANGES else dict(asked)
+
+
+def in_range(look: Look, page: P, noun: str, time: str) -> P:
+    """A page of a list that has the newest first, up to where the range ends that is asked for. `noun` is the field with its
+    records, `time` their field that counts."""
+    chosen = RANGES.get(look.query.get("range", ""))
+    if chosen is None:
+        return page
+    since, rows = from_at(look.call.store.now() - chosen.steps * chosen.step_us), getattr(page, noun)
+    kept = [row for row in rows if getattr(row, time) >= since]
+    return page if len(kept) == len(rows) else replace(page, **{noun: kept}, next=None)

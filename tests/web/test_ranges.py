@@ -1,0 +1,34 @@
+"""Lists keep to a time range."""
+
+import pytest
+from starlette.testclient import TestClient
+
+from relet import App, Flow
+from relet.clock import DAY, HOUR, ManualClock
+from relet.testing import Harness
+from relet.web.site import make_site
+
+
+@pytest.mark.parametrize("path", ["audit?", "export/audit.csv?", "batches?", "flows?finished=true&"])
+def test_a_list_has_only_what_began_within_its_range(path):
+    app = App("sqlite:///:memory:")
+    ages = {"aged-8d": 8 * DAY, "aged-2d": 2 * DAY, "aged-2h": 2 * HOUR, "aged-0s": 0}
+
+    def remember(flow: Flow) -> None:
+        flow.now()
+
+    flows = {name: app.task(name=name)(remember) for name in ages}
+    with Harness(app) as t:
+        assert isinstance(app.clock, ManualClock)
+        end = app.clock.now() + 8 * DAY
+        for name, age in ages.items():
+            app.clock.advance(end - age - app.clock.now())
+            with app.batch(name) as batch:
+                batch.add(flows[name].call())
+            t.run_until_idle()
+            app.queue(name).pause()
+        with TestClient(make_site(app, open_to_all=True).asgi) as site:
+            pages = [site.get(f"/admin/workers/{path}range={chosen}").text for chosen in ("", "7d", "24h", "1h")]
+
+    names = list(ages)
+    assert [[name for name in names if name in page] for page in pages] == [names, names[1:], names[2:], names[3:]]
