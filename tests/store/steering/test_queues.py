@@ -1,5 +1,7 @@
 """Pausing, closing and purging queues; asking workers; queues as people see them."""
 
+from operator import attrgetter
+
 import pytest
 
 from relet.clock import SECOND
@@ -139,8 +141,9 @@ def test_queues_are_counted_by_state(store: Store) -> None:
     worker.bury(worker.take())
     worker.take()
     put(store, *news(3, priority=2), *news(2, priority=0), new(delay_us=SECOND), new(queue="b"))
-    assert the(store)[:6] == ("default", 5, 1, 1, 1, BEGINNING)
-    assert the(store, "b")[:6] == ("b", 1, 0, 0, 0, BEGINNING)
+    counts = attrgetter("ready", "running", "scheduled", "dead", "oldest_ready_at")
+    assert counts(the(store)) == (5, 1, 1, 1, BEGINNING)
+    assert counts(the(store, "b")) == (1, 0, 0, 0, BEGINNING)
 
 
 def test_queues_come_by_name_and_only_those_with_jobs_or_a_setting(store: Store) -> None:
