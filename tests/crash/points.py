@@ -137,7 +137,7 @@ def _watched_wire(wire: Any, committing: Callable[[], None]) -> Any:
     command, alone, send = wire.command, wire.execute_alone, wire._send
 
     def watched_command(sql: bytes) -> None:
-        if sql == b"commit":
+        if sql.endswith(b"commit"):
             committing()
         command(sql)
 
