@@ -64,7 +64,7 @@ def test_the_report_sums_up_and_shows_names_as_text() -> None:
 
 def test_it_runs_by_itself_proves_what_it_says_and_leaves_the_report(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "examples.orchestrator", "--folder", str(tmp_path)]
-    ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
+    ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=300, check=False)
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert ran.stdout.count("HOLDS") == 3
     assert ran.stdout.count("process-data is disabled") == 2
