@@ -63,8 +63,7 @@ def test_worker_fences_itself_while_its_store_is_away_and_goes_on_afterwards(
     own_pg.start()
     until(lambda: _state(own_shop, job) is State.SUCCEEDED, 20)
     assert own_shop.row(job).attempt == 0
-    assert worker.status().holds_lease
-    assert worker.healthy
+    until(lambda: worker.status().holds_lease and worker.healthy, 20)
 
 
 def test_store_that_is_away_is_said_once_a_second_for_all_parts_of_a_worker(

@@ -381,7 +381,7 @@ class Worker(Scoped):
             settings.lease_us / SECOND,
             tuple(UUID(bytes=job_id) for job_id, _ in runs),
             self._draining is not None,
-            self._keeper.keeper.live,
+            self._keeper.keeper.live and self._runner.session is not None,  # the watch may have fenced it first
             not ailing,
             ailing,
             clerk.done,

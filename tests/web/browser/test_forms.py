@@ -58,6 +58,15 @@ def waiting(app: App) -> str:
     return f"/jobs/{app.enqueue_by_name('mail.send', {'to': 'x'}, delay='1h').id}"
 
 
+@pytest.fixture(scope="module", autouse=True)
+def unshared():
+    """These tests change the store behind the site's back, and open a page at once: it must not be one that was kept."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("relet.web.recent.LASTS_US", 0)
+        patch.setattr("relet.web.recent.AT_MOST_US", 0)
+        yield
+
+
 def cancelled(app: App) -> str:
     job = app.enqueue_by_name("mail.send", {"to": "x"}, delay="1h")
     job.cancel()
