@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol
+from typing import Any, Protocol, Self
 
 import apsw
 
@@ -128,6 +128,23 @@ class ApswDriver:
         self.raw.close()
 
 
+class _ByNumber(sqlite3.Cursor):
+    """Python 3.12.0 to 3.12.3 take `?1` for a name, and warn of each value that is not given by it."""
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Self:
+        return super().execute(sql, _named(parameters) if "?1" in sql else parameters)
+
+    def executemany(self, sql: str, rows: Any, /) -> Self:
+        return super().executemany(sql, map(_named, rows) if "?1" in sql else rows)
+
+
+def _named(values: Sequence[Any]) -> dict[str, Any]:
+    return {str(number): value for number, value in enumerate(values, 1)}
+
+
+_CURSOR = _ByNumber if (3, 12) <= sys.version_info < (3, 12, 4) else sqlite3.Cursor
+
+
 class StdlibDriver:
     """The standard library's sqlite3: for a file that the application itself opens that way."""
 
@@ -145,7 +162,7 @@ class StdlibDriver:
         )
         if sys.version_info >= (3, 12):
             self.raw.setconfig(sqlite3.SQLITE_DBCONFIG_ENABLE_QPSG, True)  # as above
-        self._cursor = sqlite3.Cursor(self.raw)
+        self._cursor = _CURSOR(self.raw)
 
     def execute(self, sql: str, values: Sequence[Any] = ()) -> list[Row]:
         found: list[Row] = self._cursor.execute(sql, values).fetchall()
