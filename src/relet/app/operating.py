@@ -96,7 +96,7 @@ class Customers:
     def list(
         self, field: str = "customer", *, since: datetime | Duration = "24h", limit: int = 50
     ) -> list[CustomerInfo]:
-        """Waiting, running and dead jobs and costs of each, among the newest 5,000 jobs of each state."""
+        """Waiting, running and dead jobs and costs of each, among the newest 2,000 jobs of each state."""
         return do(self._app, customers.ls, field=field, since=since, limit=limit).customers
 
 

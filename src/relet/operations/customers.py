@@ -26,7 +26,7 @@ from relet.records.operating import CustomerInfo, HoldInfo
 from relet.records.record import Record
 from relet.records.words import when
 
-LOOKED_AT = 5_000
+LOOKED_AT = 2_000
 """The newest jobs of each state that are counted, and the newest entries of usage: arguments have no index."""
 _REDACTOR = Redactor()
 
@@ -47,7 +47,7 @@ class CustomerList(Record, frozen=True):
     customers: list[CustomerInfo]
     total: int
     capped: list[str]
-    """The states, and "costs", of which only the newest 5,000 were counted."""
+    """The states, and "costs", of which only the newest 2,000 were counted."""
 
 
 class OneCustomer(Input):

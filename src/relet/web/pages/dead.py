@@ -17,7 +17,6 @@ from relet.operations.matching import JobQuery, matcher_of
 from relet.records.dead import CauseInfo
 from relet.records.record import Record
 from relet.records.shown import Said
-from relet.store.port.page import LONGEST_PAGE
 from relet.web.pages.page import Facts, Look, Page
 from relet.web.words import zoned
 
@@ -28,6 +27,8 @@ PLACED = 25
 CAUSES = 100
 NAMED = 12
 """So many customers of a cause are named."""
+SAMPLED = 300
+"""They are looked for in so many dead letters, each of which is read whole."""
 
 _REDACTOR = Redactor()
 
@@ -78,10 +79,10 @@ def _causes(look: Look, only: str | None, matching: Facts) -> Facts:
 
 
 def _affected(look: Look, matching: Facts) -> dict[str, list[Affected]]:
-    """By cause, among the newest thousand dead letters; those with the most first."""
+    """By cause, among the newest `SAMPLED` dead letters; those with the most first."""
     store, found = look.call.store, defaultdict[str, Counter[str]](Counter)
     matcher = matcher_of(lambda: store, msgspec.convert(matching, JobQuery, strict=False))
-    for row in filter(matcher.fits, store.insights.jobs(msgspec.structs.replace(matcher.wanted, limit=LONGEST_PAGE))):
+    for row in filter(matcher.fits, store.insights.jobs(msgspec.structs.replace(matcher.wanted, limit=SAMPLED))):
         if customer := field_value(CUSTOMER, row.args, row.options):
             found[cause_key(row.task, row.error or "")][customer] += 1
     return {key: [Affected(*one) for one in counts.most_common(NAMED)] for key, counts in found.items()}
