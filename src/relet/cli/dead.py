@@ -211,11 +211,7 @@ def run_causes(args: Namespace, out: Output) -> None:
         asked = {"task": args.task or None, "queue": args.queue or None, "limit": causes.MOST_FAILURES}
         found = at.do(causes.ls, **asked).causes
     columns = [
-        Column("cause", lambda cause: cause.key),
-        Column("jobs", lambda cause: f"{cause.jobs:,}", right=True),
-        Column("last", lambda cause: ago(cause.last_at, now), right=True),
-        Column("task", lambda cause: cause.task, flexible=True),
-        Column("error", lambda cause: cause.line, flexible=True),
+        *_cause_columns(now),
         Column("came back", lambda cause: ago(cause.returned_at, now), right=True, spare=True),
         Column("note", lambda cause: cause.note, flexible=True, spare=True),
     ]
@@ -256,11 +252,7 @@ def run_unmute(args: Namespace, out: Output) -> None:
 
 def _tell(out: Output, now: int, found: Sequence[MutedCause], empty: str = "") -> None:
     columns = [
-        Column("cause", lambda muted: muted.key),
-        Column("jobs", lambda muted: f"{muted.jobs:,}", right=True),
-        Column("last", lambda muted: ago(muted.last_at, now), right=True),
-        Column("task", lambda muted: muted.task, flexible=True),
-        Column("error", lambda muted: muted.line, flexible=True),
+        *_cause_columns(now),
         Column("by", lambda muted: muted.muted_by, flexible=True, spare=True),
         Column("notes", lambda muted: muted.notes, flexible=True, spare=True),
     ]
@@ -305,3 +297,14 @@ def _changes(said: list[str]) -> dict[str, dict[str, Any]]:
         else:
             patch[bare] = parse_json(value, bare)
     return {"words": words, "patch": patch}
+
+
+def _cause_columns(now: int) -> list[Column]:
+    """Of a cause, muted or not."""
+    return [
+        Column("cause", lambda cause: cause.key),
+        Column("jobs", lambda cause: f"{cause.jobs:,}", right=True),
+        Column("last", lambda cause: ago(cause.last_at, now), right=True),
+        Column("task", lambda cause: cause.task, flexible=True),
+        Column("error", lambda cause: cause.line, flexible=True),
+    ]
