@@ -31,6 +31,10 @@ hypothesis.settings.load_profile("ci" if os.environ.get("CI") else "here")
 SESSION = pytest.StashKey[Session]()
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--resting", action="store_true", help="run only the tests whose turn it is not today")
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """Begin the session that all xdist workers share."""
     if not hasattr(config, "workerinput"):
@@ -49,10 +53,12 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out what rests today."""
-    if not EVERYTHING and (rest := set(resting(items))):
-        config.hook.pytest_deselected(items=list(rest))
-        items[:] = [item for item in items if item not in rest]
+    """Leave out what rests today, or all else."""
+    left_out = set() if EVERYTHING else set(resting(items))
+    if config.getoption("resting"):
+        left_out = set(items) - set(resting(items))
+    config.hook.pytest_deselected(items=list(left_out))
+    items[:] = [item for item in items if item not in left_out]
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:

@@ -3,7 +3,7 @@
 import ast
 import re
 import statistics
-from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -44,13 +44,16 @@ def _place(path: Path, line: int | None = None) -> str:
     return shown if line is None else f"{shown}:{line}"
 
 
-def _functions() -> Iterator[tuple[Path, Function]]:
+@cache
+def _functions() -> list[tuple[Path, Function]]:
+    found: list[tuple[Path, Function]] = []
     for path in _sources(".py"):
         blocks: list[ast.AST] = [ast.parse(path.read_text())]
         for node in blocks:
             blocks += [child for child in ast.iter_child_nodes(node) if not isinstance(child, ast.expr)]
             if isinstance(node, Function):
-                yield path, node
+                found.append((path, node))
+    return found
 
 
 def _length(function: Function) -> int:
@@ -68,7 +71,7 @@ def _length_of_code(function: Function) -> int:
 
 def test_there_is_something_to_measure() -> None:
     assert len(_sources(".py")) > 3
-    assert len(list(_functions())) > 10
+    assert len(_functions()) > 10
 
 
 def test_no_file_is_longer_than_400_lines() -> None:

@@ -18,6 +18,8 @@ import pytest
 
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow(sample=4)
+
 RELET = [sys.executable, "-m", "relet"]
 PATIENCE = 30.0
 

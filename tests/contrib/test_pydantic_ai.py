@@ -26,6 +26,8 @@ from tests.flows.conftest import *  # noqa: F403  the harness on both engines
 from tests.flows.conftest import one_engine
 from tests.store.beds import Bed
 
+pytestmark = pytest.mark.slow
+
 
 class Engine:
     """Runs an agent in a flow that never ends, so that each further run of it is a recovery."""

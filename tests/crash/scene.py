@@ -6,10 +6,9 @@ import signal
 import subprocess
 import sys
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any, NamedTuple
-from uuid import UUID
 
 import apsw
 import psycopg
@@ -20,6 +19,7 @@ from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 from relet.work.worker import Worker
 from tests.crash import tasks
+from tests.store.beds import fetch
 from tests.store.invariants import check_invariants
 from tests.support.waiting import PATIENCE, until
 
@@ -36,24 +36,16 @@ class Look:
 
     def rows(self, sql: str) -> list[Row]:
         """Run any statement. Tables are written `relet.job`, ids are bytes."""
-        if self.url.startswith("sqlite"):
-            return self._lite(sql.replace("relet.", "relet_"))
-        with psycopg.connect(self.url, autocommit=True) as connection:
-            cursor = connection.execute(sql.encode())
-            rows = cursor.fetchall() if cursor.description else []
-        return [tuple(value.bytes if isinstance(value, UUID) else value for value in row) for row in rows]
+        return self.all_rows([sql])[0]
 
     def all_rows(self, statements: Sequence[str]) -> list[list[Row]]:
-        """Run several queries. Nothing else goes on meanwhile."""
-        return [self.rows(sql) for sql in statements]
-
-    def _lite(self, sql: str) -> list[Row]:
-        connection = apsw.Connection(self.url.removeprefix("sqlite:///"))
-        connection.set_busy_timeout(5000)
-        try:
-            return connection.execute(sql).fetchall()
-        finally:
-            connection.close()
+        """Run several queries, on one connection. Nothing else goes on meanwhile."""
+        if self.url.startswith("sqlite"):
+            with closing(apsw.Connection(self.url.removeprefix("sqlite:///"))) as lite:
+                lite.set_busy_timeout(5000)
+                return [lite.execute(sql.replace("relet.", "relet_")).fetchall() for sql in statements]
+        with psycopg.connect(self.url, autocommit=True) as connection:
+            return [fetch(connection.execute(sql.encode())) for sql in statements]
 
 
 class Mark(NamedTuple):

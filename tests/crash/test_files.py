@@ -22,6 +22,8 @@ from tests.crash import tasks
 from tests.crash.scene import ROOT, Scene
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow(sample=4)
+
 
 def produce(url: str, count: int, *prefix: str) -> "subprocess.Popen[str]":
     command = [*prefix, sys.executable, "-m", "tests.crash.produce", url, str(count)]

@@ -15,7 +15,7 @@ from tests.crash.scene import Process, Scene
 from tests.support.standstill import stand_still
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.by_turns(2)
+pytestmark = pytest.mark.slow(sample=6)
 
 
 def standing_still(scene: Scene, processes: list[Process]) -> None:

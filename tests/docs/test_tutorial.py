@@ -14,8 +14,12 @@ from pathlib import Path
 from time import monotonic
 from typing import Any
 
+import pytest
+
 from tests.docs.pages import ROOT, blocks_of
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow(sample=4)
 
 SECONDS = 60
 PAGE = ROOT / "docs" / "tutorial.md"

@@ -10,6 +10,8 @@ import pytest
 
 from tests.protocol.lease import Rules, explore
 
+pytestmark = pytest.mark.slow(sample=4)
+
 MODEL = Path(__file__).with_name("lease.pml")
 
 

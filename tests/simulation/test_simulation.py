@@ -1,6 +1,7 @@
 """Thousands of virtual hours of workers under faults: the real clerk, keeper, runner and chores over the real store.
 
-Every seed is one history: 100 of them, in about 30 s on one core. 50 are of 150 that take turns, the others are drawn anew.
+Every seed is one history: 200 of them, in about a minute on one core. 150 are always the same, the others are drawn anew.
+`make test` plays a fifth of both.
 RELET_TEST_SCALE=10 plays ten times as many, other ones. A seed that fails is played again, with its log, by
 
     RELET_TEST_SEED=1234 python -m pytest tests/simulation -k one_seed
@@ -14,10 +15,10 @@ import pytest
 from tests.simulation.planted import STORES, WORKERS
 from tests.simulation.simulate import Spoil, simulate
 from tests.simulation.storm import Make
+from tests.support.turns import SCALE
 
-SCALE = int(os.environ.get("RELET_TEST_SCALE", "1"))
-CHUNK = 50
-CHUNKS, DRAWN = 3 * SCALE, SCALE
+CHUNK = 10
+CHUNKS, DRAWN = 15 * SCALE, 5 * SCALE
 """How many have the same seeds in each run, and how many have others."""
 AGAIN = "play it again, with its log: RELET_TEST_SEED={seed} python -m pytest tests/simulation -k one_seed"
 FIRST = 10_000 if SCALE > 1 else 0
@@ -26,12 +27,13 @@ BEHIND = 1_000_000
 """Whatever the scale, seeds from here on are drawn."""
 
 
-@pytest.mark.by_turns(3)
+@pytest.mark.by_turns(5)
 @pytest.mark.parametrize("chunk", range(CHUNKS))
 def test_no_seed_breaks_an_invariant(chunk: int):
     no_violation(FIRST + chunk * CHUNK)
 
 
+@pytest.mark.by_turns(5)
 @pytest.mark.parametrize("chunk", range(DRAWN))
 def test_no_seed_drawn_for_this_run_breaks_an_invariant(chunk: int):
     drawn = 0 if os.environ.get("CI") else SystemRandom().randrange(10**9)  # CI tries the same examples every time
@@ -61,6 +63,7 @@ def test_a_seed_is_played_the_same_way_each_time():
     assert len(first.log) > 50
 
 
+@pytest.mark.slow(sample=4)
 def test_limits_hold_jobs_back_in_some_histories():
     logs = [simulate(seed).log for seed in range(0, 60, 3)]
 
@@ -97,6 +100,7 @@ def first_found(start: int, spoil: Spoil | None = None, make: Make | None = None
     return ""
 
 
+@pytest.mark.by_turns(2)
 @pytest.mark.parametrize("fault", STORES)
 def test_a_store_with_a_fault_is_found_out(fault: str):
     spoil, start = STORES[fault]
@@ -104,6 +108,7 @@ def test_a_store_with_a_fault_is_found_out(fault: str):
     assert first_found(start, spoil), f"the judge did not notice: {fault}"
 
 
+@pytest.mark.by_turns(2)
 @pytest.mark.parametrize("fault", WORKERS)
 def test_a_worker_with_a_fault_is_found_out(fault: str):
     make, start = WORKERS[fault]

@@ -169,12 +169,12 @@ class PostgresBed(Bed):
         self._databases.drop_database(self.name)
 
     def rows(self, sql: str) -> list[Row]:
-        return _fetch(self.raw.execute(sql.encode()))
+        return fetch(self.raw.execute(sql.encode()))
 
     def all_rows(self, statements: Sequence[str]) -> list[list[Row]]:
         with self.raw.pipeline():
             cursors = [self.raw.execute(sql.encode()) for sql in statements]
-        return [_fetch(cursor) for cursor in cursors]
+        return [fetch(cursor) for cursor in cursors]
 
     def restore(self) -> None:
         self.rows("select relet.restore_saved()")
@@ -222,7 +222,8 @@ def _build(url: str) -> None:
             )
 
 
-def _fetch(cursor: psycopg.Cursor[Row]) -> list[Row]:
+def fetch(cursor: psycopg.Cursor[Row]) -> list[Row]:
+    """All its rows, with ids as bytes."""
     return [tuple(map(_plain, row)) for row in cursor.fetchall()] if cursor.description else []
 
 

@@ -19,6 +19,8 @@ from relet.supervise.requests import Reload, Restart
 from tests.support.up import Up, alive, free_port
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.slow(sample=4)
+
 TASKS = """\
 import os, time
 from relet import App

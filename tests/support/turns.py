@@ -1,5 +1,5 @@
 """What takes turns: `make test` is quick, and plays each day another part of the slowest tests. `RELET_TEST_ALL=1` plays all
-of them, as CI does.
+of them; with `--resting`, only those that `make test` leaves out today.
 
 A test with the mark `by_turns(n)` runs one in n of its variants (engines, seeds, gaps). One with the mark `slow`, which needs
 many processes or other people's programs, runs only among all; with `slow(sample=n)`, also on one day in n.
@@ -13,7 +13,8 @@ from zlib import crc32
 
 import pytest
 
-EVERYTHING = os.environ.get("RELET_TEST_ALL") == "1" or int(os.environ.get("RELET_TEST_SCALE", "1")) > 1
+SCALE = int(os.environ.get("RELET_TEST_SCALE", "1"))
+EVERYTHING = os.environ.get("RELET_TEST_ALL") == "1" or SCALE > 1
 # In the environment, so that all processes of a session that passes midnight mean the same day.
 DAY = int(os.environ.setdefault("RELET_TEST_DAY", str(int(time.time()) // 86_400)))
 

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow(sample=4)
+
 HERE = Path(__file__).parent
 ROOT = HERE.parent.parent
 GOOD, BAD = HERE / "good.py", HERE / "bad.py"

@@ -20,6 +20,8 @@ from relet.store.schema import look
 from tests.support.waiting import until
 from tests.upgrade.sources import sources_of
 
+pytestmark = pytest.mark.slow(sample=6)
+
 RELEASES = {"schema 11": "216eb93c", "schema 16": "f7ab320"}
 """Commits that are out there."""
 TURNOVER_S = 1.0
@@ -84,7 +86,6 @@ def trade(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Trade]:
         yield Trade(f"sqlite:///{tmp_path}/jobs.db" if lite else request.getfixturevalue("pg_url"), tmp_path, stack)
 
 
-@pytest.mark.by_turns(2)
 def test_an_upgrade_under_load_loses_and_repeats_nothing(trade: Trade, before: Path) -> None:
     now = Path(__file__).parents[2] / "src"
     assert trade.start(before, "setup", "-m", "relet", "migrate").wait(30) == 0

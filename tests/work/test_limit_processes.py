@@ -14,6 +14,8 @@ from tests.work import tasks
 from tests.work.conftest import Shop
 from tests.work.test_processes import Process
 
+pytestmark = pytest.mark.slow(sample=6)
+
 SECONDS = 3
 TABLE = {"lead": (5, 50, 70), "site": (3, 20, 30), "email": (10, 100, 140), "delivery": (2, 10, 14)}
 """For each queue: at once, starts in three seconds (a minute, made short), and how many jobs there are."""
@@ -34,7 +36,6 @@ def start(any_shop: Shop) -> Iterator[Callable[[], Process]]:
             process.kill()
 
 
-@pytest.mark.by_turns(2)
 def test_limits_hold_at_every_instant_while_workers_are_killed(any_shop: Shop, start: Callable[[], Process]) -> None:
     for queue, (concurrency, units, _) in TABLE.items():
         tasks.app.queues[queue].limit(concurrency=concurrency, rate=f"{units}/{SECONDS}s")
@@ -55,7 +56,6 @@ def test_limits_hold_at_every_instant_while_workers_are_killed(any_shop: Shop, s
     assert {queue.name: queue.running for queue in tasks.app.queues.list()} == dict.fromkeys(TABLE, 0)
 
 
-@pytest.mark.by_turns(2)
 def test_limits_by_key_hold_at_every_instant_while_workers_are_killed(
     any_shop: Shop, start: Callable[[], Process]
 ) -> None:

@@ -7,13 +7,13 @@ import pytest
 
 from relet.errors import Contended, UniqueConflict
 from tests.store.beds import PostgresBed
-from tests.store.interleavings.pairs import SCALE, judge, partners
 from tests.store.interleavings.scene import scene_of
 from tests.store.interleavings.stage import CORE, TRIPLES, VERBS, StageScene
 from tests.store.interleavings.stepping import Happening, Stepper, attempt, interleave
 from tests.store.invariants import check_invariants
 from tests.store.twin import ClusterBed
 from tests.support.postgres import Databases
+from tests.support.turns import SCALE
 
 PLAYED = CORE if SCALE == 1 else tuple(VERBS)
 
@@ -96,11 +96,14 @@ def faults(scene: StageScene, stepper: Stepper, mine: str, theirs: str) -> list[
         place += 1
 
 
+@pytest.mark.slow(sample=4)
 @pytest.mark.parametrize("mine", PLAYED)
 def test_two_verbs_at_once_end_as_one_after_the_other(scene: StageScene, mine: str):
     stepper = Stepper(scene.mine)
 
-    judge([fault for theirs in partners(mine, PLAYED) for fault in faults(scene, stepper, mine, theirs)])
+    found = [fault for theirs in PLAYED for fault in faults(scene, stepper, mine, theirs)]
+
+    assert not found, "\n".join(found)
 
 
 @pytest.mark.slow(sample=10)

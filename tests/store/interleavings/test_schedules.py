@@ -13,9 +13,9 @@ from relet.job.schedule import Mode, Schedule, ScheduleKind
 from relet.store.port.records import Backfilled, Notes
 from relet.store.port.store import Store
 from tests.store.hands import IDS, Worker, decide
-from tests.store.interleavings.pairs import SCALE, judge, partners
 from tests.store.interleavings.scene import Scene, faults, scene_of
 from tests.store.interleavings.stepping import Stepper
+from tests.support.turns import SCALE
 
 TRIGGERED = IDS.job()
 
@@ -111,14 +111,15 @@ IN_ANY_ORDER = {"trigger", "change"}
 scene = scene_of(ScheduleScene)
 
 
+@pytest.mark.slow(sample=4)
 @pytest.mark.parametrize("mine", PLAYED)
 def test_two_verbs_on_schedules_end_as_one_after_the_other(scene: ScheduleScene, mine: str):
     stepper = Stepper(scene.mine)
 
-    judge(
-        [
-            fault
-            for theirs in partners(mine, PLAYED)
-            for fault in faults(scene, stepper, (mine, VERBS[mine]), (theirs, VERBS[theirs]), IN_ANY_ORDER)
-        ]
-    )
+    found = [
+        fault
+        for theirs in PLAYED
+        for fault in faults(scene, stepper, (mine, VERBS[mine]), (theirs, VERBS[theirs]), IN_ANY_ORDER)
+    ]
+
+    assert not found, "\n".join(found)
