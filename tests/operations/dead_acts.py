@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from relet import App
+from collections.abc import Callable
+from datetime import UTC, datetime
+
+from relet import App, Flow
+from relet.maintain.declaring import declare
 from tests.app.work import work_off
 from tests.operations.acts import Act
 
@@ -41,7 +45,22 @@ def muted(app: App) -> str:
     return found
 
 
+def broken_flow(app: App) -> str:
+    """The id of a dead flow with a step to undo."""
+    pay, refund = app.task(name="pay")(lambda: 1), app.task(name="refund")(lambda _paid: None)
+
+    @app.task(name="order", retry=1)
+    def order(flow: Flow) -> None:
+        flow.step(pay.call(), name="pay", undo=refund)
+        raise KeyError
+
+    job = order.enqueue()
+    work_off(app)
+    return str(job.id)
+
+
 DEAD = (
+    Act("dead.undo", lambda app, one: app.dead.undo(one), "dead undo ID", ("POST", "/dead/ID/undo", {}), broken_flow),
     Act(
         "dead.retry",
         lambda app, one: app.dead.retry(one, patch={"ship": "two"}),
@@ -168,5 +187,48 @@ SCHEDULES = (
         "schedules delete hourly --yes",
         ("DELETE", "/schedules/hourly", {}),
         hourly,
+    ),
+)
+
+
+def routine(app: App) -> str:
+    """The name of a new routine, which a worker has declared before it went."""
+    name = f"yearly-{app.ids.job().hex()}"
+    app.routine(name=name, cron="0 0 1 1 *")(lambda: None)
+    with app.shared.use() as store:
+        declare(store, app, app.settings)
+    return name
+
+
+def held_routine(app: App) -> str:
+    """The same, paused and disabled."""
+    app.routines[name := routine(app)].pause()
+    app.routines[name].disable()
+    return name
+
+
+def _plain(verb: str, before: Callable[[App], str]) -> Act:
+    """An act that takes nothing but the name of a routine."""
+    return Act(
+        f"routines.{verb}",
+        lambda app, name: getattr(app.routines[name], verb)(),
+        f"routines {verb} ID",
+        ("POST", f"/routines/ID/{verb}", {}),
+        before,
+    )
+
+
+START, END = datetime(2020, 1, 1, tzinfo=UTC), datetime(2020, 2, 1, tzinfo=UTC)
+
+ROUTINES = (
+    *(_plain(verb, routine) for verb in ("trigger", "pause", "disable")),
+    *(_plain(verb, held_routine) for verb in ("resume", "enable")),
+    _plain("delete", routine)._replace(command="routines delete ID --yes", request=("DELETE", "/routines/ID", {})),
+    Act(
+        "routines.backfill",
+        lambda app, name: app.routines[name].backfill(START, END),
+        f"routines backfill ID {START.isoformat()} {END.isoformat()} --yes",
+        ("POST", "/routines/ID/backfill", {"start": START.isoformat(), "end": END.isoformat()}),
+        routine,
     ),
 )

@@ -20,6 +20,13 @@ def cancelled(app: App) -> str:
 
 JOBS = (
     Act(
+        "jobs.run-again",
+        lambda app, job_id: app.jobs.again(job_id),
+        "jobs again ID",
+        ("POST", "/jobs/ID/again", {}),
+        cancelled,
+    ),
+    Act(
         "jobs.cancel",
         lambda app, job_id: app.cancel(job_id, "too late", grace="5s"),
         'jobs cancel ID --reason "too late" --grace 5s',

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from uuid import UUID
 
 from relet import App
 from relet.clock import Ids, SystemClock
+from relet.store.port.records import SessionInfo
 from relet.testing.hand import Hand
 from tests.app.work import work_off
 from tests.operations.acts import Act
-from tests.operations.dead_acts import bury, cause
+from tests.operations.dead_acts import END, START, bury, cause
 from tests.operations.job_acts import enqueued
 
 
@@ -62,6 +62,22 @@ def bulk_action(app: App) -> str:
     return str(app.bulk.start("cancel", queue="mail").id)
 
 
+def bulk_under_way(app: App) -> str:
+    """The id of one of which no step is done."""
+    bulk_action(app)
+    with app.shared.use() as store:
+        store.begin_bulk(action_id := app.ids.job(), store.insights.bulk_actions(1)[0].request, "ann")
+    return str(UUID(bytes=action_id))
+
+
+def standby(app: App) -> str:
+    """The id of a worker that stands by."""
+    info = SessionInfo(Ids().session(), "second", "test", 1, (), (), seat="mailer")
+    with app.shared.use() as store:
+        store.open_session(info, 90_000_000)
+    return str(UUID(bytes=info.id))
+
+
 def yearly(app: App) -> str:
     """A schedule whose due times have had no run."""
     name = f"yearly-{app.ids.job().hex()}"
@@ -70,9 +86,7 @@ def yearly(app: App) -> str:
 
 
 MAIL = {"queue": "mail"}
-START, END = datetime(2020, 1, 1, tzinfo=UTC), datetime(2020, 2, 1, tzinfo=UTC)
 
-# `relet jobs again ID` and `jobs retry ID` use the operation for many jobs, also for one.
 OPERATING = (
     Act(
         "jobs.delete-matching",
@@ -129,6 +143,9 @@ OPERATING = (
         "bulk start cancel --queue mail --yes",
         ("POST", "/bulk", {**MAIL, "verb": "cancel"}),
         only_one,
+    ),
+    Act(
+        "bulk.stop", lambda app, one: app.bulk.stop(one), "bulk stop ID", ("POST", "/bulk/ID/stop", {}), bulk_under_way
     ),
     Act("bulk.undo", lambda app, one: app.bulk.undo(one), "bulk undo ID", ("POST", "/bulk/ID/undo", {}), bulk_action),
     Act(
@@ -191,6 +208,13 @@ OPERATING = (
         ("POST", "/workers/ID/stop", {}),
         session,
     ),
+    Act(
+        "workers.promote",
+        lambda app, one: app.workers.promote(one),
+        "workers promote ID",
+        ("POST", "/workers/ID/promote", {}),
+        standby,
+    ),
     Act("leases.recover", lambda app, _: app.recover(), "recover", ("POST", "/leases/recover", {})),
     Act(
         "schedules.backfill",
@@ -215,4 +239,11 @@ OPERATING = (
         blocked,
     ),
     Act("tokens.add", lambda app, _: app.tokens.add("ci"), "tokens add ci", ("POST", "/tokens", {"name": "ci"})),
+    Act(
+        "tokens.revoke",
+        lambda app, one: app.tokens.revoke(one),
+        "tokens revoke ID",
+        ("DELETE", "/tokens/ID", {}),
+        lambda app: app.tokens.add("ci").id,
+    ),
 )

@@ -14,11 +14,12 @@ from relet import App
 from relet.cli import main
 from relet.errors import NotFound, UsageError
 from relet.job.breaker import BreakerRule
+from relet.operations.every import OPERATIONS
 from relet.store.port.access import AuditRow
 from relet.web.site import make_site
 from tests.operations.acts import Act
-from tests.operations.dead_acts import DEAD, SCHEDULES
-from tests.operations.job_acts import JOBS
+from tests.operations.dead_acts import DEAD, ROUTINES, SCHEDULES, bury
+from tests.operations.job_acts import JOBS, enqueued
 from tests.operations.operator_acts import OPERATING
 
 DOORS = ("python", "command", "request")
@@ -132,6 +133,7 @@ ACTS = (
     *JOBS,
     *DEAD,
     *SCHEDULES,
+    *ROUTINES,
     *OPERATING,
     Act(
         "breakers.open",
@@ -327,6 +329,63 @@ def test_all_doors_do_the_same_and_write_it_down(act: Act, shared_url: str) -> N
             assert row.via in {"python": ["python"], "command": ["cli"], "request": ["open"]}[door]
     assert set(seen.values()) == {seen["python"]}
     assert (seen["python"][0], seen["python"][3]) == (act.name, "done")
+    assert seen["python"][1] == "ID" or "/ID" not in act.request[1]
+
+
+ENQUEUE = Act(
+    "jobs.enqueue",
+    lambda app, _: app.enqueue_by_name("send", {"to": "ann"}, queue="mail", priority="high", tags={"a": "b"}),
+    "enqueue send to=ann --by-name --queue mail --priority high --tag a=b",
+    ("POST", "/jobs", {"task": "send", "args": {"to": "ann"}, "queue": "mail", "priority": "high", "tags": {"a": "b"}}),
+)
+ROTATE = Act("keys.rotate", lambda app, _: app.keys.rotate(), "keys rotate", ("POST", "/keys/rotate", {}))
+
+
+def test_no_act_is_left_out_of_the_comparison() -> None:
+    assert {one.name for one in OPERATIONS if one.changes} == {act.name for act in (*ACTS, ENQUEUE, ROTATE)}
+
+
+def test_all_doors_enqueue_the_same_job_and_only_a_program_leaves_no_audit_line(shared_url: str) -> None:
+    with App(shared_url) as app:
+        for door in DOORS:
+            use(door, app, ENQUEUE, "ID")
+        jobs = [(job.task, job.args, job.queue, job.priority, job.tags) for job in app.jobs.list()]
+        assert jobs == [jobs[0]] * 3
+        assert jobs[0][:3] == ("send", {"to": "ann"}, "mail")
+        lines = [(row.via, row.act, row.done, row.outcome) for row in audits(app)]
+        assert lines == [(via, "jobs.enqueue", 1, "done") for via in ("open", "cli")]
+
+
+def test_all_doors_rotate_keys_alike(shared_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    keys = "k" * 43
+    monkeypatch.setenv("RELET_KEYS", keys)
+    with App(shared_url) as app:
+        enqueued(app)
+    for door in DOORS:
+        monkeypatch.setenv("RELET_KEYS", keys := f"{door.ljust(43, 'k')},{keys}")
+        with App(shared_url) as app:
+            old = sum(key.values for key in app.keys.list())
+            use(door, app, ROTATE, "ID")
+            row = audits(app)[0]
+            assert (row.act, row.done, row.outcome) == ("keys.rotate", old, "done")
+            assert [key.current for key in app.keys.list() if key.values] == [True]
+
+
+def test_an_act_on_many_that_is_given_one_id_is_audited_with_it(shared_url: str) -> None:
+    with App(shared_url) as app:
+        assert main(["jobs", "retry", job_id := bury(app), "--url", app.url]) == 0
+        assert [one.act for one in app.audit(subject=job_id)] == ["jobs.retry-matching"]
+
+
+def test_a_dry_run_says_that_a_named_job_would_run_again_in_any_state(
+    shared_url: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with App(shared_url) as app:
+        command = ["jobs", "again", enqueued(app), enqueued(app), "--url", app.url, "--json"]
+        for flags in (["--dry-run"], []):
+            assert main([*command, *flags]) == 0
+            assert [one["why"] for one in json.loads(capsys.readouterr().out)["changes"]] == ["", ""]
+        assert len(app.jobs.list()) == 4
 
 
 @pytest.mark.parametrize(("python", "command", "request_"), WRONG, ids=lambda one: one if isinstance(one, str) else "")

@@ -28,6 +28,9 @@ AT_ONCE = 500
 WORDS = {"deleted": "removed", "given another priority": "prioritized"}
 """What commands say of an act where requests have another word: scripts compare both."""
 
+One = Operation[Change] | Callable[[CommandHost, str], Change]
+"""What is done to one id: an operation, or a function that makes a change of the answer of one."""
+
 
 @dataclass(frozen=True)
 class Act:
@@ -37,7 +40,7 @@ class Act:
     """What would be done; where it is many, this has to be typed."""
     verbed: str
     many: Operation[Changes]
-    one: Operation[Change] | None
+    one: One | None
     named: Callable[[Store, str], str]
     """The whole id of what somebody names by its first digits."""
     asked: Callable[[Namespace], Mapping[str, Any]]
@@ -66,10 +69,10 @@ def change(at: CommandHost, args: Namespace, out: Output, act: Act, /, **given: 
     return _report(out, act, _many(at, act, ids, agreed, given))
 
 
-def _one(at: CommandHost, operation: Operation[Change], of: str, given: dict[str, Any]) -> Change:
+def _one(at: CommandHost, one: One, of: str, given: dict[str, Any]) -> Change:
     """A refusal is an answer, as it is among many."""
     try:
-        return at.do(operation, id=of, **given)
+        return one(at, of) if callable(one) else at.do(one, id=of, **given)
     except (NotFound, PayloadError, Refused) as error:
         return Change(id=of, done=False, did="", state=None, why=str(error))
 

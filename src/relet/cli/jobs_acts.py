@@ -5,9 +5,9 @@ from __future__ import annotations
 from argparse import Namespace
 from typing import Any
 
-from relet.cli.acts import Act, change
+from relet.cli.acts import Act, One, change
 from relet.cli.flags import JOB_FILTERS, said
-from relet.cli.host import host
+from relet.cli.host import CommandHost, host
 from relet.cli.named import job_named
 from relet.cli.output import Output
 from relet.job.duration import format_us, to_us
@@ -23,14 +23,18 @@ def _id_of(store: Store, text: str) -> str:
     return id_text(job_named(store, text).id)
 
 
-def _act(verb: str, verbed: str, many: Operation[Changes], one: Operation[Change] | None) -> Act:
+def _again(at: CommandHost, job_id: str) -> Change:
+    return again.copied(job_named(at.store, job_id), at.do(again.run_again, id=job_id))
+
+
+def _act(verb: str, verbed: str, many: Operation[Changes], one: One | None) -> Act:
     return Act(verb, verbed, many, one, _id_of, lambda args: said(args, JOB_FILTERS))
 
 
 CANCEL = _act("cancel", "cancelled", jobs.cancel_many, jobs.cancel)
 RETRY = _act("retry", "retried", again.retry_many, None)
 REMOVE = _act("remove", "deleted", jobs.delete_many, jobs.delete)
-AGAIN = _act("enqueue anew", "enqueued anew", again.run_many_again, None)
+AGAIN = _act("enqueue anew", "enqueued anew", again.run_many_again, _again)
 PRIORITIZE = _act("prioritize", "given another priority", reorder.prioritize_many, reorder.prioritize)
 SNOOZE = _act("snooze", "put off", reorder.snooze_many, reorder.snooze)
 RELEASE = _act("take back", "taken back", reorder.release_many, reorder.release)

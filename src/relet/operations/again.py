@@ -16,7 +16,7 @@ from relet.operations import bulk
 from relet.operations.bulk import Changes
 from relet.operations.choice import ChosenJob, Fitting, ManyJobs, OneJob, chosen, job_of
 from relet.operations.jobs import enqueued
-from relet.operations.operation import Call, act
+from relet.operations.operation import Call, EnqueuedHandle, act
 from relet.records.jobs import Change, EnqueuedJob
 from relet.store.engine.options import options_of
 from relet.store.port.rows import JobRow
@@ -27,6 +27,8 @@ def _runs_on(state: State) -> str:
 
 
 ENDED = Fitting([State.SUCCEEDED, State.CANCELLED], _runs_on)
+NAMED = Fitting(list(State), _runs_on)
+"""A job that is named by its id is enqueued anew in any state."""
 
 
 class RunAgain(OneJob):
@@ -58,11 +60,17 @@ def run_many_again(call: Call, given: ManyJobs) -> Changes:
             job = call.app.enqueue_by_name(row.task, _args(row), **_options(row))
         except UsageError as error:  # its arguments do not fit the task any more
             return bulk.refused(of, str(error), row.state)
-        if not job.created:
-            return bulk.refused(of, f"job {job.id}, which has its unique key, stands for it", row.state)
-        return bulk.done(of, f"enqueued anew as {job.id}", row.state)
+        return copied(row, job)
 
-    return bulk.each(call, _in_order(call, chosen(call, given, ENDED)), again, ENDED.stands, dry_run=given.dry_run)
+    fitting = ENDED if given.ids is None else NAMED
+    return bulk.each(call, _in_order(call, chosen(call, given, fitting)), again, fitting.stands, dry_run=given.dry_run)
+
+
+def copied(row: JobRow, copy: EnqueuedHandle) -> Change:
+    """What became of a job that was to be enqueued anew."""
+    if not copy.created:
+        return bulk.refused(id_text(row.id), f"job {copy.id}, which has its unique key, stands for it", row.state)
+    return bulk.done(id_text(row.id), f"enqueued anew as {copy.id}", row.state)
 
 
 def _in_order(call: Call, found: Iterable[ChosenJob]) -> Iterator[ChosenJob]:

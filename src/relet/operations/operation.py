@@ -214,8 +214,11 @@ class Operation(msgspec.Struct, Generic[R_co], frozen=True):
         return (self.run.__doc__ or "").strip()
 
     def subject(self, given: Input) -> str:
-        """What an act is done to, for the audit log: the first field of its path."""
-        return str(getattr(given, self.places[0])) if self.places else ""
+        """What an act is done to, for the audit log: the first field of its path, or the id if it is given exactly one."""
+        if self.places:
+            return str(getattr(given, self.places[0]))
+        ids = getattr(given, "ids", None) or ()
+        return ids[0] if len(ids) == 1 else ""
 
 
 AnyOperation = Operation[Any]
