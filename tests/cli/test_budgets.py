@@ -19,7 +19,7 @@ def spend(shop: Shop, amount: str) -> None:
 
 
 def test_a_person_sets_lists_lifts_and_forgets(cli: Cli, shop: Shop) -> None:
-    assert "no worker has declared a budget" in cli("budgets", "ls").err
+    assert "no budgets yet" in cli("budgets", "ls").err
     made = cli("budgets", "set", "claude", "20 USD/day", "--queue", "default", "--warn", "0.5", "--json").json["budget"]
     assert conforms(made, BudgetInfo)
     assert (made["amount"], made["closes"], made["warn"], made["state"]) == ("20", ["default"], "0.5", "open")

@@ -50,7 +50,7 @@ def test_upsert_says_what_is_wrong(cli: Cli, shop: Shop) -> None:
 
 
 def test_schedules_and_routines_are_listed_apart(cli: Cli, shop: Shop) -> None:
-    assert "nobody has added a schedule" in cli("schedules", "ls").err
+    assert "no schedules yet" in cli("schedules", "ls").err
     declare(shop)
     put(cli)
     assert [row["name"] for row in cli("routines", "ls", "--json").json["routines"]] == ["fetch", "process"]

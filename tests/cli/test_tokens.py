@@ -27,7 +27,7 @@ def test_only_the_text_of_a_token_goes_to_stdout(cli: Cli) -> None:
     made = cli("tokens", "add", "ci", "--lasts", "forever")
     assert made.out.strip().startswith("relet_")
     assert "not shown again" in made.err
-    assert "for ever" in cli("tokens", "ls").out
+    assert "forever" in cli("tokens", "ls").out
 
 
 def test_a_token_is_revoked(cli: Cli, shop: Shop) -> None:

@@ -17,7 +17,7 @@ def add(cli: Cli) -> str:
 
 
 def test_a_secret_is_shown_once(cli: Cli, shop: Shop) -> None:
-    assert "nobody is told" in cli("webhooks", "ls").err
+    assert "no webhooks yet" in cli("webhooks", "ls").err
     secret = add(cli)
     assert secret.startswith("whsec_")
     assert cli("webhooks", "add", URL, "-e", "*", "--json").json["secret"] is None

@@ -49,7 +49,7 @@ def test_nobody_asked_is_said(cli: Cli, shop: Shop) -> None:
     assert "asked 1 worker to drain" in cli("workers", "drain", "--all").err
     shop.store.end_session(shop.session, "test")
     ran = cli("workers", "drain", "--all")
-    assert (ran.status, ran.err) == (0, "no worker is running; nobody was asked to drain\n")
+    assert (ran.status, ran.err) == (0, "no worker is running, so there is none to drain\n")
     assert cli("workers", "stop", "--all", "--json").json == {"workers": []}
 
 

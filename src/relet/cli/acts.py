@@ -27,6 +27,8 @@ AT_ONCE = 500
 
 WORDS = {"deleted": "removed", "given another priority": "prioritized"}
 """What commands say of an act where requests have another word: scripts compare both."""
+SPOKEN = {"put off": "snoozed"}
+"""What people read where JSON keeps another word."""
 
 One = Operation[Change] | Callable[[CommandHost, str], Change]
 """What is done to one id: an operation, or a function that makes a change of the answer of one."""
@@ -101,17 +103,21 @@ def _report(out: Output, act: Act, changes: list[Change]) -> tuple[int, list[Cha
     changes = [replace(change, did=WORDS.get(change.did, change.did)) for change in changes]
     columns = [
         Column("id", lambda change: change.id),
-        Column("done", lambda change: change.did or "refused"),
+        Column("done", lambda change: _spoken(change) or "refused"),
         Column("was", lambda change: change.state, state=True),
         Column("why", lambda change: change.why, flexible=True),
     ]
     out.records("changes", changes, columns)
-    counts = Counter(change.did for change in changes)
+    counts = Counter(map(_spoken, changes))
     refused = counts.pop("", 0)
     told = [f"{did} {plural(count, act.noun)}" for did, count in counts.items()]
     told = told or [f"{act.verbed} {plural(0, act.noun)}"]
     out.say("; ".join([*told, f"{refused:,} refused"] if refused else told))
     return Exit.REFUSED if refused else Exit.OK, changes
+
+
+def _spoken(change: Change) -> str:
+    return SPOKEN.get(change.did, change.did)
 
 
 def nothing_matches(what: str) -> Problem:

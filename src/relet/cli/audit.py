@@ -14,8 +14,8 @@ from relet.records.words import ago
 
 def configure(parser: Parser) -> None:
     parser.uses_store(run)
-    parser.add_argument("--who", metavar="NAME", help="only what somebody of this name did")
-    parser.add_argument("--act", metavar="ACT", help='only this act, such as "queues.pause"')
+    parser.add_argument("--who", metavar="NAME", help="only actions of this user")
+    parser.add_argument("--act", metavar="ACT", help='only this action, such as "queues.pause"')
     parser.add_argument("--subject", metavar="NAME", help="only what was done to this")
     parser.add_argument("--limit", type=count, default=50, help="how many (50, at most 1000)")
     parser.add_argument("--before", metavar="ID", help="only what was done before this: the next page")
@@ -25,7 +25,7 @@ def run(args: Namespace, out: Output) -> None:
     asked = {name: getattr(args, name) for name in ("who", "act", "subject", "before", "limit")}
     with host(args, out) as at:
         now, found = at.store.now(), at.do(access.audit, **asked)
-    out.records("audit", found.audit, _columns(now), "nobody has done anything yet", next=found.next)
+    out.records("audit", found.audit, _columns(now), "no actions yet", next=found.next)
     if found.next and out.form == "text":
         out.say(f"there may be more: --before {found.next}")
 

@@ -19,10 +19,10 @@ from relet.records.words import ago, clock, plural
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    verbs.add("ls", "list circuit breakers, and how they stand", run_ls)
+    verbs.add("ls", "list circuit breakers, with their states", run_ls)
     show = verbs.add("show", "one breaker", run_show)
     show.add_argument("name", help="name of a breaker: stripe, task:shop.charge, queue:billing")
-    opens = verbs.add("open", "let nothing pass until they are closed", run_open)
+    opens = verbs.add("open", "pause their calls until they are closed", run_open)
     opens.add_argument("--for", dest="duration", metavar="DURATION", help="so long only; then probes may try")
     opens.add_argument("--reason", default="", help="said to whoever asks why a job does not run")
     closes = verbs.add("close", "let everything pass again", run_close)
@@ -110,4 +110,4 @@ def _each(args: Namespace, out: Output, verbed: str, act: Operation[BreakerStatu
         found = [at.do(act, name=name, **given) for name in args.names]
         now = at.store.now()
     out.records("breakers", found, columns(now), "")
-    out.say(f"{verbed} {plural(len(found), 'breaker')}; workers hear of it within a second")
+    out.say(f"{verbed} {plural(len(found), 'breaker')}; workers notice within a second")

@@ -52,7 +52,7 @@ def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         found = at.do(budgets.ls).budgets
-    out.records("budgets", found, _columns(now), "no worker has declared a budget, and nobody has set one")
+    out.records("budgets", found, _columns(now), "no budgets yet: no worker has declared one, and none was set")
 
 
 def _columns(now: int) -> list[Column]:

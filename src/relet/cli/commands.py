@@ -21,7 +21,7 @@ COMMANDS: tuple[CommandEntry, ...] = (
     CommandEntry("mcp", "mcp", "serve tools to an AI assistant, by the Model Context Protocol"),
     CommandEntry("enqueue", "enqueue", "enqueue one job"),
     CommandEntry("run", "run", "run a task now, in this process; or work off what is ready, once"),
-    CommandEntry("status", "status", "how it stands: jobs, queues, workers, and what needs a person"),
+    CommandEntry("status", "status", "jobs, queues, workers, and what needs attention"),
     CommandEntry("health", "health", "which queues and workers are healthy, and why not; exit status 6 if not all are"),
     CommandEntry(
         "uptime", "uptime", "for how much of the time each queue had a worker that could work, and the error budget"
@@ -45,16 +45,14 @@ COMMANDS: tuple[CommandEntry, ...] = (
     CommandEntry("schedules", "schedules", "add, change, list and delete schedules at run time, and steer them"),
     CommandEntry("limits", "limits", "list, set, pause and resume limits that jobs share by name and key"),
     CommandEntry("breakers", "breakers", "list circuit breakers, and open, close and reset them"),
-    CommandEntry(
-        "webhooks", "webhooks", "tell others of what happens: add, test, rotate and disable webhooks, send again"
-    ),
+    CommandEntry("webhooks", "webhooks", "add, test, rotate and disable webhooks, and redeliver their messages"),
     CommandEntry("costs", "costs", "what jobs have consumed, by task, model, tenant and day"),
     CommandEntry("budgets", "budgets", "list, set, lift and forget what may be spent in a day"),
     CommandEntry("workers", "workers", "list, drain and stop workers"),
-    CommandEntry("leases", "leases", "list the jobs that are held now, with their leases"),
+    CommandEntry("leases", "leases", "list running jobs, with their leases"),
     CommandEntry("recover", "recover", "give back the jobs of workers whose lease has lapsed"),
     CommandEntry("tokens", "tokens", "list, make and revoke tokens of the HTTP API"),
-    CommandEntry("audit", "audit", "what people did, who and why"),
+    CommandEntry("audit", "audit", "the audit log: who did what, and why"),
     CommandEntry("cluster", "cluster", "keep the store on three machines, and see how they are"),
     CommandEntry("migrate", "migrate", "bring the store's schema to this version"),
     CommandEntry("keys", "keys", "make an encryption key, see which are in use, and rotate them"),

@@ -196,8 +196,8 @@ def _configure_causes(verbs: Verbs) -> None:
     causes.add_argument("--queue", default="", help="only of this queue")
     verbs.add("muted", "causes that are muted", run_muted)
     mute = verbs.add("mute", "resolve dead letters of a cause, now and whenever they come", run_mute)
-    mute.add_argument("--notes", default="", help="why nobody has to look at them")
-    unmute = verbs.add("unmute", "let later ones wait for somebody again", run_unmute)
+    mute.add_argument("--notes", default="", help="why they need no review")
+    unmute = verbs.add("unmute", "stop resolving new dead letters of a cause", run_unmute)
     for verb in (mute, unmute):
         verb.add_argument("causes", nargs="+", metavar="CAUSE", help="its name in `relet dead causes`")
     note = verbs.add("note", "write the note of a cause; it is still there when the cause comes back", run_note)

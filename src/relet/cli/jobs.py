@@ -30,7 +30,7 @@ def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     _configure_ls(verbs.add("ls", "list jobs, newest first"))
     _configure_show(verbs.add("show", "everything about one job: facts, history, log lines, usage"))
-    why = verbs.add("why", "why a job is not running, or what became of it", run_why)
+    why = verbs.add("why", "why a job is not running, or how it ended", run_why)
     why.add_argument("id", help="job id, or its first digits")
     cancel = _acting(verbs, "cancel", "cancel jobs that wait, and ask running ones to end")
     cancel.add_argument("--reason", default="", help="said to the job and kept in its history")
@@ -160,7 +160,7 @@ def _cancel_asked(job: JobInfo) -> str:
 
 
 def _counters(job: JobInfo) -> str:
-    words = [plural(job.claims, "claim"), plural(job.attempts, "failed attempt")]
+    words = [plural(job.claims, "attempt"), f"{job.attempts:,} failed"]
     words += [plural(job.crashes, "crash", "crashes")] if job.crashes else []
     words += [plural(job.releases, "release")] if job.releases else []
     return ", ".join(words)

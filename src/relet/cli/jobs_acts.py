@@ -36,7 +36,7 @@ RETRY = _act("retry", "retried", again.retry_many, None)
 REMOVE = _act("remove", "deleted", jobs.delete_many, jobs.delete)
 AGAIN = _act("enqueue anew", "enqueued anew", again.run_many_again, _again)
 PRIORITIZE = _act("prioritize", "given another priority", reorder.prioritize_many, reorder.prioritize)
-SNOOZE = _act("snooze", "put off", reorder.snooze_many, reorder.snooze)
+SNOOZE = _act("snooze", "snoozed", reorder.snooze_many, reorder.snooze)
 RELEASE = _act("take back", "taken back", reorder.release_many, reorder.release)
 
 

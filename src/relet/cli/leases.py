@@ -25,7 +25,7 @@ def run(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now, leases = at.store.now(), at.do(workers.leases, limit=min(args.limit, MOST)).leases
     found = [lease for lease in leases if lease.expired or not args.expired]
-    out.records("leases", found, columns(now), "no job is held now")
+    out.records("leases", found, columns(now), "no job is running")
     if not args.expired and any(lease.expired for lease in found):
         out.say("some leases have lapsed; live workers give those jobs back by themselves, or: relet recover")
 
@@ -37,8 +37,8 @@ def columns(now: int) -> list[Column]:
         Column("task", lambda lease: lease.task, flexible=True),
         Column("queue", lambda lease: lease.queue, flexible=True, spare=True),
         Column("worker", lambda lease: lease.worker, flexible=True),
-        Column("claim", lambda lease: lease.claim, right=True, spare=True),
-        Column("runs for", lambda lease: ago(lease.claimed_at, now), right=True),
+        Column("attempt", lambda lease: lease.claim, right=True, spare=True),
+        Column("running for", lambda lease: ago(lease.claimed_at, now), right=True),
         Column("lease", lambda lease: "lapsed" if lease.expired else ago(lease.locked_until, now), right=True),
         Column("progress", _progress, flexible=True),
     ]

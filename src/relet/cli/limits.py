@@ -49,7 +49,7 @@ def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         found = at.do(limits.ls).limits
-    out.records("limits", found, _columns(now), "no worker has declared a limit, and nobody has set one")
+    out.records("limits", found, _columns(now), "no limits yet: no worker has declared one, and none was set")
 
 
 def _columns(now: int) -> list[Column]:
@@ -57,7 +57,7 @@ def _columns(now: int) -> list[Column]:
         Column("limit", lambda limit: limit.name, flexible=True),
         Column("rule", lambda limit: limit.rule or ("none" if limit.origin else "not declared yet"), flexible=True),
         Column("keys", lambda limit: _count(limit.keys), right=True),
-        Column("passed", lambda limit: _count(limit.passed), right=True),
+        Column("admitted", lambda limit: _count(limit.passed), right=True),
         Column("waiting", lambda limit: _count(limit.waiting), right=True),
         Column("note", lambda limit: _note(limit, now), flexible=True, spare=True),
     ]
@@ -72,7 +72,7 @@ def _note(limit: LimitInfo | KeyInfo, now: int) -> str:
     if not limit.paused:
         return ""
     if isinstance(limit, LimitInfo) and not limit.origin:
-        return "nobody is let in until a worker of its app has started"
+        return "no job is admitted until a worker of its app has started"
     until = f", resumes {ago(limit.paused_until, now)}" if limit.paused_until else ""
     return f"paused{until}{f': {limit.pause_reason}' if limit.pause_reason else ''}"
 
@@ -87,7 +87,7 @@ def run_show(args: Namespace, out: Output) -> None:
 def _shown(out: Output, found: KeyPage, now: int) -> Iterator[str]:
     limit = found.limit
     yield f"{out.style.bold(out.plain(limit.name))}  {limit.rule or 'no limit'}  {out.plain(_note(limit, now))}".rstrip()
-    facts = [("passed", _count(limit.passed)), ("waiting", _count(limit.waiting)), ("keys", _count(limit.keys))]
+    facts = [("admitted", _count(limit.passed)), ("waiting", _count(limit.waiting)), ("keys", _count(limit.keys))]
     said = f"{limit.changed_by} ({limit.origin})" if limit.origin else ""
     yield from out.facts([*facts, ("changed by", said)])
     if found.keys:
@@ -99,7 +99,7 @@ def _line(key: KeyInfo, now: int) -> str:
     used = "".join(f", {used} used of {rate}" for rate, used in key.used_of.items())
     opens = f", opens {ago(key.opens_at, now)}" if key.opens_at and not key.paused else ""
     note = f", {_note(key, now)}" if key.paused else ""
-    return f"{key.key or '(all)'}  {key.passed} passed, {key.waiting} waiting{used}{opens}{note}"
+    return f"{key.key or '(all)'}  {key.passed} admitted, {key.waiting} waiting{used}{opens}{note}"
 
 
 def run_set(args: Namespace, out: Output) -> None:

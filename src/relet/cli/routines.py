@@ -35,7 +35,7 @@ def steering(verbs: Verbs, kind: ScheduleKind) -> None:
     noun = kind.value
     ls = verbs.add("ls", f"list {noun}s, and how they are doing", run_ls)
     show = verbs.add("show", f"one {noun}, with its last due times", run_show)
-    history = verbs.add("history", f"what became of the due times of a {noun}, the newest first", run_history)
+    history = verbs.add("history", f"the due times of a {noun} and their results, the newest first", run_history)
     for verb in (show, history):
         verb.add_argument("--limit", type=count, default=HISTORY, metavar="N", help=f"at most N due times ({HISTORY})")
     history.add_argument("--before", metavar="TIME", help="only due times before this one (ISO 8601): the next page")
@@ -75,7 +75,7 @@ def run_ls(args: Namespace, out: Output) -> None:
     kind: ScheduleKind = args.kind
     with host(args, out) as at:
         found, now = _all(at, kind), at.store.now()
-    nothing = "no worker has declared a routine" if kind is ScheduleKind.ROUTINE else "nobody has added a schedule"
+    nothing = "no worker has declared a routine" if kind is ScheduleKind.ROUTINE else "no schedules yet"
     out.records(f"{kind}s", found, columns(now, kind.value), nothing)
 
 

@@ -29,7 +29,7 @@ def configure(parser: Parser) -> None:
         metavar="PATTERN",
         help='what it is for, such as "jobs.*" or "dead.list"; may be repeated (all)',
     )
-    add.add_argument("--lasts", default="90d", metavar="DURATION", help='how long it is good (90d), or "forever"')
+    add.add_argument("--lasts", default="90d", metavar="DURATION", help='how long it is valid (90d), or "forever"')
     revoke = verbs.add("revoke", "end tokens, and the sign-ins that came from them", run_revoke)
     revoke.add_argument("ids", nargs="+", metavar="ID", help="ids, as ls shows them")
 
@@ -44,19 +44,19 @@ def run_ls(args: Namespace, out: Output) -> None:
 def columns(now: int) -> list[Column]:
     """Columns of a table of tokens."""
 
-    def good(token: TokenInfo) -> str:
+    def valid(token: TokenInfo) -> str:
         if token.revoked_at:
             return f"revoked by {token.revoked_by}"
-        return f"until {token.expires_at:%Y-%m-%d}" if token.expires_at else "for ever"
+        return f"until {token.expires_at:%Y-%m-%d}" if token.expires_at else "forever"
 
     return [
         Column("id", lambda token: token.id),
         Column("name", lambda token: token.name, flexible=True),
         Column("role", lambda token: token.role),
-        Column("for", lambda token: ", ".join(token.scopes), flexible=True),
-        Column("good", good, flexible=True),
+        Column("scopes", lambda token: ", ".join(token.scopes), flexible=True),
+        Column("valid", valid, flexible=True),
         Column("used", lambda token: f"{ago(token.used_at, now)} ago" if token.used_at else "never", right=True),
-        Column("made by", lambda token: token.created_by, flexible=True, spare=True),
+        Column("created by", lambda token: token.created_by, flexible=True, spare=True),
     ]
 
 

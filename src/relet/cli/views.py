@@ -59,8 +59,8 @@ def _lease_columns(now: int, style: Style) -> list[Column]:
         Column("id", lambda lease: lease.job_id),
         Column("task", lambda lease: lease.task, flexible=True),
         Column("worker", lambda lease: lease.worker, flexible=True),
-        Column("claim", lambda lease: lease.claim, right=True),
-        Column("runs for", lambda lease: ago(lease.claimed_at, now), right=True),
+        Column("attempt", lambda lease: lease.claim, right=True),
+        Column("running for", lambda lease: ago(lease.claimed_at, now), right=True),
         Column("lease left", left, right=True),
         Column("progress", _progress(style), flexible=True),
     ]

@@ -43,7 +43,7 @@ def configure(parser: Parser) -> None:
 
 
 def _add(verbs: Verbs) -> None:
-    add = verbs.add("add", "tell an address of what happens, or change what it hears of", run_add)
+    add = verbs.add("add", "add a webhook, or change its address and events", run_add)
     add.add_argument("address", help="https://…")
     add.add_argument("-e", "--event", dest="events", action="append", required=True, help=f"{', '.join(EVENTS)}, or *")
     add.add_argument("--name", help="by default the name of the host")
@@ -69,7 +69,7 @@ def run_ls(args: Namespace, out: Output) -> None:
     with host(args, out) as at:
         now = at.store.now()
         found = at.do(webhooks.ls).webhooks
-    out.records("webhooks", found, _columns(now), "nobody is told of what happens")
+    out.records("webhooks", found, _columns(now), "no webhooks yet; add one: relet webhooks add URL -e EVENT")
 
 
 def _columns(now: int) -> list[Column]:

@@ -75,7 +75,7 @@ def run_promote(args: Namespace, out: Output) -> None:
         (promised,) = _of(at, at.do(workers.promote, worker=args.worker).sessions)
         out.records("workers", [promised], columns(at.store.now()))
     holder = promised.seat_holder
-    before = f"; {holder} finishes what it runs, and claims nothing more" if holder else ""
+    before = f"; {holder} finishes what it runs, and starts no more jobs" if holder else ""
     out.say(f"{promised.name} gets the seat {promised.seat} within a second{before}")
 
 
@@ -86,14 +86,12 @@ def _ask(args: Namespace, out: Output, verb: str, act: Operation[Asked]) -> None
         live = [str(worker.id) for worker in at.do(workers.ls).workers if worker.live]
         if not (named := args.workers or live):
             out.records("workers", [], columns(at.store.now()))
-            out.say(f"no worker is running; nobody was asked to {verb}")
+            out.say(f"no worker is running, so there is none to {verb}")
             return
         asked = [session for name in named for session in at.do(act, worker=name).sessions]
         found, now = _of(at, asked), at.store.now()
     out.records("workers", found, columns(now))
-    out.say(
-        f"asked {plural(len(found), 'worker')} to {verb}; each hears of it within a second or with its next renewal"
-    )
+    out.say(f"asked {plural(len(found), 'worker')} to {verb}; each notices within a second or with its next renewal")
 
 
 def _of(at: CommandHost, sessions: Sequence[UUID]) -> list[WorkerInfo]:

@@ -43,10 +43,10 @@ def _seat(seat: str, workers: list[WorkerInfo]) -> Finding:
     waiting = [worker.name for worker in workers if worker.state == "standby"]
     holder = workers[0].seat_holder
     if not holder:
-        return warning("seats", f"nobody has the seat {seat}: nothing is claimed for it", "relet workers ls")
+        return warning("seats", f"no worker has the seat {seat}: none of them starts jobs", "relet workers ls")
     if not waiting:
         return warning(
-            "seats", f"{holder} has the seat {seat}, and nobody stands by", f"relet worker --seat {quote(seat)}"
+            "seats", f"{holder} has the seat {seat}, and no worker stands by", f"relet worker --seat {quote(seat)}"
         )
     return ok("seats", f"{holder} has the seat {seat}; {', '.join(waiting)} would take over")
 

@@ -54,7 +54,7 @@ class Asked(Record, frozen=True):
 
 @act("workers.drain", "/workers/{worker}/drain")
 def drain(call: Call, given: OneWorker) -> Asked:
-    """Ask a worker to claim no more, finish what it runs, and go."""
+    """Ask a worker to start no more jobs, finish what it runs, and go."""
     return _ask(call, given, lambda store, row: store.ask_worker(row.id, "drain"))
 
 
@@ -66,13 +66,13 @@ def stop(call: Call, given: OneWorker) -> Asked:
 
 @act("workers.promote", "/workers/{worker}/promote")
 def promote(call: Call, given: OneWorker) -> Asked:
-    """Let a worker that stands by have its seat. Who has it now claims no more, and finishes what it runs."""
+    """Let a worker that stands by have its seat. Who has it now starts no more jobs, and finishes what it runs."""
     meant = _meant(call.store, given.worker)
     for row in meant:
         if row.standby and call.store.promise_seat(row.seat, row.id):
             call.trace.done = 1
             return Asked([UUID(bytes=row.id)])
-    seat = f"has the seat {meant[0].seat!r} already" if meant[0].seat else "names no seat, and claims all the time"
+    seat = f"has the seat {meant[0].seat!r} already" if meant[0].seat else "names no seat, and takes jobs all the time"
     why = "is about to go" if meant[0].verb else seat
     raise Refused(f"Worker {given.worker} does not stand by: it {why}. Nothing was changed.")
 

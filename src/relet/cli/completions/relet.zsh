@@ -3,7 +3,7 @@
 
 _shtab_relet_commands() {
   local _commands=(
-    audit:'What people did, who and why.'
+    audit:'The audit log: who did what, and why.'
     backup:'Copy the store into a folder, beside running workers.'
     batches:'List batches, and show how far one is.'
     breakers:'List circuit breakers, and open, close and reset them.'
@@ -23,7 +23,7 @@ _shtab_relet_commands() {
     init:'Write a starter app and relet.toml here; overwrites nothing.'
     jobs:'List, show, explain, cancel, retry and remove jobs.'
     keys:'Make an encryption key, see which are in use, and rotate them.'
-    leases:'List the jobs that are held now, with their leases.'
+    leases:'List running jobs, with their leases.'
     limits:'List, set, pause and resume limits that jobs share by name and key.'
     lines:'List lines of jobs with one order key; retry, skip or release their head.'
     mcp:'Serve tools to an AI assistant, by the Model Context Protocol.'
@@ -34,7 +34,7 @@ _shtab_relet_commands() {
     run:'Run a task now, in this process; or work off what is ready, once.'
     scale-hint:'How many workers are needed, for whoever starts them.'
     schedules:'Add, change, list and delete schedules at run time, and steer them.'
-    status:'How it stands: jobs, queues, workers, and what needs a person.'
+    status:'Jobs, queues, workers, and what needs attention.'
     tasks:'Runs, failures, wait time and duration of each task, the slowest first.'
     tokens:'List, make and revoke tokens of the HTTP API.'
     top:'Watch it live.'
@@ -43,7 +43,7 @@ _shtab_relet_commands() {
     version:'Print the version.'
     views:'List, save and delete the saved views of the dashboard.'
     web:'Serve the HTTP API and the dashboard.'
-    webhooks:'Tell others of what happens: add, test, rotate and disable webhooks, send again.'
+    webhooks:'Add, test, rotate and disable webhooks, and redeliver their messages.'
     why:'Why a routine, a schedule or a job does not run, or when it will.'
     worker:'Run jobs.'
     workers:'List, drain and stop workers.'
@@ -63,9 +63,9 @@ _shtab_relet_batches_commands() {
 _shtab_relet_breakers_commands() {
   local _commands=(
     close:'Let everything pass again.'
-    list:'List circuit breakers, and how they stand.'
-    ls:'List circuit breakers, and how they stand.'
-    open:'Let nothing pass until they are closed.'
+    list:'List circuit breakers, with their states.'
+    ls:'List circuit breakers, with their states.'
+    open:'Pause their calls until they are closed.'
     reset:'Close them, and forget how often they have opened.'
     show:'One breaker.'
   )
@@ -134,7 +134,7 @@ _shtab_relet_dead_commands() {
     show:'One dead letter with its stack.'
     stats:'How many there are in each queue.'
     undo:'Give up a dead flow, and undo its steps.'
-    unmute:'Let later ones wait for somebody again.'
+    unmute:'Stop resolving new dead letters of a cause.'
   )
   _describe 'relet dead commands' _commands
 }
@@ -169,7 +169,7 @@ _shtab_relet_jobs_commands() {
     rm:'Remove ended jobs with their history, for good.'
     show:'Everything about one job: facts, history, log lines, usage.'
     snooze:'Let jobs that wait run later, or now.'
-    why:'Why a job is not running, or what became of it.'
+    why:'Why a job is not running, or how it ended.'
   )
   _describe 'relet jobs commands' _commands
 }
@@ -241,7 +241,7 @@ _shtab_relet_routines_commands() {
     delete:'Remove routines; their jobs stay.'
     disable:'No runs of these routines, not even triggered ones.'
     enable:'Let disabled routines run again, with no failures counted.'
-    history:'What became of the due times of a routine, the newest first.'
+    history:'The due times of a routine and their results, the newest first.'
     list:'List routines, and how they are doing.'
     ls:'List routines, and how they are doing.'
     pause:'No runs by time; they may still be triggered.'
@@ -258,7 +258,7 @@ _shtab_relet_schedules_commands() {
     delete:'Remove schedules; their jobs stay.'
     disable:'No runs of these schedules, not even triggered ones.'
     enable:'Let disabled schedules run again, with no failures counted.'
-    history:'What became of the due times of a schedule, the newest first.'
+    history:'The due times of a schedule and their results, the newest first.'
     list:'List schedules, and how they are doing.'
     ls:'List schedules, and how they are doing.'
     pause:'No runs by time; they may still be triggered.'
@@ -310,7 +310,7 @@ _shtab_relet_views_commands() {
 
 _shtab_relet_webhooks_commands() {
   local _commands=(
-    add:'Tell an address of what happens, or change what it hears of.'
+    add:'Add a webhook, or change its address and events.'
     deliveries:'What was sent, or one message with its attempts.'
     disable:'Let it hear of nothing; what was not sent is dropped.'
     enable:'Let it hear of what happens from now on.'
@@ -346,8 +346,8 @@ _shtab_relet_defaults_added=0
 
 _shtab_relet_audit_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--who[only what somebody of this name did]:NAME:"
-  "--act[only this act, such as \"queues.pause\"]:ACT:"
+  "--who[only actions of this user]:NAME:"
+  "--act[only this action, such as \"queues.pause\"]:ACT:"
   "--subject[only what was done to this]:NAME:"
   "--limit[how many (50, at most 1000)]:limit:"
   "--before[only what was done before this\: the next page]:ID:"
@@ -1039,7 +1039,7 @@ _shtab_relet_dead_ls_defaults_added=0
 
 _shtab_relet_dead_mute_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--notes[why nobody has to look at them]:notes:"
+  "--notes[why they need no review]:notes:"
   "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
   {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
   "--json[one JSON object]"
@@ -2759,7 +2759,7 @@ _shtab_relet_tokens_add_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--role[viewer reads, operator changes, admin lets people in]:role:(viewer operator admin)"
   "*--scope[what it is for, such as \"jobs.\*\" or \"dead.list\"\; may be repeated (all)]:PATTERN:"
-  "--lasts[how long it is good (90d), or \"forever\"]:DURATION:"
+  "--lasts[how long it is valid (90d), or \"forever\"]:DURATION:"
   "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
   {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
   "--json[one JSON object]"
