@@ -8,8 +8,8 @@ from docs.made.command_line import commands
 from docs.made.markdown import page
 from relet.operations.every import OPERATIONS
 from relet.operations.operation import AnyOperation
-from relet.remote.operations import TURNS
 from relet.web.api import KEY_HEADER, REASON_HEADER, ROOT
+from relet.web.remote.operations import TURNS
 
 WIDTH = 118
 SAME = {

@@ -54,7 +54,7 @@ def test_an_app_loads_neither_a_worker_nor_an_event_loop(tmp_path: Path):
 @pytest.mark.parametrize(
     ("command", "may"),
     [
-        (["status"], {*STORE, "cli", "doctor"}),
+        (["status"], {*STORE, "cli"}),
         (["jobs", "ls"], {*STORE, "cli"}),
         (["enqueue", "-A", "program:app", "add", "a=1"], {*APP, "cli", "work"}),
     ],

@@ -8,7 +8,10 @@ from pathlib import Path
 import pytest
 
 from relet.clock import DAY, HOUR, ManualClock
-from relet.doctor.checklists import (
+from relet.job.figures import COLUMNS, Came, place_of
+from relet.job.health import Rules
+from relet.job.limits import rule_of
+from relet.operations.doctor.checklists import (
     CHECKLISTS,
     copies,
     costs,
@@ -22,10 +25,7 @@ from relet.doctor.checklists import (
     shutdowns,
     uptime,
 )
-from relet.doctor.examine import examine
-from relet.job.figures import COLUMNS, Came, place_of
-from relet.job.health import Rules
-from relet.job.limits import rule_of
+from relet.operations.doctor.examine import examine
 from relet.records.status import Finding
 from relet.settings import Settings
 from relet.store.open import open_store

@@ -9,19 +9,19 @@ import pytest
 from msgspec.structs import replace
 
 from relet.clock import HOUR, SECOND, SystemClock
-from relet.doctor import host
-from relet.doctor.engine import check_clock, check_engine, check_postgres
-from relet.doctor.examine import examine
-from relet.doctor.findings import Patient
-from relet.doctor.jobs import check_dead, check_queues, check_stuck, check_workers
-from relet.doctor.limits import check_limits
-from relet.doctor.schedules import SHOWN, check_schedules
-from relet.doctor.webhooks import check_webhooks
 from relet.job.job import NewJob, Options
 from relet.job.limits import rule_of
 from relet.job.recurrence import Recurrence
 from relet.job.schedule import Mode, Schedule, ScheduleKind
 from relet.job.webhook import secret_of, webhook_of
+from relet.operations.doctor import host
+from relet.operations.doctor.engine import check_clock, check_engine, check_postgres
+from relet.operations.doctor.examine import examine
+from relet.operations.doctor.findings import Patient
+from relet.operations.doctor.jobs import check_dead, check_queues, check_stuck, check_workers
+from relet.operations.doctor.limits import check_limits
+from relet.operations.doctor.schedules import SHOWN, check_schedules
+from relet.operations.doctor.webhooks import check_webhooks
 from relet.records.shown import shown
 from relet.records.status import Finding
 from relet.settings import Settings

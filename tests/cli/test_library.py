@@ -6,7 +6,7 @@ import sqlite3
 
 import pytest
 
-from relet.doctor import host
+from relet.operations.doctor import host
 from relet.store.sqlite.driver import StdlibDriver
 from tests.cli.conftest import Cli, Shop
 

@@ -14,8 +14,8 @@ import pytest
 
 from relet import App
 from relet.clock import SECOND, SystemClock
-from relet.doctor.examine import of_store
 from relet.operations.cluster import health_at
+from relet.operations.doctor.examine import of_store
 from relet.records.cluster import ClusterHealth
 from relet.store.postgres.open import migrate_postgres, open_postgres
 from tests.failover.patroni import PATIENCE, Machine, Patroni, ask, three_servers

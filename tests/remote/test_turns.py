@@ -20,8 +20,8 @@ from relet.errors import DefinitionError
 from relet.events import silent
 from relet.operations.tokens import make_token
 from relet.operations.visitor import Role
-from relet.remote.upkeep import ReclaimWhenReachable
 from relet.settings import Settings
+from relet.web.remote.upkeep import ReclaimWhenReachable
 from relet.web.site import make_site
 from tests.store.beds import Bed
 from tests.store.conftest import *  # noqa: F403  the fixtures of beds
@@ -266,7 +266,7 @@ def test_a_drained_worker_gets_nothing_and_gives_back_what_it_holds(site: Site):
 
 
 def test_an_enqueue_wakes_a_waiting_request(site: Site, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("relet.remote.turn.LOOK_US", 60 * SECOND)
+    monkeypatch.setattr("relet.web.remote.turn.LOOK_US", 60 * SECOND)
     first, session = site.resize.enqueue("a"), site.open()
     (got,) = site.take(session)
     with ThreadPoolExecutor() as pool:

@@ -26,7 +26,7 @@ class Client:
 
 @pytest.fixture
 def client(site: Site, monkeypatch: pytest.MonkeyPatch) -> Client:  # noqa: F811
-    monkeypatch.setattr("relet.remote.cursor.IDLE_WAIT_S", 0)
+    monkeypatch.setattr("relet.web.remote.cursor.IDLE_WAIT_S", 0)
     return Client(site)
 
 

@@ -18,7 +18,7 @@ from relet.app.routine_class import Routine, RoutineDecorator, function_of, is_r
 from relet.app.routine_options import RoutineOptions, definition_of, task_options
 from relet.app.subjects import Subjects
 from relet.app.task import AnyTask, Call, Task
-from relet.app.wasm import DeclaresModules
+from relet.app.wasm.declare import DeclaresModules
 from relet.clock import Clock, Ids
 from relet.errors import DefinitionError
 from relet.events import tee

@@ -14,11 +14,11 @@ from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.target import resolved
 from relet.clock import Clock, SystemClock
-from relet.doctor.engine import of_schema
-from relet.doctor.examine import of_checklist, of_host, of_store, told
-from relet.doctor.findings import Findings, bad, note, ok
-from relet.doctor.tasks import check_timeouts, check_waiting
 from relet.errors import ReletError
+from relet.operations.doctor.engine import of_schema
+from relet.operations.doctor.examine import of_checklist, of_host, of_store, told
+from relet.operations.doctor.findings import Findings, bad, note, ok
+from relet.operations.doctor.tasks import check_timeouts, check_waiting
 from relet.records.status import Finding
 from relet.records.words import plural
 from relet.settings import Settings

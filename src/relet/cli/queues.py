@@ -12,13 +12,13 @@ from relet.cli.host import CommandHost, host
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, add_change_flags, near
 from relet.cli.table import Column
-from relet.doctor.problems import open_breakers
 from relet.errors import NotFound
 from relet.job.breaker import queue_breaker
 from relet.job.duration import to_us
 from relet.job.names import queue_name
 from relet.job.shares import weight_of
 from relet.operations import queues
+from relet.operations.doctor.problems import open_breakers
 from relet.operations.kept import rule_and_kept
 from relet.operations.operation import Operation
 from relet.records.breakers import BreakerStatus

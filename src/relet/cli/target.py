@@ -99,7 +99,7 @@ def _how_to_make(settings: Settings) -> str:
 
 def warn_of_library(settings: Settings, out: Output) -> None:
     """One line about a SQLite library that can corrupt files, for the commands that people look at."""
-    from relet.doctor.host import check_sqlite_library
+    from relet.operations.doctor.host import check_sqlite_library
 
     for finding in check_sqlite_library(settings):
         if finding.level == "bad":

@@ -252,7 +252,7 @@ def _found(settings: Settings) -> list[tuple[str, str]]:
     from contextlib import closing
 
     from relet.cli.lookup import find_app
-    from relet.doctor.tasks import check_waiting
+    from relet.operations.doctor.tasks import check_waiting
     from relet.store.open import open_store
     from relet.store.schema import look
 

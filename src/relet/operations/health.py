@@ -6,13 +6,13 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from relet.doctor.examine import of_checklist, of_host, of_store, told
-from relet.doctor.health import health_of
-from relet.doctor.tasks import check_timeouts
-from relet.doctor.uptime import uptimes
 from relet.job.duration import to_us
 from relet.job.uptime import OBJECTIVE
 from relet.operations.demand import Outlook
+from relet.operations.doctor.examine import of_checklist, of_host, of_store, told
+from relet.operations.doctor.health import health_of
+from relet.operations.doctor.tasks import check_timeouts
+from relet.operations.doctor.uptime import uptimes
 from relet.operations.operation import Call, Input, query
 from relet.records.health import Health, ScaleHint
 from relet.records.status import Checkup

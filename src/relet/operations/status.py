@@ -5,10 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from relet.doctor.problems import open_breakers, problems, problems_of_breakers, problems_of_node, problems_of_schedules
 from relet.job.moment import from_at
 from relet.job.schemas import schema_of
 from relet.job.state import State
+from relet.operations.doctor.problems import (
+    open_breakers,
+    problems,
+    problems_of_breakers,
+    problems_of_node,
+    problems_of_schedules,
+)
 from relet.operations.operation import Call, Input, query
 from relet.records.queues import CAP, QueueInfo
 from relet.records.record import Record

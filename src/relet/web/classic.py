@@ -12,7 +12,6 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from relet.clock import SECOND
-from relet.doctor.health import health_of
 from relet.errors import NotFound, StoreError
 from relet.job.moment import time_text
 from relet.job.nearest import find_task
@@ -20,6 +19,7 @@ from relet.job.payload import read_word
 from relet.job.state import State
 from relet.operations.choice import job_of
 from relet.operations.dead import dead_of
+from relet.operations.doctor.health import health_of
 from relet.operations.every import BY_NAME
 from relet.operations.operation import AnyOperation
 from relet.operations.perform import taken

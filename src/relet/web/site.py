@@ -24,7 +24,6 @@ from relet.events import Emitter, silent
 from relet.job.textsafe import describe as described_error
 from relet.job.textsafe import stack_of
 from relet.operations.every import OPERATIONS
-from relet.remote.operations import TURNS
 from relet.web import classic, cluster, inbound, metrics, signing
 from relet.web.api import problem_response, routes
 from relet.web.auth import Auth, Identify
@@ -37,6 +36,7 @@ from relet.web.pages import routes as pages
 from relet.web.pages.frame import is_page, told
 from relet.web.probes import Probes
 from relet.web.problem import HttpProblem, problem_of
+from relet.web.remote.operations import TURNS
 from relet.web.turns import Turns
 
 

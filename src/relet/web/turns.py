@@ -24,20 +24,20 @@ from relet.job.payload import MAX_DEPTH
 from relet.operations.operation import AnyOperation
 from relet.operations.perform import taken
 from relet.operations.visitor import Visitor
-from relet.remote import operations
-from relet.remote.cursor import Work
-from relet.remote.protocol import TurnAnswer, TurnRequest, WorkAnswer, WorkRequest
-from relet.remote.server import RemoteCall, RemoteServer
-from relet.remote.turn import LOOK_US, RemoteTurn
 from relet.store.port.store import Store
 from relet.web.api import JSON, ROOT
 from relet.web.auth import Auth
 from relet.web.desk import Desk
 from relet.web.probes import Probes
 from relet.web.problem import invalid
+from relet.web.remote import operations
+from relet.web.remote.cursor import Work
+from relet.web.remote.protocol import TurnAnswer, TurnRequest, WorkAnswer, WorkRequest
+from relet.web.remote.server import RemoteCall, RemoteServer
+from relet.web.remote.turn import LOOK_US, RemoteTurn
 
 if TYPE_CHECKING:
-    from relet.remote.upkeep import Upkeep
+    from relet.web.remote.upkeep import Upkeep
 
 T = TypeVar("T")
 
@@ -108,7 +108,7 @@ class Turns:
     def _keep_up(self) -> Upkeep:
         """Begins with the first remote worker: a server without any does no chores."""
         if self._upkeep is None:
-            from relet.remote.upkeep import Upkeep
+            from relet.web.remote.upkeep import Upkeep
 
             upkeep = Upkeep(self._server)
             self._upkeep = upkeep, weakref.finalize(self, upkeep.close)  # nobody closes a mounted application

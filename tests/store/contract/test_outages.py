@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from relet.clock import DAY, HOUR, MINUTE, SECOND
-from relet.doctor.health import health_of
-from relet.doctor.uptime import uptimes
 from relet.job.figures import COLUMNS
 from relet.job.health import HealthTally, Rules
 from relet.job.uptime import IDLE, Outage
+from relet.operations.doctor.health import health_of
+from relet.operations.doctor.uptime import uptimes
 from relet.store.measured import outages as outages_of
 from relet.store.port.metrics import FigureNews, Hindrance
 from relet.store.port.records import Beat

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from relet.doctor.health import health_of
+from relet.operations.doctor.health import health_of
 from relet.operations.status import status_of
 from relet.records.status import Finding
 from relet.web.pages.page import Facts, Look, Page

@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from decimal import Decimal
 
 from relet.clock import HOUR
-from relet.doctor.health import health_of
 from relet.job.figures import Figure
 from relet.job.money import is_money, money_text
 from relet.job.webhook import QUEUE as MESSAGES
+from relet.operations.doctor.health import health_of
 from relet.operations.status import status_of
 from relet.records.costs import Cost
 from relet.records.status import Status

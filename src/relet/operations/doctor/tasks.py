@@ -9,12 +9,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from relet.doctor.findings import Findings, note, ok, warning
 from relet.errors import PayloadError
 from relet.job.codec import STAYS
 from relet.job.envelope import key_of
 from relet.job.state import State
 from relet.job.textsafe import describe
+from relet.operations.doctor.findings import Findings, note, ok, warning
 from relet.records.words import plural
 from relet.store.port.insights import Insights
 from relet.store.port.rows import JobFilter, JobRow

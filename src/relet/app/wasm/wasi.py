@@ -11,8 +11,8 @@ import threading
 from collections.abc import Callable
 from typing import NamedTuple
 
+from relet.app.wasm.sandbox import HostFunction, Imports, Memory, Trapped
 from relet.clock import SystemClock
-from relet.wasm.sandbox import HostFunction, Imports, Memory, Trapped
 
 WASI = "wasi_snapshot_preview1"
 SUCCESS, BADF, INVAL = 0, 8, 28

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from relet.doctor.findings import Findings, Patient, warning
+from relet.operations.doctor.findings import Findings, Patient, warning
 from relet.records.words import plural
 
 LOOKED_AT = 20

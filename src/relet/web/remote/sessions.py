@@ -16,11 +16,11 @@ from relet.operations.perform import Forbidden
 from relet.operations.visitor import Role, Visitor
 from relet.records.record import words_of
 from relet.records.workers import NO_PID
-from relet.remote.declaring import declare_as_server
-from relet.remote.protocol import ClosedSession, NewSession, OpenedSession
-from relet.remote.server import RemoteCall, RemoteServer
 from relet.store.port.records import SessionInfo
 from relet.store.port.rows import SessionRow
+from relet.web.remote.declaring import declare_as_server
+from relet.web.remote.protocol import ClosedSession, NewSession, OpenedSession
+from relet.web.remote.server import RemoteCall, RemoteServer
 from relet.work.host import host_name
 
 

@@ -11,11 +11,11 @@ from relet.maintain.caretaker import Caretaker
 from relet.maintain.chores import Work, tell
 from relet.maintain.lookout import Lookout
 from relet.maintain.measure import Measure
-from relet.remote.server import RemoteServer
-from relet.remote.waiting import Waiters
 from relet.settings import Settings
 from relet.store.connections.connectivity import Reach
 from relet.store.port.store import Store
+from relet.web.remote.server import RemoteServer
+from relet.web.remote.waiting import Waiters
 from relet.work.duties import common_duties
 from relet.work.webhook_worker import WebhookWorker
 from relet.work.worker import Worker

@@ -6,14 +6,14 @@ import re
 from pathlib import Path
 from typing import Any
 
+from relet.app.wasm.compiled import Compiled, new_engine
+from relet.app.wasm.sandbox import Imports, Limits, Sandbox, Trapped
+from relet.app.wasm.wasi import Streams, Timers
 from relet.context import Context
 from relet.errors import ModuleFailed, PayloadError, UsageError
 from relet.job.codec import STAYS, Codec
 from relet.job.outcome import Reject, Snooze
 from relet.job.textsafe import clip
-from relet.wasm.compiled import Compiled, new_engine
-from relet.wasm.sandbox import Imports, Limits, Sandbox, Trapped
-from relet.wasm.wasi import Streams, Timers
 
 BAD_INPUT = 65
 LATER = 75

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from relet.clock import SECOND
-from relet.doctor.findings import Findings, Patient, bad, note, ok, warning
 from relet.job.duration import format_us
+from relet.operations.doctor.findings import Findings, Patient, bad, note, ok, warning
 from relet.records.status import Finding
 from relet.store.schema import SchemaState
 

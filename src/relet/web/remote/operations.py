@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from relet.operations.operation import AnyOperation, Call, act
-from relet.remote.cursor import Work
-from relet.remote.protocol import (
+from relet.web.remote.cursor import Work
+from relet.web.remote.protocol import (
     ClosedSession,
     NewSession,
     OfSession,
@@ -14,9 +14,9 @@ from relet.remote.protocol import (
     WorkAnswer,
     WorkRequest,
 )
-from relet.remote.server import RemoteCall
-from relet.remote.sessions import close_session, open_session
-from relet.remote.turn import RemoteTurn
+from relet.web.remote.server import RemoteCall
+from relet.web.remote.sessions import close_session, open_session
+from relet.web.remote.turn import RemoteTurn
 
 
 @act("turns.open", "/turns", status=201)

@@ -21,8 +21,8 @@ from relet.job.outcome import Ended, Outcome, RetryLater, Snooze, success
 from relet.job.payload import encode
 from relet.job.settlement import Ran
 from relet.job.textsafe import STACK_CHARS, kept_text
-from relet.remote.protocol import MOST_AMOUNTS, RemoteJob, RemoteParent, RunNote, RunReport
 from relet.store.port.records import Note
+from relet.web.remote.protocol import MOST_AMOUNTS, RemoteJob, RemoteParent, RunNote, RunReport
 from relet.work.libraries import RunLibraries
 from relet.work.registry import Known
 from relet.work.run import Nowhere, Run

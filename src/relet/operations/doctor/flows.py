@@ -6,11 +6,11 @@ import re
 from collections import Counter
 from graphlib import CycleError, TopologicalSorter
 
-from relet.doctor.findings import Findings, Patient, bad, ok, warning
 from relet.job.ids import id_text
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.job.why.flows import to_undo
+from relet.operations.doctor.findings import Findings, Patient, bad, ok, warning
 from relet.records.words import plural
 from relet.store.port.flows import FlowFilter, FlowRow
 

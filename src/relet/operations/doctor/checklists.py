@@ -8,9 +8,6 @@ from pathlib import Path
 from shlex import quote
 
 from relet.clock import DAY, HOUR, SECOND
-from relet.doctor.findings import Findings, Patient, bad, note, ok, warning
-from relet.doctor.health import health_of
-from relet.doctor.uptime import uptimes
 from relet.job.cause import Cause, grouped
 from relet.job.costs import summed
 from relet.job.duration import format_us
@@ -18,6 +15,9 @@ from relet.job.figures import Came
 from relet.job.money import Sums
 from relet.job.serving import AS_TOLD
 from relet.job.uptime import OBJECTIVE
+from relet.operations.doctor.findings import Findings, Patient, bad, note, ok, warning
+from relet.operations.doctor.health import health_of
+from relet.operations.doctor.uptime import uptimes
 from relet.records.costs import Cost
 from relet.records.words import plural
 from relet.records.words import uptime as time_up

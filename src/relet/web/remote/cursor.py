@@ -10,10 +10,10 @@ import msgspec
 
 from relet.clock import SECOND
 from relet.errors import UsageError
-from relet.remote.protocol import ClaimNumber, TurnAnswer, TurnRequest, WorkAnswer, WorkRequest
-from relet.remote.server import RemoteCall
-from relet.remote.sessions import close_session, open_session
-from relet.remote.turn import RemoteTurn
+from relet.web.remote.protocol import ClaimNumber, TurnAnswer, TurnRequest, WorkAnswer, WorkRequest
+from relet.web.remote.server import RemoteCall
+from relet.web.remote.sessions import close_session, open_session
+from relet.web.remote.turn import RemoteTurn
 
 IDLE_WAIT_S = 5
 """How long the request of a worker without runs waits for jobs."""

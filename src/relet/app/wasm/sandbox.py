@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 
 import wasmtime
 
+from relet.app.wasm.compiled import TARGETS, Compiled, new_engine, one_line
 from relet.errors import ModuleFailed
-from relet.wasm.compiled import TARGETS, Compiled, new_engine, one_line
 
 POLL_SECONDS = 0.02
 TABLES = 4

@@ -5,10 +5,10 @@ from __future__ import annotations
 from shlex import quote
 
 from relet.clock import DAY, HOUR, SECOND
-from relet.doctor.findings import Findings, Patient, bad, note, ok, warning
-from relet.doctor.problems import problems_of_queues
 from relet.job import webhook
 from relet.job.duration import format_us
+from relet.operations.doctor.findings import Findings, Patient, bad, note, ok, warning
+from relet.operations.doctor.problems import problems_of_queues
 from relet.records.queues import QueueInfo
 from relet.records.remote import RemoteTasks
 from relet.records.status import Finding

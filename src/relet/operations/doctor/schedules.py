@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from relet.clock import SECOND
-from relet.doctor.findings import Findings, Patient, bad, note, ok, warning
 from relet.errors import UsageError
 from relet.job.duration import format_us
 from relet.job.surroundings import LiveWorker
 from relet.job.why.schedule import able_to_run, nobody_runs
+from relet.operations.doctor.findings import Findings, Patient, bad, note, ok, warning
 from relet.records.status import Finding
 from relet.records.words import plural
 from relet.records.workers import WorkerInfo

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from relet.doctor.findings import Findings, Patient, bad, warning
 from relet.job.keyed_limits import FOREVER
 from relet.job.nearest import nearest
+from relet.operations.doctor.findings import Findings, Patient, bad, warning
 from relet.records.queues import QueueInfo
 from relet.records.words import plural
 

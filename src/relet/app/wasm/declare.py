@@ -19,7 +19,7 @@ from relet.forksafe import cached_property
 from relet.job.duration import to_bytes
 
 if TYPE_CHECKING:
-    from relet.wasm.command import ModuleCommand
+    from relet.app.wasm.command import ModuleCommand
 
 DEFAULT_MEMORY = "256M"
 
@@ -103,11 +103,11 @@ class _Body:
     def _command(self) -> ModuleCommand:
         if find_spec("wasmtime") is None:
             raise ModuleFailed(f"Running {self._path.name} needs wasmtime. Next: pip install 'relet[wasm]'")
-        from relet.wasm.command import ModuleCommand
-        from relet.wasm.sandbox import Limits
+        from relet.app.wasm.command import ModuleCommand
+        from relet.app.wasm.sandbox import Limits
 
         if self._task.spec.flow:
-            from relet.app.wasm_flow import DurableCommand
+            from relet.app.wasm.flow import DurableCommand
 
             return DurableCommand(self._path, Limits(*self._limits), self._task.codec, self._offered)
         return ModuleCommand(self._path, Limits(*self._limits), self._task.codec)

@@ -11,7 +11,7 @@ from relet.errors import StoreUnavailable
 from relet.events import Emitter, tee
 from relet.job.job import Claim, ClaimKey
 from relet.operations.operation import Call
-from relet.remote.run import RemoteTask
+from relet.web.remote.run import RemoteTask
 from relet.work.figures import RunFigures
 
 CACHED_SESSIONS = 2048

@@ -19,14 +19,14 @@ from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.records.record import words_of
-from relet.remote.breakers import TurnBreakers
-from relet.remote.protocol import RemoteJob, RunReport, StopRun, TurnAnswer, TurnRequest
-from relet.remote.run import RemoteRun, TurnHost
-from relet.remote.server import RemoteCall
-from relet.remote.sessions import lease_lost, session_of
 from relet.store.open import is_cluster
 from relet.store.port.records import Beat, Lane, Renewed, Turned, Want
 from relet.store.port.store import Store
+from relet.web.remote.breakers import TurnBreakers
+from relet.web.remote.protocol import RemoteJob, RunReport, StopRun, TurnAnswer, TurnRequest
+from relet.web.remote.run import RemoteRun, TurnHost
+from relet.web.remote.server import RemoteCall
+from relet.web.remote.sessions import lease_lost, session_of
 from relet.work.breakers import FAILED
 from relet.work.clerk_thread import tell_end
 from relet.work.figures import CLAIMED

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from relet.doctor.uptime import uptimes
 from relet.job.figures import Came
 from relet.job.health import Rules
 from relet.job.moment import from_at_or_none
+from relet.operations.doctor.uptime import uptimes
 from relet.records.health import Health, QueueHealth, WorkerHealth
 from relet.store.port.metrics import HealthRow
 from relet.store.port.store import Store

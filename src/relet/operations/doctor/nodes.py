@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from relet.clock import SECOND
-from relet.doctor.engine import SKEW_US
-from relet.doctor.findings import Findings, Patient, bad, ok, warning
+from relet.operations.doctor.engine import SKEW_US
+from relet.operations.doctor.findings import Findings, Patient, bad, ok, warning
 from relet.records.cluster import ClusterHealth
 from relet.store.survey import survey
 

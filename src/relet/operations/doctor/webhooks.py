@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from shlex import quote
 
-from relet.doctor.findings import Findings, Patient, bad, ok, warning
 from relet.job.duration import format_us
 from relet.job.webhook import QUEUE
+from relet.operations.doctor.findings import Findings, Patient, bad, ok, warning
 from relet.records.status import Finding
 from relet.records.words import plural
 from relet.store.port.webhook_rows import WebhookRow
