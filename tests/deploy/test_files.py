@@ -198,6 +198,6 @@ def test_a_chart_takes_a_registry_variables_and_annotations(tmp_path: Path) -> N
             assert container["envFrom"] == values["envFrom"]
 
 
-def test_the_manual_shows_the_configuration_of_patroni_that_is_tested() -> None:
+def test_the_manual_links_to_the_configuration_of_patroni_that_is_tested() -> None:
     page = DEPLOY.parent / "docs" / "how-to" / "high-availability.md"
-    assert (DEPLOY / "patroni" / "patroni.yml").read_text("utf-8") in page.read_text("utf-8")
+    assert "](../../deploy/patroni/patroni.yml)" in page.read_text("utf-8")
