@@ -15,7 +15,7 @@ import relet
 from docs.made.markdown import cell, page, said
 from relet import App, Batch, Call, Context, Flow, Job, Routine, Task
 from relet.app.dead import DeadConditions
-from relet.app.jobs import JobQuery
+from relet.app.jobs import JobConditions
 from relet.app.options import CallOptions, TaskOptions
 from relet.app.subjects import Subjects
 from relet.context.context import Lease
@@ -130,7 +130,7 @@ USUAL_ERRORS = {"Raises NotFound.", "Raises UsageError."}
 OPTIONS = (
     ("Options of a task", TaskOptions),
     ("Options of a call", CallOptions),
-    ("Filters of app.jobs", JobQuery),
+    ("Filters of app.jobs", JobConditions),
     ("Filters of app.dead", DeadConditions),
 )
 

@@ -137,7 +137,7 @@ def test_a_job_that_a_breaker_put_off_names_it_and_says_when_it_tries_again_or_t
         opened_at=NOW - MINUTE, probe_at=NOW + MINUTE, because="5 failures in a row", error="OSError: down"
     )
     tripped = Tripped("stripe", breaker.BreakerRule(), status, "relet", 0)
-    job = replace(SCHEDULED, last_ended=Ended.SNOOZE, error="breaker stripe is open", put_off_by="stripe")
+    job = replace(SCHEDULED, last_ended=Ended.SNOOZE, error="breaker stripe is open", snoozed_by="stripe")
     due, held = explain(replace(job, breakers=(tripped,)))
     assert "its task put it off (breaker stripe is open)" in due
     assert held == (

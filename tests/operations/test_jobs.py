@@ -16,7 +16,7 @@ from relet.cli import main
 from relet.clock import Ids
 from relet.errors import NotFound, Refused, UsageError
 from relet.operations import jobs
-from relet.operations.operation import Call
+from relet.operations.operation import Invocation
 from relet.operations.perform import perform, taken
 from relet.operations.visitor import Role, Visitor
 from relet.web.site import make_site
@@ -72,7 +72,7 @@ def test_a_page_names_the_tags_of_a_job(app: App) -> None:
 def test_only_what_was_agreed_to_is_changed(app: App) -> None:
     agreed, later = (app.enqueue_by_name("send", {}, queue="mail") for _ in range(2))
     with app.shared.use() as store:
-        call = Call(app, store, Visitor("ann", Role.ADMIN, "cli"), Ids(app.clock).job(), agreed={str(agreed.id)})
+        call = Invocation(app, store, Visitor("ann", Role.ADMIN, "cli"), Ids(app.clock).job(), agreed={str(agreed.id)})
         answer = perform(call, jobs.cancel_many, taken({"queue": "mail"}, jobs.cancel_many.takes))
     assert (answer.matched, answer.done) == (1, 1)
     assert (agreed.state, later.state) == ("cancelled", "ready")

@@ -11,7 +11,7 @@ from relet import App
 from relet.errors import StoreUnavailable
 from relet.operations import bulk
 from relet.operations.bulk import Changes
-from relet.operations.operation import Call, Input, Operation
+from relet.operations.operation import Input, Invocation, Operation
 from relet.operations.visitor import Role, Visitor
 from relet.records.jobs import Change
 from relet.web.desk import Desk
@@ -34,7 +34,7 @@ def desk(app: App) -> Iterator[Desk]:
 def test_of_two_requests_with_one_key_at_once_one_is_done(desk: Desk):
     begun, go_on, runs = Event(), Event(), list[int]()
 
-    def slow(_call: Call, _given: Input) -> Change:
+    def slow(_call: Invocation, _given: Input) -> Change:
         runs.append(1)
         begun.set()
         assert go_on.wait(20)
@@ -58,7 +58,7 @@ def test_of_two_requests_with_one_key_at_once_one_is_done(desk: Desk):
 def test_a_key_is_each_visitors_own(desk: Desk):
     runs = list[str]()
 
-    def note(call: Call, _given: Input) -> Change:
+    def note(call: Invocation, _given: Input) -> Change:
         runs.append(f"{call.visitor.via} {call.visitor.name}")
         return bulk.done(str(len(runs)), "done")
 
@@ -93,7 +93,7 @@ def test_two_clients_that_count_their_requests_alike_each_get_their_job(
 def test_a_request_with_a_key_that_failed_may_be_sent_again(desk: Desk):
     runs = list[int]()
 
-    def fails_once(_call: Call, _given: Input) -> Change:
+    def fails_once(_call: Invocation, _given: Input) -> Change:
         runs.append(1)
         if len(runs) == 1:
             raise StoreUnavailable("It went away.")
@@ -117,7 +117,7 @@ def test_an_act_that_fails_halfway_is_written_down_with_what_it_has_done(app: Ap
             raise StoreUnavailable("It went away.")
         return bulk.done(str(one), "changed")
 
-    def many(call: Call, _given: Input) -> Changes:
+    def many(call: Invocation, _given: Input) -> Changes:
         return bulk.each(call, range(5), change, lambda one: bulk.refused(str(one), ""), dry_run=False)
 
     act = Operation("things.change", "POST", "/things", Role.OPERATOR, many)

@@ -30,7 +30,7 @@ R_co = TypeVar("R_co", covariant=True)
 
 FIRST_PAUSE_US = 5_000
 LONGEST_PAUSE_US = 250_000
-MOST_BONDS = 1_000
+MOST_DEPENDENCIES = 1_000
 
 
 class Progress(NamedTuple):
@@ -40,7 +40,7 @@ class Progress(NamedTuple):
     message: str
 
 
-class Look(NamedTuple):
+class AwaitedJob(NamedTuple):
     """A job as a waiter sees it; `stack` is that of its last attempt, if it is dead."""
 
     row: JobRow
@@ -139,13 +139,13 @@ class Job(JobAdvice, Generic[R_co]):
     def parents(self) -> list[BondInfo]:
         """What it comes after, those first that have not ended; at most 1,000."""
         with self._app.shared.use() as store:
-            return [BondInfo.of(row, parent=True) for row in store.insights.parents(self._bytes, MOST_BONDS)]
+            return [BondInfo.of(row, parent=True) for row in store.insights.parents(self._bytes, MOST_DEPENDENCIES)]
 
     @property
     def children(self) -> list[BondInfo]:
         """What comes after it, the oldest first; at most 1,000."""
         with self._app.shared.use() as store:
-            return [BondInfo.of(row, parent=False) for row in store.insights.children(self._bytes, MOST_BONDS)]
+            return [BondInfo.of(row, parent=False) for row in store.insights.children(self._bytes, MOST_DEPENDENCIES)]
 
     @property
     def logs(self) -> list[LogEntry]:
@@ -241,24 +241,24 @@ class Job(JobAdvice, Generic[R_co]):
             raise self._missing()
         return row
 
-    def _look(self) -> Look:
+    def _look(self) -> AwaitedJob:
         row = self._row()
         if row.state is not State.DEAD:
-            return Look(row)
+            return AwaitedJob(row)
         attempts = self.attempts
-        return Look(row, attempts[-1].stack if attempts else "")
+        return AwaitedJob(row, attempts[-1].stack if attempts else "")
 
     def _logs_after(self, place: tuple[int, int]) -> list[LogEntry]:
         with self._app.shared.use() as store:
             return [LogEntry.of(row) for row in store.insights.logs(self._bytes, place, LOG_PAGE)]
 
-    def _until_ended(self, timeout: Duration | None) -> Waiting[Look, Look]:
-        def late(look: Look) -> ResultTimeout:
+    def _until_ended(self, timeout: Duration | None) -> Waiting[AwaitedJob, AwaitedJob]:
+        def late(look: AwaitedJob) -> ResultTimeout:
             return self._late(look.row, timeout)
 
         return until_ended(self._app, self._bytes, f"Job {self.id}", timeout, lambda look: look.row.state.ended, late)
 
-    def _decoded(self, look: Look) -> R_co:
+    def _decoded(self, look: AwaitedJob) -> R_co:
         row = look.row
         if row.state is State.DEAD:
             raise JobFailed(

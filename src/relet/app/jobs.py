@@ -30,7 +30,7 @@ Which = Job[Any] | UUID | str
 """One job: its handle, or its id."""
 
 
-class JobQuery(TypedDict, total=False):
+class JobConditions(TypedDict, total=False):
     """Which jobs: all given conditions hold."""
 
     state: State | str
@@ -64,21 +64,23 @@ class Jobs:
     def __init__(self, app: Steered) -> None:
         self._app = app
 
-    def list(self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[JobQuery]) -> list[JobInfo]:
+    def list(
+        self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[JobConditions]
+    ) -> list[JobInfo]:
         """A page of jobs, newest first. `before` is the id of the last one seen."""
         return [*self._found(query, None if before is None else as_uuid(before), limit)]
 
     async def alist(
-        self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[JobQuery]
+        self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[JobConditions]
     ) -> list[JobInfo]:
         """`list` from async code."""
         return await self._app.threads.run(lambda: self.list(limit=limit, before=before, **query))
 
-    def walk(self, **query: Unpack[JobQuery]) -> Iterator[JobInfo]:
+    def walk(self, **query: Unpack[JobConditions]) -> Iterator[JobInfo]:
         """All of them, page by page."""
         return self._found(query)
 
-    def _found(self, query: JobQuery, before: UUID | None = None, limit: int | None = None) -> Iterator[JobInfo]:
+    def _found(self, query: JobConditions, before: UUID | None = None, limit: int | None = None) -> Iterator[JobInfo]:
         return listed(self._app, jobs.ls, lambda page: page.jobs, before, limit, **conditions(query))
 
     def counts(self) -> dict[State, int]:
@@ -95,7 +97,7 @@ class Jobs:
         grace: Duration | None = None,
         by: str = "",
         dry_run: bool = False,
-        **query: Unpack[JobQuery],
+        **query: Unpack[JobConditions],
     ) -> int:
         """Cancel these jobs, or every one that matches, as far as they have not ended; returns how many, or how many it would be.
 
@@ -115,36 +117,36 @@ class Jobs:
             return len(live)
         return sum(changed(self._app, jobs.cancel_many, by, ids=some, **how) for some in _portions(live))
 
-    def delete_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobQuery]) -> int:
+    def delete_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
         """Remove every job that matches and has succeeded or was cancelled; returns how many, or how many it would be. Raises
         UsageError without a condition."""
         return self._many(jobs.delete_many, by, query, dry_run)
 
     def prioritize_all(
-        self, priority: Priority, *, dry_run: bool = False, by: str = "", **query: Unpack[JobQuery]
+        self, priority: Priority, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]
     ) -> int:
         """`prioritize` every job that matches and waits; the rest is as in `delete_all`."""
         return self._many(reorder.prioritize_many, by, query, dry_run, priority=priority)
 
     def snooze_all(
-        self, due: datetime | Duration, *, dry_run: bool = False, by: str = "", **query: Unpack[JobQuery]
+        self, due: datetime | Duration, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]
     ) -> int:
         """Let every job that matches and waits run then, and no sooner; the rest is as in `delete_all`."""
         return self._many(reorder.snooze_many, by, query, dry_run, due=due)
 
-    def release_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobQuery]) -> int:
+    def release_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
         """`release` every job that matches and runs; the rest is as in `delete_all`."""
         return self._many(reorder.release_many, by, query, dry_run)
 
-    def again_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobQuery]) -> int:
+    def again_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
         """Run every job that matches and has ended once more; the rest is as in `delete_all`."""
         return self._many(again.run_many_again, by, query, dry_run)
 
-    def retry_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobQuery]) -> int:
+    def retry_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
         """Run every job that matches and is dead again, with fresh counters; the rest is as in `delete_all`."""
         return self._many(again.retry_many, by, query, dry_run)
 
-    def _many(self, act: Operation[Changes], by: str, query: JobQuery, dry_run: bool, **given: Any) -> int:
+    def _many(self, act: Operation[Changes], by: str, query: JobConditions, dry_run: bool, **given: Any) -> int:
         refuse_slips("app.jobs", query)
         found = do(self._app, act, by, **conditions(query), **given, dry_run=dry_run)
         return found.matched if dry_run else found.done
@@ -202,12 +204,12 @@ def _portions(ids: Sequence[T]) -> Iterator[Sequence[T]]:
 
 
 def _chosen(
-    which: Which | Iterable[Which] | None, reason: str, query: JobQuery, *, everything: bool
+    which: Which | Iterable[Which] | None, reason: str, query: JobConditions, *, everything: bool
 ) -> tuple[list[UUID] | None, str]:
     """The jobs that are named, or None for all that match; and the reason. Raises UsageError when it is not clear what is
     meant."""
     verb = "app.jobs.cancel()"
-    check_names(verb, JobQuery, query)
+    check_names(verb, JobConditions, query)
     refuse_slips(verb, query)
     chosen = bool(query) or everything
     if isinstance(which, str) and chosen and not _is_id(which):
@@ -240,9 +242,9 @@ def _is_id(text: str) -> bool:
         return False
 
 
-def conditions(query: JobQuery) -> dict[str, Any]:
+def conditions(query: JobConditions) -> dict[str, Any]:
     """As operations take it."""
-    check_names("app.jobs", JobQuery, query)
+    check_names("app.jobs", JobConditions, query)
     said: dict[str, Any] = {**query}
     state = said.get("state")
     if (args := query.get("args")) is not None:

@@ -7,7 +7,7 @@ from typing import Unpack
 from uuid import UUID
 
 from relet.app.base import Steered, refuse_slips
-from relet.app.jobs import JobQuery, conditions
+from relet.app.jobs import JobConditions, conditions
 from relet.job.duration import Duration
 from relet.job.priority import Priority
 from relet.operations import bulk_actions, customers, views
@@ -22,7 +22,7 @@ class BulkActions:
     def __init__(self, app: Steered) -> None:
         self._app = app
 
-    def preview(self, verb: VerbName, **query: Unpack[JobQuery]) -> BulkPreview:
+    def preview(self, verb: VerbName, **query: Unpack[JobConditions]) -> BulkPreview:
         """Count the jobs that `start` would change, with three examples."""
         refuse_slips("app.bulk", query)
         return do(self._app, bulk_actions.preview, verb=verb, due="now", priority=0, **conditions(query))
@@ -35,7 +35,7 @@ class BulkActions:
         priority: Priority | None = None,
         note: str = "",
         by: str = "",
-        **query: Unpack[JobQuery],
+        **query: Unpack[JobConditions],
     ) -> BulkAction:
         """Start an action; workers go on with what is not done within a second. Raises UsageError without a condition."""
         refuse_slips("app.bulk", query)

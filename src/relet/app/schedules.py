@@ -22,8 +22,7 @@ from relet.job.names import task_name
 from relet.job.schedule import Mode, ScheduleKind
 from relet.job.schedule import Schedule as Definition
 from relet.operations import schedules
-from relet.operations.operation import Call as Asked
-from relet.operations.operation import Input
+from relet.operations.operation import Input, Invocation
 from relet.operations.python import Steered, changed, do
 from relet.records.schedules import ScheduleStatus
 
@@ -63,7 +62,7 @@ class _Defined(Input):
     definition: Definition
 
 
-def _put(call: Asked, given: _Defined) -> ScheduleStatus:
+def _put(call: Invocation, given: _Defined) -> ScheduleStatus:
     return schedules.written(call, given.definition)
 
 

@@ -9,7 +9,7 @@ from uuid import UUID
 
 from relet.cli.exits import Exit
 from relet.cli.host import host
-from relet.cli.jobs import bond_lines
+from relet.cli.jobs import dependency_lines
 from relet.cli.named import batch_named
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
@@ -84,7 +84,7 @@ def run_show(args: Namespace, out: Output) -> int:
 def _shown(out: Output, found: batches.ShownBatch, state: str, jobs: Sequence[UUID], now: int) -> Iterator[str]:
     yield f"{out.style.bold(str(found.batch.id))}  {out.plain(found.batch.label)}"
     yield from out.facts(_facts(found.batch, now))
-    for title, lines in (("then", bond_lines(found.callbacks)), (state, [str(job) for job in jobs])):
+    for title, lines in (("then", dependency_lines(found.callbacks)), (state, [str(job) for job in jobs])):
         if lines:
             yield out.style.bold(title)
             yield from (f"  {out.plain(line)}" for line in lines)

@@ -13,8 +13,8 @@ from relet.cli.target import names_store, opened, resolved
 from relet.cli.who import operator
 from relet.clock import Clock, Ids, SystemClock
 from relet.forksafe import cached_property
-from relet.operations.operation import Call, Operation, Trace
-from relet.operations.pages import Page, walked
+from relet.operations.operation import Invocation, Operation, Trace
+from relet.operations.pages import ListPage, walked
 from relet.operations.perform import perform, taken
 from relet.operations.visitor import Role, Visitor
 from relet.settings import Settings
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from relet.app.handles import Job
     from relet.job.breaker import Breaker
 
-P = TypeVar("P", bound=Page)
+P = TypeVar("P", bound=ListPage)
 T = TypeVar("T")
 
 
@@ -144,7 +144,7 @@ class CommandHost:
         each: Callable[[Any], object] | None = None,
         agreed: Container[str] | None = None,
     ) -> tuple[T, Trace]:
-        call = Call(
+        call = Invocation(
             self._seen, self.store, self.visitor, self.ids.job(), each=each, agreed=agreed, loaded=self._loaded_tasks
         )
         said = {name: value for name, value in given.items() if value is not None}

@@ -120,8 +120,8 @@ def _shown(out: Output, found: jobs.ShownJob, now: int) -> Iterator[str]:
     yield f"{out.style.bold(str(job.id))}  {out.style.state(job.state)}"
     yield from out.facts([*_facts(job, now), ("cost", _spent(usage))])
     for title, lines in (
-        ("after", bond_lines(found.parents)),
-        ("before", bond_lines(found.children)),
+        ("after", dependency_lines(found.parents)),
+        ("before", dependency_lines(found.children)),
         ("attempts", _attempt_lines(found.attempts, usage)),
         ("log", [f"{line.level:<7} {line.message}" for line in found.logs]),
         ("usage", [f"{use.kind} {use.amount:f} {use.unit}" for use in usage]),
@@ -187,9 +187,9 @@ def _attempt_lines(attempts: list[AttemptInfo], usage: list[UsageEntry]) -> list
     return lines
 
 
-def bond_lines(bonds: list[BondInfo]) -> list[str]:
+def dependency_lines(dependencies: list[BondInfo]) -> list[str]:
     """Parents or children, one a line."""
-    return [f"{bond.id}  {bond.state or 'gone'}  {bond.name or ''}".rstrip() for bond in bonds]
+    return [f"{one.id}  {one.state or 'gone'}  {one.name or ''}".rstrip() for one in dependencies]
 
 
 def run_why(args: Namespace, out: Output) -> None:

@@ -21,7 +21,7 @@ from relet.job.nearest import nearest
 from relet.job.redact import Redactor
 from relet.operations import tokens
 from relet.operations.every import BY_NAME, OPERATIONS
-from relet.operations.operation import AnyOperation, Call
+from relet.operations.operation import AnyOperation, Invocation
 from relet.operations.perform import check, perform, taken
 from relet.operations.visitor import Role, Visitor
 from relet.records.shown import shown
@@ -84,7 +84,7 @@ class Tools:
                 store.encryption.concealing = True
             visitor = self._visitor(store)
             check(operation, visitor)
-            call = Call(app, store, visitor, app.ids.job(), PATIENCE_US)
+            call = Invocation(app, store, visitor, app.ids.job(), PATIENCE_US)
             given = taken(fields, operation.takes)
             subject = "" if operation.changes else operation.subject(given) or operation.name
             with self._decrypting.for_visitor(store, visitor, subject, {operation.name: given}):

@@ -171,7 +171,7 @@ class Decision(msgspec.Struct, frozen=True):
     passed: list[Comer]
     lined: list[tuple[Comer, GateKey]]
     """Those that now stand somewhere else than before."""
-    put_off: list[Comer]
+    deferred: list[Comer]
 
 
 def decide(comers: Iterable[Comer], gates: Mapping[GateKey, KeyedLimit]) -> Decision:
@@ -180,7 +180,7 @@ def decide(comers: Iterable[Comer], gates: Mapping[GateKey, KeyedLimit]) -> Deci
     for comer in sorted(comers, key=lambda comer: comer.order):
         wanted: Sequence[tuple[KeyedLimit | None, int]] = [(gates.get((n, k)), units) for n, k, units in comer.asked]
         if not comer.due:
-            decision.put_off.append(comer)
+            decision.deferred.append(comer)
         elif any(gate is None for gate, _ in wanted):
             _postpone(comer, gates)
         else:

@@ -119,7 +119,7 @@ def flags_of(job: NewJob, holder: KeyHolder) -> int:
     return holder.flags & ~_SAID | int(job.flags) & _SAID if takes_arguments(job) else holder.flags
 
 
-def put_off(job: NewJob, holder: KeyHolder) -> int | None:
+def next_due(job: NewJob, holder: KeyHolder) -> int | None:
     """When a holder that waits is due after this call; None: when it was."""
     if job.on_conflict != "debounce":
         return holder.run_at

@@ -25,28 +25,30 @@ class Dependency(msgspec.Struct, frozen=True):
     """It has the same unique key, and the job is the next run."""
 
 
-def waits_for(bonds: tuple[Dependency, ...], left: int, total: int, job_id: UUID) -> list[str]:
-    """Why a job waits that comes after others. `bonds` are those that have not ended, the first of `left`."""
+def waits_for(parents: tuple[Dependency, ...], left: int, total: int, job_id: UUID) -> list[str]:
+    """Why a job waits that comes after others. `parents` are those that have not ended, the first of `left`."""
     if not left:
         return [f"It waits, and for nothing that is known. The next sweep lets it go. See it: relet jobs show {job_id}"]
-    kind = "batch" if total == 1 and bonds and bonds[0].is_batch else "job" if total == 1 else "jobs"
+    kind = "batch" if total == 1 and parents and parents[0].is_batch else "job" if total == 1 else "jobs"
     count = f"1 {kind}" if total == 1 else f"{left} of {total} {kind}"
-    names = ", ".join(_named(bond) for bond in bonds[:NAMED])
+    names = ", ".join(_named(parent) for parent in parents[:NAMED])
     more = f" and {left - NAMED:,} more" if left > NAMED else ""
-    return [f"It waits for {count}: {names}{more}. {_advice(bonds, job_id)}"]
+    return [f"It waits for {count}: {names}{more}. {_advice(parents, job_id)}"]
 
 
-def _named(bond: Dependency) -> str:
-    what = f"batch {bond.name or UUID(bytes=bond.id)}" if bond.is_batch else f"{bond.name} {UUID(bytes=bond.id)}"
-    return f"{what} ({bond.state}{', with the same unique key' if bond.is_before else ''})"
+def _named(parent: Dependency) -> str:
+    what = (
+        f"batch {parent.name or UUID(bytes=parent.id)}" if parent.is_batch else f"{parent.name} {UUID(bytes=parent.id)}"
+    )
+    return f"{what} ({parent.state}{', with the same unique key' if parent.is_before else ''})"
 
 
-def _advice(bonds: tuple[Dependency, ...], job_id: UUID) -> str:
-    dead = next((bond for bond in bonds if bond.state == State.DEAD), None)
+def _advice(parents: tuple[Dependency, ...], job_id: UUID) -> str:
+    dead = next((parent for parent in parents if parent.state == State.DEAD), None)
     if dead is not None:
         parent = UUID(bytes=dead.id)
         return f"The dead one must be run again: relet dead retry {parent}; or give this one up: relet jobs cancel {job_id}"
-    first = bonds[0]
+    first = parents[0]
     if first.is_batch:
         return f"See how far it is: relet batches show {UUID(bytes=first.id)}"
     return f"See why the first has not ended: relet jobs why {UUID(bytes=first.id)}"

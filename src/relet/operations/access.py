@@ -10,7 +10,7 @@ from relet.job.duration import to_us
 from relet.job.ids import id_or_none
 from relet.operations import tokens
 from relet.operations.missing import Missing
-from relet.operations.operation import Call, Id, Input, Name, PageSize, act, query
+from relet.operations.operation import Id, Input, Invocation, Name, PageSize, act, query
 from relet.operations.perform import Forbidden
 from relet.operations.visitor import Role
 from relet.records.access import AuditEntry, TokenInfo
@@ -27,7 +27,7 @@ class TokenList(Record, frozen=True):
 
 
 @query("tokens.list", "/tokens", role=Role.ADMIN)
-def ls(call: Call, _given: Input) -> TokenList:
+def ls(call: Invocation, _given: Input) -> TokenList:
     """List tokens."""
     return TokenList([TokenInfo.of(row) for row in call.store.tokens()])
 
@@ -53,7 +53,7 @@ class MadeToken(Record, frozen=True):
 
 
 @act("tokens.add", "/tokens", role=Role.ADMIN, status=201)
-def add(call: Call, given: NewToken) -> MadeToken:
+def add(call: Invocation, given: NewToken) -> MadeToken:
     """Make a token. This answer alone has its text."""
     if beyond := [scope for scope in given.scopes if not call.visitor.has(scope)]:
         raise Forbidden(f"Your own token is not for {', '.join(beyond)}, so it makes none that is. Nothing was done.")
@@ -72,7 +72,7 @@ class OneToken(Input):
 
 
 @act("tokens.revoke", "/tokens/{id}", method="DELETE", role=Role.ADMIN)
-def revoke(call: Call, given: OneToken) -> Change:
+def revoke(call: Invocation, given: OneToken) -> Change:
     """Revoke a token: it is good for nothing from now on, and sign-ins that came from it end."""
     if not call.store.revoke_token(given.id, call.by):
         raise Missing("token", given.id, why="that is not revoked")
@@ -98,7 +98,7 @@ class AuditPage(Record, frozen=True):
 
 
 @query("audit.list", "/audit", role=Role.ADMIN)
-def audit(call: Call, given: ListAudit) -> AuditPage:
+def audit(call: Invocation, given: ListAudit) -> AuditPage:
     """List what people did, the newest first."""
     rows = call.store.audits(
         who=given.who or "",

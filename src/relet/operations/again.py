@@ -16,7 +16,7 @@ from relet.operations import bulk
 from relet.operations.bulk import Changes
 from relet.operations.choice import ChosenJob, Fitting, ManyJobs, OneJob, chosen, job_of
 from relet.operations.jobs import enqueued
-from relet.operations.operation import Call, EnqueuedHandle, act
+from relet.operations.operation import EnqueuedHandle, Invocation, act
 from relet.records.jobs import Change, EnqueuedJob
 from relet.store.engine.options import options_of
 from relet.store.port.rows import JobRow
@@ -39,7 +39,7 @@ class RunAgain(OneJob):
 
 
 @act("jobs.run-again", "/jobs/{id}/again", status=201, repeatable=True)
-def run_again(call: Call, given: RunAgain) -> EnqueuedJob:
+def run_again(call: Invocation, given: RunAgain) -> EnqueuedJob:
     """Enqueue a job anew, with the same task, queue and priority, and other arguments if given."""
     row = job_of(call.store, given.id)
     options, task = _options(row), call.app.tasks.get(row.task)
@@ -49,7 +49,7 @@ def run_again(call: Call, given: RunAgain) -> EnqueuedJob:
 
 
 @act("jobs.run-again-matching", "/jobs/again")
-def run_many_again(call: Call, given: ManyJobs) -> Changes:
+def run_many_again(call: Invocation, given: ManyJobs) -> Changes:
     """Enqueue every job anew that matches and has succeeded or was cancelled, or those named; with `dry_run`, count them."""
 
     def again(found: ChosenJob) -> Change:
@@ -73,7 +73,7 @@ def copied(row: JobRow, copy: EnqueuedHandle) -> Change:
     return bulk.done(id_text(row.id), f"enqueued anew as {copy.id}", row.state)
 
 
-def _in_order(call: Call, found: Iterable[ChosenJob]) -> Iterator[ChosenJob]:
+def _in_order(call: Invocation, found: Iterable[ChosenJob]) -> Iterator[ChosenJob]:
     """Jobs are found newest first, which would reverse a line: those with an order key come last, the oldest first."""
     ordered: list[bytes] = []
     for one in found:
@@ -107,7 +107,7 @@ DEAD = Fitting([State.DEAD], _not_dead)
 
 
 @act("jobs.retry-matching", "/jobs/retry")
-def retry_many(call: Call, given: ManyJobs) -> Changes:
+def retry_many(call: Invocation, given: ManyJobs) -> Changes:
     """Let every dead job that matches run again, with fresh counters, or those that are named; with `dry_run`, count them."""
 
     def alone(job_id: bytes) -> Change:

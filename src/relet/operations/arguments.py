@@ -11,7 +11,7 @@ from relet.errors import Refused
 from relet.job.by_name import encode_by_name
 from relet.job.envelope import readable
 from relet.job.payload import read_word
-from relet.operations.operation import Call, Name
+from relet.operations.operation import Invocation, Name
 
 
 class NewArguments(Protocol):
@@ -30,13 +30,13 @@ def is_new(given: NewArguments) -> bool:
     return bool(given.patch or given.words or given.unset)
 
 
-def encoded(call: Call, task: str, arguments: Mapping[str, Any]) -> str:
+def encoded(call: Invocation, task: str, arguments: Mapping[str, Any]) -> str:
     """Arguments by name as a job carries them, checked by the task's own types where its code is known. Raises PayloadError."""
     known = call.app.tasks.get(task)
     return encode_by_name(arguments, task=task) if known is None else known.codec.encode_named(arguments)
 
 
-def changed(call: Call, task: str, own: str, new: NewArguments) -> str:
+def changed(call: Invocation, task: str, own: str, new: NewArguments) -> str:
     """Its own arguments, as they are stored, with the new ones. Raises PayloadError, and Refused if they cannot be changed."""
     kept = _own(readable(own, "The arguments"))
     if missing := [name for name in new.unset if name not in kept]:

@@ -7,7 +7,7 @@ from uuid import UUID
 
 from relet.errors import NotFound
 from relet.job.ids import as_uuid, id_or_none
-from relet.operations.operation import Call, Id, Input, Name, PageSize, query
+from relet.operations.operation import Id, Input, Invocation, Name, PageSize, query
 from relet.records.jobs import BatchInfo, BondInfo
 from relet.records.record import Record
 
@@ -30,7 +30,7 @@ class BatchPage(Record, frozen=True):
 
 
 @query("batches.list", "/batches")
-def ls(call: Call, given: ListBatches) -> BatchPage:
+def ls(call: Invocation, given: ListBatches) -> BatchPage:
     """List batches, newest first."""
     rows = call.store.insights.batches(given.label or "", given.open, id_or_none(given.before), given.limit)
     found = [BatchInfo.of(row) for row in rows]
@@ -51,14 +51,14 @@ class ShownBatch(Record, frozen=True):
 
 
 @query("batches.show", "/batches/{id}")
-def show(call: Call, given: OneBatch) -> ShownBatch:
+def show(call: Invocation, given: OneBatch) -> ShownBatch:
     """Show how far a batch is."""
     batch_id = as_uuid(given.id, "batch").bytes
     row = call.store.insights.batch(batch_id)
     if row is None:
         raise NotFound(f"There is no batch {given.id}. It may have been removed by retention.")
-    bonds = [BondInfo.of(edge, parent=False) for edge in call.store.insights.children(batch_id)]
-    return ShownBatch(BatchInfo.of(row), bonds)
+    callbacks = [BondInfo.of(edge, parent=False) for edge in call.store.insights.children(batch_id)]
+    return ShownBatch(BatchInfo.of(row), callbacks)
 
 
 class Members(OneBatch):
@@ -77,7 +77,7 @@ class MemberPage(Record, frozen=True):
 
 
 @query("batches.members", "/batches/{id}/members")
-def members(call: Call, given: Members) -> MemberPage:
+def members(call: Invocation, given: Members) -> MemberPage:
     """List the jobs of a batch."""
     batch_id = as_uuid(given.id, "batch").bytes
     rows = call.store.insights.members(batch_id, given.state or "", id_or_none(given.after), given.limit)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from relet.job.breaker import BreakerFacts
 from relet.job.moment import ends_at
 from relet.operations.missing import Missing
-from relet.operations.operation import Call, Input, Name, Note, act, query
+from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.records.breakers import BreakerStatus
 from relet.records.record import Record
 from relet.store.port.rows import BreakerRow
@@ -20,7 +20,7 @@ class BreakerList(Record, frozen=True):
 
 
 @query("breakers.list", "/breakers")
-def ls(call: Call, _given: Input) -> BreakerList:
+def ls(call: Invocation, _given: Input) -> BreakerList:
     """List circuit breakers."""
     now = call.store.now()
     return BreakerList([BreakerStatus.of(row, now) for row in call.store.insights.breakers()])
@@ -33,7 +33,7 @@ class OneBreaker(Input):
 
 
 @query("breakers.show", "/breakers/{name}")
-def show(call: Call, given: OneBreaker) -> BreakerStatus:
+def show(call: Invocation, given: OneBreaker) -> BreakerStatus:
     """Show one circuit breaker."""
     now = call.store.now()
     row = call.store.insights.breaker(given.name) or _declared(call, given.name, now)
@@ -43,7 +43,7 @@ def show(call: Call, given: OneBreaker) -> BreakerStatus:
     return BreakerStatus.of(row, now)
 
 
-def _declared(call: Call, name: str, now: int) -> BreakerRow | None:
+def _declared(call: Invocation, name: str, now: int) -> BreakerRow | None:
     """One that code declares, and that nothing has gone through yet."""
     declared = call.app.breakers_of_code.get(name)
     return None if declared is None else BreakerRow(name, declared.rule, BreakerFacts(), "code", now, 0)
@@ -58,25 +58,25 @@ class OpenBreaker(OneBreaker):
 
 
 @act("breakers.open", "/breakers/{name}/open")
-def trip(call: Call, given: OpenBreaker) -> BreakerStatus:
+def trip(call: Invocation, given: OpenBreaker) -> BreakerStatus:
     """Open a breaker: what it guards is not started until it is closed."""
     probe_at = None if given.until is None else ends_at(given.until, call.store.now(), name="until")
     return _changed(call, given, lambda: call.store.open_breaker(given.name, call.by, given.reason, probe_at))
 
 
 @act("breakers.close", "/breakers/{name}/close")
-def close(call: Call, given: OneBreaker) -> BreakerStatus:
+def close(call: Invocation, given: OneBreaker) -> BreakerStatus:
     """Close a breaker: what it guards starts again."""
     return _changed(call, given, lambda: call.store.close_breaker(given.name, call.by))
 
 
 @act("breakers.reset", "/breakers/{name}/reset")
-def reset(call: Call, given: OneBreaker) -> BreakerStatus:
+def reset(call: Invocation, given: OneBreaker) -> BreakerStatus:
     """Close a breaker, and forget what it has counted."""
     return _changed(call, given, lambda: call.store.close_breaker(given.name, call.by, forget=True))
 
 
-def _changed(call: Call, given: OneBreaker, change: Callable[[], object]) -> BreakerStatus:
+def _changed(call: Invocation, given: OneBreaker, change: Callable[[], object]) -> BreakerStatus:
     def known() -> object:
         """Change it; the store may hear of it only now."""
         if call.store.insights.breaker(given.name) is None:

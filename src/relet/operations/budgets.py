@@ -8,7 +8,7 @@ import msgspec
 
 from relet.job.budget import BudgetRule, Use, budget_name, rule_of
 from relet.operations.missing import Missing
-from relet.operations.operation import Call, Input, Name, PageSize, act, query
+from relet.operations.operation import Input, Invocation, Name, PageSize, act, query
 from relet.records.costs import BudgetInfo
 from relet.records.record import Record
 from relet.records.shown import Said
@@ -23,7 +23,7 @@ class BudgetList(Record, frozen=True):
 
 
 @query("budgets.list", "/budgets")
-def ls(call: Call, _given: Input) -> BudgetList:
+def ls(call: Invocation, _given: Input) -> BudgetList:
     """List budgets, and what is spent of them."""
     return BudgetList([_info(call.store, row) for row in call.store.insights.budgets()])
 
@@ -52,7 +52,7 @@ class ShownBudget(Record, frozen=True):
 
 
 @query("budgets.show", "/budgets/{name}")
-def show(call: Call, given: BudgetKeys) -> ShownBudget:
+def show(call: Invocation, given: BudgetKeys) -> ShownBudget:
     """Show one budget with its tenants."""
     row, now = _row(call.store, given.name), call.store.now()
     uses = call.store.insights.budget_uses(given.name, given.after, given.limit)
@@ -80,7 +80,7 @@ class SetBudget(OneBudget):
 
 
 @act("budgets.set", "/budgets/{name}", method="PUT")
-def change(call: Call, given: SetBudget) -> BudgetInfo:
+def change(call: Invocation, given: SetBudget) -> BudgetInfo:
     """Say what a budget is, from now on, for all workers. What it has closed is opened, until it is used up."""
     rule = _changed_rule(call.store, given)
     return call.change(
@@ -97,7 +97,7 @@ class LiftBudget(OneBudget):
 
 
 @act("budgets.lift", "/budgets/{name}/lift")
-def lift(call: Call, given: LiftBudget) -> BudgetInfo:
+def lift(call: Invocation, given: LiftBudget) -> BudgetInfo:
     """Open what a budget has closed, and let it close nothing more in this window."""
     return call.steer(
         lambda: _info(call.store, _row(call.store, given.name), given.key),
@@ -106,7 +106,7 @@ def lift(call: Call, given: LiftBudget) -> BudgetInfo:
 
 
 @act("budgets.forget", "/budgets/{name}", method="DELETE")
-def forget(call: Call, given: OneBudget) -> BudgetInfo:
+def forget(call: Invocation, given: OneBudget) -> BudgetInfo:
     """End a budget, until code declares it again at a worker's start."""
     return call.remove(
         lambda: _info(call.store, _row(call.store, given.name)), lambda: call.store.forget_budget(given.name)

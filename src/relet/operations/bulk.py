@@ -9,7 +9,7 @@ from itertools import islice
 from typing import ClassVar, TypeVar
 
 from relet.errors import NotFound, Refused, StoreError, UsageError
-from relet.operations.operation import Call, Input
+from relet.operations.operation import Input, Invocation
 from relet.records.jobs import Change
 from relet.records.record import Record
 
@@ -54,7 +54,7 @@ def need_a_choice(given: Input, query: type[Input]) -> None:
 
 
 def each(
-    call: Call, found: Iterable[T], change: Callable[[T], Change], stands: Callable[[T], Change], *, dry_run: bool
+    call: Invocation, found: Iterable[T], change: Callable[[T], Change], stands: Callable[[T], Change], *, dry_run: bool
 ) -> Changes:
     """Change one after the other. What has changed meanwhile is refused, and the others go on."""
 
@@ -65,7 +65,7 @@ def each(
 
 
 def in_sets(
-    call: Call,
+    call: Invocation,
     found: Iterable[T],
     change: Callable[[list[T]], Iterable[Change]],
     stands: Callable[[T], Change],
@@ -103,7 +103,7 @@ def tried(of: str, change: Callable[[], Change]) -> Change:
 
 
 @contextmanager
-def counting(call: Call) -> Generator[Callable[[int], None]]:
+def counting(call: Invocation) -> Generator[Callable[[int], None]]:
     """Count what is changed, one transaction after the other. If the store goes away under it, both the audit log and the error
     say how much was changed before."""
     call.trace.done = changed = 0

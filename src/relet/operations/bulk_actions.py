@@ -15,10 +15,10 @@ from relet.job.ids import as_uuid, id_or_none, id_text
 from relet.job.moment import from_at, from_at_or_none, time_text
 from relet.job.priority import to_priority
 from relet.operations import bulk
-from relet.operations.bulk_steps import Position, backup_of, request_of, select, sighted, step, was_of
-from relet.operations.bulk_verbs import Request, VerbName, verb_of
+from relet.operations.bulk_steps import SelectionCursor, backup_of, request_of, select, sighted, step, was_of
+from relet.operations.bulk_verbs import BulkRequest, VerbName, verb_of
 from relet.operations.matching import JobQuery, matcher_of
-from relet.operations.operation import Call, Id, Ids, Input, PageSize, act, query
+from relet.operations.operation import Id, Ids, Input, Invocation, PageSize, act, query
 from relet.operations.perform import Forbidden
 from relet.operations.visitor import Role
 from relet.records.jobs import JobInfo
@@ -91,10 +91,15 @@ class BulkJobPage(Record, frozen=True):
 
 
 @query("bulk.preview", "/bulk/preview")
-def preview(call: Call, given: StartBulk) -> BulkPreview:
+def preview(call: Invocation, given: StartBulk) -> BulkPreview:
     """Count the jobs that a bulk action would change, with three examples."""
     now, until = call.store.now(), call.app.clock.steady() + COUNTING_US
-    request, at, matched, examples = sighted(call.store, _request(call, given, now)), Position(), 0, list[JobRow]()
+    request, at, matched, examples = (
+        sighted(call.store, _request(call, given, now)),
+        SelectionCursor(),
+        0,
+        list[JobRow](),
+    )
     while at is not None and call.app.clock.steady() <= until:
         rows, at = select(call.store, request, now, at)
         matched, examples = matched + len(rows), (examples + rows)[:EXAMPLES]
@@ -104,7 +109,7 @@ def preview(call: Call, given: StartBulk) -> BulkPreview:
 
 
 @act("bulk.start", "/bulk", status=202, repeatable=True)
-def start(call: Call, given: StartBulk) -> BulkAction:
+def start(call: Invocation, given: StartBulk) -> BulkAction:
     """Start a bulk action on all jobs that match. What is not done within a second goes on in the background."""
     request = _request(call, given, call.store.now())
     _check(call, request)
@@ -113,26 +118,26 @@ def start(call: Call, given: StartBulk) -> BulkAction:
     return found
 
 
-def begin(call: Call, request: Request) -> BulkAction:
+def begin(call: Invocation, request: BulkRequest) -> BulkAction:
     """Store an action under the id that this call has for its job, and do its first steps."""
     call.store.begin_bulk(call.job_id, msgspec.json.encode(sighted(call.store, request)).decode(), call.by)
     return _worked(call, call.job_id)
 
 
 @query("bulk.list", "/bulk")
-def ls(call: Call, given: ListBulk) -> BulkList:
+def ls(call: Invocation, given: ListBulk) -> BulkList:
     """List bulk actions, newest first."""
     return BulkList([_record(call.store, row) for row in call.store.insights.bulk_actions(given.limit)])
 
 
 @query("bulk.show", "/bulk/{id}")
-def show(call: Call, given: OneBulk) -> BulkAction:
+def show(call: Invocation, given: OneBulk) -> BulkAction:
     """Show the progress of a bulk action."""
     return _record(call.store, _row(call.store, given.id))
 
 
 @query("bulk.jobs", "/bulk/{id}/jobs")
-def jobs(call: Call, given: ListBulkJobs) -> BulkJobPage:
+def jobs(call: Invocation, given: ListBulkJobs) -> BulkJobPage:
     """List the jobs of a bulk action as they are now."""
     row, insights = _row(call.store, given.id), call.store.insights
     copied = request_of(row).verb in ("cancel", "again")
@@ -144,7 +149,7 @@ def jobs(call: Call, given: ListBulkJobs) -> BulkJobPage:
 
 
 @act("bulk.stop", "/bulk/{id}/stop")
-def stop(call: Call, given: OneBulk) -> BulkAction:
+def stop(call: Invocation, given: OneBulk) -> BulkAction:
     """Stop a bulk action after its current step. What it has changed stays so, and can be undone."""
     row = _row(call.store, given.id)
     if not call.store.move_bulk(row.id, ("selecting", "running"), "stopped"):
@@ -153,7 +158,7 @@ def stop(call: Call, given: OneBulk) -> BulkAction:
 
 
 @act("bulk.undo", "/bulk/{id}/undo", status=202)
-def undo(call: Call, given: OneBulk) -> BulkAction:
+def undo(call: Invocation, given: OneBulk) -> BulkAction:
     """Undo a bulk action. Cancelled jobs come back as copies with new ids; retried jobs that have not started are dead again."""
     row = _row(call.store, given.id)
     request = request_of(row)
@@ -181,13 +186,13 @@ def _need_keys(store: Store, action_id: bytes) -> None:
             )
 
 
-def _check(call: Call, request: Request) -> None:
+def _check(call: Invocation, request: BulkRequest) -> None:
     """A bulk action gives no right that its user would not have without it."""
     if not call.visitor.may(scope := verb_of(request).scope, Role.OPERATOR):
         raise Forbidden(f"This bulk action needs the scope {scope}, too. Nothing was done.")
 
 
-def _request(call: Call, given: StartBulk, now: int) -> Request:
+def _request(call: Invocation, given: StartBulk, now: int) -> BulkRequest:
     """Checked, and with absolute times: other processes, in other time zones, go on with it. Raises UsageError."""
     if given.ids is not None or (given.resolved is None and given.failed is None):
         bulk.need_a_choice(given if given.ids is None else replace(given, state=None), JobQuery)
@@ -201,7 +206,7 @@ def _request(call: Call, given: StartBulk, now: int) -> Request:
     said = {name: getattr(given, name) for name in JobQuery.__struct_fields__}
     asked = replace(JobQuery(**said), **{name: time_text(at) for name, at in times.items() if at is not None})
     matcher_of(lambda: call.store, asked, now)
-    return Request(
+    return BulkRequest(
         given.verb,
         asked,
         None if given.ids is None else list(dict.fromkeys(as_uuid(text).bytes for text in given.ids)),
@@ -212,7 +217,7 @@ def _request(call: Call, given: StartBulk, now: int) -> Request:
     )
 
 
-def _worked(call: Call, action_id: bytes) -> BulkAction:
+def _worked(call: Invocation, action_id: bytes) -> BulkAction:
     until = call.app.clock.steady() + AT_ONCE_US
     waits = AT_ONCE_US // WAIT_US  # counted, too: a test's clock stands still
     while waits and call.app.clock.steady() < until and action_id in call.store.insights.open_bulk_actions():

@@ -18,7 +18,7 @@ from relet.clock import SECOND, Ids
 from relet.job.envelope import key_of, readable
 from relet.job.state import State
 from relet.job.textsafe import storable
-from relet.operations.bulk_verbs import MOST_CHARS, Backup, Change, Doing, Request, Was, bring_back, verb_of
+from relet.operations.bulk_verbs import MOST_CHARS, Backup, BulkRequest, BulkRun, Change, Was, bring_back, verb_of
 from relet.operations.choice import is_undo
 from relet.operations.matching import matcher_of
 from relet.store.engine.options import options_of
@@ -37,21 +37,21 @@ _DO, _UNDO = ("pending", "done", "skipped"), ("done", "undone", "kept")
 Found = list[tuple[JobRow | None, BulkItem]]
 
 
-class Position(msgspec.Struct, frozen=True):
+class SelectionCursor(msgspec.Struct, frozen=True):
     """How far a selection has come: the index of a state, and the last job of that state that was looked at."""
 
     state: int = 0
     before: bytes | None = None
 
 
-def request_of(row: BulkRow) -> Request:
+def request_of(row: BulkRow) -> BulkRequest:
     """What an action was asked to do."""
-    return msgspec.json.decode(readable(row.request, "The bulk action"), type=Request)
+    return msgspec.json.decode(readable(row.request, "The bulk action"), type=BulkRequest)
 
 
 def select(
-    store: Store, request: Request, now: int, at: Position, *, twice: bool = False
-) -> tuple[list[JobRow], Position | None]:
+    store: Store, request: BulkRequest, now: int, at: SelectionCursor, *, twice: bool = False
+) -> tuple[list[JobRow], SelectionCursor | None]:
     """The next jobs that match and were enqueued by `now`, and where to go on; None: these are the last. Raises UsageError.
 
     `twice` goes through the states again: a job that is retried or put on hold meanwhile moves to one that was passed."""
@@ -73,11 +73,11 @@ def select(
     if request.verb == "cancel" and not request.query.task:  # a cancelled flow has to be compensated
         rows = [row for row in rows if not is_undo(store, row)]
     if before is not None:
-        return rows, Position(at.state, before)
-    return rows, Position(at.state + 1) if at.state + 1 < len(states) else None
+        return rows, SelectionCursor(at.state, before)
+    return rows, SelectionCursor(at.state + 1) if at.state + 1 < len(states) else None
 
 
-def _fits(store: Store, request: Request, row: JobRow, states: Sequence[State]) -> bool:
+def _fits(store: Store, request: BulkRequest, row: JobRow, states: Sequence[State]) -> bool:
     """Of a job that is named. One that is resolved already is not selected to be resolved: an undo would reopen it."""
     verb = verb_of(request)
     letter = store.insights.dead_letter(row.id) if request.verb in _MARKS else None
@@ -98,13 +98,13 @@ def step(store: Store, action_id: bytes, ids: Ids) -> bool:
         store.settle_bulk(row._replace(position=_json(at)), token, items, "selecting" if at else "running")
     else:
         with _sight(store, decrypts=True):
-            more = _change_some(Doing(store, row.id, request_of(row), row.created_by, ids, {}), row, token)
+            more = _change_some(BulkRun(store, row.id, request_of(row), row.created_by, ids, {}), row, token)
         store.settle_bulk(row, token, (), row.state if more else "done" if row.state == "running" else "undone")
     return True
 
 
-def _select_some(store: Store, request: Request, row: BulkRow) -> tuple[list[JobRow], Position | None]:
-    jobs, at = list[JobRow](), msgspec.json.decode(row.position or "{}", type=Position)
+def _select_some(store: Store, request: BulkRequest, row: BulkRow) -> tuple[list[JobRow], SelectionCursor | None]:
+    jobs, at = list[JobRow](), msgspec.json.decode(row.position or "{}", type=SelectionCursor)
     with _sight(store, decrypts=request.decrypts):
         for _ in range(PAGES):
             found, at = select(store, request, row.created_at, at, twice=True)
@@ -119,7 +119,7 @@ def step_any(store: Store, ids: Ids) -> bool:
     return any(step(store, action_id, ids) for action_id in store.insights.open_bulk_actions())
 
 
-def sighted(store: Store, request: Request) -> Request:
+def sighted(store: Store, request: BulkRequest) -> BulkRequest:
     """The request, with what this connection sees of encrypted values."""
     keys = store.encryption
     return request if keys is None else replace(request, keys=tuple(keys.key_ids), decrypts=not keys.concealing)
@@ -154,7 +154,7 @@ def _selected(store: Store, job: JobRow, copy_id: bytes) -> BulkItem:
     return BulkItem(job.id, "pending", _json(was))
 
 
-def _change_some(doing: Doing, row: BulkRow, token: bytes) -> bool:
+def _change_some(doing: BulkRun, row: BulkRow, token: bytes) -> bool:
     """Do or undo the next jobs. False: these were the last."""
     store, verb = doing.store, verb_of(doing.request)
     change, (former, *outcomes) = (verb.do, _DO) if row.state == "running" else (verb.undo, _UNDO)
@@ -181,7 +181,7 @@ def _portions(store: Store, items: Sequence[BulkItem], *, alone: bool) -> Iterat
             portion, size = Found(), 0
 
 
-def _changed(doing: Doing, change: Change, found: Found, good: str, bad: str) -> Iterator[BulkItem]:
+def _changed(doing: BulkRun, change: Change, found: Found, good: str, bad: str) -> Iterator[BulkItem]:
     jobs = [(row, was_of(item)) for row, item in found if row and not backup_of(item)]
     whys = dict(zip((row.id for row, _ in jobs), change(doing, jobs) if jobs else (), strict=True))
     for _, item in found:

@@ -17,7 +17,7 @@ from relet.job.state import State
 from relet.operations.matching import JobQuery
 from relet.records.record import words_of
 from relet.store.engine.options import options_of
-from relet.store.port.operating import Letter
+from relet.store.port.operating import DeadLetterFacts
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
@@ -28,7 +28,7 @@ MOST_CHARS = 2_000_000
 """Of the copies or the backup that one transaction writes: a cluster takes no more than 8 MB."""
 
 
-class Request(msgspec.Struct, frozen=True, omit_defaults=True):
+class BulkRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a bulk action was asked to do, as it is stored."""
 
     verb: str
@@ -55,7 +55,7 @@ class Was(msgspec.Struct, frozen=True, array_like=True):
     """The id of its copy, if one is ever enqueued: chosen beforehand, so that there is never a second one."""
     provisional: bool = False
     """The job has an order key, and `copy_id` is still to be replaced by one that sorts as the line does."""
-    letter: Letter | None = None
+    letter: DeadLetterFacts | None = None
     """Its dead letter, if the action has retried it."""
 
 
@@ -65,12 +65,12 @@ class Backup(msgspec.Struct, frozen=True):
     rows: str
 
 
-class Doing(NamedTuple):
+class BulkRun(NamedTuple):
     """A bulk action at work."""
 
     store: Store
     id: bytes
-    request: Request
+    request: BulkRequest
     by: str
     ids: Ids
     remembered: dict[bytes, Was | Backup]
@@ -83,12 +83,12 @@ class Doing(NamedTuple):
 
 
 Jobs = Sequence[tuple[JobRow, Was]]
-Change = Callable[[Doing, Jobs], list[str]]
+Change = Callable[[BulkRun, Jobs], list[str]]
 """Changes jobs; returns for each why it was not changed, or an empty text."""
 
 
-def _each(change: Callable[[Doing, JobRow, Was], str]) -> Change:
-    def tried(doing: Doing, row: JobRow, was: Was) -> str:
+def _each(change: Callable[[BulkRun, JobRow, Was], str]) -> Change:
+    def tried(doing: BulkRun, row: JobRow, was: Was) -> str:
         try:
             return change(doing, row, was)
         except (Refused, NotFound, UsageError) as error:
@@ -101,7 +101,7 @@ def _unless(state: State | None, *fitting: State) -> str:
     return "" if state in fitting else f"it is {state or 'deleted'}"
 
 
-def _cancel(doing: Doing, jobs: Jobs) -> list[str]:
+def _cancel(doing: BulkRun, jobs: Jobs) -> list[str]:
     met = doing.store.cancel_many([row.id for row, _ in jobs], doing.reason, doing.by, doing.request.grace_us)
 
     def why_not(job_id: bytes) -> str:
@@ -114,18 +114,18 @@ def _cancel(doing: Doing, jobs: Jobs) -> list[str]:
     return [why_not(row.id) for row, _ in jobs]
 
 
-def _restore(doing: Doing, row: JobRow, was: Was) -> str:
+def _restore(doing: BulkRun, row: JobRow, was: Was) -> str:
     """An end is final, for others have been told of it: the job comes back as a copy."""
     if doing.store.insights.steps(row.id):
         return "it is a flow that had started, and a copy would repeat its steps"
     return _unless(row.state, State.CANCELLED) or _copy(doing, row, was)
 
 
-def _again(doing: Doing, row: JobRow, was: Was) -> str:
+def _again(doing: BulkRun, row: JobRow, was: Was) -> str:
     return _unless(row.state, *FINISHED) or _copy(doing, row, was)
 
 
-def _copy(doing: Doing, row: JobRow, was: Was) -> str:
+def _copy(doing: BulkRun, row: JobRow, was: Was) -> str:
     if doing.store.insights.parents(row.id, 1):
         return "it depends on other jobs, which a copy would not wait for"
     if options_of(row.options).flow is not None:
@@ -150,36 +150,38 @@ def _copy(doing: Doing, row: JobRow, was: Was) -> str:
     return "" if made == job.id else f"job {id_text(made)} has its unique key"
 
 
-def _cancel_copies(doing: Doing, jobs: Jobs) -> list[str]:
+def _cancel_copies(doing: BulkRun, jobs: Jobs) -> list[str]:
     met = doing.store.cancel_many([was.copy_id for _, was in jobs], doing.reason, doing.by, doing.request.grace_us)
     return [_unless(met[was.copy_id], *WAITS, State.RUNNING, State.CANCELLED) for _, was in jobs]
 
 
-def _snooze(doing: Doing, row: JobRow, _was: Was) -> str:
+def _snooze(doing: BulkRun, row: JobRow, _was: Was) -> str:
     return _unless(doing.store.snooze(row.id, doing.request.run_at), *WAITS)
 
 
-def _former_due(doing: Doing, row: JobRow, was: Was) -> str:
+def _former_due(doing: BulkRun, row: JobRow, was: Was) -> str:
     """A flow is woken, and finds out itself how long to wait: what it waited for then may have come since."""
     run_at = None if doing.store.insights.steps(row.id) else was.run_at
     return _unless(doing.store.snooze(row.id, run_at), *WAITS)
 
 
-def _prioritize(doing: Doing, row: JobRow, _was: Was) -> str:
+def _prioritize(doing: BulkRun, row: JobRow, _was: Was) -> str:
     return _unless(doing.store.prioritize(row.id, doing.request.priority), *WAITS)
 
 
-def _former_priority(doing: Doing, row: JobRow, was: Was) -> str:
+def _former_priority(doing: BulkRun, row: JobRow, was: Was) -> str:
     return _unless(doing.store.prioritize(row.id, was.priority), *WAITS)
 
 
-def _retry(doing: Doing, jobs: Jobs) -> list[str]:
+def _retry(doing: BulkRun, jobs: Jobs) -> list[str]:
     for row, was in jobs:
         if dead := doing.store.insights.dead_letter(row.id):
-            doing.remembered[row.id] = replace(was, letter=Letter(*(getattr(dead, name) for name in Letter._fields)))
+            doing.remembered[row.id] = replace(
+                was, letter=DeadLetterFacts(*(getattr(dead, name) for name in DeadLetterFacts._fields))
+            )
     together = frozenset(doing.store.retry_many_dead([row.id for row, was in jobs if row.epoch == was.epoch], doing.by))
 
-    def alone(_doing: Doing, row: JobRow, was: Was) -> str:
+    def alone(_doing: BulkRun, row: JobRow, was: Was) -> str:
         if row.epoch != was.epoch:
             return "it has run again meanwhile"
         return "" if row.id in together or doing.store.retry_dead(row.id, None, doing.by) else "it is not dead"
@@ -187,7 +189,7 @@ def _retry(doing: Doing, jobs: Jobs) -> list[str]:
     return _each(alone)(doing, jobs)
 
 
-def _bury(doing: Doing, jobs: Jobs) -> list[str]:
+def _bury(doing: BulkRun, jobs: Jobs) -> list[str]:
     flows = {row.id for row, _ in jobs if doing.store.insights.flow(row.id)}
     buried = doing.store.bury_again([(row.id, was.letter) for row, was in jobs if was.letter and row.id not in flows])
 
@@ -199,7 +201,7 @@ def _bury(doing: Doing, jobs: Jobs) -> list[str]:
     return ["" if row.id in buried else why_not(row) for row, _ in jobs]
 
 
-def _resolve(doing: Doing, row: JobRow, was: Was) -> str:
+def _resolve(doing: BulkRun, row: JobRow, was: Was) -> str:
     if row.epoch != was.epoch:
         return "it has run again meanwhile"
     letter = doing.store.insights.dead_letter(row.id)
@@ -207,11 +209,11 @@ def _resolve(doing: Doing, row: JobRow, was: Was) -> str:
     return "" if doing.store.resolve_dead(row.id, True, doing.by, note) else "it is not dead"
 
 
-def _reopen(doing: Doing, row: JobRow, _was: Was) -> str:
+def _reopen(doing: BulkRun, row: JobRow, _was: Was) -> str:
     return "" if doing.store.resolve_dead(row.id, False, doing.by, "") else "it is not dead"
 
 
-def _delete(doing: Doing, row: JobRow, was: Was) -> str:
+def _delete(doing: BulkRun, row: JobRow, was: Was) -> str:
     if row.epoch != was.epoch:
         return "it has run again meanwhile"
     backup = "" if doing.store.insights.flow(row.id) else doing.store.back_up(row.id)
@@ -226,12 +228,12 @@ def _delete(doing: Doing, row: JobRow, was: Was) -> str:
     return why
 
 
-def _not_deleted(_doing: Doing, _row: JobRow, _was: Was) -> str:
+def _not_deleted(_doing: BulkRun, _row: JobRow, _was: Was) -> str:
     """The undo of an item without a backup; for the others see `bring_back`."""
     return "another job has its id"
 
 
-def bring_back(doing: Doing, job_id: bytes, backup: str) -> str:
+def bring_back(doing: BulkRun, job_id: bytes, backup: str) -> str:
     """Undo the deletion of a job; returns why that was not done, or an empty text."""
     if key_id := key_of(backup):
         return f"key {key_id} is not among RELET_KEYS"
@@ -241,7 +243,7 @@ def bring_back(doing: Doing, job_id: bytes, backup: str) -> str:
     return ""
 
 
-def _hold(doing: Doing, jobs: Jobs) -> list[str]:
+def _hold(doing: BulkRun, jobs: Jobs) -> list[str]:
     hold = next((one for one in doing.store.insights.holds() if one.name == doing.request.hold), None)
     if hold is None:
         return ["the customer was resumed"] * len(jobs)
@@ -283,7 +285,7 @@ VERBS: Mapping[str, Verb] = {
 _DELETE_DEAD = VERBS["delete"]._replace(scope="dead.delete-matching", states=_DEAD)
 
 
-def verb_of(request: Request) -> Verb:
+def verb_of(request: BulkRequest) -> Verb:
     """Its kind. Dead letters are deleted only if the query asks for dead jobs."""
     query = request.query
     dead = query.state is State.DEAD or query.causes is not None or query.resolved is not None

@@ -11,7 +11,7 @@ from relet.clock import HOUR
 from relet.errors import NotFound
 from relet.job.cause import Cause, continued, grouped
 from relet.operations.matching import shows
-from relet.operations.operation import Call, Input, Name, Note, act, query
+from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.records.dead import CauseInfo, MutedCause
 from relet.records.record import Record
 from relet.records.shown import Said
@@ -72,7 +72,7 @@ class MuteOut(Record, frozen=True):
 
 
 @query("dead.causes", "/dead/causes")
-def ls(call: Call, given: ListCauses) -> CauseList:
+def ls(call: Invocation, given: ListCauses) -> CauseList:
     """List why jobs are dead: the newest 10,000 dead letters that are not resolved, by task and first line of the error."""
     failures = call.store.insights.failures(given.task or "", given.queue or "", MOST_FAILURES)
     now, whole = call.store.now(), len(failures) < MOST_FAILURES
@@ -107,7 +107,7 @@ class CauseNote(Record, frozen=True):
 
 
 @act("dead.note", "/dead/causes/{cause}/note")
-def note(call: Call, given: NoteCause) -> CauseNote:
+def note(call: Invocation, given: NoteCause) -> CauseNote:
     """Write the note of a cause. It stays when its dead letters are gone, for the day that the cause comes back."""
     call.store.track_causes()
     if not call.store.note_cause(given.cause, given.note, call.by):
@@ -117,13 +117,13 @@ def note(call: Call, given: NoteCause) -> CauseNote:
 
 
 @query("dead.muted", "/dead/muted")
-def muted(call: Call, _given: Input) -> MutedList:
+def muted(call: Invocation, _given: Input) -> MutedList:
     """List muted causes."""
     return MutedList([MutedCause.of(row) for row in call.store.insights.muted()])
 
 
 @act("dead.mute", "/dead/mute")
-def mute(call: Call, given: MuteCauses) -> MuteOut:
+def mute(call: Invocation, given: MuteCauses) -> MuteOut:
     """Mute causes: their dead letters wait for nobody. Those that are there are resolved now, later ones as they come."""
     done = jobs = 0
     for cause in dict.fromkeys(given.causes):
@@ -137,7 +137,7 @@ def mute(call: Call, given: MuteCauses) -> MuteOut:
 
 
 @act("dead.unmute", "/dead/unmute")
-def unmute(call: Call, given: SomeCauses) -> MuteOut:
+def unmute(call: Invocation, given: SomeCauses) -> MuteOut:
     """Let dead letters of these causes wait for somebody again, from now on. Those that were resolved stay so."""
     call.trace.done = sum(call.store.unmute(cause) for cause in dict.fromkeys(given.causes))
     return MuteOut(call.trace.done, 0)

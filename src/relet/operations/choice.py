@@ -15,7 +15,7 @@ from relet.job.steps import UNDO_SUFFIX
 from relet.operations import bulk
 from relet.operations.bulk import Changes
 from relet.operations.matching import JobQuery, Matcher, matcher_of
-from relet.operations.operation import Call, Id, Ids, Input
+from relet.operations.operation import Id, Ids, Input, Invocation
 from relet.records.jobs import Change
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
@@ -71,7 +71,7 @@ class Fitting(NamedTuple):
 
 
 def change_one(
-    call: Call, of: str, fitting: Fitting, change: Callable[[bytes], State | None], did: Callable[[State], str]
+    call: Invocation, of: str, fitting: Fitting, change: Callable[[bytes], State | None], did: Callable[[State], str]
 ) -> Change:
     """Do it to one job. `change` returns in which state it met it. Raises UsageError and NotFound."""
     row = job_of(call.store, of)
@@ -85,7 +85,7 @@ def change_one(
 
 
 def change_many(
-    call: Call,
+    call: Invocation,
     given: ManyJobs,
     fitting: Fitting,
     change: Callable[[list[bytes]], Mapping[bytes, State | None]],
@@ -114,7 +114,7 @@ def is_undo(store: Store, row: JobRow | None) -> bool:
 
 
 def change_each(
-    call: Call,
+    call: Invocation,
     given: ManyJobs,
     fitting: Fitting,
     change: Callable[[bytes], State | None],
@@ -128,7 +128,7 @@ def change_each(
     return bulk.each(call, chosen(call, given, fitting), one, fitting.stands, dry_run=given.dry_run)
 
 
-def chosen(call: Call, given: ManyJobs, fitting: Fitting) -> Iterator[ChosenJob]:
+def chosen(call: Invocation, given: ManyJobs, fitting: Fitting) -> Iterator[ChosenJob]:
     """Those that are named, or all that match. Raises UsageError if nothing is asked for."""
     bulk.need_a_choice(given, JobQuery)
     if given.ids is None:
@@ -137,7 +137,7 @@ def chosen(call: Call, given: ManyJobs, fitting: Fitting) -> Iterator[ChosenJob]
     return (ChosenJob(job_id, call.store.insights.job(job_id)) for job_id in named)
 
 
-def _walk(call: Call, matcher: Matcher, fitting: Sequence[State]) -> Iterator[ChosenJob]:
+def _walk(call: Invocation, matcher: Matcher, fitting: Sequence[State]) -> Iterator[ChosenJob]:
     """All that match in one of these states, page by page. A job may have moved on to a later one of them."""
     wanted = matcher.wanted
     for state in fitting if wanted.state is None else [wanted.state] if wanted.state in fitting else []:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from relet.operations.operation import Call, Input, query
+from relet.operations.operation import Input, Invocation, query
 from relet.records.cluster import ClusterHealth
 from relet.store.survey import survey
 
 
 @query("cluster.health", "/cluster/health", shared=True)
-def health(call: Call, _given: Input) -> ClusterHealth:
+def health(call: Invocation, _given: Input) -> ClusterHealth:
     """Say which nodes answer now, which one leads, how far each copy is, and how many may still fail."""
     return health_at(call.app.settings.url)
 

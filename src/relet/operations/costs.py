@@ -12,7 +12,7 @@ from relet.errors import UsageError
 from relet.job.costs import HOUR, start_of
 from relet.job.duration import to_us
 from relet.job.textsafe import shown
-from relet.operations.operation import Call, Input, Name, query
+from relet.operations.operation import Input, Invocation, Name, query
 from relet.records.costs import NAMES, TIMES, Cost
 from relet.records.record import Record
 from relet.records.words import when
@@ -45,7 +45,7 @@ class CostList(Record, frozen=True):
 
 
 @query("costs.sum", "/costs")
-def add_up(call: Call, given: SumCosts) -> CostList:
+def add_up(call: Invocation, given: SumCosts) -> CostList:
     """Sum what jobs have consumed."""
     by, now = _checked(given.by), call.store.now()
     since = _at(given.since, now, "since")

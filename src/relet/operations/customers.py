@@ -17,9 +17,9 @@ from relet.job.limits import parse_rates, say_rates
 from relet.job.moment import ends_at
 from relet.job.redact import Redactor
 from relet.operations import bulk_actions, costs
-from relet.operations.bulk_verbs import Request
+from relet.operations.bulk_verbs import BulkRequest
 from relet.operations.matching import JobQuery
-from relet.operations.operation import Call, Input, Name, Note, PageSize, act, query
+from relet.operations.operation import Input, Invocation, Name, Note, PageSize, act, query
 from relet.operations.visitor import Role
 from relet.records.costs import Cost
 from relet.records.operating import CustomerInfo, HoldInfo
@@ -92,7 +92,7 @@ class _Tally:
 
 
 @query("customers.list", "/customers")
-def ls(call: Call, given: ListCustomers) -> CustomerList:
+def ls(call: Invocation, given: ListCustomers) -> CustomerList:
     """Count waiting, running and dead jobs, and sum costs, by customer, tenant or any argument."""
     insights, since = call.store.insights, when(given.since, call.store.now(), name="since") or 0
     whose = partial(field_value, checked_field(given.field))
@@ -123,7 +123,7 @@ def ls(call: Call, given: ListCustomers) -> CustomerList:
     return CustomerList([tally.record(value) for value, tally in ranked[: given.limit]], len(ranked), capped)
 
 
-def _spent(call: Call, given: ListCustomers, since: int) -> tuple[list[tuple[str, str, Decimal]], int]:
+def _spent(call: Invocation, given: ListCustomers, since: int) -> tuple[list[tuple[str, str, Decimal]], int]:
     """(value, unit, amount), and how many entries of usage were read for it. Of tenants, the store keeps complete sums."""
     if given.field == TENANT:
         sums = costs.add_up.run(call, costs.SumCosts([TENANT], given.since)).costs
@@ -135,13 +135,13 @@ def _spent(call: Call, given: ListCustomers, since: int) -> tuple[list[tuple[str
 
 
 @query("customers.holds", "/customers/holds")
-def holds(call: Call, _given: Input) -> HoldList:
+def holds(call: Invocation, _given: Input) -> HoldList:
     """List the customers that are paused or throttled."""
     return HoldList(list(map(HoldInfo.of, call.store.insights.holds())))
 
 
 @act("customers.hold", "/customers/hold")
-def hold(call: Call, given: HoldCustomer) -> HoldInfo:
+def hold(call: Invocation, given: HoldCustomer) -> HoldInfo:
     """Pause the jobs of one customer in all queues, or throttle them to a rate: those that wait, and those that come later."""
     name, value = checked_field(given.field), given.value
     if _REDACTOR.text(value) != value:
@@ -154,12 +154,12 @@ def hold(call: Call, given: HoldCustomer) -> HoldInfo:
         lambda: _held(call, given), lambda: call.store.put_hold(name, value, rate, until, call.by, given.reason)
     )
     # Workers would put them off one by one, but each such claim counts against the limits that others share.
-    bulk_actions.begin(call, Request("hold", _query(name, value), note=given.reason, hold=hold_name(name, value)))
+    bulk_actions.begin(call, BulkRequest("hold", _query(name, value), note=given.reason, hold=hold_name(name, value)))
     return found
 
 
 @act("customers.resume", "/customers/resume")
-def resume(call: Call, given: OneCustomer) -> HoldInfo:
+def resume(call: Invocation, given: OneCustomer) -> HoldInfo:
     """End the pause or the throttle of a customer; answers with the hold as it was."""
     was = call.remove(lambda: _held(call, given), lambda: call.store.end_hold(hold_name(given.field, given.value)))
     call.store.wake_held(LOOKED_AT)
@@ -172,7 +172,7 @@ def _query(name: str, value: str) -> JobQuery:
     return JobQuery(tenant=value) if name == TENANT else JobQuery(customer=value)
 
 
-def _held(call: Call, given: OneCustomer) -> HoldInfo:
+def _held(call: Invocation, given: OneCustomer) -> HoldInfo:
     for one in call.store.insights.holds():
         if one.name == hold_name(given.field, given.value):
             return HoldInfo.of(one)

@@ -15,7 +15,7 @@ from relet.job.ids import as_uuid, id_or_none, id_text
 from relet.operations import bulk
 from relet.operations.arguments import changed, encoded, is_new
 from relet.operations.bulk import Changes
-from relet.operations.operation import Call, Id, Ids, Input, Name, Note, act, query
+from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, act, query
 from relet.records.dead import DeadJob, DeadStats
 from relet.records.jobs import Change
 from relet.records.record import Record
@@ -134,7 +134,7 @@ class ResolveMany(ManyDead):
 
 
 @query("dead.list", "/dead")
-def ls(call: Call, given: ListDead) -> DeadPage:
+def ls(call: Invocation, given: ListDead) -> DeadPage:
     """List dead letters, newest first, with how many match."""
     insights = call.store.insights
     wanted = replace(filter_of(call.store, given), before=id_or_none(given.before), limit=given.limit)
@@ -144,13 +144,13 @@ def ls(call: Call, given: ListDead) -> DeadPage:
 
 
 @query("dead.stats", "/dead/stats")
-def stats(call: Call, _given: Input) -> DeadCounts:
+def stats(call: Invocation, _given: Input) -> DeadCounts:
     """Count dead letters by queue."""
     return DeadCounts([DeadStats.of(row) for row in call.store.insights.dead_stats()])
 
 
 @act("dead.retry-matching", "/dead/retry")
-def retry_many(call: Call, given: RetryMany) -> Changes:
+def retry_many(call: Invocation, given: RetryMany) -> Changes:
     """Retry every dead job that matches; with `dry_run`, count them.
 
     One whose unique key is taken stays where it is. New arguments that fit none are refused as a whole.
@@ -166,7 +166,7 @@ def retry_many(call: Call, given: RetryMany) -> Changes:
 
 
 @act("dead.resolve-matching", "/dead/resolve")
-def resolve_many(call: Call, given: ResolveMany) -> Changes:
+def resolve_many(call: Invocation, given: ResolveMany) -> Changes:
     """Mark every dead letter that matches as dealt with; with `dry_run`, count them."""
 
     def resolve(job_id: bytes) -> bool:
@@ -178,33 +178,33 @@ def resolve_many(call: Call, given: ResolveMany) -> Changes:
 
 
 @act("dead.delete-matching", "/dead/delete")
-def delete_many(call: Call, given: ManyDead) -> Changes:
+def delete_many(call: Invocation, given: ManyDead) -> Changes:
     """Delete every dead letter that matches, for good; with `dry_run`, count them."""
     return _many(call, given, lambda job_ids: _each(job_ids, "deleted", call.store.delete_dead))
 
 
 @query("dead.show", "/dead/{id}")
-def show(call: Call, given: OneDead) -> DeadJob:
+def show(call: Invocation, given: OneDead) -> DeadJob:
     """Show one dead letter with its error and stack."""
     return DeadJob.of(dead_of(call.store, given.id))
 
 
 @act("dead.delete", "/dead/{id}", method="DELETE")
-def delete(call: Call, given: OneDead) -> Change:
+def delete(call: Invocation, given: OneDead) -> Change:
     """Delete a dead letter and its job for good."""
     call.trace.was = show.run(call, given)
     return _one(call, given, "deleted", call.store.delete_dead)
 
 
 @act("dead.retry", "/dead/{id}/retry")
-def retry(call: Call, given: RetryDead) -> Change:
+def retry(call: Invocation, given: RetryDead) -> Change:
     """Let a dead job run again, with fresh counters and other arguments if given."""
     args = _new_arguments(call, given) if is_new(given) or given.args is not None else None
     return _one(call, given, "retried", lambda job_id: call.store.retry_dead(job_id, args, call.by))
 
 
 @act("dead.resolve", "/dead/{id}/resolve")
-def resolve(call: Call, given: ResolveDead) -> Change:
+def resolve(call: Invocation, given: ResolveDead) -> Change:
     """Mark a dead letter as dealt with, or not."""
     by = given.by or call.by
     return _one(
@@ -248,7 +248,7 @@ def _resolved(resolved: bool) -> str:
     return "resolved" if resolved else "reopened"
 
 
-def _one(call: Call, given: OneDead, did: str, change: Callable[[bytes], bool]) -> Change:
+def _one(call: Invocation, given: OneDead, did: str, change: Callable[[bytes], bool]) -> Change:
     if not change(as_uuid(given.id).bytes):
         raise _missing(given.id)
     call.trace.done = 1
@@ -256,7 +256,7 @@ def _one(call: Call, given: OneDead, did: str, change: Callable[[bytes], bool]) 
 
 
 def _many(
-    call: Call,
+    call: Invocation,
     given: ManyDead,
     change: Callable[[list[bytes]], Iterable[Change]],
     *,
@@ -277,14 +277,14 @@ def _many(
     return bulk.in_sets(call, sorted(found) if oldest_first else found, change, stands, dry_run=given.dry_run)
 
 
-def _chosen(call: Call, given: ManyDead, wanted: DeadFilter) -> Iterator[bytes]:
+def _chosen(call: Invocation, given: ManyDead, wanted: DeadFilter) -> Iterator[bytes]:
     """Those that are named, or all that match."""
     if given.ids is None:
         return _walk(call, wanted)
     return iter(dict.fromkeys([as_uuid(text).bytes for text in given.ids]))  # all are read before the first is changed
 
 
-def _walk(call: Call, wanted: DeadFilter) -> Iterator[bytes]:
+def _walk(call: Invocation, wanted: DeadFilter) -> Iterator[bytes]:
     before: bytes | None = None
     while page := call.store.insights.dead(replace(wanted, before=before, limit=PAGE)):
         yield from (row.job_id for row in page)
@@ -302,7 +302,7 @@ def _each(job_ids: Iterable[bytes], did: str, change: Callable[[bytes], bool]) -
     return (bulk.tried(id_text(job_id), partial(one, job_id)) for job_id in job_ids)
 
 
-def _retried_anew(call: Call, given: RetryMany, job_ids: list[bytes]) -> Iterator[Change]:
+def _retried_anew(call: Invocation, given: RetryMany, job_ids: list[bytes]) -> Iterator[Change]:
     """With new arguments, which are made for all of them before the first is retried. Raises PayloadError."""
     found: dict[bytes, str | ReletError] = {}
     for job_id in job_ids:
@@ -324,7 +324,7 @@ def _retried_anew(call: Call, given: RetryMany, job_ids: list[bytes]) -> Iterato
     return _each(job_ids, "retried", retry)
 
 
-def _new_arguments(call: Call, given: RetryDead) -> str:
+def _new_arguments(call: Invocation, given: RetryDead) -> str:
     row = dead_of(call.store, given.id)
     if given.args is None:
         return changed(call, row.task, row.args, given)

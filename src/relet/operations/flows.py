@@ -14,7 +14,7 @@ from relet.job.moment import from_at
 from relet.job.payload import encode
 from relet.job.steps import NAME_BYTES, checked_name
 from relet.operations.choice import OneJob, job_of
-from relet.operations.operation import Call, Id, Input, Name, PageSize, act, query
+from relet.operations.operation import Id, Input, Invocation, Name, PageSize, act, query
 from relet.records.flows import FlowInfo, FlowSteps, StepInfo
 from relet.records.record import Record
 from relet.store.port.flows import FlowFilter, FlowRow, NewEvent
@@ -43,7 +43,7 @@ class FlowPage(Record, frozen=True):
 
 
 @query("flows.list", "/flows")
-def ls(call: Call, given: ListFlows) -> FlowPage:
+def ls(call: Invocation, given: ListFlows) -> FlowPage:
     """List flows that are under way or dead, newest first, with what each waits for."""
     insights = call.store.insights
     wanted = FlowFilter(
@@ -54,7 +54,7 @@ def ls(call: Call, given: ListFlows) -> FlowPage:
 
 
 @query("jobs.steps", "/jobs/{id}/steps")
-def steps(call: Call, given: OneJob) -> FlowSteps:
+def steps(call: Invocation, given: OneJob) -> FlowSteps:
     """Show the steps of a flow, and those of its undo job."""
     job, insights = job_of(call.store, given.id), call.store.insights
     flow = insights.flow(job.id)
@@ -89,7 +89,7 @@ class EmittedEvent(Record, frozen=True):
 
 
 @act("flows.emit", "/events/{event}", repeatable=True)
-def emit(call: Call, given: EmitEvent) -> EmittedEvent:
+def emit(call: Invocation, given: EmitEvent) -> EmittedEvent:
     """Emit an event to the flows that wait for it, such as an approval.
 
     The first answer counts. A flow refuses a value that does not fit the type it expects, and keeps waiting.
@@ -119,7 +119,7 @@ class UndoStarted(Record, frozen=True):
 
 
 @act("dead.undo", "/dead/{id}/undo")
-def undo(call: Call, given: OneJob) -> UndoStarted:
+def undo(call: Invocation, given: OneJob) -> UndoStarted:
     """Give up a dead flow: undo its steps, newest first, and cancel its child jobs."""
     job_id = as_uuid(given.id)
     undo_id = call.store.undo_dead(job_id.bytes, call.by)

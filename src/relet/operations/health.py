@@ -13,7 +13,7 @@ from relet.operations.doctor.examine import of_checklist, of_host, of_store, tol
 from relet.operations.doctor.health import health_of
 from relet.operations.doctor.tasks import check_timeouts
 from relet.operations.doctor.uptime import uptimes
-from relet.operations.operation import Call, Input, query
+from relet.operations.operation import Input, Invocation, query
 from relet.records.health import Health, ScaleHint
 from relet.records.status import Checkup
 from relet.records.uptime import Uptimes
@@ -38,13 +38,13 @@ class AskUptime(Input):
 
 
 @query("health.show", "/health", shared=True)
-def show(call: Call, _given: Input) -> Health:
+def show(call: Invocation, _given: Input) -> Health:
     """Say how healthy queues and workers are, why not, and for which part of the time all was."""
     return health_of(call.store, call.app.settings.health_rules)
 
 
 @query("health.uptime", "/uptime", shared=True)
-def uptime(call: Call, given: AskUptime) -> Uptimes:
+def uptime(call: Invocation, given: AskUptime) -> Uptimes:
     """Say for how much of the last day, week and month each queue had a worker that could work, and what is left of the
     error budget."""
     return uptimes(call.store, given.objective)
@@ -58,7 +58,7 @@ class AskDoctor(Input):
 
 
 @query("health.doctor", "/doctor", shared=True)
-def doctor(call: Call, given: AskDoctor) -> Checkup:
+def doctor(call: Invocation, given: AskDoctor) -> Checkup:
     """Look for what is wrong with this server, its store and the jobs, and say what to do about it."""
     settings, clock = call.app.settings, call.app.clock
     if given.checklist:
@@ -72,6 +72,6 @@ def doctor(call: Call, given: AskDoctor) -> Checkup:
 
 
 @query("health.scale", "/scale", shared=True)
-def scale(call: Call, given: AskScale) -> ScaleHint:
+def scale(call: Invocation, given: AskScale) -> ScaleHint:
     """Say how many workers a queue needs, for whoever starts them: KEDA, or a script."""
     return Outlook.of(call.store).hint(given.queue, to_us(given.within, name="within"), given.slots)

@@ -29,7 +29,7 @@ from relet.operations.choice import (
     job_of,
 )
 from relet.operations.matching import PAGE, WINDOW, JobQuery, Matcher, matcher_of
-from relet.operations.operation import Call, Id, Ids, Input, Name, Note, PageSize, act, query
+from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, PageSize, act, query
 from relet.records.jobs import AttemptInfo, BondInfo, Change, EnqueuedJob, JobInfo, LogEntry, UsageEntry
 from relet.records.record import Record
 from relet.records.words import moment
@@ -71,7 +71,7 @@ class JobPage(Record, frozen=True):
 
 
 @query("jobs.list", "/jobs")
-def ls(call: Call, given: ListJobs) -> JobPage:
+def ls(call: Invocation, given: ListJobs) -> JobPage:
     """List jobs, newest first."""
     matcher = matcher_of(lambda: call.store, given)
     wanted = replace(matcher.wanted, mentions=matcher.mentions, before=id_or_none(given.before), limit=given.limit)
@@ -84,7 +84,7 @@ def ls(call: Call, given: ListJobs) -> JobPage:
     )
 
 
-def _sifted(call: Call, matcher: Matcher, wanted: JobFilter) -> tuple[list[JobRow], bytes | None]:
+def _sifted(call: Invocation, matcher: Matcher, wanted: JobFilter) -> tuple[list[JobRow], bytes | None]:
     """As `found_within`, where each job has to be looked into."""
     until, after, found = call.app.clock.steady() + AT_MOST_US, wanted.before, list[JobRow]()
     size = wanted.limit
@@ -98,7 +98,7 @@ def _sifted(call: Call, matcher: Matcher, wanted: JobFilter) -> tuple[list[JobRo
             return found, after
 
 
-def found_within(call: Call, wanted: JobFilter) -> tuple[list[JobRow], bytes | None]:
+def found_within(call: Invocation, wanted: JobFilter) -> tuple[list[JobRow], bytes | None]:
     """A page, and behind which job the next one begins; None: there is nothing behind. Most conditions have no index, so it is
     looked at some ten thousand jobs at a time, for a second at most."""
     insights, until = call.store.insights, call.app.clock.steady() + AT_MOST_US
@@ -134,7 +134,7 @@ class ShownJob(Record, frozen=True):
 
 
 @query("jobs.show", "/jobs/{id}")
-def show(call: Call, given: ShowJob) -> ShownJob:
+def show(call: Invocation, given: ShowJob) -> ShownJob:
     """Show one job with its attempts, log lines and what it consumed."""
     row, insights = job_of(call.store, given.id), call.store.insights
     return ShownJob(
@@ -184,7 +184,7 @@ class EnqueueJob(Input):
 
 
 @act("jobs.enqueue", "/jobs", status=201, repeatable=True)
-def enqueue(call: Call, given: EnqueueJob) -> EnqueuedJob:
+def enqueue(call: Invocation, given: EnqueueJob) -> EnqueuedJob:
     """Enqueue a job by the name of its task.
 
     With an Idempotency-Key, a request that is sent again makes no second job, even if its first answer was lost.
@@ -194,7 +194,7 @@ def enqueue(call: Call, given: EnqueueJob) -> EnqueuedJob:
     return enqueued(call, task, given.args, _options(given))
 
 
-def enqueued(call: Call, task: str, args: Mapping[str, Any], options: Mapping[str, Any]) -> EnqueuedJob:
+def enqueued(call: Invocation, task: str, args: Mapping[str, Any], options: Mapping[str, Any]) -> EnqueuedJob:
     """Enqueue under the id that this call has for its job."""
     job = call.app.enqueue_by_name(task, args, job_id=UUID(bytes=call.job_id), **options)
     call.trace.done = int(job.created)
@@ -221,7 +221,7 @@ class CancelJob(OneJob):
 
 
 @act("jobs.cancel", "/jobs/{id}/cancel")
-def cancel(call: Call, given: CancelJob) -> Change:
+def cancel(call: Invocation, given: CancelJob) -> Change:
     """Cancel one job: at once if it waits, within a second and its grace if it runs."""
     grace_us = _grace(call, given.grace)
     return change_one(
@@ -237,7 +237,7 @@ class CancelJobs(ManyJobs):
 
 
 @act("jobs.cancel-matching", "/jobs/cancel")
-def cancel_many(call: Call, given: CancelJobs) -> Changes:
+def cancel_many(call: Invocation, given: CancelJobs) -> Changes:
     """Cancel every job that matches and has not ended, or those that are named; with `dry_run`, count them."""
     grace_us = _grace(call, given.grace)
 
@@ -251,12 +251,12 @@ def _cancelled(found: State) -> str:
     return "asked to cancel" if found is State.RUNNING else "cancelled"
 
 
-def _grace(call: Call, grace: str | float | None) -> int:
+def _grace(call: Invocation, grace: str | float | None) -> int:
     return call.app.settings.cancel_grace_us if grace is None else to_us(grace, name="grace")
 
 
 @act("jobs.delete", "/jobs/{id}", method="DELETE")
-def delete(call: Call, given: OneJob) -> Change:
+def delete(call: Invocation, given: OneJob) -> Change:
     """Delete a job that succeeded or was cancelled, with its history."""
     made = change_one(call, given.id, REMOVABLE, call.store.delete_job, _deleted)
     if not made.done:
@@ -265,7 +265,7 @@ def delete(call: Call, given: OneJob) -> Change:
 
 
 @act("jobs.delete-matching", "/jobs/delete")
-def delete_many(call: Call, given: ManyJobs) -> Changes:
+def delete_many(call: Invocation, given: ManyJobs) -> Changes:
     """Delete every job that matches and has succeeded or was cancelled, or those that are named; with `dry_run`, count them."""
 
     def remove(job_id: bytes) -> State | None:

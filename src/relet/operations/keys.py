@@ -7,7 +7,7 @@ from collections import Counter
 from relet.clock import MS, SECOND, pause
 from relet.errors import Refused
 from relet.job.envelope import NEED
-from relet.operations.operation import Call, Input, act, query
+from relet.operations.operation import Input, Invocation, act, query
 from relet.operations.visitor import Role
 from relet.records.keys import EncryptionKey, KeyReport
 from relet.records.record import words_of
@@ -28,7 +28,7 @@ class ScanValues(Input):
 
 
 @query("keys.list", "/keys", role=Role.ADMIN)
-def ls(call: Call, given: ScanValues) -> KeyReport:
+def ls(call: Invocation, given: ScanValues) -> KeyReport:
     """Count the stored values of each encryption key. It reads all of them."""
     return _report(call, _pass(call, given.after, rotate=False))
 
@@ -41,7 +41,7 @@ class RotateKeys(ScanValues):
 
 
 @act("keys.rotate", "/keys/rotate", role=Role.ADMIN)
-def rotate(call: Call, given: RotateKeys) -> KeyReport:
+def rotate(call: Invocation, given: RotateKeys) -> KeyReport:
     """Encrypt all stored values anew with the first key, while work goes on. It is safe to stop it, and to start it again."""
     keys = call.store.encryption
     if keys is None:
@@ -63,7 +63,7 @@ def rotate(call: Call, given: RotateKeys) -> KeyReport:
     return _report(call, last._replace(rewritten=rewritten))
 
 
-def _pass(call: Call, after: str, *, rotate: bool) -> Scanned:
+def _pass(call: Invocation, after: str, *, rotate: bool) -> Scanned:
     """Page after page, to the end, or for as long as a request may take. `call.each` hears of each."""
     until = None if call.patience_us is None else call.app.clock.steady() + REQUEST_US
     total = Scanned(Counter(), 0, after)
@@ -78,7 +78,7 @@ def _pass(call: Call, after: str, *, rotate: bool) -> Scanned:
     return total
 
 
-def _report(call: Call, scanned: Scanned) -> KeyReport:
+def _report(call: Invocation, scanned: Scanned) -> KeyReport:
     keys, values = call.store.encryption, scanned.values
     current, known = (keys.current, keys.key_ids) if keys else (None, ())
     found = [
@@ -88,6 +88,6 @@ def _report(call: Call, scanned: Scanned) -> KeyReport:
     return KeyReport(found, scanned.rewritten, values.total() - values[current], scanned.next)
 
 
-def _workers_without(call: Call, key_id: str | None) -> list[str]:
+def _workers_without(call: Invocation, key_id: str | None) -> list[str]:
     live = [row for row in call.store.insights.sessions() if row.live]
     return sorted({row.worker for row in live if key_id and NEED + key_id not in words_of(row.offers)})

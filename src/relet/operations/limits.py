@@ -10,7 +10,7 @@ from relet.job.moment import ends_at
 from relet.job.webhook import LIMIT as RECEIVERS
 from relet.operations.kept import NONE, rule_and_kept
 from relet.operations.missing import Missing
-from relet.operations.operation import Call, Input, Name, Note, PageSize, act, query
+from relet.operations.operation import Input, Invocation, Name, Note, PageSize, act, query
 from relet.records.limits import KeyInfo, LimitInfo
 from relet.records.record import Record
 from relet.records.shown import Said
@@ -33,7 +33,7 @@ class LimitList(Record, frozen=True):
 
 
 @query("limits.list", "/limits")
-def ls(call: Call, _given: Input) -> LimitList:
+def ls(call: Invocation, _given: Input) -> LimitList:
     """List the limits that jobs share by name and key."""
     now = call.store.now()
     return LimitList([LimitInfo.of(row, now) for row in call.store.insights.limits()])
@@ -55,7 +55,7 @@ class KeyPage(Record, frozen=True):
 
 
 @query("limits.show", "/limits/{name}")
-def show(call: Call, given: LimitKeys) -> KeyPage:
+def show(call: Invocation, given: LimitKeys) -> KeyPage:
     """Show one limit with its keys."""
     limit, now = _found(call.store, given.name), call.store.now()
     keys = [KeyInfo.of(row, now) for row in call.store.insights.limit_keys(given.name, given.after, given.limit)]
@@ -70,7 +70,7 @@ class SetLimit(OneLimit):
 
 
 @act("limits.set", "/limits/{name}", method="PUT")
-def change(call: Call, given: SetLimit) -> LimitInfo:
+def change(call: Invocation, given: SetLimit) -> LimitInfo:
     """Say what a limit is, from now on, for all workers."""
     if given.concurrency is None and given.rate is None:
         raise UsageError("Nothing was changed: say concurrency, rate, or both.")
@@ -83,7 +83,7 @@ def change(call: Call, given: SetLimit) -> LimitInfo:
 
 
 @act("limits.forget", "/limits/{name}", method="DELETE")
-def forget(call: Call, given: OneLimit) -> LimitInfo:
+def forget(call: Invocation, given: OneLimit) -> LimitInfo:
     """End a limit, until code declares it again at a worker's start."""
     return call.remove(lambda: _found(call.store, given.name), lambda: call.store.forget_limit(given.name, call.by))
 
@@ -99,7 +99,7 @@ class PauseLimit(OneLimit):
 
 
 @act("limits.pause", "/limits/{name}/pause")
-def pause(call: Call, given: PauseLimit) -> LimitInfo:
+def pause(call: Invocation, given: PauseLimit) -> LimitInfo:
     """Let nobody in for a key, or for all, for a while. What has passed goes on."""
     until = None if given.until is None else ends_at(given.until, call.store.now(), name="until")
     return _steered(call, given, lambda store: store.pause_limit(given.name, given.key, until, call.by, given.reason))
@@ -112,12 +112,12 @@ class ResumeLimit(OneLimit):
 
 
 @act("limits.resume", "/limits/{name}/resume")
-def resume(call: Call, given: ResumeLimit) -> LimitInfo:
+def resume(call: Invocation, given: ResumeLimit) -> LimitInfo:
     """End such a pause."""
     return _steered(call, given, lambda store: store.resume_limit(given.name, given.key, call.by))
 
 
-def _steered(call: Call, given: OneLimit, change: Callable[[Store], bool]) -> LimitInfo:
+def _steered(call: Invocation, given: OneLimit, change: Callable[[Store], bool]) -> LimitInfo:
     return call.steer(lambda: _found(call.store, given.name), lambda: change(call.store))
 
 

@@ -11,7 +11,7 @@ from relet.job.ids import id_text
 from relet.job.state import State
 from relet.operations import bulk
 from relet.operations.choice import job_of
-from relet.operations.operation import Call, Id, Input, Note, PageSize, act, query
+from relet.operations.operation import Id, Input, Invocation, Note, PageSize, act, query
 from relet.records.jobs import Change, JobInfo
 from relet.records.lines import LineInfo
 from relet.records.record import Record
@@ -38,7 +38,7 @@ class LinePage(Record, frozen=True):
 
 
 @query("lines.list", "/lines")
-def ls(call: Call, given: ListLines) -> LinePage:
+def ls(call: Invocation, given: ListLines) -> LinePage:
     """List the lines of jobs with an order key."""
     found = call.store.insights.lines(given.after, given.limit, blocked=given.blocked)
     return LinePage([LineInfo.of(row) for row in found], found[-1].key if len(found) == given.limit else None)
@@ -59,7 +59,7 @@ class ShownLine(Record, frozen=True):
 
 
 @query("lines.show", "/lines/{key}")
-def show(call: Call, given: ShowLine) -> ShownLine:
+def show(call: Invocation, given: ShowLine) -> ShownLine:
     """Show one line with its jobs."""
     line, jobs = _found(call, given.key, given.limit)
     return ShownLine(LineInfo.of(line), [JobInfo.of(job) for job in jobs])
@@ -74,7 +74,7 @@ class Head(Input):
 
 
 @act("lines.retry", "/lines/{key}/retry")
-def retry(call: Call, given: Head) -> Change:
+def retry(call: Invocation, given: Head) -> Change:
     """Run the head of a line again now, in its place: one that is dead, or waits for its next attempt."""
     head = _head(call, given)
     if head.state is State.DEAD:
@@ -91,7 +91,7 @@ class SkipHead(Head):
 
 
 @act("lines.skip", "/lines/{key}/skip")
-def skip(call: Call, given: SkipHead) -> Change:
+def skip(call: Invocation, given: SkipHead) -> Change:
     """Give up the head of a line, so that the next job runs: a dead one is resolved, any other is cancelled."""
     head, reason = _head(call, given), given.reason or "skipped in its line"
     if head.state is State.DEAD:
@@ -102,13 +102,13 @@ def skip(call: Call, given: SkipHead) -> Change:
 
 
 @act("lines.release", "/lines/{key}/release")
-def release(call: Call, given: Head) -> Change:
+def release(call: Invocation, given: Head) -> Change:
     """Let a line go on without its head, which stays as it is: it may run beside the next jobs, or after them."""
     head = _head(call, given)
     return _did(call, head, "released", done=call.store.release_line(head.id))
 
 
-def _did(call: Call, head: JobRow, did: str, *, done: bool) -> Change:
+def _did(call: Invocation, head: JobRow, did: str, *, done: bool) -> Change:
     if not done:
         raise Refused(f"Job {id_text(head.id)} moved on just now. Nothing was done. Look at its line again.")
     change = bulk.done(id_text(head.id), did, head.state)
@@ -116,14 +116,14 @@ def _did(call: Call, head: JobRow, did: str, *, done: bool) -> Change:
     return change
 
 
-def _head(call: Call, given: Head) -> JobRow:
+def _head(call: Invocation, given: Head) -> JobRow:
     head = _found(call, given.key, 1)[0].head
     if given.head is not None and job_of(call.store, given.head).id != head.id:
         raise Refused(f"The head of line {given.key!r} is job {id_text(head.id)}, not {given.head}. Nothing was done.")
     return head
 
 
-def _found(call: Call, key: str, limit: int) -> tuple[LineRow, list[JobRow]]:
+def _found(call: Invocation, key: str, limit: int) -> tuple[LineRow, list[JobRow]]:
     found = call.store.insights.line(key, limit)
     if found is None:
         raise NotFound(f"There is no line {key!r}. A line exists only while a job with its key has yet to finish.")

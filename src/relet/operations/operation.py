@@ -106,7 +106,7 @@ class Trace(msgspec.Struct):
     became: Any = None
 
 
-class Call(msgspec.Struct):
+class Invocation(msgspec.Struct):
     """One use of an operation."""
 
     app: Host
@@ -176,7 +176,7 @@ class Operation(msgspec.Struct, Generic[R_co], frozen=True):
     path: str
     """Below the root of the API; `{name}` is a field of what it takes."""
     role: Role
-    run: Callable[[Call, Any], R_co]
+    run: Callable[[Invocation, Any], R_co]
     status: int = 200
     repeatable: bool = False
     """Done again under the same id for its job, it is done once."""
@@ -226,7 +226,7 @@ AnyOperation = Operation[Any]
 
 def query(
     name: str, path: str, *, role: Role = Role.VIEWER, shared: bool = False
-) -> Callable[[Callable[[Call, Any], T]], Operation[T]]:
+) -> Callable[[Callable[[Invocation, Any], T]], Operation[T]]:
     """Make an operation that only reads of a function: `GET` of this path."""
     return lambda run: Operation(name, "GET", path, role, run, shared=shared)
 
@@ -239,12 +239,12 @@ def act(
     role: Role = Role.OPERATOR,
     status: int = 200,
     repeatable: bool = False,
-) -> Callable[[Callable[[Call, Any], T]], Operation[T]]:
+) -> Callable[[Callable[[Invocation, Any], T]], Operation[T]]:
     """Make an operation that changes something of a function."""
     return lambda run: Operation(name, method, path, role, run, status, repeatable)
 
 
 @cache
-def _hints(run: Callable[[Call, Any], Any]) -> dict[str, Any]:
+def _hints(run: Callable[[Invocation, Any], Any]) -> dict[str, Any]:
     """What a function takes and gives; evaluated once."""
     return get_type_hints(run)

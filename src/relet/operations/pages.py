@@ -10,7 +10,7 @@ PAGE = 500
 """So many things an operation lists at once."""
 
 
-class Page(Protocol):
+class ListPage(Protocol):
     """A page of a list."""
 
     @property
@@ -19,7 +19,7 @@ class Page(Protocol):
         ...
 
 
-P = TypeVar("P", bound=Page)
+P = TypeVar("P", bound=ListPage)
 T = TypeVar("T")
 
 

@@ -11,7 +11,7 @@ import msgspec
 from relet.errors import OutcomeUnknown, ReletError, StoreError, UsageError
 from relet.job.redact import Redactor
 from relet.job.textsafe import clip, describe, storable
-from relet.operations.operation import AnyOperation, Call, Input, Operation, Trace
+from relet.operations.operation import AnyOperation, Input, Invocation, Operation, Trace
 from relet.operations.visitor import Visitor
 from relet.records.shown import shown
 
@@ -70,7 +70,7 @@ def _has_nul(value: Any) -> bool:
     return any(isinstance(one, str) and "\0" in one for one in many)
 
 
-def perform(call: Call, operation: Operation[T], given: Input, reason: str = "") -> T:
+def perform(call: Invocation, operation: Operation[T], given: Input, reason: str = "") -> T:
     """Use an operation. An act is written down before and after, but for one that only says what it would do."""
     if not operation.changes or getattr(given, "dry_run", False):
         return operation.run(call, given)
@@ -108,7 +108,7 @@ def _outcome(error: Exception) -> str | None:
     return clip(_REDACTOR.text(outcome), 500)
 
 
-def _end(call: Call, audit_id: bytes, outcome: str | None, trace: Trace) -> None:
+def _end(call: Invocation, audit_id: bytes, outcome: str | None, trace: Trace) -> None:
     call.store.end_audit(audit_id, outcome, trace.done, _json(trace.was), _json(trace.became))
 
 

@@ -11,12 +11,12 @@ from typing import Any, Protocol, TypeVar, cast
 from uuid import UUID
 
 from relet.job.moment import to_at
-from relet.operations.operation import AnyOperation, Call, Host, Operation, Trace
-from relet.operations.pages import Page, walked
+from relet.operations.operation import AnyOperation, Host, Invocation, Operation, Trace
+from relet.operations.pages import ListPage, walked
 from relet.operations.perform import perform, taken
 from relet.operations.visitor import Role, Visitor
 
-P = TypeVar("P", bound=Page)
+P = TypeVar("P", bound=ListPage)
 T = TypeVar("T")
 
 
@@ -81,7 +81,7 @@ def _done(
         store = held.enter_context(app.shared.use())
         visitor = Visitor(app.who(by), Role.ADMIN, "python")
         makes = app.ids.job() if job_id is None else job_id.bytes
-        call = Call(app, store, visitor, makes, held=held, each=each)
+        call = Invocation(app, store, visitor, makes, held=held, each=each)
         return perform(call, operation, taken(said, operation.takes)), call.trace
 
 

@@ -10,7 +10,7 @@ from relet.job.names import queue_name
 from relet.job.shares import tenant_of, weight_of
 from relet.operations import bulk
 from relet.operations.kept import rule_and_kept
-from relet.operations.operation import Call, Input, Name, Note, act, query
+from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.records.queues import CAP, QueueInfo, ShareInfo
 from relet.records.record import Record
 from relet.store.port.store import Store
@@ -31,13 +31,13 @@ class QueueList(Record, frozen=True):
 
 
 @query("queues.list", "/queues", shared=True)
-def ls(call: Call, _given: Input) -> QueueList:
+def ls(call: Invocation, _given: Input) -> QueueList:
     """List queues with their counts, settings and limits."""
     return QueueList([QueueInfo.of(row) for row in call.store.insights.queues(CAP)])
 
 
 @query("queues.show", "/queues/{name}")
-def show(call: Call, given: OneQueue) -> QueueInfo:
+def show(call: Invocation, given: OneQueue) -> QueueInfo:
     """Show one queue. One that nobody has used yet is shown as empty."""
     return QueueInfo.of(call.store.insights.queue(queue_name(given.name), CAP))
 
@@ -51,14 +51,14 @@ class PauseQueue(OneQueue):
 
 
 @act("queues.pause", "/queues/{name}/pause")
-def pause(call: Call, given: PauseQueue) -> QueueInfo:
+def pause(call: Invocation, given: PauseQueue) -> QueueInfo:
     """Let nothing more start from a queue until it is resumed. What runs goes on."""
     until = None if given.until is None else ends_at(given.until, call.store.now(), name="until")
     return _changed(call, given, lambda store, name: store.pause_queue(name, call.by, given.reason, until))
 
 
 @act("queues.resume", "/queues/{name}/resume")
-def resume(call: Call, given: OneQueue) -> QueueInfo:
+def resume(call: Invocation, given: OneQueue) -> QueueInfo:
     """End the pause of a queue, and open it again if it was drained."""
     return _changed(call, given, lambda store, name: store.resume_queue(name))
 
@@ -70,7 +70,7 @@ class DrainQueue(OneQueue):
 
 
 @act("queues.drain", "/queues/{name}/drain")
-def drain(call: Call, given: DrainQueue) -> QueueInfo:
+def drain(call: Invocation, given: DrainQueue) -> QueueInfo:
     """Refuse new jobs for a queue, and work off what is there."""
     return _changed(call, given, lambda store, name: store.close_queue(name, call.by, given.reason))
 
@@ -84,7 +84,7 @@ class LimitQueue(OneQueue):
 
 
 @act("queues.limit", "/queues/{name}/limit")
-def limit(call: Call, given: LimitQueue) -> QueueInfo:
+def limit(call: Invocation, given: LimitQueue) -> QueueInfo:
     """Hold a queue to so many jobs at once, and so many starts in a time."""
     rule, kept = rule_and_kept(concurrency=given.concurrency, rate=given.rate, per_worker=given.per_worker)
     return _changed(call, given, lambda store, name: store.limit_queue(name, rule, call.by, kept))
@@ -98,7 +98,7 @@ class UnlimitQueue(OneQueue):
 
 
 @act("queues.unlimit", "/queues/{name}/unlimit")
-def unlimit(call: Call, given: UnlimitQueue) -> QueueInfo:
+def unlimit(call: Invocation, given: UnlimitQueue) -> QueueInfo:
     """End all limits of a queue, also those that code declares."""
     if given.forget:
         return _changed(call, given, lambda store, name: store.forget_queue_limit(name))
@@ -119,7 +119,7 @@ class Purged(Record, frozen=True):
 
 
 @act("queues.purge", "/queues/{name}/purge")
-def purge(call: Call, given: PurgeQueue) -> Purged:
+def purge(call: Invocation, given: PurgeQueue) -> Purged:
     """Cancel all jobs of a queue that are not running; with `dry_run`, count them."""
     name = queue_name(given.name)
     if given.dry_run:
@@ -141,7 +141,7 @@ class ShareList(Record, frozen=True):
 
 
 @query("queues.shares", "/queues/{name}/shares")
-def shares(call: Call, given: OneQueue) -> ShareList:
+def shares(call: Invocation, given: OneQueue) -> ShareList:
     """List the tenants that share a queue."""
     name = queue_name(given.name)
     return ShareList([ShareInfo.of(row, name) for row in call.store.insights.shares(name, CAP)])
@@ -160,7 +160,7 @@ class ShareQueue(OneTenant):
 
 
 @act("queues.share", "/queues/{name}/share")
-def share(call: Call, given: ShareQueue) -> ShareList:
+def share(call: Invocation, given: ShareQueue) -> ShareList:
     """Set how many jobs a tenant may start while one of weight 1 starts one."""
     call.store.set_weight(queue_name(given.name), tenant_of(given.tenant), weight_of(given.weight), call.by)
     call.trace.done = 1
@@ -168,11 +168,11 @@ def share(call: Call, given: ShareQueue) -> ShareList:
 
 
 @act("queues.unshare", "/queues/{name}/unshare")
-def unshare(call: Call, given: OneTenant) -> ShareList:
+def unshare(call: Invocation, given: OneTenant) -> ShareList:
     """Forget the weight of a tenant: it is 1, until code declares another when a worker starts."""
     call.trace.done = int(call.store.forget_weight(queue_name(given.name), tenant_of(given.tenant)))
     return shares.run(call, given)
 
 
-def _changed(call: Call, given: OneQueue, change: Callable[[Store, str], object]) -> QueueInfo:
+def _changed(call: Invocation, given: OneQueue, change: Callable[[Store, str], object]) -> QueueInfo:
     return call.change(lambda: show.run(call, given), lambda: change(call.store, queue_name(given.name)))

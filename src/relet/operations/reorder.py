@@ -12,7 +12,7 @@ from relet.job.state import State
 from relet.job.textsafe import storable
 from relet.operations.bulk import Changes
 from relet.operations.choice import Fitting, ManyJobs, OneJob, change_each, change_one
-from relet.operations.operation import Call, act
+from relet.operations.operation import Invocation, act
 from relet.records.jobs import Change
 from relet.records.words import due
 from relet.store.port.records import Notes
@@ -27,9 +27,9 @@ def _does_not_run(state: State) -> str:
     return f"it is {state}, and does not run"
 
 
-PUT_OFF = Fitting([State.SCHEDULED, State.WAITING, State.READY], _waits_no_more)
+SNOOZED = Fitting([State.SCHEDULED, State.WAITING, State.READY], _waits_no_more)
 """In this order, none that is put off comes back in a later one. To hurry them, backwards."""
-HURRIED = Fitting(PUT_OFF.states[::-1], _waits_no_more)
+HURRIED = Fitting(SNOOZED.states[::-1], _waits_no_more)
 RUNNING = Fitting([State.RUNNING], _does_not_run)
 
 Step = Callable[[bytes], State | None]
@@ -43,7 +43,7 @@ class PrioritizeJob(OneJob):
 
 
 @act("jobs.prioritize", "/jobs/{id}/prioritize")
-def prioritize(call: Call, given: PrioritizeJob) -> Change:
+def prioritize(call: Invocation, given: PrioritizeJob) -> Change:
     """Let a job that waits go before others, or behind them."""
     return change_one(call, given.id, HURRIED, _prioritizing(call, given.priority), _prioritized)
 
@@ -55,12 +55,12 @@ class PrioritizeJobs(ManyJobs, kw_only=True):
 
 
 @act("jobs.prioritize-matching", "/jobs/prioritize")
-def prioritize_many(call: Call, given: PrioritizeJobs) -> Changes:
+def prioritize_many(call: Invocation, given: PrioritizeJobs) -> Changes:
     """Give every job that matches and waits another priority, or those that are named; with `dry_run`, count them."""
     return change_each(call, given, HURRIED, _prioritizing(call, given.priority), _prioritized)
 
 
-def _prioritizing(call: Call, priority: int | str) -> Step:
+def _prioritizing(call: Invocation, priority: int | str) -> Step:
     number = to_priority(priority)
     return lambda job_id: call.store.prioritize(job_id, number)
 
@@ -77,9 +77,9 @@ class SnoozeJob(OneJob):
 
 
 @act("jobs.snooze", "/jobs/{id}/snooze")
-def snooze(call: Call, given: SnoozeJob) -> Change:
+def snooze(call: Invocation, given: SnoozeJob) -> Change:
     """Let a job that waits run later, or now. An expiry or a deadline that would have passed by then is dropped."""
-    return change_one(call, given.id, PUT_OFF, _putting_off(call, given.due), _snoozed(given.due))
+    return change_one(call, given.id, SNOOZED, _snoozing(call, given.due), _snoozed(given.due))
 
 
 class SnoozeJobs(ManyJobs, kw_only=True):
@@ -89,13 +89,13 @@ class SnoozeJobs(ManyJobs, kw_only=True):
 
 
 @act("jobs.snooze-matching", "/jobs/snooze")
-def snooze_many(call: Call, given: SnoozeJobs) -> Changes:
+def snooze_many(call: Invocation, given: SnoozeJobs) -> Changes:
     """Let every job that matches and waits run later, or now, or those that are named; with `dry_run`, count them."""
-    waits = HURRIED if given.due == "now" else PUT_OFF
-    return change_each(call, given, waits, _putting_off(call, given.due), _snoozed(given.due))
+    waits = HURRIED if given.due == "now" else SNOOZED
+    return change_each(call, given, waits, _snoozing(call, given.due), _snoozed(given.due))
 
 
-def _putting_off(call: Call, said: str | float) -> Step:
+def _snoozing(call: Invocation, said: str | float) -> Step:
     run_at = due(said, call.store.now(), name="due")
     return lambda job_id: call.store.snooze(job_id, run_at)
 
@@ -105,18 +105,18 @@ def _snoozed(said: str | float) -> Callable[[State], str]:
 
 
 @act("jobs.release", "/jobs/{id}/release")
-def release(call: Call, given: OneJob) -> Change:
+def release(call: Invocation, given: OneJob) -> Change:
     """Take a job that runs from its worker, which may hang with it, and let it run again, at no cost to it."""
     return change_one(call, given.id, RUNNING, _taking_back(call), _taken_back)
 
 
 @act("jobs.release-matching", "/jobs/release")
-def release_many(call: Call, given: ManyJobs) -> Changes:
+def release_many(call: Invocation, given: ManyJobs) -> Changes:
     """Take every job that matches and runs from its worker, or those that are named; with `dry_run`, count them."""
     return change_each(call, given, RUNNING, _taking_back(call), _taken_back)
 
 
-def _taking_back(call: Call) -> Step:
+def _taking_back(call: Invocation) -> Step:
     return lambda job_id: take_back(call.store, job_id, call.by)
 
 

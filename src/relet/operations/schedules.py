@@ -17,7 +17,7 @@ from relet.job.schedule import Schedule, ScheduleKind, check_together
 from relet.job.why.schedule import explain_schedule
 from relet.operations import bulk
 from relet.operations.missing import Missing
-from relet.operations.operation import AnyOperation, Call, Id, Input, Name, Note, Operation, PageSize, act, query
+from relet.operations.operation import AnyOperation, Id, Input, Invocation, Name, Note, Operation, PageSize, act, query
 from relet.operations.visitor import Role
 from relet.records.record import Record
 from relet.records.schedules import Backfill, FiringInfo, RoutineStatus, ScheduleStatus, Triggered, WhySchedule
@@ -112,7 +112,7 @@ class PutSchedule(OneSchedule):
 
 
 @query("routines.list", "/routines")
-def routines(call: Call, _given: Input) -> RoutineList:
+def routines(call: Invocation, _given: Input) -> RoutineList:
     """List routines, and how their runs went."""
     return RoutineList(
         [routine_of(call.store, row) for row in call.store.insights.schedules(ScheduleKind.ROUTINE.value)]
@@ -120,13 +120,13 @@ def routines(call: Call, _given: Input) -> RoutineList:
 
 
 @query("schedules.list", "/schedules")
-def schedules(call: Call, _given: Input) -> ScheduleList:
+def schedules(call: Invocation, _given: Input) -> ScheduleList:
     """List schedules that were added at run time."""
     return ScheduleList([ScheduleStatus.of(row) for row in call.store.insights.schedules(ScheduleKind.SCHEDULE.value)])
 
 
 @act("schedules.put", "/schedules/{name}", method="PUT")
-def put(call: Call, given: PutSchedule) -> ScheduleStatus:
+def put(call: Invocation, given: PutSchedule) -> ScheduleStatus:
     """Add a schedule, or change the one of this name."""
     said = {name: value for name, value in msgspec.structs.asdict(given).items() if value is not None}
     name, task, args = (said.pop(field) for field in ("name", "task", "args"))
@@ -134,7 +134,7 @@ def put(call: Call, given: PutSchedule) -> ScheduleStatus:
     return written(call, cast("Any", call.app).schedules.definition(name, task, args, options, said))
 
 
-def written(call: Call, definition: Schedule) -> ScheduleStatus:
+def written(call: Invocation, definition: Schedule) -> ScheduleStatus:
     """Add it, or change the one of its name. Raises DefinitionError and Refused."""
     _check_known(call.store, definition)
     return call.change(
@@ -178,10 +178,10 @@ class Steering:
         noun = f"{kind.value}s"
         path = f"/{noun}/{{name}}"
 
-        def asked(verb: str, run: Callable[[Call, Any], Any], end: str = "") -> Operation[Any]:
+        def asked(verb: str, run: Callable[[Invocation, Any], Any], end: str = "") -> Operation[Any]:
             return Operation(f"{noun}.{verb}", "GET", path + end, Role.VIEWER, run)
 
-        def done(verb: str, run: Callable[[Call, Any], Any], **more: Any) -> Operation[Any]:
+        def done(verb: str, run: Callable[[Invocation, Any], Any], **more: Any) -> Operation[Any]:
             return Operation(f"{noun}.{verb}", "POST", f"{path}/{verb}", Role.OPERATOR, run, **more)
 
         self.show: Operation[RoutineStatus] = asked("show", self._show)
@@ -200,7 +200,7 @@ class Steering:
         """Every one of these operations."""
         return tuple(cast("AnyOperation", value) for value in vars(self).values() if isinstance(value, Operation))
 
-    def row(self, call: Call, name: str) -> ScheduleRow:
+    def row(self, call: Invocation, name: str) -> ScheduleRow:
         """The row of one. Raises NotFound, with what was probably meant."""
         insights, kind = call.store.insights, self.kind.value
         row = insights.schedule(name)
@@ -210,26 +210,26 @@ class Steering:
             raise NotFound(f"{name!r} is a {row.definition.kind}, not a {kind}. Nothing was changed.")
         return row
 
-    def _show(self, call: Call, given: OneSchedule) -> RoutineStatus:
+    def _show(self, call: Invocation, given: OneSchedule) -> RoutineStatus:
         """Show one, and how its runs went."""
         row = self.row(call, given.name)
         return routine_of(call.store, row) if self.kind is ScheduleKind.ROUTINE else ScheduleStatus.of(row)
 
-    def _why(self, call: Call, given: OneSchedule) -> WhySchedule:
+    def _why(self, call: Invocation, given: OneSchedule) -> WhySchedule:
         """Say why it does not run, or when it will."""
         row, standing = self.row(call, given.name), call.store.insights.why_schedule(given.name)
         if standing is None:
             raise NotFound(f"{given.name} was deleted a moment ago.")
         return WhySchedule(given.name, row.state, explain_schedule(standing))
 
-    def _history(self, call: Call, given: History) -> FiringPage:
+    def _history(self, call: Invocation, given: History) -> FiringPage:
         """List its due times, and what became of them."""
         self.row(call, given.name)
         before = None if given.before is None else _at(given.before, "before")
         found = [FiringInfo.of(row) for row in call.store.insights.firings(given.name, before, given.limit)]
         return FiringPage(found, found[-1].due_at if len(found) == given.limit else None)
 
-    def _trigger(self, call: Call, given: TriggerOne) -> Triggered:
+    def _trigger(self, call: Invocation, given: TriggerOne) -> Triggered:
         """Run it now; says why, if it may not."""
         self.row(call, given.name)
         job_id = call.job_id if given.job_id is None else as_uuid(given.job_id).bytes
@@ -240,30 +240,30 @@ class Steering:
         call.trace.done = 1
         return Triggered(given.name, UUID(bytes=found.job_id))
 
-    def _pause(self, call: Call, given: Hold) -> RoutineStatus:
+    def _pause(self, call: Invocation, given: Hold) -> RoutineStatus:
         """Let it make no runs by time until it is resumed."""
         return self._steered(call, given, lambda store: store.pause_schedule(given.name, call.by, given.reason))
 
-    def _resume(self, call: Call, given: OneSchedule) -> RoutineStatus:
+    def _resume(self, call: Invocation, given: OneSchedule) -> RoutineStatus:
         """End its pause."""
         return self._steered(call, given, lambda store: store.resume_schedule(given.name))
 
-    def _enable(self, call: Call, given: OneSchedule) -> RoutineStatus:
+    def _enable(self, call: Invocation, given: OneSchedule) -> RoutineStatus:
         """Let it run again after it was disabled, with no failures counted."""
         return self._steered(call, given, lambda store: store.enable_schedule(given.name))
 
-    def _disable(self, call: Call, given: Hold) -> RoutineStatus:
+    def _disable(self, call: Invocation, given: Hold) -> RoutineStatus:
         """Let it make no runs, not even triggered ones, until it is enabled."""
         return self._steered(call, given, lambda store: store.disable_schedule(given.name, call.by, given.reason))
 
-    def _steered(self, call: Call, given: OneSchedule, change: Callable[[Store], bool]) -> RoutineStatus:
+    def _steered(self, call: Invocation, given: OneSchedule, change: Callable[[Store], bool]) -> RoutineStatus:
         return call.steer(lambda: self._show(call, given), lambda: change(call.store))
 
-    def _delete(self, call: Call, given: OneSchedule) -> RoutineStatus:
+    def _delete(self, call: Invocation, given: OneSchedule) -> RoutineStatus:
         """Delete it with its history. One that code declares comes back when a worker starts."""
         return call.remove(lambda: self._show(call, given), lambda: call.store.delete_schedule(given.name))
 
-    def _backfill(self, call: Call, given: BackfillOne) -> Backfill:
+    def _backfill(self, call: Invocation, given: BackfillOne) -> Backfill:
         """Make up for due times that passed without a run; with `dry_run`, say which."""
         start_at, end_at = _at(given.start, "start"), _at(given.end, "end")
         self.row(call, given.name)

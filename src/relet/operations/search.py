@@ -12,7 +12,7 @@ from relet.errors import UsageError
 from relet.job.ids import id_or_none
 from relet.job.moment import from_at_or_none
 from relet.operations.matching import JobQuery, matcher_of
-from relet.operations.operation import Call, Id, query
+from relet.operations.operation import Id, Invocation, query
 from relet.records.jobs import JobInfo
 from relet.records.record import Record
 from relet.store.port.page import id_behind
@@ -44,7 +44,7 @@ class SearchPage(Record, frozen=True):
 
 
 @query("jobs.search", "/jobs/search")
-def search(call: Call, given: SearchJobs) -> SearchPage:
+def search(call: Invocation, given: SearchJobs) -> SearchPage:
     """Find jobs by a text in their task, arguments or errors, the newest first, for a second at most."""
     matcher = matcher_of(lambda: call.store, given)
     text = given.text or max((said.partition("=")[2] for said in given.args or ()), key=len, default="")

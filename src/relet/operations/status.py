@@ -15,7 +15,7 @@ from relet.operations.doctor.problems import (
     problems_of_node,
     problems_of_schedules,
 )
-from relet.operations.operation import Call, Input, query
+from relet.operations.operation import Input, Invocation, query
 from relet.records.queues import CAP, QueueInfo
 from relet.records.record import Record
 from relet.records.remote import RemoteTasks
@@ -25,7 +25,7 @@ from relet.store.port.store import Store
 
 
 @query("status.show", "/status", shared=True)
-def show(call: Call, _given: Input) -> Status:
+def show(call: Invocation, _given: Input) -> Status:
     """Say how it stands: jobs by state, queues, workers, and what needs a person."""
     return status_of(call.store, declared=call.loaded_tasks)
 
@@ -56,7 +56,7 @@ def status_of(store: Store, cap: int = CAP, declared: Mapping[str, Any] | None =
 
 
 @query("status.whoami", "/whoami")
-def whoami(call: Call, _given: Input) -> Who:
+def whoami(call: Invocation, _given: Input) -> Who:
     """Say who makes this request, and what for."""
     visitor = call.visitor
     return Who(visitor.name, visitor.role.word, list(visitor.scopes))
@@ -69,7 +69,7 @@ class TaskList(Record, frozen=True):
 
 
 @query("tasks.list", "/tasks")
-def tasks(call: Call, _given: Input) -> TaskList:
+def tasks(call: Invocation, _given: Input) -> TaskList:
     """List the tasks that the app around this server declares; workers of other apps may know more."""
     found = sorted(call.app.tasks.values(), key=lambda task: task.name)
     return TaskList([_described(task) for task in found])

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from relet.clock import SECOND
 from relet.job.figures import Came, Figure
-from relet.operations.operation import Call, Input, query
+from relet.operations.operation import Input, Invocation, query
 from relet.records.operating import TaskStats
 from relet.records.record import Record
 from relet.records.words import when
@@ -28,7 +28,7 @@ class TaskStatsList(Record, frozen=True):
 
 
 @query("tasks.stats", "/tasks/stats", shared=True)
-def stats(call: Call, given: AskTaskStats) -> TaskStatsList:
+def stats(call: Invocation, given: AskTaskStats) -> TaskStatsList:
     """List runs, failures, and the median and p95 of wait time and duration for each task, the slowest first."""
     rows = defaultdict[str, list[Sequence[int]]](list)
     for one in call.store.insights.figure_sums(when(given.since, call.store.now(), name="since"), given.queue):

@@ -7,7 +7,7 @@ from typing import Annotated
 import msgspec
 
 from relet.errors import NotFound
-from relet.operations.operation import Call, Input, Name, act, query
+from relet.operations.operation import Input, Invocation, Name, act, query
 from relet.records.operating import SavedView
 from relet.records.record import Record
 
@@ -32,24 +32,24 @@ class ViewList(Record, frozen=True):
 
 
 @query("views.list", "/views")
-def ls(call: Call, _given: Input) -> ViewList:
+def ls(call: Invocation, _given: Input) -> ViewList:
     """List the saved views of the dashboard."""
     return ViewList([SavedView(*row) for row in call.store.insights.views()])
 
 
 @act("views.save", "/views/{name}", method="PUT")
-def save(call: Call, given: SaveView) -> SavedView:
+def save(call: Invocation, given: SaveView) -> SavedView:
     """Save a query under a name for all users of the dashboard, or replace it."""
     return call.change(lambda: _view(call, given), lambda: call.store.save_view(given.name, given.query, call.by))
 
 
 @act("views.delete", "/views/{name}", method="DELETE")
-def delete(call: Call, given: OneView) -> SavedView:
+def delete(call: Invocation, given: OneView) -> SavedView:
     """Delete a saved view."""
     return call.remove(lambda: _view(call, given), lambda: call.store.delete_view(given.name))
 
 
-def _view(call: Call, given: OneView) -> SavedView:
+def _view(call: Invocation, given: OneView) -> SavedView:
     found = next((one for one in ls.run(call, given).views if one.name == given.name), None)
     if found is None:
         raise NotFound(f"There is no saved view {given.name!r}.")

@@ -15,7 +15,7 @@ from relet.job.duration import to_us
 from relet.job.ids import as_uuid, id_or_none, id_text
 from relet.job.webhook import TEST, Format, checked_secret, checked_url, name_for, secret_of, webhook_of
 from relet.operations.missing import Missing
-from relet.operations.operation import Call, Id, Input, Name, Note, PageSize, act, query
+from relet.operations.operation import Id, Input, Invocation, Name, Note, PageSize, act, query
 from relet.operations.visitor import Role
 from relet.records.record import Record
 from relet.records.webhooks import Delivery, DeliveryTry, WebhookInfo
@@ -31,7 +31,7 @@ class WebhookList(Record, frozen=True):
 
 
 @query("webhooks.list", "/webhooks", role=Role.OPERATOR)
-def ls(call: Call, _given: Input) -> WebhookList:
+def ls(call: Invocation, _given: Input) -> WebhookList:
     """List webhooks, and how they fare."""
     return WebhookList([WebhookInfo.of(row) for row in call.store.insights.webhooks()])
 
@@ -43,7 +43,7 @@ class OneWebhook(Input):
 
 
 @query("webhooks.show", "/webhooks/{name}", role=Role.OPERATOR)
-def show(call: Call, given: OneWebhook) -> WebhookInfo:
+def show(call: Invocation, given: OneWebhook) -> WebhookInfo:
     """Show one webhook."""
     row = call.store.insights.webhook(given.name)
     if row is None:
@@ -73,7 +73,7 @@ class PutOut(Record, frozen=True):
 
 
 @act("webhooks.put", "/webhooks/{name}", method="PUT", role=Role.ADMIN)
-def put(call: Call, given: PutWebhook) -> PutOut:
+def put(call: Invocation, given: PutWebhook) -> PutOut:
     """Add a webhook, or change the one of this name. A new one's secret is in this answer alone."""
     hook = webhook_of(given.name, given.url, given.events, given.queues, given.tasks, given.format)
     secret, made = _secret(call.app.ids, given.secret), list[bool]()
@@ -90,7 +90,7 @@ def named(store: Store, url: str) -> str:
 
 
 @act("webhooks.delete", "/webhooks/{name}", method="DELETE", role=Role.ADMIN)
-def delete(call: Call, given: OneWebhook) -> WebhookInfo:
+def delete(call: Invocation, given: OneWebhook) -> WebhookInfo:
     """Delete a webhook. What was sent stays in the history, and the rest is dropped."""
     return call.remove(lambda: show.run(call, given), lambda: call.store.delete_webhook(given.name))
 
@@ -112,7 +112,7 @@ class Rotated(Record, frozen=True):
 
 
 @act("webhooks.rotate", "/webhooks/{name}/rotate", role=Role.ADMIN)
-def rotate(call: Call, given: RotateWebhook) -> Rotated:
+def rotate(call: Invocation, given: RotateWebhook) -> Rotated:
     """Sign by a new secret, which is in this answer alone; for a day, or as long as is said, by the former one, too."""
     secret, keep_us = _secret(call.app.ids, given.secret), to_us(given.keep, name="keep")
     if not call.store.rotate_webhook(given.name, secret, keep_us, call.by):
@@ -129,7 +129,7 @@ class Tested(Record, frozen=True):
 
 
 @act("webhooks.test", "/webhooks/{name}/test")
-def test(call: Call, given: OneWebhook) -> Tested:
+def test(call: Invocation, given: OneWebhook) -> Tested:
     """Send a webhook a message of the event `webhook.test`."""
     delivery_id = call.app.ids.job()
     if not call.store.send_webhook(given.name, TEST, delivery_id):
@@ -145,13 +145,13 @@ class DisableWebhook(OneWebhook):
 
 
 @act("webhooks.disable", "/webhooks/{name}/disable")
-def disable(call: Call, given: DisableWebhook) -> WebhookInfo:
+def disable(call: Invocation, given: DisableWebhook) -> WebhookInfo:
     """Let a webhook hear of nothing from now on; what was not sent is dropped."""
     return _steered(call, given, lambda store: store.disable_webhook(given.name, call.by, given.reason))
 
 
 @act("webhooks.enable", "/webhooks/{name}/enable")
-def enable(call: Call, given: OneWebhook) -> WebhookInfo:
+def enable(call: Invocation, given: OneWebhook) -> WebhookInfo:
     """Let a webhook hear of what happens from now on."""
     return _steered(call, given, lambda store: store.enable_webhook(given.name, call.by))
 
@@ -176,7 +176,7 @@ class DeliveryPage(Record, frozen=True):
 
 
 @query("webhooks.deliveries", "/deliveries", role=Role.OPERATOR)
-def deliveries(call: Call, given: ListDeliveries) -> DeliveryPage:
+def deliveries(call: Invocation, given: ListDeliveries) -> DeliveryPage:
     """List messages, newest first."""
     about, before = id_or_none(given.job), id_or_none(given.before)
     rows = call.store.insights.deliveries(given.webhook, given.state, about, before, given.limit)
@@ -198,7 +198,7 @@ class ShownDelivery(Record, frozen=True):
 
 
 @query("webhooks.delivery", "/deliveries/{id}", role=Role.OPERATOR)
-def delivery(call: Call, given: OneDelivery) -> ShownDelivery:
+def delivery(call: Invocation, given: OneDelivery) -> ShownDelivery:
     """Show a message with the attempts to send it."""
     wanted = _message(given.id)
     row = call.store.insights.delivery(wanted)
@@ -217,7 +217,7 @@ class Resent(Record, frozen=True):
 
 
 @act("webhooks.redeliver", "/deliveries/{id}/redeliver", repeatable=True)
-def redeliver(call: Call, given: OneDelivery) -> Resent:
+def redeliver(call: Invocation, given: OneDelivery) -> Resent:
     """Send a message once more, with the same id and body."""
     wanted = _message(given.id)
     if not call.store.resend(wanted, call.job_id):
@@ -226,7 +226,7 @@ def redeliver(call: Call, given: OneDelivery) -> Resent:
     return Resent(id_text(wanted), id_text(call.job_id))
 
 
-def _steered(call: Call, given: OneWebhook, change: Callable[[Store], bool]) -> WebhookInfo:
+def _steered(call: Invocation, given: OneWebhook, change: Callable[[Store], bool]) -> WebhookInfo:
     return call.steer(lambda: show.run(call, given), lambda: change(call.store))
 
 

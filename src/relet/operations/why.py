@@ -13,14 +13,14 @@ from relet.job.state import State
 from relet.job.why.flows import undoing, waits
 from relet.job.why.jobs import JobSituation, explain
 from relet.operations.choice import OneJob, job_of
-from relet.operations.operation import Call, query
+from relet.operations.operation import Invocation, query
 from relet.records.jobs import WhyJob
 from relet.records.remote import RemoteTasks
 from relet.store.port.insights import Insights
 
 
 @query("jobs.why", "/jobs/{id}/why")
-def why(call: Call, given: OneJob) -> WhyJob:
+def why(call: Invocation, given: OneJob) -> WhyJob:
     """Say why a job does not run, or how it ended."""
     row = job_of(call.store, given.id)
     standing = call.store.insights.why(row.id)

@@ -11,7 +11,7 @@ import msgspec
 from relet.errors import NotFound, Refused
 from relet.job.duration import to_us
 from relet.job.nearest import nearest
-from relet.operations.operation import Call, Input, Name, act, query
+from relet.operations.operation import Input, Invocation, Name, act, query
 from relet.records.record import Record
 from relet.records.workers import LeaseInfo, RecoveredWorker, WorkerInfo
 from relet.store.port.rows import SessionRow
@@ -34,7 +34,7 @@ class WorkerList(Record, frozen=True):
 
 
 @query("workers.list", "/workers")
-def ls(call: Call, given: ListWorkers) -> WorkerList:
+def ls(call: Invocation, given: ListWorkers) -> WorkerList:
     """List worker processes."""
     rows = call.store.insights.sessions(to_us(given.ended_within, name="ended_within"))
     return WorkerList([WorkerInfo.of(row) for row in rows])
@@ -53,19 +53,19 @@ class Asked(Record, frozen=True):
 
 
 @act("workers.drain", "/workers/{worker}/drain")
-def drain(call: Call, given: OneWorker) -> Asked:
+def drain(call: Invocation, given: OneWorker) -> Asked:
     """Ask a worker to start no more jobs, finish what it runs, and go."""
     return _ask(call, given, lambda store, row: store.ask_worker(row.id, "drain"))
 
 
 @act("workers.stop", "/workers/{worker}/stop")
-def stop(call: Call, given: OneWorker) -> Asked:
+def stop(call: Invocation, given: OneWorker) -> Asked:
     """Ask a worker to go now: what it runs is given back."""
     return _ask(call, given, lambda store, row: store.ask_worker(row.id, "stop"))
 
 
 @act("workers.promote", "/workers/{worker}/promote")
-def promote(call: Call, given: OneWorker) -> Asked:
+def promote(call: Invocation, given: OneWorker) -> Asked:
     """Let a worker that stands by have its seat. Who has it now starts no more jobs, and finishes what it runs."""
     meant = _meant(call.store, given.worker)
     for row in meant:
@@ -77,7 +77,7 @@ def promote(call: Call, given: OneWorker) -> Asked:
     raise Refused(f"Worker {given.worker} does not stand by: it {why}. Nothing was changed.")
 
 
-def _ask(call: Call, given: OneWorker, ask: Callable[[Store, SessionRow], bool]) -> Asked:
+def _ask(call: Invocation, given: OneWorker, ask: Callable[[Store, SessionRow], bool]) -> Asked:
     asked = [UUID(bytes=row.id) for row in _meant(call.store, given.worker) if ask(call.store, row)]
     call.trace.done = len(asked)
     return Asked(asked)
@@ -109,7 +109,7 @@ class LeaseList(Record, frozen=True):
 
 
 @query("leases.list", "/leases")
-def leases(call: Call, given: ListLeases) -> LeaseList:
+def leases(call: Invocation, given: ListLeases) -> LeaseList:
     """List the jobs that are held now, with their leases."""
     return LeaseList([LeaseInfo.of(row) for row in call.store.insights.leases(given.limit)])
 
@@ -121,7 +121,7 @@ class Recovered(Record, frozen=True):
 
 
 @act("leases.recover", "/leases/recover")
-def recover(call: Call, _given: Input) -> Recovered:
+def recover(call: Invocation, _given: Input) -> Recovered:
     """End every worker whose lease has lapsed, and give back what it held. Workers do that by themselves, too."""
     found = call.store.reclaim_expired(f"recovered by {call.by}")
     call.trace.done = sum(row.returned for row in found)

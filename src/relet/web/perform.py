@@ -13,7 +13,7 @@ from relet.clock import SECOND
 from relet.errors import OutcomeUnknown, StoreError
 from relet.job.redact import Redactor
 from relet.operations.bulk_steps import step_any
-from relet.operations.operation import AnyOperation, Call, Input
+from relet.operations.operation import AnyOperation, Input, Invocation
 from relet.operations.perform import check
 from relet.operations.perform import perform as done_by
 from relet.operations.visitor import Visitor
@@ -47,7 +47,7 @@ async def perform(
 
     def work(store: Store) -> tuple[int, bytes]:
         def run(used: bytes) -> bytes:
-            call = Call(desk.app, store, visitor, used, AT_MOST_US)
+            call = Invocation(desk.app, store, visitor, used, AT_MOST_US)
             subject = "" if operation.changes else operation.subject(given) or operation.name
             with desk.decrypting.for_visitor(store, visitor, subject, {operation.name: given}):
                 return msgspec.json.encode(shown(done_by(call, operation, given, reason)))

@@ -31,7 +31,7 @@ from relet.web.desk import Desk
 from relet.web.probes import Probes
 from relet.web.problem import invalid
 from relet.web.remote import operations
-from relet.web.remote.cursor import Work
+from relet.web.remote.cursor import WorkCall
 from relet.web.remote.protocol import TurnAnswer, TurnRequest, WorkAnswer, WorkRequest
 from relet.web.remote.server import RemoteCall, RemoteServer
 from relet.web.remote.turn import LOOK_US, RemoteTurn
@@ -79,7 +79,7 @@ class Turns:
         visitor = await self._auth.admitted(request, operations.take)  # one scope for all
         given = taken(await _fields(request), operation.takes)
         if isinstance(given, WorkRequest) and given.cursor:
-            answer = await self._work(request, visitor, Work(given))
+            answer = await self._work(request, visitor, WorkCall(given))
         elif isinstance(given, TurnRequest) and given.wait:
             _, answer = await self._long_poll(request, visitor, given)
         else:
@@ -88,7 +88,7 @@ class Turns:
             self._keep_up()
         return Response(msgspec.json.encode(answer), operation.status, {"cache-control": "no-store"}, JSON)
 
-    async def _work(self, request: Request, visitor: Visitor, work: Work) -> WorkAnswer:
+    async def _work(self, request: Request, visitor: Visitor, work: WorkCall) -> WorkAnswer:
         answer = None
         if (given := work.turn) is not None:
             with suppress(LeaseLost):

@@ -5,7 +5,7 @@ import pytest
 
 from relet.job.job import After, Options
 from relet.store.engine.backup_rows import COLUMNS
-from relet.store.port.operating import BulkItem, Letter
+from relet.store.port.operating import BulkItem, DeadLetterFacts
 from relet.store.port.records import JobUsage, LogLine, Notes
 from relet.store.port.store import Store
 from tests.store.beds import Bed
@@ -80,7 +80,11 @@ def test_retried_jobs_are_buried_wherever_they_wait_but_not_when_they_have_start
     store.tie(10)
     assert worker.take().job_id == jobs[0]
     store.snooze(jobs[1], store.now() + LEASE_US)
-    letters = [(one.job_id, Letter(*(getattr(one, name) for name in Letter._fields))) for one in before if one]
+    letters = [
+        (one.job_id, DeadLetterFacts(*(getattr(one, name) for name in DeadLetterFacts._fields)))
+        for one in before
+        if one
+    ]
     assert sorted(store.bury_again(letters)) == jobs[1:]
     assert [store.insights.dead_letter(job_id) for job_id in jobs] == [None, *before[1:]]
     assert outbox(bed) == []

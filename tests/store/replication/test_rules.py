@@ -3,7 +3,7 @@
 import pytest
 
 from relet.clock import HOUR, SECOND, ManualClock
-from relet.store.cluster.etcd import Event, Pair
+from relet.store.cluster.etcd import KeyEvent, Pair
 from relet.store.cluster.node.clocks import ClockWatch
 from relet.store.cluster.node.line import Line
 from relet.store.cluster.reports import KEEP_BYTES, NodeReport, common_format, is_outvoted, trim_point
@@ -49,18 +49,18 @@ def ticket(node: int, place: int) -> Pair:
 def test_writers_go_in_the_order_of_the_line():
     line = Line(1, ManualClock())
     line.reset([ticket(1, 4), ticket(2, 5), ticket(1, 6)], 6)
-    line.note(Event(ticket(3, 2)))  # replayed from before
+    line.note(KeyEvent(ticket(3, 2)))  # replayed from before
     assert (line.barrier(3), line.barrier(6)) == (4, 5)
-    line.note(Event(Pair(ticket(2, 5).key, mod_revision=7), "DELETE"))
+    line.note(KeyEvent(Pair(ticket(2, 5).key, mod_revision=7), "DELETE"))
     assert line.barrier(7) == 8
 
 
 def test_a_turn_has_an_end_only_if_another_node_waits():
     line = Line(1, clock := ManualClock())
-    line.note(Event(ticket(2, 5)))
+    line.note(KeyEvent(ticket(2, 5)))
     assert line.holder() is None
     clock.advance(SECOND)
-    line.note(Event(ticket(3, 6)))
+    line.note(KeyEvent(ticket(3, 6)))
     assert line.holder() == (2, SECOND, 1000, [ticket(2, 5)])
 
 

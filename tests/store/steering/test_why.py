@@ -66,9 +66,9 @@ def test_a_job_that_a_breaker_put_off_stands_with_it_until_it_has_closed(store: 
     assert [(held.name, held.changed_by, held.status.because) for held in found.breakers] == [
         ("stripe", "ann", "maintenance")
     ]
-    assert found.put_off_by == "stripe"
+    assert found.snoozed_by == "stripe"
     store.close_breaker("stripe", "ann")
-    assert (why(store, claim.job_id).breakers, why(store, claim.job_id).put_off_by) == ((), "")
+    assert (why(store, claim.job_id).breakers, why(store, claim.job_id).snoozed_by) == ((), "")
 
 
 def test_what_is_ahead_is_counted_up_to_a_cap(store: Store) -> None:

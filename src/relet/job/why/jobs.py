@@ -71,7 +71,7 @@ class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
     """What its queue is held to."""
     breakers: tuple[Tripped, ...] = ()
     """Of its task, its queue and the call that has put it off, those that are not closed."""
-    put_off_by: str = ""
+    snoozed_by: str = ""
     """The breaker around a call that has put it off."""
     ahead: int = 0
     """Ready jobs before it in its queue."""
@@ -80,10 +80,10 @@ class JobSituation(msgspec.Struct, frozen=True, kw_only=True):
     share: Share | None = None
     """Of its queue, if tenants share it."""
     workers: tuple[LiveWorker, ...] = ()
-    bonds: tuple[Dependency, ...] = ()
+    dependencies: tuple[Dependency, ...] = ()
     """The first of those that it comes after and that have not ended."""
-    bonds_left: int = 0
-    bonds_total: int = 0
+    dependencies_left: int = 0
+    dependencies_total: int = 0
     line: LimitLine | None = None
     """Where it stands in line before a limit by name and key."""
     order: OrderPlace | None = None
@@ -114,14 +114,17 @@ def _explained(job: JobSituation) -> list[str]:
         return [*_given_up(job), behind_head(job.order)]
     if job.state is State.WAITING:
         held = [] if job.line is None else [stands_before(job.line, job.now)]
-        return [*_given_up(job), *(held or waits_for(job.bonds, job.bonds_left, job.bonds_total, job.id))]
+        return [
+            *_given_up(job),
+            *(held or waits_for(job.dependencies, job.dependencies_left, job.dependencies_total, job.id)),
+        ]
     if job.state is State.SCHEDULED:
         return [
             *_given_up(job),
-            *([] if job.put_off_by.startswith(HOLD) else job.flow_waits or [_due(job)]),
+            *([] if job.snoozed_by.startswith(HOLD) else job.flow_waits or [_due(job)]),
             *_paused(job),
             *held_by(job.breakers, job.now),
-            *let_go_by(job.put_off_by, job.breakers),
+            *let_go_by(job.snoozed_by, job.breakers),
             *_nobody(job),
             *_remarks(job),
         ]

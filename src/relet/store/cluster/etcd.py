@@ -28,7 +28,7 @@ class Pair(msgspec.Struct, frozen=True):
     mod_revision: int = 0
 
 
-class Event(msgspec.Struct, frozen=True):
+class KeyEvent(msgspec.Struct, frozen=True):
     """A key was put or deleted."""
 
     kv: Pair
@@ -61,7 +61,7 @@ class Reply(msgspec.Struct, frozen=True, rename={"bytes_in_use": "dbSizeInUse"})
     leader: str = ""
     bytes_in_use: int = 0
     result: Reply | None = None
-    events: tuple[Event, ...] = ()
+    events: tuple[KeyEvent, ...] = ()
     compact_revision: int = 0
 
     def found(self) -> dict[bytes, Pair]:
@@ -116,7 +116,7 @@ class Etcd:
         """Atomically: `then` if all conditions hold, else `otherwise`."""
         return self.call("kv/txn", {"compare": when, "success": then, "failure": otherwise})
 
-    def watch(self, keys: Request, after: int, quiet_us: int) -> Generator[Sequence[Event]]:
+    def watch(self, keys: Request, after: int, quiet_us: int) -> Generator[Sequence[KeyEvent]]:
         """Changes after a revision, in order; those of one revision come together. Raises Trimmed, and NoAnswer when the
         stream ends or nothing has come for `quiet_us`."""
         body = msgspec.json.encode({"create_request": keys | {"start_revision": after + 1}})

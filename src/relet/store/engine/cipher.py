@@ -13,7 +13,7 @@ from relet.job.job import NewJob, Options
 from relet.job.searchable import terms_of
 from relet.job.settlement import Settle
 from relet.store.engine.keyring import keyring_of
-from relet.store.engine.secret_columns import READ_MEMBERS, TABLES, Column
+from relet.store.engine.secret_columns import READ_MEMBERS, TABLES, SecretColumn
 
 _ALWAYS_DECRYPTED = frozenset(("claim_lane", "session_claim", "once_row", "bulk_rows", "bulk_lease"))
 """Whoever may claim a job needs its arguments, and a repeated request gets the answer that it was given. The verb of a bulk
@@ -75,8 +75,8 @@ class Cipher:
 
 
 @cache
-def _secret_parameters() -> dict[str, dict[str, Column]]:
-    found: dict[str, dict[str, Column]] = {}
+def _secret_parameters() -> dict[str, dict[str, SecretColumn]]:
+    found: dict[str, dict[str, SecretColumn]] = {}
     for column in (column for table in TABLES for column in table.columns):
         for writer in column.written_by.split():
             statement, _, parameter = writer.partition(":")

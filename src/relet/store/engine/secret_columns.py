@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 
-class Column(msgspec.Struct, frozen=True):
+class SecretColumn(msgspec.Struct, frozen=True):
     """A column that is encrypted."""
 
     name: str
@@ -37,7 +37,7 @@ class Column(msgspec.Struct, frozen=True):
 class Table:
     """A table with such columns."""
 
-    def __init__(self, name: str, key: str, *columns: Column) -> None:
+    def __init__(self, name: str, key: str, *columns: SecretColumn) -> None:
         self.name, self.key, self.columns = name, key.split(), columns
 
     @property
@@ -54,68 +54,68 @@ class Table:
 
 
 _NUMBERS = ("epoch", "n", "round")
-_DEFINITION = Column("definition", "schedule_new schedule_change", member="args", plain="{}")
-_BACKUP = Column("was", "bulk_item_put", member="rows")
-_DETAILS = Column("details", member="error")
+_DEFINITION = SecretColumn("definition", "schedule_new schedule_change", member="args", plain="{}")
+_BACKUP = SecretColumn("was", "bulk_item_put", member="rows")
+_DETAILS = SecretColumn("details", member="error")
 
-JOB = Table("job", "id", Column("args"))
+JOB = Table("job", "id", SecretColumn("args"))
 """Encrypted by `Cipher.jobs`, since a job's needs go with its key."""
 
 TABLES = (
-    Table("schedule", "name", _DEFINITION, Column("error")),
+    Table("schedule", "name", _DEFINITION, SecretColumn("error")),
     JOB,
-    Table("control", "job_id", Column("reason", "cancel_ask")),
-    Table("running", "job_id", Column("message", "note_progress")),
+    Table("control", "job_id", SecretColumn("reason", "cancel_ask")),
+    Table("running", "job_id", SecretColumn("message", "note_progress")),
     Table(
         "finished",
         "job_id",
-        Column("result", "settle_finished restore_finished"),
-        Column("error", "settle_finished skip_finished purge_finished:reason restore_finished"),
+        SecretColumn("result", "settle_finished restore_finished"),
+        SecretColumn("error", "settle_finished skip_finished purge_finished:reason restore_finished"),
     ),
     Table(
         "dead",
         "job_id",
-        Column("error", "settle_dead reclaim_poison:cause restore_dead"),
-        Column("stack", "settle_dead restore_dead"),
+        SecretColumn("error", "settle_dead reclaim_poison:cause restore_dead"),
+        SecretColumn("stack", "settle_dead restore_dead"),
     ),
     Table(
         "attempt",
         "job_id epoch",
-        Column("error", "settle_attempt reclaim_attempts:cause restore_attempt"),
-        Column("stack", "settle_attempt restore_attempt"),
+        SecretColumn("error", "settle_attempt reclaim_attempts:cause restore_attempt"),
+        SecretColumn("stack", "settle_attempt restore_attempt"),
     ),
     Table(
         "log_line",
         "job_id epoch n",
-        Column("message", "note_log retry_noted restore_log_line"),
-        Column("fields", "note_log restore_log_line"),
+        SecretColumn("message", "note_log retry_noted restore_log_line"),
+        SecretColumn("fields", "note_log restore_log_line"),
     ),
-    Table("usage", "job_id epoch n", Column("details", "note_usage restore_usage")),
-    Table("event", "id", Column("value", "event_new")),
+    Table("usage", "job_id epoch n", SecretColumn("details", "note_usage restore_usage")),
+    Table("event", "id", SecretColumn("value", "event_new")),
     Table(
         "step",
         "job_id round name key",
-        Column("args", "step_write step_refuse"),
-        Column("value", "step_write step_done"),
-        Column("error", "step_write step_refuse"),
-        Column("stack", "step_write"),
+        SecretColumn("args", "step_write step_refuse"),
+        SecretColumn("value", "step_write step_done"),
+        SecretColumn("error", "step_write step_refuse"),
+        SecretColumn("stack", "step_write"),
     ),
-    Table("bulk_action", "id", Column("request", "bulk_new")),
+    Table("bulk_action", "id", SecretColumn("request", "bulk_new")),
     Table("bulk_item", "action_id job_id", _BACKUP),
-    Table("hold", "name", Column("value", "hold_put")),
-    Table("muted", "cause", Column("line", "muted_keep")),
-    Table("breaker", "name", Column("error", "breaker_write")),
-    Table("delivery", "id", Column("body", "delivery_body"), _DETAILS),
-    Table("delivery_attempt", "delivery_id n", Column("answer", "delivery_tried")),
-    Table("once", "scope key", Column("answer", "once_end")),
+    Table("hold", "name", SecretColumn("value", "hold_put")),
+    Table("muted", "cause", SecretColumn("line", "muted_keep")),
+    Table("breaker", "name", SecretColumn("error", "breaker_write")),
+    Table("delivery", "id", SecretColumn("body", "delivery_body"), _DETAILS),
+    Table("delivery_attempt", "delivery_id n", SecretColumn("answer", "delivery_tried")),
+    Table("once", "scope key", SecretColumn("answer", "once_end")),
     Table(
         "audit",
         "id",
-        Column("asked", "audit_begin"),
-        Column("reason", "audit_begin"),
-        Column("was", "audit_end"),
-        Column("became", "audit_end"),
-        Column("outcome", "audit_end", plain="done"),
+        SecretColumn("asked", "audit_begin"),
+        SecretColumn("reason", "audit_begin"),
+        SecretColumn("was", "audit_end"),
+        SecretColumn("became", "audit_end"),
+        SecretColumn("outcome", "audit_end", plain="done"),
     ),
 )
 

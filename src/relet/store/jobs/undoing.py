@@ -17,7 +17,7 @@ from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Tx
 from relet.store.engine.options import options_of
 from relet.store.jobs.reorder import CANCELLED, WAITS
-from relet.store.port.operating import Letter
+from relet.store.port.operating import DeadLetterFacts
 
 _TOLD = int(Flag.NOTIFY | Flag.FIRED)
 
@@ -27,7 +27,7 @@ class UndoingVerbs:
 
     _link: Link
 
-    def bury_again(self, letters: Sequence[tuple[bytes, Letter]]) -> list[bytes]:
+    def bury_again(self, letters: Sequence[tuple[bytes, DeadLetterFacts]]) -> list[bytes]:
         left, moves = dict(letters), list[Moved]()
         with self._link.write() as tx, _untold(tx, list(left)):
             for waits in WAITS * 2:  # one that is due goes back to `waiting` if it has limits

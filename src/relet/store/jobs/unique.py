@@ -17,7 +17,7 @@ from relet.errors import Contended, UniqueConflict
 from relet.job.figures import Came
 from relet.job.job import After, Flag, NewJob, ParentEnd, encode_options
 from relet.job.state import State
-from relet.job.taken import AHEAD, CALL, LAST_CALL, KeyHolder, Way, flags_of, merged, over, put_off, way_of
+from relet.job.taken import AHEAD, CALL, LAST_CALL, KeyHolder, Way, flags_of, merged, next_due, over, way_of
 from relet.store.dependencies.consequences import Moved, consequences, leave_uncounted
 from relet.store.dependencies.next_runs import edge, next_key
 from relet.store.engine.arguments import set_arguments
@@ -171,7 +171,7 @@ def _merge(job: NewJob, holder: KeyHolder) -> Steps[Enqueued]:
         yield from set_arguments({holder.job_id: args})
     if options != holder.options:
         yield Step("retry_options", [old | {"options": encode_options(options)}])
-    flags, run_at = flags_of(job, holder), put_off(job, holder)
+    flags, run_at = flags_of(job, holder), next_due(job, holder)
     edges, flags = yield from _join(job, holder, flags)
     plain = job.decrypt or str
     attempt = 0 if plain(args) != plain(holder.args) else holder.attempt  # other arguments are other work

@@ -36,7 +36,7 @@ def situation_of(tx: Tx, job_id: bytes) -> JobSituation | None:
     if job is None:
         return None
     queue = settings_of(tx, job.queue)
-    put_off_by = [name for (name,) in tx.all("why_put_off", job_id=job_id)]
+    snoozed_by = [name for (name,) in tx.all("why_put_off", job_id=job_id)]
     return JobSituation(
         **_facts(job),
         **_pointer(tx, job),
@@ -45,8 +45,8 @@ def situation_of(tx: Tx, job_id: bytes) -> JobSituation | None:
         closed=closing_of(queue),
         limit=queue.limit,
         order=place_in_line(tx, job_id),
-        breakers=tuple(tripped(tx, task_breaker(job.task), queue_breaker(job.queue), *put_off_by)),
-        put_off_by="".join(put_off_by),
+        breakers=tuple(tripped(tx, task_breaker(job.task), queue_breaker(job.queue), *snoozed_by)),
+        snoozed_by="".join(snoozed_by),
         workers=live_workers(tx, queue),
     )
 
@@ -85,7 +85,7 @@ def _pointer(tx: Tx, job: JobRow) -> dict[str, Any]:
         reason, resolved = tx.all("why_dead", job_id=job.id)[0]
         return {"dead_reason": reason, "resolved": bool(resolved)}
     if job.state is State.WAITING:
-        return _bonds(tx, job.id) | {"line": line_of(tx, job.id)}
+        return _dependencies(tx, job.id) | {"line": line_of(tx, job.id)}
     last = tx.all("why_last", job_id=job.id)
     facts = {"last_ended": last[0][0] if last else ""}
     if job.state is not State.READY:
@@ -98,15 +98,15 @@ def _pointer(tx: Tx, job: JobRow) -> dict[str, Any]:
     return {**facts, "ready_at": ready_at, **ahead_of_it, "share": share[0] if share else None}
 
 
-def _bonds(tx: Tx, job_id: bytes) -> dict[str, Any]:
+def _dependencies(tx: Tx, job_id: bytes) -> dict[str, Any]:
     total, left = edges_of(tx, job_id)
     found = [edge for edge in parents_of(tx, job_id, NAMED) if edge.outcome is None]
     before = {run for (run,) in tx.all("edge_ahead", job_id=job_id)}
-    bonds = tuple(
+    dependencies = tuple(
         Dependency(edge.parent_id, edge.name or "", edge.is_batch, edge.state or "gone", edge.parent_id in before)
         for edge in found
     )
-    return {"bonds": bonds, "bonds_left": left, "bonds_total": total}
+    return {"dependencies": dependencies, "dependencies_left": left, "dependencies_total": total}
 
 
 def line_of(tx: Tx, job_id: bytes) -> LimitLine | None:

@@ -257,7 +257,7 @@ def _write(decision: Decision) -> Steps[LetIn]:
     fair = {comer.job_id for comer in decision.passed if comer.fair}
     fair |= yield from newly_shared(comer.job_id for comer in decision.passed if not comer.fair)
     plain = [comer for comer in decision.passed if comer.job_id not in fair]
-    for name, gone in (("free_put_off", decision.put_off), ("free_ready", plain)):
+    for name, gone in (("free_put_off", decision.deferred), ("free_ready", plain)):
         if gone:
             rows = [{"job_id": comer.job_id} for comer in gone]
             yield Step(name, rows)

@@ -33,7 +33,7 @@ class BulkItem(NamedTuple):
     why: str = ""
 
 
-class Letter(NamedTuple):
+class DeadLetterFacts(NamedTuple):
     """What a dead letter says beside the error of its last attempt."""
 
     epoch: int
@@ -71,7 +71,7 @@ class OperatingPort(Protocol):
         """Change its state. False: it was in none of the `former` ones."""
         ...
 
-    def bury_again(self, letters: Sequence[tuple[bytes, Letter]]) -> list[bytes]:
+    def bury_again(self, letters: Sequence[tuple[bytes, DeadLetterFacts]]) -> list[bytes]:
         """Put retried jobs back into the dead letters as they were; returns them. Those that have started since are left."""
         ...
 

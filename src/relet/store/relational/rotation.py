@@ -16,7 +16,7 @@ from relet.store.engine.arguments import set_arguments
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Tx
 from relet.store.engine.options import options_of
-from relet.store.engine.secret_columns import JOB, TABLES, Column, Table
+from relet.store.engine.secret_columns import JOB, TABLES, SecretColumn, Table
 from relet.store.port.encryption import Scanned
 
 if TYPE_CHECKING:
@@ -28,7 +28,7 @@ PAGE = 200
 class _Value(NamedTuple):
     row: dict[str, Any]
     """The primary key, as parameters."""
-    column: Column
+    column: SecretColumn
     stored: str
     secret: str
 

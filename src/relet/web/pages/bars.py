@@ -24,7 +24,7 @@ class Series(NamedTuple):
     values: Sequence[float]
 
 
-class Column(NamedTuple):
+class ChartColumn(NamedTuple):
     """One step in which something was counted."""
 
     x: float
@@ -47,7 +47,7 @@ class Chart(NamedTuple):
     series: Sequence[Series]
     width: float
     """Of a column."""
-    columns: list[Column]
+    columns: list[ChartColumn]
     ticks: list[tuple[float, str]]
     times: list[tuple[float, str]]
     form: str = "%H:%M"
@@ -71,7 +71,7 @@ def chart(
     """The first series is at the bottom. Where they are not stacked, each is at least as high as the one before."""
     steps = list(zip(*(one.values for one in series), strict=True))
     tops = [list(accumulate(values) if stacked else values) for values in steps]
-    scale, columns = scale_for(max(map(max, tops))), list[Column]()
+    scale, columns = scale_for(max(map(max, tops))), list[ChartColumn]()
     for at, values, levels in zip(starts, steps, tops, strict=True):
         if any(values):
             ys = [height(level, BOX, scale[-1]) for level in (0, *levels)]
@@ -79,7 +79,7 @@ def chart(
                 (one.tone, ys[n + 1], round(max(1, ys[n] - ys[n + 1]), 1)) for n, one in enumerate(series) if values[n]
             ]
             columns.append(
-                Column(across(at, starts), time_text(at), time_text(at + starts.step), parts, [*map(say, values)])
+                ChartColumn(across(at, starts), time_text(at), time_text(at + starts.step), parts, [*map(say, values)])
             )
     ticks = [(height(value, BOX, scale[-1]), say(value)) for value in scale]
     times = [(across(at, starts), time_text(at)) for at in starts[:: -(-len(starts) // 4)]]

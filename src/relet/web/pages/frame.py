@@ -16,7 +16,7 @@ from relet.errors import ReletError
 from relet.job.moment import time_text
 from relet.job.redact import Redactor
 from relet.operations.every import BY_NAME
-from relet.operations.operation import Call
+from relet.operations.operation import Invocation
 from relet.operations.perform import check
 from relet.operations.visitor import Visitor
 from relet.store.port.rows import DeadFilter
@@ -122,7 +122,7 @@ class Frame:
         check(BY_NAME[one.needs], visitor)
 
         def work(store: Store) -> Gathered:
-            look = Look(Call(self.desk.app, store, visitor, b""), query, places)
+            look = Look(Invocation(self.desk.app, store, visitor, b""), query, places)
             around = {"badges": badges(look), "store": store_name(store.url), "stale": staleness(store.url)}
             with self._decrypting(look, one.name, refresh=refresh):
                 facts = one.facts(look)
@@ -142,7 +142,7 @@ class Frame:
         """What somebody sees there now."""
 
         def work(store: Store) -> T:
-            look = Look(Call(self.desk.app, store, visitor, b""), query, places)
+            look = Look(Invocation(self.desk.app, store, visitor, b""), query, places)
             with self._decrypting(look, getattr(at, "__name__", "dashboard")):
                 return at(look)
 

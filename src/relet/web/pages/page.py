@@ -10,7 +10,7 @@ from relet.clock import MS, SECOND
 from relet.errors import Contended, ReletError
 from relet.job.textsafe import clip
 from relet.operations.every import BY_NAME
-from relet.operations.operation import Call
+from relet.operations.operation import Invocation
 from relet.operations.perform import check, taken
 from relet.web.problem import HttpProblem
 
@@ -31,7 +31,7 @@ ROOT = "/admin/workers"
 class Look:
     """Somebody looks at a page: who, with what in the address, and a store to read from."""
 
-    call: Call
+    call: Invocation
     query: Mapping[str, str]
     """What stands behind the question mark."""
     places: Mapping[str, str]

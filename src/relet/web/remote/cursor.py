@@ -21,7 +21,7 @@ GRANTED = 0.9
 """Of the session's lease. The rest is for the answer's way to the worker, and for the abort."""
 
 
-class Cursor(msgspec.Struct, frozen=True, array_like=True):
+class WorkCursor(msgspec.Struct, frozen=True, array_like=True):
     """What a worker knows once it has read an answer. It grants nothing: the session is checked as in any turn."""
 
     session: UUID | None = None
@@ -31,16 +31,16 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True):
         return b64encode(_ENCODER.encode(self)).decode()
 
 
-_ENCODER, _DECODER = msgspec.msgpack.Encoder(uuid_format="bytes"), msgspec.msgpack.Decoder(Cursor)
+_ENCODER, _DECODER = msgspec.msgpack.Encoder(uuid_format="bytes"), msgspec.msgpack.Decoder(WorkCursor)
 
 
-class Work:
+class WorkCall:
     """One such request: an ordinary turn, and what comes before and after it. Raises UsageError."""
 
     def __init__(self, given: WorkRequest) -> None:
         self._given = given
         try:
-            self._cursor = _DECODER.decode(b64decode(given.cursor)) if given.cursor else Cursor()
+            self._cursor = _DECODER.decode(b64decode(given.cursor)) if given.cursor else WorkCursor()
         except (ValueError, msgspec.DecodeError):
             raise UsageError("The cursor is not that of an answer. Send the last one, or none.") from None
         done = {(one.job.int, one.claim) for one in given.done}
@@ -69,7 +69,7 @@ class Work:
             *(one.timeout for one in answer.jobs),
         ]
         leases = [most if left is None or left > most else left for left in lefts]
-        cursor = Cursor(self._cursor.session, holding)
+        cursor = WorkCursor(self._cursor.session, holding)
         return WorkAnswer(str(cursor), answer.jobs, _by_claim(holding, leases), answer.answers, None)
 
     def anew(self, call: RemoteCall, answer: TurnAnswer | None) -> WorkAnswer:
@@ -79,7 +79,7 @@ class Work:
             close_session(call, session)
             row = call.store.insights.session(session.bytes)
             stops = stops or (row is not None and bool(row.verb))
-        cursor = Cursor(session if stops else open_session(call, self._given).session, self._holding)
+        cursor = WorkCursor(session if stops else open_session(call, self._given).session, self._holding)
         leases = _by_claim(self._holding, [0] * len(self._holding))
         return WorkAnswer(str(cursor), [], leases, answer.answers if answer else [], "stop" if stops else None)
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from relet.operations.operation import AnyOperation, Call, act
-from relet.web.remote.cursor import Work
+from relet.operations.operation import AnyOperation, Invocation, act
+from relet.web.remote.cursor import WorkCall
 from relet.web.remote.protocol import (
     ClosedSession,
     NewSession,
@@ -20,30 +20,32 @@ from relet.web.remote.turn import RemoteTurn
 
 
 @act("turns.open", "/turns", status=201)
-def begin(call: Call, given: NewSession) -> OpenedSession:
+def begin(call: Invocation, given: NewSession) -> OpenedSession:
     """Open the session of a remote worker, for tasks with executor="remote"."""
     return open_session(_remote(call), given)
 
 
 @act("turns.take", "/turns/{session}")
-def take(call: Call, given: TurnRequest) -> TurnAnswer:
+def take(call: Invocation, given: TurnRequest) -> TurnAnswer:
     """Report runs, renew the lease and claim jobs, in one request that may be repeated."""
     return RemoteTurn(_remote(call), given).take()
 
 
 @act("turns.close", "/turns/{session}", method="DELETE")
-def end(call: Call, given: OfSession) -> ClosedSession:
+def end(call: Invocation, given: OfSession) -> ClosedSession:
     """End the session of a remote worker, and give back the jobs that it holds."""
     return close_session(_remote(call), given.session)
 
 
 @act("turns.work", "/work")
-def work(call: Call, given: WorkRequest) -> WorkAnswer:
+def work(call: Invocation, given: WorkRequest) -> WorkAnswer:
     """Take a turn in a session that the server opens, replaces and ends: the only request that a remote worker needs."""
-    return Work(given).anew(_remote(call), None)  # web/turns.py takes the turn, which may wait, if there is a session
+    return WorkCall(given).anew(
+        _remote(call), None
+    )  # web/turns.py takes the turn, which may wait, if there is a session
 
 
-def _remote(call: Call) -> RemoteCall:
+def _remote(call: Invocation) -> RemoteCall:
     assert isinstance(call, RemoteCall), "only web/turns.py calls these"
     return call
 

@@ -10,7 +10,7 @@ from relet.clock import jitter
 from relet.errors import StoreUnavailable
 from relet.events import Emitter, tee
 from relet.job.job import Claim, ClaimKey
-from relet.operations.operation import Call
+from relet.operations.operation import Invocation
 from relet.web.remote.run import RemoteTask
 from relet.work.figures import RunFigures
 
@@ -62,7 +62,7 @@ def _new_cache(_session_id: bytes) -> SessionCache:
     return SessionCache()
 
 
-class RemoteCall(Call, kw_only=True):
+class RemoteCall(Invocation, kw_only=True):
     """One request of a remote worker."""
 
     server: RemoteServer

@@ -11,7 +11,7 @@ import apsw
 from relet.clock import MINUTE, SECOND, pause
 from relet.errors import SchemaMismatch, StoreFull
 from relet.store.cluster.copy import Copy, Damaged, connect
-from relet.store.cluster.etcd import Event, under
+from relet.store.cluster.etcd import KeyEvent, under
 from relet.store.cluster.etcd_log import LINE, LOG, logged
 from relet.store.cluster.etcd_process import has_data
 from relet.store.cluster.log import Entry, LoggedEntry, Trimmed
@@ -82,7 +82,7 @@ class Follower:
             if copy.position() == position:  # else the copy has moved on, and its next entry may still be there
                 raise
 
-    def _take(self, copy: Copy, events: Sequence[Event]) -> bool:
+    def _take(self, copy: Copy, events: Sequence[KeyEvent]) -> bool:
         """False: the watch has skipped an entry."""
         for event in events:
             if event.kv.key != LOG:

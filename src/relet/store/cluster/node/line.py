@@ -7,7 +7,7 @@ from threading import Lock
 from typing import NamedTuple
 
 from relet.clock import Clock
-from relet.store.cluster.etcd import Event, Pair
+from relet.store.cluster.etcd import KeyEvent, Pair
 from relet.store.cluster.etcd_log import node_of
 
 
@@ -37,7 +37,7 @@ class Line:
         with self._lock:
             self._tickets, self._revision = {ticket.key: ticket for ticket in tickets}, revision
 
-    def note(self, event: Event) -> None:
+    def note(self, event: KeyEvent) -> None:
         """A writer has joined or left."""
         with self._lock:
             if event.kv.mod_revision <= self._revision:
