@@ -25,6 +25,8 @@ SECONDS = 60
 PAGE = ROOT / "docs" / "tutorial.md"
 FOLDER = "/home/you/shop"
 """Where the reader of the page is."""
+WHILE_HELD = "while second == 3 and os.path.exists('hold'): time.sleep(0.05)"
+"""In place of the task's sleep: it runs for as long as the test needs to look at it, however slow the machine is."""
 
 _VARIES = (
     (re.compile(r"\b[0-9a-f]{8}-[0-9a-f-]{27}\b"), "ID"),
@@ -108,13 +110,14 @@ def test_a_reader_of_the_tutorial_sees_what_it_shows(tmp_path: Path) -> None:
     page = shown()
     assert [shape(relet(tmp_path, "init"))] == page["relet init"]
     tasks = next(block.text for block in blocks_of(PAGE) if block.file == "tasks.py")
-    (tmp_path / "tasks.py").write_text(tasks.replace("time.sleep(1)", "time.sleep(0.6)"), "utf-8")
+    (tmp_path / "tasks.py").write_text("import os\n" + tasks.replace("time.sleep(1)", WHILE_HELD), "utf-8")
 
     with worker(tmp_path, "first") as first:
         until((tmp_path / "relet.db").exists, SECONDS)
         until(lambda: json.loads(relet(tmp_path, "workers", "ls", "--json", talk=False))["workers"], SECONDS)
         waited = relet(tmp_path, "enqueue", "send_invoice", "order_id=7", "--wait")
         assert [shape(waited)] == page["relet enqueue send_invoice order_id=7 --wait"]
+        (tmp_path / "hold").touch()
         printed = relet(tmp_path, "enqueue", "send_invoice", "order_id=9")
         assert [shape(printed)] == page["relet enqueue send_invoice order_id=9"]
         job_id = printed.splitlines()[1]
@@ -131,6 +134,7 @@ def test_a_reader_of_the_tutorial_sees_what_it_shows(tmp_path: Path) -> None:
         assert lease["claim"] == 2
         assert monotonic() - began < 30, "it did not wait for the lease of 90 seconds"
         held.append(shape(relet(tmp_path, "leases")))
+        (tmp_path / "hold").unlink()
         until(lambda: '"succeeded"' in relet(tmp_path, "jobs", "show", job_id, "--json", talk=False), SECONDS)
         second.send_signal(signal.SIGINT)
         assert second.wait(SECONDS) == 0
