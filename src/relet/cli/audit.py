@@ -25,9 +25,7 @@ def run(args: Namespace, out: Output) -> None:
     asked = {name: getattr(args, name) for name in ("who", "act", "subject", "before", "limit")}
     with host(args, out) as at:
         now, found = at.store.now(), at.do(access.audit, **asked)
-    out.records("audit", found.audit, _columns(now), "no actions yet", next=found.next)
-    if found.next and out.form == "text":
-        out.say(f"there may be more: --before {found.next}")
+    out.page("audit", found.audit, _columns(now), "no actions yet", found.next)
 
 
 def _columns(now: int) -> list[Column]:

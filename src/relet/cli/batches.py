@@ -48,9 +48,7 @@ def run_ls(args: Namespace, out: Output) -> None:
         wanted = {"label": args.label or None, "open": args.only_open}
         found = at.listed(batches.ls, lambda page: page.batches, before, args.limit, **wanted)
     more = found[-1].id if len(found) == args.limit else None
-    out.records("batches", found, columns(now), "no batches match", next=more)
-    if more and out.form == "text":
-        out.say(f"there may be more: --before {more}")
+    out.page("batches", found, columns(now), "no batches match", more)
 
 
 def columns(now: int) -> list[Column]:

@@ -52,9 +52,7 @@ def run_ls(args: Namespace, out: Output) -> None:
         Column("age", lambda flow: ago(flow.created_at, now), right=True, spare=True),
         Column("at", _at, flexible=True),
     ]
-    out.records("flows", found, columns, "no flows match", next=more)
-    if more and out.form == "text":
-        out.say(f"there may be more: --before {more}")
+    out.page("flows", found, columns, "no flows match", more)
 
 
 def _at(flow: FlowInfo) -> str:

@@ -74,9 +74,7 @@ def run_ls(args: Namespace, out: Output) -> None:
         before = id_text(job_named(at.store, args.before).id) if args.before else None
         found = at.listed(jobs.ls, lambda page: page.jobs, before, args.limit, **said(args, JOB_FILTERS))
     more = found[-1].id if len(found) == args.limit else None
-    out.records("jobs", found, columns(now), "no jobs match", next=more)
-    if more and out.form == "text":
-        out.say(f"there may be more: --before {more}")
+    out.page("jobs", found, columns(now), "no jobs match", more)
 
 
 def columns(now: int) -> list[Column]:

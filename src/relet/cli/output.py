@@ -67,6 +67,12 @@ class Output(msgspec.Struct, frozen=True):
         elif empty:
             self.say(empty)
 
+    def page(self, key: str, records: Sequence[Record], columns: Sequence[Column], empty: str, before: object) -> None:
+        """The same for a page of a list. `before` asks for the next page; None: this is the last."""
+        self.records(key, records, columns, empty, next=before)
+        if before and self.form == "text":
+            self.say(f"there may be more: --before {before}")
+
     def record(self, record: Record, lines: Callable[[], Iterable[str]]) -> None:
         """One thing: lines for people, or one object."""
         if self.form == "text":

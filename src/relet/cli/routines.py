@@ -184,9 +184,7 @@ def run_history(args: Namespace, out: Output) -> None:
         limit = min(args.limit, LONGEST_PAGE)
         found = at.do(schedules.of(args.kind).history, name=args.name, before=args.before, limit=limit)
     more = shown(found)["next"]
-    out.records("history", found.firings, _history_columns(), "it had no due times yet", next=more)
-    if more and out.form == "text":
-        out.say(f"there may be more: --before {more}")
+    out.page("history", found.firings, _history_columns(), "it had no due times yet", more)
 
 
 def _history_columns() -> list[Column]:

@@ -7,10 +7,10 @@ itself, and where no list names it, for that one.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import cast
 
 from relet.errors import JobCancelled, JobFailed, StepFailed, Verdict
 from relet.job.outcome import Cancel, Reject, RetryLater, Snooze
+from relet.job.textsafe import members_of
 
 Kinds = tuple[type[BaseException], ...]
 
@@ -31,7 +31,7 @@ def counts(error: BaseException, on: Kinds, but: Kinds, *, one_is_enough: bool) 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
     """The error itself, or all that are inside it."""
-    members = _members(error)
+    members = members_of(error)
     if not members:
         yield error
     for member in members:
@@ -47,14 +47,14 @@ def leads_to(error: BaseException, wanted: BaseException) -> bool:
             return True
         if id(found) not in seen:
             seen.add(id(found))
-            pending += [each for each in (*_members(found), found.__cause__ or found.__context__) if each is not None]
+            pending += [each for each in (*members_of(found), found.__cause__ or found.__context__) if each is not None]
     return False
 
 
 def causes(error: BaseException, depth: int = 0) -> Iterator[BaseException]:
     """The error itself, all that are inside it, and all that these were raised `from`."""
     yield error
-    for each in (*_members(error), error.__cause__) if depth < _DEEPEST else ():
+    for each in (*members_of(error), error.__cause__) if depth < _DEEPEST else ():
         if each is not None:
             yield from causes(each, depth + 1)
 
@@ -71,10 +71,6 @@ def verdict_in(error: BaseException) -> Verdict | None:
     return max((each for each in leaves(error) if isinstance(each, Verdict)), key=_weight, default=None)
 
 
-def _members(error: BaseException) -> tuple[BaseException, ...]:
-    return cast("BaseExceptionGroup[BaseException]", error).exceptions if isinstance(error, BaseExceptionGroup) else ()
-
-
 def _weight(said: Verdict) -> tuple[int, int]:
     order = (Snooze, RetryLater, Cancel, Reject)
     rank = next((n for n, kind in enumerate(order) if isinstance(said, kind)), order.index(Cancel))
@@ -85,7 +81,7 @@ def _said(error: BaseException, on: Kinds, but: Kinds, prevails: bool, depth: in
     """What the lists say; None: they name neither it nor what it stands for."""
     if isinstance(error, but):
         return False
-    answers = {_said(member, on, but, prevails, depth + 1) for member in _members(error)}
+    answers = {_said(member, on, but, prevails, depth + 1) for member in members_of(error)}
     if answers:
         if prevails in answers:
             return prevails

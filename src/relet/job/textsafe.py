@@ -91,7 +91,7 @@ def shown(value: object) -> str:
 
 def describe(error: BaseException, limit: int = ERROR_CHARS) -> str:
     """ "ValueError: the message", storable, in at most `limit` characters. A group names its first members."""
-    named = "; ".join(clip(_headline(member), ERROR_CHARS // 8) for member in _members(error)[:_SHOWN_MEMBERS])
+    named = "; ".join(clip(_headline(member), ERROR_CHARS // 8) for member in members_of(error)[:_SHOWN_MEMBERS])
     return _fitted(f"{_headline(error)}{named and f' [{named}{_rest(error)}]'}", limit)
 
 
@@ -128,7 +128,7 @@ def _own_stack(error: BaseException) -> str:
     notes = [f"{note}\n" for note in getattr(error, "__notes__", ())]
     from textwrap import indent
 
-    members = [indent(_bare_stack(member), "  | ") for member in _members(error)[:_SHOWN_MEMBERS]]
+    members = [indent(_bare_stack(member), "  | ") for member in members_of(error)[:_SHOWN_MEMBERS]]
     return "".join((_bare_stack(error), *notes, *members, _rest(error) and f"  |{_rest(error)[1:]}\n"))
 
 
@@ -184,10 +184,11 @@ def _headline(error: BaseException) -> str:
     return f"{_class_name(error)}: {message}" if message else _class_name(error)
 
 
-def _members(error: BaseException) -> tuple[BaseException, ...]:
+def members_of(error: BaseException) -> tuple[BaseException, ...]:
+    """The errors inside a group; none for any other error."""
     return cast("BaseExceptionGroup[BaseException]", error).exceptions if isinstance(error, BaseExceptionGroup) else ()
 
 
 def _rest(error: BaseException) -> str:
-    more = len(_members(error)) - _SHOWN_MEMBERS
+    more = len(members_of(error)) - _SHOWN_MEMBERS
     return f"; and {more} more" if more > 0 else ""

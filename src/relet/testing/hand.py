@@ -18,6 +18,7 @@ from relet.job.job import Claim, ClaimKey
 from relet.job.outcome import Outcome
 from relet.job.settlement import SettleAnswer
 from relet.job.steps import StepRow
+from relet.store.connections.asker import loop_runs_here
 from relet.store.foreign.django import has_django
 from relet.store.port.records import JobUsage, LogLine, Note
 from relet.store.port.step_records import StepRecord, Writing
@@ -219,7 +220,7 @@ class HarnessLoop:
     def run(self, body: Coroutine[Any, Any, Any]) -> Any:
         """Await it to its end."""
         context = contextvars.copy_context()
-        if not _on_loop():
+        if not loop_runs_here():
             return self._here.run(body, context=context) if not has_django() else _with_orm(body)
         if self._beside is None:
             self._beside = ThreadPoolExecutor(1, "relet-test"), asyncio.Runner()
@@ -244,11 +245,3 @@ def _with_orm(body: Coroutine[Any, Any, Any]) -> Any:
         return await body
 
     return async_to_sync(wait)()
-
-
-def _on_loop() -> bool:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True

@@ -77,16 +77,21 @@ class ChoreVerbs:
             old = tx.all("prune_finished", older_us=finished_older_us, limit=limit)
             old += tx.all("prune_dead", older_us=dead_older_us, limit=limit - len(old))
             erase(tx, [job_id for (job_id,) in old])
-            forget_batches(tx, finished_older_us, limit)
-            forget_gates(tx, limit)
-            tx.run("prune_controls")
-            tx.run("prune_sessions", older_us=finished_older_us)
-            tx.run("prune_suspects")
-            tx.run("prune_firings", older_us=finished_older_us)
-            forget_tenants(tx)
-            forget_spending(tx)
-            forget_figures(tx)
+            forget_the_rest(tx, finished_older_us, limit)
             return len(old)
+
+
+def forget_the_rest(tx: Tx, finished_older_us: int, limit: int) -> None:
+    """Remove what is old or unused beside jobs, on either engine."""
+    forget_batches(tx, finished_older_us, limit)
+    forget_gates(tx, limit)
+    tx.run("prune_controls")
+    tx.run("prune_sessions", older_us=finished_older_us)
+    tx.run("prune_suspects")
+    tx.run("prune_firings", older_us=finished_older_us)
+    forget_tenants(tx)
+    forget_spending(tx)
+    forget_figures(tx)
 
 
 def erase(tx: Tx, job_ids: Sequence[bytes]) -> None:

@@ -6,9 +6,7 @@ from contextlib import suppress
 
 from relet.clock import SECOND
 from relet.errors import Contended
-from relet.store.jobs.tidy import forget_batches, forget_gates, forget_tenants, forget_undo_jobs
-from relet.store.measured.costs import forget_spending
-from relet.store.measured.figures import forget_figures
+from relet.store.jobs.tidy import forget_the_rest, forget_undo_jobs
 from relet.store.postgres.arrays import ids
 from relet.store.postgres.link import PostgresLink
 
@@ -49,13 +47,5 @@ def prune_rows(link: PostgresLink, finished_older_us: int, dead_older_us: int, l
         if old:
             old = tx.all("erase_hold", gone_ids=ids([job_id for (job_id,) in old]))
             tx.run("erase_jobs", gone_ids=ids([job_id for (job_id,) in old]))
-        forget_batches(tx, finished_older_us, limit)
-        forget_gates(tx, limit)
-        tx.run("prune_controls")
-        tx.run("prune_sessions", older_us=finished_older_us)
-        tx.run("prune_suspects")
-        tx.run("prune_firings", older_us=finished_older_us)
-        forget_tenants(tx)
-        forget_spending(tx)
-        forget_figures(tx)
+        forget_the_rest(tx, finished_older_us, limit)
         return len(old)
