@@ -49,10 +49,6 @@ class Driver(Protocol):
         """Run one statement for each row of values; rows written by each."""
         ...
 
-    def execute_all(self, sql: str, rows: Sequence[Sequence[Any]]) -> None:
-        """The same, without asking how many were written: faster."""
-        ...
-
     def query_each(self, sql: str, rows: Sequence[Sequence[Any]]) -> list[Row]:
         """Run one query for each row of values; all rows found, in order."""
         ...
@@ -106,9 +102,6 @@ class ApswDriver:
             execute(sql, values)
             counts.append(changes())
         return counts
-
-    def execute_all(self, sql: str, rows: Sequence[Sequence[Any]]) -> None:
-        self._cursor.executemany(sql, rows)
 
     def query_each(self, sql: str, rows: Sequence[Sequence[Any]]) -> list[Row]:
         found: list[Row] = self._cursor.executemany(sql, rows).fetchall()
@@ -174,9 +167,6 @@ class StdlibDriver:
     def execute_each(self, sql: str, rows: Sequence[Sequence[Any]]) -> list[int]:
         cursor = self._cursor
         return [max(cursor.execute(sql, values).rowcount, 0) for values in rows]
-
-    def execute_all(self, sql: str, rows: Sequence[Sequence[Any]]) -> None:
-        self._cursor.executemany(sql, rows)
 
     def query_each(self, sql: str, rows: Sequence[Sequence[Any]]) -> list[Row]:
         return [found for values in rows for found in self._cursor.execute(sql, values)]
