@@ -7,11 +7,35 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
+from relet.clock import SECOND
 from relet.operations.tokens import Made, make_token
 from relet.operations.visitor import Role
 from relet.web.site import make_site
 
 ROOT = "http://testserver"
+BUDGETS = (
+    "operations.bulk_actions.AT_ONCE_US",
+    "operations.bulk_actions.COUNTING_US",
+    "operations.jobs.AT_MOST_US",
+    "operations.keys.REQUEST_US",
+    "operations.search.AT_MOST_US",
+    "web.desk.PATIENCE_US",
+    "web.pages.exports.AT_MOST_US",
+    "web.pages.page.PANEL_US",
+    "web.perform.ACT_PATIENCE_US",
+    "web.perform.AT_MOST_US",
+    "web.probes.READY_WITHIN_US",
+)
+"""After so long, a request answers with a part, or gives up."""
+
+
+@pytest.fixture(scope="module", autouse=True)
+def unhurried() -> Iterator[None]:
+    """A busy machine must not change an answer. A test of a budget sets it itself."""
+    with pytest.MonkeyPatch.context() as patch:
+        for budget in BUDGETS:
+            patch.setattr(f"relet.{budget}", 100 * SECOND)
+        yield
 
 
 def make_app(url: str) -> App:

@@ -37,14 +37,14 @@ def test_of_two_requests_with_one_key_at_once_one_is_done(desk: Desk):
     def slow(_call: Invocation, _given: Input) -> Change:
         runs.append(1)
         begun.set()
-        assert go_on.wait(20)
+        assert go_on.wait(100)
         return bulk.done("it", "done")
 
     act = Operation("things.do", "POST", "/things", Role.OPERATOR, slow)
 
     async def ask() -> None:
         first = asyncio.create_task(perform(desk, act, ANN, Input(), key="k"))
-        assert await asyncio.to_thread(begun.wait, 20)
+        assert await asyncio.to_thread(begun.wait, 100)
         with pytest.raises(HttpProblem, match="being worked on") as refused:
             await perform(desk, act, ANN, Input(), key="k")
         assert (refused.value.status, refused.value.headers) == (409, {"Retry-After": "1"})

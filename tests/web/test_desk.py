@@ -7,6 +7,7 @@ from threading import Event
 import pytest
 
 from relet import App
+from relet.clock import ManualClock
 from relet.errors import OutcomeUnknown, StoreUnavailable
 from relet.store.port.store import Store
 from relet.web.desk import Desk
@@ -14,22 +15,26 @@ from relet.web.desk import Desk
 
 @pytest.fixture
 def desk(shared_url: str) -> Iterator[Desk]:
-    with App(shared_url) as app:
+    with App(shared_url, clock=ManualClock()) as app:
         desk = Desk(app, threads=1)
         yield desk
         desk.close()
 
 
 def test_what_takes_too_long_goes_on_and_what_was_not_begun_is_not_done(desk: Desk):
-    go_on, done = Event(), list[str]()
+    begun, go_on, done = Event(), Event(), list[str]()
 
     def slow(_store: Store) -> None:
-        go_on.wait(10)
+        begun.set()
+        go_on.wait(100)
         done.append("slow")
 
     async def ask() -> None:
+        asking = asyncio.create_task(desk.run(slow, 10_000, late=OutcomeUnknown))
+        await asyncio.sleep(0)
+        assert begun.wait(100)  # holds up the loop, which would give it up before a busy machine has begun it
         with pytest.raises(OutcomeUnknown, match="has not answered"):
-            await desk.run(slow, 10_000, late=OutcomeUnknown)
+            await asking
         with pytest.raises(StoreUnavailable, match="Nothing was done"):
             await desk.run(lambda _store: done.append("never"), 10_000, late=OutcomeUnknown)
         go_on.set()
@@ -44,12 +49,12 @@ def test_those_who_ask_for_the_same_at_once_take_one_thread_and_one_of_them_may_
 
     def slow(_store: Store) -> int:
         begun.set()
-        go_on.wait(10)
+        go_on.wait(100)
         return next(made)
 
     async def ask() -> None:
         asking = [asyncio.create_task(desk.shared("a", slow)) for _ in range(4)]
-        await asyncio.to_thread(begun.wait, 10)
+        await asyncio.to_thread(begun.wait, 100)
         asking.pop(0).cancel()
         go_on.set()
         assert await asyncio.gather(*asking) == [0, 0, 0]

@@ -32,13 +32,13 @@ def test_a_server_around_it_stops_at_once_while_a_browser_listens(tmp_path: Path
     App(url).open().close()
     with subprocess.Popen([sys.executable, "-c", SERVER, url], stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
-        with closing(HTTPConnection("127.0.0.1", int(process.stdout.readline()), timeout=20)) as browser:
+        with closing(HTTPConnection("127.0.0.1", int(process.stdout.readline()), timeout=100)) as browser:
             browser.request("GET", "/in/admin/workers/events?at=/admin/workers")
             with browser.getresponse() as answer:
                 assert (answer.status, answer.readline()) == (200, b"retry: 300\n")
                 process.terminate()
                 try:
-                    process.wait(10)  # a stream lasts for a minute
+                    process.wait(45)  # a stream lasts for a minute
                 finally:
                     process.kill()
 

@@ -79,8 +79,7 @@ def test_a_bulk_action_needs_the_scope_of_what_it_does(closed_site: TestClient, 
         assert closed_site.post(f"{API}/bulk", json={"verb": verb, "all": True}, headers=headers).status_code == status
 
 
-def test_a_filtered_cause_is_resolved_and_undone(open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(bulk_actions, "AT_ONCE_US", 10**9)
+def test_a_filtered_cause_is_resolved_and_undone(open_site: TestClient, app: App):
     for queue in ("email", "other"):
         app.enqueue_by_name("mail.send", {"to": "bad"}, queue=queue)
     work_off(app)

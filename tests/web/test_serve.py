@@ -69,7 +69,7 @@ def test_who_does_not_send_a_whole_request_is_cut_off(app: App, monkeypatch: pyt
     with served(app) as (_, place):
         begun = b"POST /sign-in HTTP/1.1\r\nhost: x\r\ncontent-type: application/x-www-form-urlencoded\r\n"
         for sent in (b"", begun, begun + b"content-length: 9\r\n\r\n1"):
-            with socket.create_connection(place, timeout=20) as connection:
+            with socket.create_connection(place, timeout=100) as connection:
                 connection.sendall(sent)
                 with suppress(ConnectionResetError):
                     assert not connection.recv(1)
@@ -77,7 +77,7 @@ def test_who_does_not_send_a_whole_request_is_cut_off(app: App, monkeypatch: pyt
 
 def test_who_has_connected_when_the_server_is_to_end_is_answered(app: App):
     """Its request is on the way: another process gets the next one."""
-    with served(app) as (server, place), socket.create_connection(place, timeout=20) as connection:
+    with served(app) as (server, place), socket.create_connection(place, timeout=100) as connection:
         until(lambda: server.server_state.connections)
         server.should_exit = True
         until(lambda: not server.servers[0].is_serving())
@@ -88,7 +88,7 @@ def test_who_has_connected_when_the_server_is_to_end_is_answered(app: App):
 def test_behind_a_request_of_two_lengths_nothing_more_is_read(app: App):
     """A proxy that goes by the other length has taken what follows for a part of it, and checked nothing there."""
     two = b"POST /sign-in HTTP/1.1\r\nhost: x\r\ncontent-length: 50\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n"
-    with served(app) as (_, place), socket.create_connection(place, timeout=20) as connection:
+    with served(app) as (_, place), socket.create_connection(place, timeout=100) as connection:
         connection.sendall(two + b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n")
         answer = b""
         with suppress(ConnectionResetError):

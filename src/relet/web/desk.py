@@ -45,14 +45,14 @@ class Desk:
     async def run(
         self,
         work: Callable[[Store], T],
-        patience_us: int = PATIENCE_US,
+        patience_us: int | None = None,
         *,
         late: type[StoreError] = StoreUnavailable,
     ) -> T:
         """Do this in a thread, with a store for it alone, which verbs of the app use there, too. Raises what it raises; `late` if
         it takes too long, and goes on; and StoreUnavailable if no thread was free for it in that time: then it is not done."""
         asked = self._threads.submit(copy_context().run, self._with_store, work)  # with it the trace goes on
-        return await _answer(asked, asyncio.wrap_future(asked), patience_us, late)
+        return await _answer(asked, asyncio.wrap_future(asked), patience_us or PATIENCE_US, late)
 
     async def shared(self, key: Hashable, work: Callable[[Store], T]) -> T:
         """What this finds in a store, or what it found for whoever asked for the same a moment ago: `key` says what is asked.

@@ -6,6 +6,7 @@ import shutil
 import socket
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from importlib.resources import files
 from pathlib import Path
 from typing import Any, Self
@@ -16,6 +17,9 @@ from starlette.applications import Starlette
 from starlette.routing import Mount
 
 from relet import App, Breaker, Limit
+from relet.clock import DAY, SystemClock
+from relet.testing.hand import Hand
+from relet.web import recent
 from relet.web.pages import live
 from relet.web.site import Site, make_site
 from tests.app.work import work_off
@@ -23,16 +27,31 @@ from tests.support.waiting import until
 
 ROOT = "/a/b"
 """Where the site is mounted: not at the top."""
-EVERY_S = 0.1
+EVERY_S = 0.3
 """How often what is live is sent here."""
+BROWSERS = ("chromium-headless-shell", "chromium", "google-chrome")
+"""The first has no windows and toolbars to draw, and takes a third of the processor time."""
+PATIENCE_MS = 100_000
+STILL = "Object.defineProperty(document, 'hidden', {value: true})"
+"""A script after which a page asks for no live updates."""
 
 
 def browser_or_skip() -> Any:
     """Playwright's own browsers are downloads; the system's is used."""
     sync_api = pytest.importorskip("playwright.sync_api", reason="no playwright: pip install playwright")
-    if not (found := shutil.which("chromium") or shutil.which("google-chrome")):
-        pytest.skip("no chromium on the path: apt-get install chromium")
+    if not (found := next(filter(None, map(shutil.which, BROWSERS)), None)):
+        pytest.skip("no chromium on the path: apt-get install chromium-headless-shell")
     return sync_api, found
+
+
+@pytest.fixture(scope="module", autouse=True)
+def unshared() -> Iterator[None]:
+    """No page is kept: for how long depends on the machine, and these tests change the store behind the site's back."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(recent, "LASTS_US", 0)
+        patch.setattr(recent, "AT_MOST_US", 0)
+        patch.setattr(live, "EVERY_S", EVERY_S)
+        yield
 
 
 @pytest.fixture(scope="module")
@@ -80,7 +99,7 @@ class Served:
         self._loop.close()
 
 
-def make_app(path: Path, let_go: threading.Event) -> App:
+def make_app(path: Path) -> App:
     app = App(f"sqlite:///{path}")
 
     @app.task(name="mail.send", queue="email", retry=1)
@@ -90,8 +109,7 @@ def make_app(path: Path, let_go: threading.Event) -> App:
         return f"sent {n} to {to}"
 
     @app.task(name="site.build", queue="sites", retry=1)
-    def build(pages: int) -> None:
-        let_go.wait(600)
+    def build(pages: int) -> None: ...
 
     @app.task(name="crm.sync", queue="crm", limits=[Limit("crm", concurrency=1, per="{tenant}")], fair_by="{tenant}")
     def sync(tenant: str) -> None: ...
@@ -125,28 +143,21 @@ def seed(app: App) -> None:
 
 @pytest.fixture(scope="module")
 def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[App]:
-    """With one worker, which holds a job until the end, and sends no webhooks."""
-    let_go = threading.Event()
-    with make_app(tmp_path_factory.mktemp("browser") / "jobs.db", let_go) as app:
+    """With a job that runs until the end. It is held by hand: the chores of a worker would change the store under a test."""
+    with make_app(tmp_path_factory.mktemp("browser") / "jobs.db") as app:
         seed(app)
-        held = app.enqueue_by_name("site.build", {"pages": 3})
-        with app.worker(queues=["sites"], webhook_slots=0):
-            until(lambda: held.info().state == "running")
+        with app.worker(queues=["sites"], webhook_slots=0):  # it writes down what the app declares
+            until(app.routines.list)
+        app.enqueue_by_name("site.build", {"pages": 3})
+        with closing(Hand(app.open_store, app.ids.session(), app.tasks, SystemClock(), DAY, ())) as hand:
+            assert hand.claim(("site.build",))
             yield app
-            let_go.set()
 
 
 @pytest.fixture(scope="module")
 def served(app: App) -> Iterator[str]:
     """The address of the dashboard."""
-    with pytest.MonkeyPatch.context() as patch, Served(make_site(app, open_to_all=True)) as server:
-        patch.setattr(live, "EVERY_S", EVERY_S)
-        for budget in (
-            "operations.bulk_actions.AT_ONCE_US",
-            "operations.bulk_actions.COUNTING_US",
-            "web.pages.page.PANEL_US",
-        ):
-            patch.setattr(f"relet.{budget}", 20_000_000)  # a busy machine must not change what a page says
+    with Served(make_site(app, open_to_all=True)) as server:
         yield server.base
 
 
@@ -179,8 +190,8 @@ def new_page(browser: Any, errors: list[str]) -> Iterator[Callable[..., Any]]:
         errors.append(str(error))
 
     def make(**more: Any) -> Any:
-        context = browser.new_context(**{"viewport": {"width": 1280, "height": 900}, **more})
-        context.set_default_timeout(45_000)
+        context = browser.new_context(**{"viewport": {"width": 1280, "height": 900}, "reduced_motion": "reduce", **more})
+        context.set_default_timeout(PATIENCE_MS)
         opened.append(context)
         page = context.new_page()
         page.on("console", complained)

@@ -57,7 +57,7 @@ def make_shop(path: Path, let_go: threading.Event, clock: ManualClock | None = N
     @app.task(name="shop.import_products", queue="imports", fair_by="{tenant}")
     def import_products(ctx: Context, tenant: str, page: int) -> None:
         ctx.progress(30 + 20 * page % 60)
-        let_go.wait(3_600)
+        let_go.wait()
 
     def nightly_report() -> None: ...
 
@@ -138,7 +138,7 @@ def incident(path: Path) -> Generator[App]:
         file.executescript("delete from relet_outage; delete from relet_watched; delete from relet_done_last")
     with make_shop(path, let_go) as app:
         app.enqueue_many(app.tasks["shop.import_products"].call("globex", page) for page in range(FLOOD))
-        with app.worker(worker="shop-1", slots=3, webhook_slots=0):
+        with app.worker(worker="shop-1", slots=3, webhook_slots=0, lease="1h", heartbeat="10s"):
             try:
                 until(lambda: len(app.jobs.list(state="running")) == 3)
                 app.routines["nightly_report"].backfill(datetime.now(UTC) - timedelta(days=3), datetime.now(UTC))

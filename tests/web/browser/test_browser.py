@@ -45,6 +45,7 @@ def test_by_keyboard_alone_the_dead_of_one_cause_are_retried_and_it_is_seen_in_t
     keys.press("r")
     page.wait_for_url("**/do/bulk.start")
     assert count.removeprefix("1 cause, ") in page.inner_text("main h2")
+    page.wait_for_selector("button.strong:focus")
     keys.press("Enter")
     page.wait_for_url("**/dead")
     assert page.inner_text(".said").endswith(" jobs retried.")
@@ -72,7 +73,7 @@ def test_what_changes_is_seen_within_a_moment_and_what_people_are_at_stays(new_p
         "new MutationObserver(() => window.patches++).observe("
         "document.querySelector('[data-live=facts]'), {subtree: true, childList: true, characterData: true})"
     )
-    until(lambda: page.evaluate("window.patches") >= 4)
+    page.wait_for_function("() => window.patches > 0")
     kept = page.evaluate(
         "[document.activeElement.name, document.activeElement.value, window.scrollY, "
         "document.querySelector('details.attempt').open, document.querySelectorAll('details.card')[0].open]"

@@ -17,11 +17,10 @@ def test_steps_appear_live_and_only_a_click_decides(new_page, errors, axe, tmp_p
 
     @app.task
     def order(flow: Flow) -> Decision | None:
-        flow.step(lambda: go_on.wait(120), name="pack")
+        flow.step(lambda: go_on.wait(300), name="pack")
         return flow.wait_for("ok:7", Decision, timeout="7d")
 
     job, page = order.enqueue(), new_page(bypass_csp=True)
-    page.set_default_timeout(60_000)
     with app, Served(make_site(app, open_to_all=True)) as server:
         page.goto(f"{server.base}/jobs/{job.id}")
         with app.worker():
@@ -31,10 +30,9 @@ def test_steps_appear_live_and_only_a_click_decides(new_page, errors, axe, tmp_p
             page.keyboard.press("Enter")
             page.get_by_label("Plan (optional)").select_option(label="gold")
             page.evaluate(axe)
-            rules = "{rules: {'color-contrast': {enabled: false}}}"  # new rows are still fading in
-            assert page.evaluate(f"axe.run('[data-live=steps]', {rules}).then(found => found.violations)") == []
+            assert page.evaluate("axe.run('[data-live=steps]').then(found => found.violations)") == []
             page.get_by_role("button", name="Decline").click()
-            assert job.result("60s") == Decision(False, "007", plan="gold")
+            assert job.result("100s") == Decision(False, "007", plan="gold")
             page.locator(".steps li", has_text="emitted by").wait_for()
         page.close()
     assert errors == []

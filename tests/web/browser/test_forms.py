@@ -13,17 +13,18 @@ import pytest
 from jinja2 import FunctionLoader
 
 from relet import App, Context
-from relet.maintain.operating import AdvanceBulk
+from relet.clock import HOUR
 from relet.operations import bulk_actions
 from relet.operations.tokens import make_link, make_token
 from relet.operations.visitor import Role
+from relet.web.desk import Desk
 from relet.web.render import templates
 from relet.web.site import make_site
 from tests.app.work import work_off
 from tests.operations.test_flows import declare
 from tests.store.hands import Worker
 from tests.support.waiting import until
-from tests.web.browser.conftest import Served
+from tests.web.browser.conftest import PATIENCE_MS, Served
 from tests.web.browser.forms import TEMPLATES, every_form, named
 
 NewPage = Callable[..., Any]
@@ -56,15 +57,6 @@ FIELDS = "input:not([type=hidden], [type=checkbox], [type=submit]), textarea"
 
 def waiting(app: App) -> str:
     return f"/jobs/{app.enqueue_by_name('mail.send', {'to': 'x'}, delay='1h').id}"
-
-
-@pytest.fixture(scope="module", autouse=True)
-def unshared():
-    """These tests change the store behind the site's back, and open a page at once: it must not be one that was kept."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("relet.web.recent.LASTS_US", 0)
-        patch.setattr("relet.web.recent.AT_MOST_US", 0)
-        yield
 
 
 def cancelled(app: App) -> str:
@@ -121,13 +113,13 @@ def workers(app: App) -> str:
     name = app.ids.job().hex()
     with app.shared.use() as store:
         for n in range(2):
-            Worker(store, f"{name}-{n}", host="zz", seat=name)
+            Worker(store, f"{name}-{n}", host="zz", seat=name, lease_us=HOUR)
     return "/workers"
 
 
 def worker(app: App) -> str:
     with app.shared.use() as store:
-        return f"/workers/{Worker(store, app.ids.job().hex()).info.worker}"
+        return f"/workers/{Worker(store, app.ids.job().hex(), lease_us=HOUR).info.worker}"
 
 
 def lapsed(app: App) -> str:
@@ -289,7 +281,7 @@ def served(served: str, app: App) -> Iterator[str]:
 def page(browser: Any) -> Iterator[Any]:
     """One without scripts, for many tests: a new profile costs as much as several forms."""
     with browser.new_context(java_script_enabled=False, viewport={"width": 1_000, "height": 300}) as context:
-        context.set_default_timeout(45_000)
+        context.set_default_timeout(PATIENCE_MS)
         yield context.new_page()
 
 
@@ -375,7 +367,7 @@ def test_a_cause_is_muted_and_a_bulk_action_is_stopped(
     assert [(one.key, one.notes) for one in app.dead.muted()] == [(key, "known")]
     app.dead.unmute(key)
     monkeypatch.setattr(bulk_actions, "AT_ONCE_US", 0)
-    monkeypatch.setattr(AdvanceBulk, "run", idle)  # or the worker finishes it
+    monkeypatch.setattr(Desk, "keep_at", idle)  # or the server finishes it
     action = app.bulk.start("cancel", task="mail.send")
     page.goto(f"{served}/bulk/{action.id}")
     send(page, "action:bulk.stop")

@@ -42,6 +42,7 @@ def test_the_palette_finds_pages_queues_tasks_jobs_and_acts(
     page.wait_for_selector('.said:has-text("Limit crm paused.")')
     page.click("text=Undo")
     page.wait_for_selector('.said:has-text("Limit crm resumed.")')
+    page.wait_for_load_state()
     keys.press("Control+k")
     page.evaluate(f"{axe};0")
     assert page.evaluate("axe.run(document.querySelector('#palette'))")["violations"] == []
@@ -60,7 +61,7 @@ def test_a_range_of_rows_and_all_that_match_are_selected_by_keys(new_page: NewPa
     page.keyboard.press("a")
     assert page.inner_text("[data-picked]") == "All that match"
     page.keyboard.press("c")
-    page.wait_for_selector('h2:has-text("Cancel 6 jobs?")')
+    page.wait_for_selector('button:focus:has-text("Cancel 6 jobs")')
     page.keyboard.press("Enter")
     page.wait_for_selector('.said:has-text("6 jobs cancelled.")')
     assert {str(app.job(one).info().state) for one in ids} == {"cancelled"}
@@ -76,7 +77,7 @@ def test_what_can_be_done_with_a_row_is_chosen_from_a_list(new_page: NewPage, se
     assert offered == ["Snooze", "Set priority", "Cancel", "Retry: 1", "Delete"]
     page.keyboard.type("cancel")
     page.keyboard.press("Enter")
-    page.wait_for_selector('h2:has-text("Cancel 1 job?")')
+    page.wait_for_selector('button:focus:has-text("Cancel 1 job")')
     page.keyboard.press("Enter")
     page.wait_for_selector(".said")
     assert app.job(newest).info().state == "cancelled"

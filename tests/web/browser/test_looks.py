@@ -13,6 +13,7 @@ import pytest
 from relet import App
 from relet.web.pages.routes import ALL
 from tests.support.pages import ROOT
+from tests.web.browser.conftest import STILL
 from tests.web.browser.incident import incident
 
 pytestmark = pytest.mark.slow
@@ -21,6 +22,7 @@ NewPage = Callable[..., Any]
 RULES = ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa"]
 ALIKE = ["tbody tr:nth-child(n+4)", "section > details:nth-of-type(n+4)", "section[id] ~ section[id] ~ section[id]"]
 """What is like that before it."""
+PARTS = 8
 PICTURES = os.environ.get("RELET_TEST_PICTURES")
 
 
@@ -70,12 +72,13 @@ def test_pictures_for_the_documentation(new_page: NewPage, served: str, app: App
         page.screenshot(path=(ROOT / PICTURES if PICTURES else tmp_path) / f"{name}-{theme}.png")
 
 
-@pytest.mark.parametrize("part", range(4))
+@pytest.mark.parametrize("part", range(PARTS))
 def test_no_page_keeps_anybody_out_complains_or_is_wider_than_the_screen(
     new_page: NewPage, served: str, empty: str, app: App, axe: str, errors: list[str], part: int
 ):
     """Of an empty store the rules are enough: its pages have the same parts, and fewer of them."""
     page = new_page()
+    page.add_init_script(STILL)
 
     def judged(theme: str, rules: list[str]) -> list[Any]:
         page.emulate_media(color_scheme=theme)
@@ -88,9 +91,9 @@ def test_no_page_keeps_anybody_out_complains_or_is_wider_than_the_screen(
     places = addresses(app) | {"delivery": f"/deliveries/{app.webhooks.deliveries()[0].id}"}
     bare = {f"{one.name}, empty": empty + one.path for one in ALL if "{" not in one.path}
     wrong: dict[str, Any] = {}
-    for name, address in [*((name, served + path) for name, path in places.items()), *bare.items()][part::4]:
-        assert page.goto(address, wait_until="domcontentloaded").ok or name == "missing", name
-        page.evaluate(f"document.querySelector('#live')?.click(); {axe};0")  # what stands still is judged sooner
+    for name, address in [*((name, served + path) for name, path in places.items()), *bare.items()][part::PARTS]:
+        assert page.goto(address).ok or name == "missing", name
+        page.evaluate(f"{axe};0")
         for width in () if name in bare else (390, 820, 1_400):
             page.set_viewport_size({"width": width, "height": 900})
             wrong[f"{name}, wider than {width}"] = page.evaluate("document.documentElement.scrollWidth") > width

@@ -11,6 +11,7 @@ from relet import App
 from relet.clock import SystemClock
 from tests.support.turns import DAY
 from tests.support.waiting import until
+from tests.web.browser.conftest import STILL
 from tests.web.browser.incident import incident, run_all
 
 pytestmark = pytest.mark.slow
@@ -63,7 +64,7 @@ def operator(request: pytest.FixtureRequest, new_page: NewPage, served: str) -> 
     theme, width = request.param
     size = {"width": width, "height": 900}
     page = new_page(color_scheme=theme, viewport=size, java_script_enabled=theme == "light")
-    page.add_init_script("Object.defineProperty(document, 'hidden', {value: true})")  # no live updates: they cost time
+    page.add_init_script(STILL)
     return Operator(page, served)
 
 

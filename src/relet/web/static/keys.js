@@ -186,7 +186,7 @@
   one("#keys").hidden = false;
   one("#keys").addEventListener("click", explain);
 
-  let going = 0;
+  let going = false; // after `g`, however long the next key takes
   addEventListener("keydown", (event) => {
     if ((event.ctrlKey || event.metaKey) && event.key.toLowerCase() === "k") {
       event.preventDefault();
@@ -195,15 +195,15 @@
     if (event.metaKey || event.ctrlKey || event.altKey || help.open || palette.open) return;
     const typing = event.target.matches?.("input:not([type=checkbox]), textarea, select");
     if (typing) return event.key === "Escape" && (event.target.name === "typed" ? leave() : event.target.blur());
-    if (going && event.timeStamp - going < 1200) {
-      going = 0;
+    if (going) {
+      going = false;
       const link = one(`.links a[data-key="${CSS.escape(event.key)}"]`);
       if (link) {
         event.preventDefault();
         return link.click();
       }
     }
-    if (event.key === "g") return (going = event.timeStamp);
+    if (event.key === "g") return (going = true);
     const known = keys[event.key];
     if (!known && !one(`[data-act="${CSS.escape(event.key)}"]`)) return;
     event.preventDefault();
