@@ -8,7 +8,7 @@ from functools import lru_cache
 
 import msgspec
 
-from relet.job.envelope import key_of
+from relet.job.envelope import PREFIX, key_of
 
 LINE_CHARS = 300
 """So much of the first line counts."""
@@ -34,7 +34,7 @@ def cause_key(task: str, error: str) -> str:
 
 
 def _first_line(error: str) -> str:
-    return UNREADABLE if key_of(error) else error.strip().partition("\n")[0][:LINE_CHARS]
+    return UNREADABLE if error.startswith(PREFIX) and key_of(error) else error.strip().partition("\n")[0][:LINE_CHARS]
 
 
 @lru_cache(maxsize=20_000)
@@ -87,6 +87,9 @@ def grouped(failures: Iterable[tuple[bytes, str, str, int]]) -> list[Cause]:
         cause = found.get(key)
         if cause is None:
             cause = found[key] = Cause(key, task, masked(error), at, at)
-        cause.first_at, cause.last_at = min(cause.first_at, at), max(cause.last_at, at)
+        elif at < cause.first_at:
+            cause.first_at = at
+        elif at > cause.last_at:
+            cause.last_at = at
         cause.jobs.append(job_id)
     return sorted(found.values(), key=lambda cause: (-len(cause.jobs), -cause.last_at))

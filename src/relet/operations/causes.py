@@ -81,7 +81,7 @@ def ls(call: Invocation, given: ListCauses) -> CauseList:
     causes = grouped(wanted)
     known = call.store.insights.cause_histories([cause.key for cause in causes[: given.limit]])
     complete = whole and not given.queue and len(wanted) == len(failures)
-    hours_ago = {job_id: max(0, now - at) // HOUR for job_id, _, _, at in wanted}
+    hours_ago = {job_id: (now - at) // HOUR if at < now else 0 for job_id, _, _, at in wanted}
 
     def record(cause: Cause) -> CauseInfo:
         counts = Counter(map(hours_ago.__getitem__, cause.jobs))

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from dataclasses import dataclass, field
+from collections.abc import Iterable
 from decimal import Decimal
-from functools import partial
-from itertools import starmap
+from itertools import chain, starmap
 
 from relet.errors import NotFound, UsageError
 from relet.job.cause import cause_key
 from relet.job.costs import unit_of
-from relet.job.customer import ARGS, CUSTOMER, TENANT, checked_field, field_value, hold_name
+from relet.job.customer import ARGS, CUSTOMER, TENANT, CustomerHold, checked_field, field_value, hold_name
 from relet.job.envelope import key_of
 from relet.job.limits import parse_rates, say_rates
 from relet.job.moment import ends_at
@@ -73,54 +72,60 @@ class HoldList(Record, frozen=True):
     holds: list[HoldInfo]
 
 
-@dataclass(slots=True)
-class _Tally:
-    jobs: int = 0
-    running: int = 0
-    errors: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
-    """(task, error) of its dead letters."""
-    costs: dict[str, Decimal] = field(default_factory=dict[str, Decimal])
-    hold: HoldInfo | None = None
-
-    def record(self, value: str) -> CustomerInfo:
-        keys = list(starmap(cause_key, self.errors))
-        cause = Counter(keys).most_common(1)[0][0] if keys else None
-        error = self.errors[keys.index(cause)][1].strip().partition("\n")[0] if cause else None
-        spent = [Cost(unit, amount) for unit, amount in sorted(self.costs.items())]
-        waiting = self.jobs - self.running - len(keys)
-        return CustomerInfo(value, waiting, self.running, len(keys), cause, error, spent, self.hold)
-
-
 @query("customers.list", "/customers")
 def ls(call: Invocation, given: ListCustomers) -> CustomerList:
     """Count waiting, running and dead jobs, and sum costs, by customer, tenant or any argument."""
     insights, since = call.store.insights, when(given.since, call.store.now(), name="since") or 0
-    whose = partial(field_value, checked_field(given.field))
-    tallies, seen = defaultdict[str, _Tally](_Tally), Counter[str]()
-    for state, task, args, options, error in insights.customer_jobs(since, LOOKED_AT):
-        seen[state] += 1
-        tally = tallies[whose(args, options)]
-        tally.jobs += 1
-        tally.running += state == "running"
-        if state == "dead":
-            tally.errors.append((task, error))
+    name, rows = checked_field(given.field), insights.customer_jobs(since, LOOKED_AT)
+    values = [field_value(name, row[2], row[3]) for row in rows]
+    jobs, seen = Counter(values), Counter(row[0] for row in rows)
     spent, seen["costs"] = _spent(call, given, since) if call.visitor.may("costs.sum", Role.VIEWER) else ([], 0)
+    amounts = defaultdict[str, Decimal](Decimal)
+    for value, _, amount in spent:
+        amounts[value] += amount
+    held = {_value(one, chain(jobs, amounts)): HoldInfo.of(one) for one in insights.holds() if one.field == name}
+    ranked = sorted({*jobs, *amounts, *held} - {""})
+    ranked.sort(key=lambda value: (value in held, jobs.get(value, 0), amounts.get(value, 0)), reverse=True)
+    listed = {value: _Tally(jobs[value], held.get(value)) for value in ranked[: given.limit]}
+    for value, (state, task, _, _, error) in zip(values, rows, strict=True):
+        if value in listed:
+            listed[value].add(state, task, error)
     for value, unit, amount in spent:
-        tallies[value].costs[unit] = tallies[value].costs.get(unit, 0) + amount
-    for one in insights.holds():
-        if one.field == given.field:
-            value = (
-                next((value for value in tallies if hold_name(one.field, value) == one.name), one.value)
-                if key_of(one.value)
-                else one.value
-            )
-            tallies[value].hold = HoldInfo.of(one)
-    tallies.pop("", None)
-    ranked = sorted(
-        tallies.items(), key=lambda one: (not one[1].hold, -one[1].jobs, -sum(one[1].costs.values()), one[0])
-    )
-    capped = sorted(name for name, count in seen.items() if count >= LOOKED_AT)
-    return CustomerList([tally.record(value) for value, tally in ranked[: given.limit]], len(ranked), capped)
+        if value in listed:
+            listed[value].costs[unit] += amount
+    capped = sorted(state for state, count in seen.items() if count >= LOOKED_AT)
+    return CustomerList([tally.record(value) for value, tally in listed.items()], len(ranked), capped)
+
+
+class _Tally:
+    """Of a customer that is listed: of the others, which may be thousands, only their rank is needed."""
+
+    def __init__(self, jobs: int, hold: HoldInfo | None) -> None:
+        self.costs = defaultdict[str, Decimal](Decimal)
+        self._jobs = jobs
+        self._hold = hold
+        self._running = 0
+        self._errors: list[tuple[str, str]] = []
+
+    def add(self, state: str, task: str, error: str) -> None:
+        self._running += state == "running"
+        if state == "dead":
+            self._errors.append((task, error))
+
+    def record(self, value: str) -> CustomerInfo:
+        keys = list(starmap(cause_key, self._errors))
+        cause = Counter(keys).most_common(1)[0][0] if keys else None
+        error = self._errors[keys.index(cause)][1].strip().partition("\n")[0] if cause else None
+        spent = [Cost(unit, amount) for unit, amount in sorted(self.costs.items())]
+        waiting = self._jobs - self._running - len(keys)
+        return CustomerInfo(value, waiting, self._running, len(keys), cause, error, spent, self._hold)
+
+
+def _value(hold: CustomerHold, known: Iterable[str]) -> str:
+    """Whom it holds. An encrypted value is told by the name of the hold."""
+    if not key_of(hold.value):
+        return hold.value
+    return next((value for value in known if hold_name(hold.field, value) == hold.name), hold.value)
 
 
 def _spent(call: Invocation, given: ListCustomers, since: int) -> tuple[list[tuple[str, str, Decimal]], int]:
@@ -129,7 +134,8 @@ def _spent(call: Invocation, given: ListCustomers, since: int) -> tuple[list[tup
         sums = costs.add_up.run(call, costs.SumCosts([TENANT], given.since)).costs
         return [(one.tenant or "", one.unit, one.amount) for one in sums], 0
     rows = call.store.insights.customer_usage(since, LOOKED_AT)
-    alike = Counter((field_value(given.field, *row[:2]), *row[2:]) for row in rows)
+    name = given.field
+    alike = Counter((field_value(name, args, options), kind, unit, amount) for args, options, kind, unit, amount in rows)
     found = [(value, unit_of(kind, unit), n * Decimal(amount)) for (value, kind, unit, amount), n in alike.items()]
     return found, len(rows)
 

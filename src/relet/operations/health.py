@@ -15,7 +15,8 @@ from relet.operations.doctor.tasks import check_timeouts
 from relet.operations.doctor.uptime import uptimes
 from relet.operations.operation import Input, Invocation, query
 from relet.records.health import Health, ScaleHint
-from relet.records.status import Checkup
+from relet.records.queues import QueueInfo
+from relet.records.status import Checkup, Finding
 from relet.records.uptime import Uptimes
 
 
@@ -63,12 +64,13 @@ def doctor(call: Invocation, given: AskDoctor) -> Checkup:
     settings, clock = call.app.settings, call.app.clock
     if given.checklist:
         return told([*of_checklist(given.checklist, call.store, settings, clock)], settings)
-    findings = (
-        *of_host(settings, clock),
-        *check_timeouts(call.app.tasks),
-        *of_store(call.store, settings, clock),
-    )
-    return told(findings, settings)
+    return told(findings(call), settings)
+
+
+def findings(call: Call, queues: list[QueueInfo] | None = None) -> list[Finding]:
+    """Of this server, its tasks and its store. `queues`: they have just been read."""
+    settings, clock = call.app.settings, call.app.clock
+    return [*of_host(settings, clock), *check_timeouts(call.app.tasks), *of_store(call.store, settings, clock, queues)]
 
 
 @query("health.scale", "/scale", shared=True)

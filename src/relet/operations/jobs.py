@@ -100,19 +100,19 @@ def _sifted(call: Invocation, matcher: Matcher, wanted: JobFilter) -> tuple[list
 
 def found_within(call: Invocation, wanted: JobFilter) -> tuple[list[JobRow], bytes | None]:
     """A page, and behind which job the next one begins; None: there is nothing behind. Most conditions have no index, so it is
-    looked at some ten thousand jobs at a time, for a second at most."""
+    looked at in growing windows of jobs, for a second at most."""
     insights, until = call.store.insights, call.app.clock.steady() + AT_MOST_US
     every = wanted == JobFilter(before=wanted.before, limit=wanted.limit)  # then the next ones by id are the page
     far = wanted.mentions or (not every and wanted.state in (None, State.SUCCEEDED, State.CANCELLED))
-    found: list[JobRow] = []
+    found, window = list[JobRow](), min(WINDOW, 50 * wanted.limit)  # a window costs by its size, also if few are read
     while True:
-        least = insights.window(wanted.before, WINDOW, wanted.state) if far else None
+        least = insights.window(wanted.before, window, wanted.state) if far else None
         found += insights.jobs(replace(wanted, least=least, limit=wanted.limit - len(found)))
         if len(found) == wanted.limit:
             return found, found[-1].id
         if least is None or call.app.clock.steady() > until:
             return found, least
-        wanted = replace(wanted, before=least)
+        wanted, window = replace(wanted, before=least), min(WINDOW, 4 * window)
 
 
 class ShowJob(OneJob):

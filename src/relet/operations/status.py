@@ -30,11 +30,13 @@ def show(call: Invocation, _given: Input) -> Status:
     return status_of(call.store, declared=call.loaded_tasks)
 
 
-def status_of(store: Store, cap: int = CAP, declared: Mapping[str, Any] | None = None) -> Status:
-    """The same, in a few bounded reads. Jobs are counted up to `cap`."""
+def status_of(
+    store: Store, cap: int = CAP, declared: Mapping[str, Any] | None = None, queues: list[QueueInfo] | None = None
+) -> Status:
+    """The same, in a few bounded reads. Jobs are counted up to `cap`. `queues`: they have just been read."""
     insights, now = store.insights, store.now()
     counts = insights.counts(cap)
-    queues = [QueueInfo.of(row) for row in insights.queues(cap)]
+    queues = [QueueInfo.of(row) for row in insights.queues(cap)] if queues is None else queues
     workers = [WorkerInfo.of(row) for row in insights.sessions()]
     breakers = open_breakers(store, now)
     schedules = insights.schedule_counts()

@@ -50,9 +50,9 @@ def of_host(settings: Settings, clock: Clock) -> Findings:
     yield from check_disk(settings, clock)
 
 
-def of_store(store: Store, settings: Settings, clock: Clock) -> Findings:
-    """The store, and all that is in it."""
-    patient = examine(store, settings, clock)
+def of_store(store: Store, settings: Settings, clock: Clock, queues: list[QueueInfo] | None = None) -> Findings:
+    """The store, and all that is in it. `queues`: they have just been read."""
+    patient = examine(store, settings, clock, queues)
     yield ok("store", f"{store.url} answers within {format_us(patient.slack_us)}")
     for check in CHECKS:
         yield from check(patient)
@@ -71,7 +71,7 @@ def told(findings: Sequence[Finding], settings: Settings) -> Checkup:
     return Checkup(findings=list(findings), url=settings.shown_url, healthy=healthy)
 
 
-def examine(store: Store, settings: Settings, clock: Clock) -> Patient:
+def examine(store: Store, settings: Settings, clock: Clock, queues: list[QueueInfo] | None = None) -> Patient:
     """Read what checks are given."""
     sent, began = clock.now(), clock.steady()
     now = store.now()
@@ -85,6 +85,6 @@ def examine(store: Store, settings: Settings, clock: Clock) -> Patient:
         now=now,
         skew_us=now - (sent + slack // 2),
         slack_us=slack,
-        queues=[QueueInfo.of(row) for row in insights.queues()],
+        queues=[QueueInfo.of(row) for row in insights.queues()] if queues is None else queues,
         workers=[WorkerInfo.of(row) for row in insights.sessions()],
     )

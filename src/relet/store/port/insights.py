@@ -156,7 +156,7 @@ class Insights(FlowInsights, OrderInsights, OperatingInsights, MetricsInsights, 
 
     def window(self, before: bytes | None, count: int, state: State | None = None) -> bytes | None:
         """The id of the job that is `count` behind this one (None: behind the newest), by an index; among those of
-        a state, unless that is an end that `finished` holds.
+        a state, where succeeded and cancelled count as one.
 
         None: there are not so many."""
         ...

@@ -122,7 +122,7 @@ left join relet.control c on c.job_id = j.id and c.verb = 'cancel' and d.job_id 
 where j.id = page.id;
 
 -- name: insight_window
--- The id that is so many behind this one: among the jobs of a state that has a table of its own, else among all.
+-- The id that is so many behind this one: among the jobs in the table of a state, or among all.
 select job_id from (select job_id from relet.waiting where :state = 'waiting' and job_id < :before order by job_id desc limit 1 offset :n) w
 union all
 select job_id from (select job_id from relet.scheduled where :state = 'scheduled' and job_id < :before order by job_id desc limit 1 offset :n) s
@@ -131,8 +131,10 @@ select job_id from (select job_id from relet.ready where :state = 'ready' and jo
 union all
 select job_id from (select job_id from relet.dead where :state = 'dead' and job_id < :before order by job_id desc limit 1 offset :n) d
 union all
-select id from (select id from relet.job where :state in ('any', 'succeeded', 'cancelled') and id < :before
-                order by id desc limit 1 offset :n) j;
+select job_id from (select job_id from relet.finished where :state in ('succeeded', 'cancelled') and job_id < :before
+                    order by job_id desc limit 1 offset :n) f
+union all
+select id from (select id from relet.job where :state = 'any' and id < :before order by id desc limit 1 offset :n) j;
 
 -- name: insight_search
 -- Which of the next jobs have a text in their task, arguments or errors. As many jobs as `limit` are looked at, by their ids

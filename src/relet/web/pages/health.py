@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from relet.operations.doctor.health import health_of
+from relet.operations.health import findings
 from relet.operations.status import status_of
-from relet.records.status import Finding
+from relet.records.queues import QueueInfo
 from relet.web.pages.page import Facts, Look, Page
 from relet.web.pages.problems import problems
 from relet.web.pages.queues import slots_for
-from relet.web.words import CAP
 
 LEVELS = {"bad": "dead", "warning": "retrying", "note": "waiting", "ok": "succeeded"}
 """What is worst comes first. How each looks: as jobs that stand so."""
@@ -16,10 +16,11 @@ LEVELS = {"bad": "dead", "warning": "retrying", "note": "waiting", "ok": "succee
 
 def gather(look: Look) -> Facts:
     """All of it."""
-    found: list[Finding] = look.read("health.doctor").findings if look.may("health.doctor") else []
+    queues = [QueueInfo.of(row) for row in look.call.store.insights.queues()]  # the dearest read, so nothing else counts jobs
+    found = findings(look.call, queues) if look.may("health.doctor") else []
     worst_first = [finding for level in LEVELS for finding in found if finding.level == level]
-    status = status_of(look.call.store, CAP, look.call.loaded_tasks)
-    health = health_of(look.call.store, look.call.app.settings.health_rules, cap=0)  # jobs are counted by the status
+    status = status_of(look.call.store, 0, look.call.loaded_tasks, queues)
+    health = health_of(look.call.store, look.call.app.settings.health_rules, cap=0)
     return {
         "health": health,
         "problems": problems(look, status, health),
