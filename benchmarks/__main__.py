@@ -16,12 +16,13 @@ from benchmarks.limits import limit_figures
 from benchmarks.report import conditions, row, write
 from benchmarks.shares import share_figures
 from benchmarks.up import up_figures
-from benchmarks.web import web_figures
+from benchmarks.web import dashboard_figures, web_figures
 
 TABLES = {
     "figures": FIGURES,
     "features": {"limits": limit_figures, "gates": gate_figures, "shares": share_figures},
     "flows": {"flows": flow_figures},
+    "pages": {"pages": dashboard_figures},
     "web": {"web": web_figures},
     "up": {"up": up_figures},
 }

@@ -82,15 +82,17 @@ SHOWN = {
         ),
         Line("step of a killed process runs again", "from `kill -9` to the next run of its step, worst of 3"),
     ),
-    "web": (
+    "pages": (
         Line("a page over 2,000,000 jobs, p95 of all", "a page over 2,000,000 jobs, p95"),
         Line("a page over 2,000,000 jobs, p95 of the slowest", "the slowest of these pages, p95"),
+        Line("web server's memory", "memory of the web server"),
+    ),
+    "web": (
         Line(
             "drain beside 200 requests a second",
             "jobs run beside 200 requests a second, of those without",
             as_ratio=True,
         ),
-        Line("web server's memory", "memory of the web server"),
     ),
     "up": (
         Line(

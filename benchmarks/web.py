@@ -41,19 +41,34 @@ class Moment(NamedTuple):
     """How long requests took meanwhile."""
 
 
-def web_figures(ground: Ground, scale: int) -> Iterator[Figure]:
-    """Pages first, then the load, over the same jobs."""
-    url = ground.fresh()
+def dashboard_figures(ground: Ground, scale: int) -> Iterator[Figure]:
+    """The pages, which leave the store as it is."""
+    url = ground.filled[scale] = _filled(ground, scale)
     with ground.opened(url) as store:
-        fill(store, scale)
         paths = pages(store)
     with served(ground, url) as (server, port):
         yield from page_figures(ground, server, port, paths, f"a page over {(ENDED + READY) * scale:,} jobs")
         yield Figure(ground.engine, "web server's memory", psutil.Process(server).memory_info().rss / 2**20, "MB RSS")
+
+
+def web_figures(ground: Ground, scale: int) -> Iterator[Figure]:
+    """The load, which uses the store up."""
+    url = _filled(ground, scale)
+    ground.forget_runs()
+    with served(ground, url) as (server, port):
         with ground.opened(url) as store:
             for _ in range(scale):
                 store.enqueue(raw.jobs(MORE))
         yield from load_figures(ground, url, server, port, (READY + MORE) * scale + OTHERS)
+
+
+def _filled(ground: Ground, scale: int) -> str:
+    if url := ground.filled.pop(scale, None):
+        return url
+    url = ground.fresh()
+    with ground.opened(url) as store:
+        fill(store, scale)
+    return url
 
 
 def page_figures(ground: Ground, server: int, port: int, paths: Sequence[str], words: str) -> Iterator[Figure]:

@@ -11,6 +11,7 @@ from starlette.testclient import TestClient
 
 from relet import App
 from relet.operations import bulk_actions
+from relet.web.pages import overview
 from relet.web.pages.asking import hints
 from tests.app.work import work_off
 from tests.store.hands import Worker
@@ -117,3 +118,20 @@ def test_workers_that_have_ended_are_folded_away_below_those_that_live(open_site
 
 def test_the_overview_is_found_with_a_slash_at_its_end(open_site: TestClient):
     assert open_site.get(f"{BASE}/").url.path == BASE
+
+
+def test_a_count_that_has_reached_the_cap_is_told_as_a_lower_bound(
+    open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(overview, "CAP", 2)
+    for to in ("ann", "bob", "eve"):
+        app.enqueue_by_name("mail.send", {"to": to})
+    assert "(at least 2 jobs wait)" in open_site.get(BASE).text
+    assert "(3 jobs wait)" in open_site.get(f"{BASE}/health").text
+
+
+def test_a_value_is_found_whole_whatever_its_type(app: App):
+    values = ("shop-7", "shop-70", 7, -70, True, None, "8", "long" * 30)
+    jobs = {value: app.enqueue_by_name("other", {"v": value}).id for value in values}
+    for value, job in jobs.items():
+        assert [one.id for one in app.jobs.list(args={"v": value})] == [job], value

@@ -62,7 +62,9 @@ def field_value(field: str, args: str, options: str | None) -> str:
 def _text(value: object) -> str:
     if isinstance(value, str):
         return value
-    return msgspec.json.encode(value).decode() if isinstance(value, int | float) else ""
+    if type(value) is int:
+        return str(value)
+    return msgspec.json.encode(value).decode() if isinstance(value, bool | float) else ""
 
 
 def _decoded(args: str) -> dict[str, Any]:

@@ -135,7 +135,9 @@ def _spent(call: Invocation, given: ListCustomers, since: int) -> tuple[list[tup
         return [(one.tenant or "", one.unit, one.amount) for one in sums], 0
     rows = call.store.insights.customer_usage(since, LOOKED_AT)
     name = given.field
-    alike = Counter((field_value(name, args, options), kind, unit, amount) for args, options, kind, unit, amount in rows)
+    alike = Counter(
+        (field_value(name, args, options), kind, unit, amount) for args, options, kind, unit, amount in rows
+    )
     found = [(value, unit_of(kind, unit), n * Decimal(amount)) for (value, kind, unit, amount), n in alike.items()]
     return found, len(rows)
 

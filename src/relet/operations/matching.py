@@ -35,6 +35,8 @@ WINDOW = 20_000
 _REDACTOR = Redactor()
 _ABSENT = object()
 _MANY_SPELLINGS = re.compile(r"[\[{]|-?\d+[.e]|.*[^ -~\w]", re.DOTALL)
+_OPEN_ENDED = re.compile(r"-?\d+|true|false|null|.{100,}")
+"""What may stand without quotes, or be the beginning of a tenant whose name was cut."""
 
 Test = Callable[[JobRow], bool]
 Argument = Annotated[str, msgspec.Meta(min_length=3, max_length=1_000)]
@@ -123,9 +125,11 @@ def matcher_of(store: Callable[[], Store], given: JobQuery, now: int | None = No
 
 
 def _mentioned(given: JobQuery) -> str | None:
-    """The longest value asked for that JSON can write in only one way, escapes aside: no fraction, list or object."""
+    """The longest value asked for that JSON can write in only one way, escapes aside: no fraction, list or object. Of
+    a string, with its closing quote: "shop-7" is not looked for in "shop-70"."""
     values = (given.tenant, given.customer, *(said.partition("=")[2] for said in given.args or ()))
-    return max((one for one in values if one and not _MANY_SPELLINGS.match(one)), key=len, default=None)
+    found = max((one for one in values if one and not _MANY_SPELLINGS.match(one)), key=len, default=None)
+    return found if found is None or _OPEN_ENDED.fullmatch(found) else f'{found}"'
 
 
 def _of_times(given: JobQuery, now: int) -> Iterator[Test]:

@@ -31,12 +31,12 @@ def show(call: Invocation, _given: Input) -> Status:
 
 
 def status_of(
-    store: Store, cap: int = CAP, declared: Mapping[str, Any] | None = None, queues: list[QueueInfo] | None = None
+    store: Store, cap: int = CAP, declared: Mapping[str, Any] | None = None, counted: list[QueueInfo] | None = None
 ) -> Status:
-    """The same, in a few bounded reads. Jobs are counted up to `cap`. `queues`: they have just been read."""
+    """The same, in a few bounded reads. Jobs are counted up to `cap`. `counted`: the queues, just read up to `CAP`."""
     insights, now = store.insights, store.now()
     counts = insights.counts(cap)
-    queues = [QueueInfo.of(row) for row in insights.queues(cap)] if queues is None else queues
+    queues = [QueueInfo.of(row) for row in insights.queues(cap)] if counted is None else counted
     workers = [WorkerInfo.of(row) for row in insights.sessions()]
     breakers = open_breakers(store, now)
     schedules = insights.schedule_counts()
@@ -50,7 +50,7 @@ def status_of(
         schedules=ScheduleCounts(schedules.total, schedules.disabled, schedules.paused, schedules.waiting),
         problems=[
             *problems_of_node(store),
-            *problems(queues, workers, RemoteTasks(insights, declared), now),
+            *problems(queues, workers, RemoteTasks(insights, declared), now, cap if counted is None else CAP),
             *problems_of_breakers(breakers),
             *problems_of_schedules(schedules),
         ],

@@ -190,7 +190,9 @@ def new_page(browser: Any, errors: list[str]) -> Iterator[Callable[..., Any]]:
         errors.append(str(error))
 
     def make(**more: Any) -> Any:
-        context = browser.new_context(**{"viewport": {"width": 1280, "height": 900}, "reduced_motion": "reduce", **more})
+        context = browser.new_context(
+            **{"viewport": {"width": 1280, "height": 900}, "reduced_motion": "reduce", **more}
+        )
         context.set_default_timeout(PATIENCE_MS)
         opened.append(context)
         page = context.new_page()

@@ -9,7 +9,7 @@ from relet.clock import SECOND
 from relet.job.duration import format_us
 from relet.job.health import STALE_TURNS
 from relet.records.breakers import BreakerStatus
-from relet.records.queues import QueueInfo
+from relet.records.queues import CAP, QueueInfo
 from relet.records.remote import RemoteTasks
 from relet.records.status import ProblemInfo
 from relet.records.words import at_of, plural
@@ -25,23 +25,23 @@ def open_breakers(store: Store, now: int) -> list[BreakerStatus]:
 
 
 def problems(
-    queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo], remote: RemoteTasks, now: int
+    queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo], remote: RemoteTasks, now: int, cap: int
 ) -> Iterator[ProblemInfo]:
-    """What will not go away by itself."""
-    yield from problems_of_queues(queues, workers, remote)
+    """What will not go away by itself. The queues were counted up to `cap`."""
+    yield from problems_of_queues(queues, workers, remote, cap)
     for worker in workers:
         yield from _of_worker(worker, now)
     dead = sum(queue.dead for queue in queues)
     if dead:
-        yield ProblemInfo(what=f"{plural(dead, 'dead letter')} to look at", next="relet dead ls")
+        yield ProblemInfo(what=f"{_at_least(dead, cap)}{plural(dead, 'dead letter')} to look at", next="relet dead ls")
 
 
 def problems_of_queues(
-    queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo], remote: RemoteTasks
+    queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo], remote: RemoteTasks, cap: int = CAP
 ) -> Iterator[ProblemInfo]:
     """Those whose jobs wait for a person. A pause that ends by itself does not."""
     for queue in queues:
-        yield from _of_queue(queue, workers, remote)
+        yield from _of_queue(queue, workers, remote, cap)
 
 
 def problems_of_breakers(breakers: Sequence[BreakerStatus]) -> Iterator[ProblemInfo]:
@@ -65,9 +65,9 @@ def problems_of_node(store: Store) -> Iterator[ProblemInfo]:
         yield ProblemInfo(what=f"node {facts['node']} {facts['obstacle']}", next="relet cluster health")
 
 
-def _of_queue(queue: QueueInfo, workers: Sequence[WorkerInfo], remote: RemoteTasks) -> Iterator[ProblemInfo]:
+def _of_queue(queue: QueueInfo, workers: Sequence[WorkerInfo], remote: RemoteTasks, cap: int) -> Iterator[ProblemInfo]:
     name, ready = queue.name, queue.ready
-    waiting = "1 job waits" if ready == 1 else f"{ready:,} jobs wait"
+    waiting = "1 job waits" if ready == 1 else f"{_at_least(ready, cap)}{ready:,} jobs wait"
     if queue.state == "paused" and queue.paused_until is None and ready:
         yield ProblemInfo(
             what=f"queue {name} is paused by {queue.paused_by} ({waiting})",
@@ -78,6 +78,10 @@ def _of_queue(queue: QueueInfo, workers: Sequence[WorkerInfo], remote: RemoteTas
             what=f"no worker is running for queue {name} ({waiting})",
             next=remote.remedy(name),
         )
+
+
+def _at_least(count: int, cap: int) -> str:
+    return "at least " if count >= cap else ""
 
 
 def _of_worker(worker: WorkerInfo, now: int) -> Iterator[ProblemInfo]:

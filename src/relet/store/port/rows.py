@@ -361,7 +361,7 @@ class JobFilter(msgspec.Struct, frozen=True):
     resolved: bool | None = None
     """Of dead jobs: only those whose dead letter is resolved, or is not."""
     mentions: str | None = None
-    """Jobs that cannot have this text as a value in their arguments or options may be left out."""
+    """Jobs that cannot have this text in the JSON of their arguments or options may be left out."""
     before: bytes | None = None
     least: bytes | None = None
     """No older ones: so that a page that finds little does not look at all there are. See `Insights.window`."""

@@ -16,7 +16,9 @@ LEVELS = {"bad": "dead", "warning": "retrying", "note": "waiting", "ok": "succee
 
 def gather(look: Look) -> Facts:
     """All of it."""
-    queues = [QueueInfo.of(row) for row in look.call.store.insights.queues()]  # the dearest read, so nothing else counts jobs
+    queues = [
+        QueueInfo.of(row) for row in look.call.store.insights.queues()
+    ]  # the dearest read, so nothing else counts jobs
     found = findings(look.call, queues) if look.may("health.doctor") else []
     worst_first = [finding for level in LEVELS for finding in found if finding.level == level]
     status = status_of(look.call.store, 0, look.call.loaded_tasks, queues)
