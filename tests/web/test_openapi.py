@@ -13,10 +13,12 @@ from relet.web.openapi import describe
 from relet.web.site import make_site
 from tests.web.conftest import make_app
 
+PARTS = 4
 PLAIN = settings(deadline=None, phases=[Phase.explicit, Phase.generate], suppress_health_check=list(HealthCheck))
 
 
-def schema_and_checks() -> tuple[Any, list[Any]]:
+@pytest.fixture(scope="module")
+def described() -> tuple[Any, list[Any]]:
     """The description as something that sends requests, and what is asked of the answers. Its library takes seconds to import,
     which only the process that runs these tests has to wait for."""
     import schemathesis
@@ -29,26 +31,29 @@ def schema_and_checks() -> tuple[Any, list[Any]]:
 
 def test_every_endpoint_is_described_with_words():
     document = describe(OPERATIONS)
-    described = {(path, method) for path, methods in document["paths"].items() for method in methods}
-    assert described == {(operation.path, operation.method.lower()) for operation in OPERATIONS}
+    found = {(path, method) for path, methods in document["paths"].items() for method in methods}
+    assert found == {(operation.path, operation.method.lower()) for operation in OPERATIONS}
     for operation in OPERATIONS:
         assert operation.words, f"{operation.name} has no docstring"
 
 
-@pytest.mark.parametrize("signed_in", [True, False])
-def test_the_api_does_what_its_description_says(tmp_path: Path, signed_in: bool):
+@pytest.mark.parametrize("part", range(PARTS))
+def test_the_api_does_what_its_description_says(tmp_path: Path, described: tuple[Any, list[Any]], part: int):
+    """Each request is sent without a token and with one: to make it up takes far longer than to answer it."""
+    schema, checks = described
     with make_app(f"sqlite:///{tmp_path}/jobs.db") as app:
         with app.shared.use() as store:
             made = make_token(store, "prober", Role.ADMIN, "test")
-        headers = {"authorization": f"Bearer {made.text}"} if signed_in else {}
-        schema, checks = schema_and_checks()
         schema.app = make_site(app).asgi
-        for result in schema.get_all_operations():
+        for result in list(schema.get_all_operations())[part::PARTS]:
             operation = result.ok()
+            operation.app = schema.app
 
-            @settings(PLAIN, max_examples=4 if signed_in else 1)
+            @settings(PLAIN, max_examples=4)
             @given(case=operation.as_strategy())
             def probe(case: Any) -> None:
-                case.call_and_validate(checks=checks, headers=headers)
+                for headers in ({}, {"authorization": f"Bearer {made.text}"}):
+                    case.call_and_validate(checks=checks, headers=headers, timeout=100)
 
             probe()
+        assert app.audit(), "requests reached this store, and were let in"

@@ -95,8 +95,8 @@ class Served:
         self._site.desk.close()
 
     def _run(self) -> None:
-        self._loop.run_until_complete(self._server.serve([self._socket]))
-        self._loop.close()
+        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
+            runner.run(self._server.serve([self._socket]))
 
 
 def make_app(path: Path) -> App:
