@@ -67,7 +67,7 @@ def doctor(call: Invocation, given: AskDoctor) -> Checkup:
     return told(findings(call), settings)
 
 
-def findings(call: Call, queues: list[QueueInfo] | None = None) -> list[Finding]:
+def findings(call: Invocation, queues: list[QueueInfo] | None = None) -> list[Finding]:
     """Of this server, its tasks and its store. `queues`: they have just been read."""
     settings, clock = call.app.settings, call.app.clock
     return [*of_host(settings, clock), *check_timeouts(call.app.tasks), *of_store(call.store, settings, clock, queues)]
