@@ -34,7 +34,7 @@ class Ground:
     server: PostgresServer | None = None
     made: int = 0
     workers: list[subprocess.Popen[bytes]] = field(default_factory=list)
-    filled: dict[int, str] = field(default_factory=dict)
+    filled: dict[int, str] = field(default_factory=dict[int, str])
     """The URL of the store with many jobs, by its scale: it takes minutes to fill."""
     long: bool = False
     """Measure what takes minutes, too."""

@@ -74,6 +74,18 @@ def test_the_server_goes_on_with_a_bulk_action_where_there_is_no_worker(
     assert "1 of 1 job cancelled" in open_site.get(f"{BASE}/bulk/{begun.json()['id']}").text
 
 
+@pytest.mark.parametrize("root", [BASE, API])
+def test_a_bulk_action_whose_process_is_gone_goes_on_when_it_is_looked_at(
+    open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch, root: str
+):
+    monkeypatch.setattr(bulk_actions, "AT_ONCE_US", 0)
+    job = app.enqueue_by_name("mail.send", {"to": "ann"})
+    action = app.bulk.start("cancel", task="mail.send")
+    assert action.state == "selecting"
+    assert open_site.get(f"{root}/bulk/{action.id}").status_code == 200
+    until(lambda: job.info().state == "cancelled")
+
+
 def test_a_bulk_action_needs_the_scope_of_what_it_does(closed_site: TestClient, bearer: Callable[..., dict[str, str]]):
     headers = bearer("operator", scopes=["bulk.*", "dead.*"])
     for verb, status in (("retry", 202), ("cancel", 403)):

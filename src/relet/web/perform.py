@@ -58,14 +58,22 @@ async def perform(
             return _once(store, operation, visitor, given, key, job_id, run) if key else (operation.status, run(job_id))
         finally:
             desk.recent.forget()
-            if operation.noun in ("bulk", "customers"):  # in an incident there may be no worker to go on with it
-                desk.keep_at(partial(step_any, ids=desk.app.ids))
+            if operation.noun in ("bulk", "customers"):
+                advance_bulk(desk)
 
     if operation.changes:
         return await desk.run(work, ACT_PATIENCE_US, late=OutcomeUnknown)
+    if operation.name in ("bulk.list", "bulk.show"):
+        advance_bulk(desk)
     if operation.shared:
         return await desk.shared((operation.name, msgspec.json.encode(given), desk.decrypting.sharing(visitor)), work)
     return await desk.run(work)
+
+
+def advance_bulk(desk: Desk) -> None:
+    """Go on with open bulk actions in the background, after one was started and whenever somebody looks at them: in an
+    incident there may be no worker to do it, and the process that started one may have died."""
+    desk.keep_at(partial(step_any, ids=desk.app.ids))
 
 
 def _once(

@@ -27,6 +27,7 @@ from relet.web.desk import Desk
 from relet.web.pages.page import GROUPS, ROOT, Facts, Look, Page
 from relet.web.pages.undoing import UndoForm, takes_back
 from relet.web.paths import cookie_path, places_of
+from relet.web.perform import advance_bulk
 from relet.web.problem import HttpProblem, problem_of
 from relet.web.render import looks, page, zone_name
 from relet.web.signing import to_sign_in
@@ -126,6 +127,8 @@ class Frame:
             around = {"badges": badges(look), "store": store_name(store.url), "stale": staleness(store.url)}
             with self._decrypting(look, one.name, refresh=refresh):
                 facts = one.facts(look)
+            if one.section == "bulk":
+                advance_bulk(self.desk)
             now = time_text(store.now())  # last, so that nothing that was read lies in the future
             return Gathered(**around, **facts, now=now)
 
