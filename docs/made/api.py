@@ -143,12 +143,12 @@ def api() -> str:
         A **duration** is a number of seconds, a `timedelta`, or a text such as `"250ms"`, `"30s"`, `"5m"`, `"1h30m"`, `"2d"`,
         `"1w"`. It is zero or more, and 100 years at most. A **moment** is a `datetime` with a time zone. Ids are `UUID`s, or
         their texts. Times that are returned are in UTC. What a method returns has its fields in [Records](json.md), and what it
-        raises is listed in [Errors](errors.md). `help(app.jobs.cancel)` says more than one sentence.
+        raises is listed in [Errors](errors.md). `help(app.jobs.cancel)` shows the full text.
 
         Methods that change something also take `by`, the name for the audit log: by default the process's user. All may be called
         from any thread. A second name after a method is its async version. A handle (`app.queues["mail"]`) has a `name`, and
-        making it reads nothing. Unless a method says otherwise, a job or name that does not exist raises `NotFound` (any queue
-        exists), and a wrong argument raises `UsageError`.
+        creating it does not read the store. Unless a method says otherwise, a job or name that does not exist raises `NotFound`
+        (any queue exists), and a wrong argument raises `UsageError`.
         """,
         "## What users import\n\nFrom `relet`:",
         _imports(),

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import re
 import textwrap
-from argparse import Action, ArgumentParser
+from argparse import SUPPRESS, Action, ArgumentParser
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple, cast
@@ -31,18 +31,18 @@ MORE = {
     " `--help-all` lists them."
 }
 _EXIT_WORDS = {
-    Exit.OK: "done; for a worker: it has ended, and what it ran has, too",
+    Exit.OK: "success; for a worker: it has exited, and all its jobs had finished",
     Exit.JOB_FAILED: "the job that was waited for, or run, failed or was cancelled",
     Exit.USAGE: "wrong arguments or settings",
     Exit.NOT_FOUND: "no such job, queue, task, worker, dead letter or App",
-    Exit.REFUSED: "the present state forbids it; nothing was changed",
-    Exit.UNREACHABLE: "the store could not be reached or did not do its part",
+    Exit.REFUSED: "the current state does not allow the action; nothing was changed",
+    Exit.UNREACHABLE: "the store could not be reached, or failed",
     Exit.UNHEALTHY: "`doctor` found something wrong, `health` something unhealthy, `up status --ready` something that "
     "does not run; or the schema cannot be written to",
-    Exit.UNFINISHED: "`relet worker`, `relet up`: not everything could finish in time; it was given back",
-    Exit.CONFIGURATION: "`relet up`: what it is to run makes no sense; nothing was started",
-    Exit.TIMED_OUT: "the wait was over before the job was",
-    Exit.FORCED: "interrupted by force; for a worker: what ran was given back",
+    Exit.UNFINISHED: "`relet worker`, `relet up`: some jobs did not finish in time, and were requeued",
+    Exit.CONFIGURATION: "`relet up`: its configuration is invalid; nothing was started",
+    Exit.TIMED_OUT: "the wait timed out before the job ended",
+    Exit.FORCED: "interrupted by force; a worker has requeued its running jobs",
 }
 
 
@@ -71,20 +71,20 @@ def command_line() -> str:
         `TERM=dumb`. A job can be named by the first digits of its id (at least four), if no other job begins with them.
         Wherever there is `ls`, `list` does the same.
 
-        Which App: `-A module:attribute`, then `RELET_APP`, then `app` in `pyproject.toml` or `relet.toml`, then the only App
-        in `app.py`, `tasks.py`, `main.py` or `<package>/tasks.py`. The command says which rule it used. Which store: `--url`,
-        then `RELET_URL`, then the files, then the App. Where code names one store and the settings another, commands that need
-        the App do nothing and say so.
+        The App comes from `-A module:attribute`, then `RELET_APP`, then `app` in `pyproject.toml` or `relet.toml`, then the
+        only App in `app.py`, `tasks.py`, `main.py` or `<package>/tasks.py`. The command says which rule it used. The store comes
+        from `--url`, then `RELET_URL`, then the files, then the App. If the code names one store and the settings another,
+        commands that need the App do nothing and say so.
         """,
         "## Exit statuses\n\n" + table(("Status", "Meaning"), exits),
         "## Flags of all commands",
         table(
-            ("Flag", "Meaning", "All but"),
+            ("Flag", "Meaning", "Not taken by"),
             [(f"`{one.usage}`", cell(one.meaning), _without(one.name, leaves)) for one in common],
         ),
         """
         What `--json` prints is listed in [Records](json.md). A command that asks first takes `--dry-run` (show what would
-        be changed, and change nothing), `--yes` (do not ask) and `--no-input` (never ask: refuse what would need an answer).
+        be changed, and change nothing), `--yes` (do not ask) and `--no-input` (fail instead of asking).
         """,
         f"## Arguments of a task\n\n```text\n{HELP.partition(chr(10))[2].rstrip()}\n```",
         "## Filters\n\nAll given conditions must hold. A command with `ID …` and a filter takes ids, or a filter, or `--all`.",
@@ -204,14 +204,14 @@ def _leaves(name: str, parser: ArgumentParser) -> Iterator[tuple[str, ArgumentPa
 
 
 def _arguments(parser: ArgumentParser) -> list[Argument]:
-    """All of them. Not the settings, which a worker takes as flags, nor those of whoever asks first."""
+    """Its arguments, except hidden flags, the settings that a worker takes as flags, and the flags of confirmation."""
     known = {row.flag for row in settings_table()} if parser.prog == "relet worker" else set[str]()
     known |= ASKS if _asks(parser) else set()
     return [
         _argument(action)
         for group in parser._action_groups
         for action in group._group_actions
-        if not isinstance(action.choices, dict) and action.dest != "help"
+        if not isinstance(action.choices, dict) and action.dest != "help" and action.help != SUPPRESS
         if not known & {*action.option_strings}
     ]
 

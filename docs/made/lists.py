@@ -29,14 +29,14 @@ def settings() -> str:
     return page(
         "Settings",
         """
-        Each is taken from the strongest source that has it. For `turn_size`, from strong to weak: the flag `--turn-size` of
+        Each setting comes from the first source that has it. For `turn_size`, the order is: the flag `--turn-size` of
         `relet worker`, an argument in code, the variable `RELET_TURN_SIZE`, `turn_size` in `pyproject.toml` under
         `[tool.relet]`, the same in `relet.toml`, its default. The files are looked for in the present directory and above it.
         Other commands take `--url` and `--app` as flags, and read the rest from the environment and the files.
 
         Defaults are in brackets. Durations are written `250ms`, `30s`, `5m`, `1h30m`, `2d`, or as a number of seconds; sizes
         `256K`, `1G`, or as a number of bytes. A value that is wrong, or dangerous together with another one, is refused at
-        start, with its source, the reason, and what to write instead; so is a variable that looks like a slip of a setting
+        start, with its source, the reason, and what to write instead; so is a variable that looks like a misspelt setting
         (`RELET_LEESE`).
         """,
         _items(rows),
@@ -61,9 +61,9 @@ def programs() -> str:
     return page(
         "Programs of relet up",
         """
-        The keys of `[up]` in `relet.toml`, or of `[tool.relet.up]` in `pyproject.toml`. What stands there is for all programs.
-        Each table below it, `[up.mailer]`, is a program, and stronger. Without a command it is a worker, and takes every
-        [setting](settings.md) of one, too. The names are those of PM2 where it has them.
+        The keys of `[up]` in `relet.toml`, or of `[tool.relet.up]` in `pyproject.toml`. Keys set there apply to all programs.
+        Each table below it, such as `[up.mailer]`, defines a program and overrides them. A program without a command is a worker,
+        and also takes every [setting](settings.md). The names are those of PM2 where it has them.
         [How to use it](../how-to/supervisor.md).
 
         Times have a unit: `500ms`, `30s`, `5m`. Sizes are written `512M`, `2G`.

@@ -41,7 +41,7 @@ class ReletError(Exception):
 
 
 class UsageError(ReletError, ValueError):
-    """The caller asked for something that cannot be. Nothing was written."""
+    """An argument or a call is invalid. Nothing was written."""
 
 
 class PayloadError(UsageError):
@@ -55,11 +55,11 @@ class PayloadError(UsageError):
 
 
 class SettingsError(UsageError):
-    """A setting is wrong or dangerous. Nothing was started."""
+    """A setting is invalid or unsafe. Nothing was started."""
 
 
 class DefinitionError(UsageError):
-    """A task cannot be declared like this."""
+    """The declaration of a task is invalid."""
 
 
 class NotFound(ReletError, LookupError):
@@ -67,12 +67,12 @@ class NotFound(ReletError, LookupError):
 
 
 class Refused(ReletError):
-    """The present state forbids it. Nothing was changed."""
+    """The current state of the job, queue or other object does not allow this. Nothing was changed."""
 
 
 class UniqueConflict(Refused):
-    """Another job that has not ended holds the unique key: `holder`. It cannot stand for the call, or was not to. Nothing was
-    written."""
+    """An unfinished job (`holder`) has the same unique key, and either `on_conflict` is "raise" or that job cannot take the place
+    of this call. Nothing was written."""
 
     def __init__(self, message: str, *, key: str, holder: UUID) -> None:
         super().__init__(message)
@@ -121,7 +121,7 @@ class SchemaMismatch(StoreError):
 
 
 class LeaseLost(ReletError):
-    """This worker no longer holds the job: it was let to another one. Whatever this run writes is refused."""
+    """This worker has lost the job, which another worker may be running. The store refuses all writes of this run."""
 
 
 class ModuleFailed(ReletError):
@@ -129,8 +129,8 @@ class ModuleFailed(ReletError):
 
 
 class StepFailed(ReletError):
-    """A step of this flow has failed for good. `kind` names the class of its last error, which itself is not kept: this is raised
-    alike in every later run. If it leaves the flow, that is dead, and is undone."""
+    """A step of this flow has failed for good. The original exception is not kept: `kind` is the name of its class, and every
+    later run raises the same StepFailed. If the flow does not catch it, the flow dies and its steps are undone."""
 
     def __init__(self, message: str, *, step: str, kind: str, error: str, stack: str, tries: int) -> None:
         super().__init__(message)
@@ -142,7 +142,7 @@ class StepFailed(ReletError):
 
 
 class JobFailed(ReletError):
-    """The awaited job is dead. Carries its last error, its stack and the number of failed attempts."""
+    """The awaited job is dead. `error`, `stack` and `attempts` hold its last error, traceback and number of failed attempts."""
 
     def __init__(self, message: str, *, job_id: UUID, error: str, stack: str, attempts: int) -> None:
         super().__init__(message)
@@ -153,7 +153,7 @@ class JobFailed(ReletError):
 
 
 class JobCancelled(ReletError):
-    """The awaited job was cancelled. `reason` is what was given for it."""
+    """The awaited job was cancelled, for the reason in `reason`."""
 
     def __init__(self, message: str, *, job_id: UUID, reason: str) -> None:
         super().__init__(message)
@@ -162,12 +162,12 @@ class JobCancelled(ReletError):
 
 
 class ResultTimeout(ReletError, TimeoutError):
-    """The awaited job has not ended in time. The job goes on."""
+    """The awaited job did not end within the timeout. The job itself is not stopped."""
 
 
 class Verdict(ReletError):
-    """Raised (or returned) by a task to say how its run ends."""
+    """The base class of what a task raises (or returns) to choose how its run ends."""
 
 
 class ReletWarning(UserWarning):
-    """Something works, but not as it should: what, why, and what to do instead."""
+    """Something works, but not as it should. The message says why, and what to do instead."""

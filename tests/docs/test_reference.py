@@ -5,7 +5,7 @@ from __future__ import annotations
 # argparse tells what a parser has by names that are its own.
 # pyright: reportPrivateUsage=false, reportUnknownMemberType=false
 import re
-from argparse import ArgumentParser, _SubParsersAction
+from argparse import SUPPRESS, ArgumentParser, _SubParsersAction
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, cast
@@ -67,11 +67,17 @@ def test_every_flag_of_a_command_is_on_its_part_of_the_page() -> None:
     missing = [
         f"{name} {flag}"
         for name, parser in _commands(build("*"))
-        for flag in parser._option_string_actions
+        for flag, action in parser._option_string_actions.items()
+        if action.help != SUPPRESS
         if name != "relet" and flag not in ("-h", "--help") and not (name == "relet worker" and flag in settings)
         if not re.search(rf"(?<![\w-]){flag}(?![\w-])", head + text[name.split()[1]])
     ]
     assert not missing
+
+
+def test_a_hidden_flag_is_not_listed() -> None:
+    assert "--until-eof" in dict(_commands(build("cluster")))["relet cluster node"]._option_string_actions
+    assert "--until-eof" not in PAGES["command-line.md"]()
 
 
 def test_every_setting_has_a_field_that_can_be_read() -> None:

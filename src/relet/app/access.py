@@ -13,13 +13,13 @@ from relet.records.access import AuditEntry, TokenInfo
 
 
 class ApiTokens:
-    """`app.tokens`: who may use the HTTP API, and sign in to the dashboard."""
+    """`app.tokens`: the tokens for the HTTP API and for signing in to the dashboard."""
 
     def __init__(self, app: Steered) -> None:
         self._app = app
 
     def list(self) -> list[TokenInfo]:
-        """All of them, the newest first, without their text."""
+        """List the tokens, newest first, without their secret text."""
         return do(self._app, access.ls).tokens
 
     def add(
@@ -31,13 +31,13 @@ class ApiTokens:
         lasts: Duration | None = "90d",
         by: str = "",
     ) -> MadeToken:
-        """Make one. `token` of the answer is its text, which is told this once. `scopes` are patterns of what it may be used for,
-        such as "jobs.*"; `lasts=None`: it does not expire. Raises UsageError."""
+        """Create a token; its secret text is in the result's `token`, and is shown only this once. `scopes` are patterns of the
+        allowed operations, such as "jobs.*". With `lasts=None` it never expires. Raises UsageError."""
         ends = FOREVER if lasts is None else lasts
         return do(self._app, access.add, by, name=name, role=role, scopes=scopes, lasts=ends)
 
     def revoke(self, token_id: str, *, by: str = "") -> None:
-        """It is good for nothing from now on, and sign-ins that came from it end. Raises NotFound."""
+        """Revoke a token, and end the sign-ins that were made with it. Raises NotFound."""
         do(self._app, access.revoke, by, id=token_id)
 
 

@@ -55,12 +55,11 @@ R = TypeVar("R")
 
 
 class App(Emits, DeclaresModules, AppAdvice, Subjects):
-    """Tasks, and the store where their jobs are kept.
+    """An application: it holds your tasks, and connects to the store (the database) that keeps their jobs.
 
         app = App("sqlite:///jobs.db")                 # or postgresql://…, sqlite+stdlib:///…
 
-    Making one does no I/O: the store is opened at the first use, in each process anew. All methods may be called from
-    any thread.
+    Creating an App does no I/O: each process opens the store at first use. All methods may be called from any thread.
     """
 
     def __init__(
@@ -71,9 +70,9 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         clock: Clock | None = None,
         ids: Ids | None = None,
     ) -> None:
-        """Without a URL, the settings say where the store is ($RELET_URL, pyproject.toml, relet.toml).
+        """Without a URL, the settings name the store ($RELET_URL, pyproject.toml, relet.toml).
 
-        `settings` are then read at the first use. `clock` and `ids` are for tests.
+        The settings are then read at first use. `clock` and `ids` are for tests.
         """
         super().__init__(url, settings, clock, ids)
         self.inbound_hooks: dict[str, InboundHook] = {}
@@ -86,7 +85,8 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
     @overload
     def job(self, job_id: UUID | str, task: None = None) -> Job[Any]: ...
     def job(self, job_id: UUID | str, task: Task[..., Any] | None = None) -> Job[Any]:
-        """The handle of a job by its id; with its task, the result is decoded by that. Reads nothing yet."""
+        """Return a handle to the job with this id; pass `task` to get its result in the task's return type. This call does not
+        read the store."""
         return Job(self, as_uuid(job_id).bytes, task)
 
     def batch(
@@ -97,11 +97,11 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         on_success: Call[Any] | None = None,
         on_failure: Call[Any] | None = None,
     ) -> Batch:
-        """A batch to be filled: `with app.batch("import", on_success=publish.call()) as batch: batch.add(load.call(1))`.
+        """Create a batch: `with app.batch("import", on_success=publish.call()) as batch: batch.add(load.call(1))`.
 
-        It is enqueued, all or nothing, at the end of the block, or by `batch.enqueue()`. Each callback runs at most once, as
-        a job: `on_complete` when all jobs have ended, `on_success` when all have succeeded, `on_failure` when the first is
-        dead or cancelled. One that cannot come true any more is cancelled.
+        All its jobs are enqueued in one transaction at the end of the block, or by `batch.enqueue()`. Each callback is enqueued
+        at most once, as a job: `on_complete` when all jobs have ended, `on_success` when all have succeeded, `on_failure` when
+        the first is dead or cancelled. A callback whose condition can no longer be met is cancelled.
         """
         from relet.app.batch import Batch
 
@@ -109,7 +109,7 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         return Batch(self, self.ids.job(), label, {name: call for name, call in calls.items() if call is not None})
 
     def cancel(self, job_id: UUID | str, reason: str = "", *, grace: Duration | None = None, by: str = "") -> bool:
-        """`Job.cancel` by id."""
+        """Cancel the job with this id, as `job.cancel` does."""
         return self.job(job_id).cancel(reason, grace=grace, by=by)
 
     async def acancel(
@@ -119,7 +119,7 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         return await self.job(job_id).acancel(reason, grace=grace, by=by)
 
     def why(self, job_id: UUID | str) -> list[str]:
-        """Why a job does not run now, or how it ended: sentences, the decisive one first. Raises NotFound."""
+        """Explain why a job is not running, or how it ended, in sentences with the main reason first. Raises NotFound."""
         from relet.operations import why
 
         return do(self, why.why, id=as_uuid(job_id)).why
@@ -134,13 +134,14 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         shares: Mapping[str, int] | None = None,
         breaker: Breaker | None = None,
     ) -> Queue:
-        """Declare what a queue is held to, beside its tasks: `app.queue("lead", concurrency=5, rate="50/min")`; and the weights
-        of tenants that share it, `shares={"gold": 3}`, where it is not 1 (see `fair_by` of tasks).
+        """Declare the limits of a queue: `app.queue("lead", concurrency=5, rate="50/min")`.
 
-        A worker of this app writes it to the store when it starts, where it holds for all workers, unless a person has said
-        something else at run time (`app.queues["lead"].limit(…)`, `relet queues limit`). `breaker`: when nothing is started
-        from it for a while, because its jobs fail. Limits, shares and breaker may be said in calls of their own: what a call
-        does not name stays as an earlier one said. Raises UsageError.
+        `concurrency` limits its running jobs in all workers together, `per_worker` in each worker, and `rate` its starts.
+        `shares={"gold": 3}` gives tenants a weight other than 1 (see the task option `fair_by`). `breaker` stops the queue for a
+        while when its jobs keep failing. A later call keeps the values that it does not name.
+
+        Each worker of this app writes the declaration to the store when it starts, and it then applies to all workers. A limit
+        set at run time (`app.queues["lead"].limit(…)`, `relet queues limit`) overrides it. Raises UsageError.
         """
         found = self.queues[name]
         rule = rule_of(concurrency, rate, per_worker)
@@ -157,14 +158,14 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         return found
 
     def breaker(self, name: str, rule: Breaker | None = None) -> Circuit:
-        """A circuit breaker around calls of something that may be down, shared by all who name it so.
+        """Return a circuit breaker to put around calls to a service; all processes that use the same name share it.
 
             with app.breaker("stripe", Breaker(failures=5, cool="1m")):     # async with, in async code
                 stripe.charge(…)
 
-        What the block raises counts as a failure. While the breaker is open, the block raises `BreakerOpen` before it begins:
-        in a task that ends the run, which is made up for later, and costs no attempt. Said without a rule, it has the one that
-        was said before, or `Breaker()`. Raises UsageError for a name that cannot be.
+        An exception in the block counts as a failure. While the breaker is open, entering the block raises `BreakerOpen`; in a
+        task, that postpones the job without using an attempt. Without `rule`, the breaker keeps the rule that was given earlier,
+        or else `Breaker()`. Raises UsageError for an invalid name.
         """
         known = call_breaker(name)
         if rule is not None or known not in self.breakers_of_code:
@@ -172,15 +173,15 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         return self.breakers[known]
 
     def budget(self, name: str, amount: str, **given: Unpack[BudgetOptions]) -> Budget:
-        """Declare what may be spent in a window: `app.budget("claude", "20 USD/day", queue="ai")`.
+        """Declare a spending limit per hour, day, week or month (UTC): `app.budget("claude", "20 USD/day", queue="ai")`.
 
-        It counts what runs consume of that unit in that hour, day, week or month of UTC, of this `queue`, `task`, `model`
-        ("claude*") or `tenant`, as far as these are given. The turn that writes the cost which uses it up also closes, until the
-        window ends, what it `closes`: queues, by default its own, that are paused, or with `on_exceeded="reject"` refuse new
-        jobs; and, of the `limit` by name and key, the line: with `per="tenant"` each tenant has an amount of its own, and its
-        key is paused. What runs goes on. At `warn`, a share of the amount (0.8), the event `budget.warned` is told.
+        The budget counts what runs consume in its unit, optionally only for one `queue`, `task`, `model` ("claude*") or `tenant`.
+        When it is used up, the queues in `closes` (by default `queue`) are paused until the period ends, or refuse new jobs with
+        `on_exceeded="reject"`. If `limit` names a shared limit, that is paused too; with `per="tenant"`, each tenant has its own
+        amount, and only its key is paused. Running jobs continue. The event `budget.warned` is emitted when the fraction `warn`
+        (0.8) is spent.
 
-        A worker of this app writes it to the store when it starts, unless a person has said something else
+        Each worker of this app writes the budget to the store when it starts, unless it was changed at run time
         (`app.budgets["claude"].set(…)`, `relet budgets set`). Raises UsageError.
         """
         check_names("app.budget()", BudgetOptions, given)
@@ -197,12 +198,12 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
     def routine(
         self, cls: type[Routine] | None = None, /, *, name: str | None = None, **given: Unpack[RoutineOptions]
     ) -> Any:
-        """Make a task of a function that also runs by itself: `@app.routine(every="1m", depends_on=["fetch-data"])`; or of a
-        class, see `Routine`: `clean_up = app.routine(CleanUp)`.
+        """Declare a periodic task from a function, `@app.routine(every="1m", depends_on=["fetch-data"])`, or from a `Routine`
+        class, `clean_up = app.routine(CleanUp)`.
 
-        Its name is that of the function or class with hyphens. Each run is a job, with its lease, attempts and history. A worker
-        of this app writes the definition to the store when it starts; from then on any worker makes its jobs, each due time
-        once in the whole cluster. `app.routines["fetch-data"]` steers it. Raises DefinitionError.
+        Its name is that of the function or class, with hyphens. Each run is an ordinary job. A worker of this app writes the
+        definition to the store when it starts; from then on the workers create one job per due time between them, with no
+        separate scheduler. Control it with `app.routines["fetch-data"]`. Raises DefinitionError.
         """
         check_names("app.routine()", RoutineOptions, given)
 
@@ -237,15 +238,15 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         known_by: KnownBy = "body",
         **given: Unpack[TaskOptions],
     ) -> Callable[[Callable[..., R]], Task[[Received], R]]:
-        """Make a task of a function that is called with each event that `POST /hooks/NAME` of the web server receives:
+        """Declare a task that handles incoming webhooks, which the web server receives at `POST /hooks/NAME`:
 
             @app.inbound("stripe", secret=os.environ["STRIPE_SECRET"], queue="billing")
             def paid(event: Received) -> None: ...
 
-        One event makes one job, however often it is sent. `secret` is what the sender signs with; several are all good, while one
-        replaces the other. `style`: "standard" (Standard Webhooks 1.0, Svix, Stripe, Slack), "github" (`X-Hub-Signature-256`), or
-        "plain" (HMAC-SHA256 of the body in `header`, X-Signature unless said). `known_by="delivery"`: GitHub's delivery id, which
-        is not signed, tells events with equal bodies apart. Raises DefinitionError.
+        An event creates one job, however often it is sent. `secret` is the sender's signing secret; pass several while you rotate
+        it. `style` is "standard" (Standard Webhooks 1.0, Svix, Stripe, Slack), "github" (`X-Hub-Signature-256`), or "plain"
+        (HMAC-SHA256 of the body in `header`, by default X-Signature). With `known_by="delivery"`, GitHub's delivery id, which is
+        not signed, tells events with equal bodies apart. Raises DefinitionError.
         """
         check_names("app.inbound()", TaskOptions, given)
         sender = sender_of(name, secret, style, header, known_by)
@@ -259,12 +260,12 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         return declare
 
     def mock(self, stand_in: Callable[P, R], /) -> Callable[[Callable[P, R]], Callable[P, R]]:
-        """Say what answers in the place of a function that calls the outside world, while mocks are on:
+        """Decorate a function so that `stand_in` is called in its place while mocks are on:
 
             @app.mock(lambda prompt: "<h1>A page</h1>")
             def ask_model(prompt: str) -> str: ...
 
-        They are on with `RELET_MOCK=1`, in `relet up --dev`, and under `relet.testing`. Both take and return the same.
+        Mocks are on with `RELET_MOCK=1`, in `relet up --dev`, and under `relet.testing`. Both functions have the same signature.
         """
 
         def declare(real: Callable[P, R]) -> Callable[P, R]:
@@ -274,27 +275,26 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         return declare
 
     def status(self) -> Status:
-        """Jobs by state, queues, workers, and what needs a person: what `relet status` shows."""
+        """Return job counts, queues, workers, and problems that need attention, as `relet status` does."""
         from relet.operations import status
 
         return do(self, status.show)
 
     def doctor(self, checklist: Literal["", "daily", "weekly", "monthly"] = "") -> Checkup:
-        """What is wrong with this host, the store and the jobs, and what to do about it: what `relet doctor` shows."""
+        """Check this host, the store and the jobs, and return problems with their remedies, as `relet doctor` does."""
         from relet.operations import health
 
         return do(self, health.doctor, checklist=checklist)
 
     def health(self) -> Health:
-        """How healthy queues and workers are, and for how much of the time all was: judged by the workers, as the settings
-        `health_…` say."""
+        """Return the health of queues and workers, now and over time, judged by the `health_…` settings."""
         from relet.operations import health
 
         return do(self, health.show)
 
     def uptime(self, objective: float = OBJECTIVE) -> list[QueueUptime]:
-        """For how much of the last day, week and month each queue had a worker that could work, and how much longer it may have
-        none if it is to have one for `objective` percent of the time."""
+        """Return the share of the last day, week and month in which each queue had a working worker, and the downtime that
+        `objective` (a percentage) still allows."""
         from relet.operations import health
 
         return do(self, health.uptime, objective=objective).queues
@@ -308,31 +308,32 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         before: UUID | str | None = None,
         limit: int = 50,
     ) -> list[AuditEntry]:
-        """What people did, the newest first: by this name, that act ("queues.pause"), to this subject ("mail"). `before`: the id
-        of the last one seen."""
+        """Return the audit log, newest first, filtered by user (`who`), action (`act="queues.pause"`) or `subject` ("mail"). For
+        the next page, pass the last id as `before`."""
         from relet.app.access import audited
 
         return audited(self, who, act, subject, None if before is None else str(before), limit)
 
     def recover(self) -> list[RecoveredWorker]:
-        """End every worker whose lease has lapsed, and give back what it held. Workers do that by themselves, too."""
+        """End the workers whose lease has lapsed, and requeue their jobs. Running workers also do this automatically."""
         from relet.operations import workers
 
         return do(self, workers.recover).recovered
 
     def on_dead(self, task: AnyTask | str | None = None) -> Callable[[H], H]:
-        """Call the decorated function with the `DeadJob` when a job of this task, or of any, has died: for alerts.
+        """Register a function that is called with the `DeadJob` when a job (of `task`, or of any task) becomes a dead letter.
 
-        It is called in the process of the worker that ran the job last, in a thread beside the work, once the dead letter
-        is written. At most once: a worker that is killed at that moment calls nothing, nor does anybody for a job that died
-        with its worker. What it raises is logged. What must not be missed asks `app.dead.list()`.
+        It runs in a background thread of the worker that ran the job last, after the dead letter is written. It is called at most
+        once: not if that worker is killed at that moment, nor for a job that died with its worker. Its exceptions are logged. If
+        you must not miss a dead letter, poll `app.dead.list()`.
         """
         return lambda hook: self.hooks.add(task, hook)
 
     def worker(self, **given: Any) -> Worker:
-        """A worker of this app in this process: `with app.worker():` or `async with app.worker():`. See `Worker`.
+        """Create a worker that runs in this process: `with app.worker():` or `async with app.worker():`. See `Worker`.
 
-        What happens is logged by `logging`, under the logger `relet`, unless `emit` takes the events."""
+        It logs to the logger `relet`, unless you pass `emit` to receive its events.
+        """
         from relet.log import edge
         from relet.work.worker import Worker
 
@@ -340,27 +341,26 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         return Worker(self, self.settings, emit=emit, **given)
 
     def run(self, **given: Any) -> None:
-        """Work until the process is told to stop. See `Worker`."""
+        """Run a worker in this process, and block until SIGTERM or SIGINT stops it. See `Worker`."""
         self.worker(**given).run()
 
     def dashboard(
         self, *, identify: Identify | None = None, open_to_all: bool = False, hosts: Collection[str] = ()
     ) -> ASGIApp:
-        """The dashboard and the HTTP API as an ASGI application, to be mounted in another one under any path:
+        """Return the dashboard and the HTTP API as an ASGI application, which you can mount under any path:
 
             site.mount("/jobs", app.dashboard())            # Starlette, FastAPI
 
-        Whoever comes has to sign in with a token (`relet tokens add NAME`), unless `identify` says who makes a request: a
-        function, async or not, that is given Starlette's `Request` and returns a `relet.operations.visitor.Visitor`, or None.
-        `open_to_all` asks nobody; then say under which names (`hosts`) the server is asked, or any page of any site could use it
-        from your browser. Needs the extra `relet[web]`.
+        Visitors sign in with a token (`relet tokens add NAME`), unless you pass `identify`: a function, async or not, that takes
+        Starlette's `Request` and returns a `relet.operations.visitor.Visitor`, or None. `open_to_all` turns sign-in off; then
+        list the server's host names in `hosts`, or any web site could use it from your browser. Needs the extra `relet[web]`.
         """
         from relet.web.site import make_site
 
         return make_site(self, open_to_all=open_to_all, identify=identify, hosts=hosts).asgi
 
     def inline(self) -> AbstractContextManager[Harness]:
-        """For tests: within this block a job runs to its end as soon as it is enqueued. See `relet.testing.inline`."""
+        """For tests: within this block, each job runs to completion as soon as it is enqueued. See `relet.testing.inline`."""
         from relet.testing import inline
 
         return inline(self)

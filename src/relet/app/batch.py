@@ -49,7 +49,7 @@ class Submitter(Reader, Protocol):
 
 
 class Batch:
-    """Jobs that are counted together. It is filled, then enqueued once, all or nothing; after that it only grows older."""
+    """A group of jobs that are enqueued and tracked together. Fill it, and enqueue it once; no job can be added later."""
 
     def __init__(
         self,
@@ -63,26 +63,26 @@ class Batch:
         self._app = app
         self._bytes = batch_id
         self.label = label
-        """What people know it by."""
+        """The name under which commands and the dashboard show the batch."""
         self._callbacks = callbacks or {}
         self._calls: list[Call[Any]] = []
         self._written = written
         self.jobs: list[Job[Any]] = []
-        """Its jobs, in the order in which they were added, once they are enqueued by this handle. One for which another job
-        stands, by its unique key (`created` is False), is not counted."""
+        """The batch's jobs in the order in which they were added, after this handle has enqueued them. A job that already existed
+        under the same unique key (`created` is False) does not count towards the batch."""
 
     @property
     def id(self) -> UUID:
-        """The id, known before anything is written. Jobs may come after it: `task.options(after=batch)`."""
+        """The batch's id, which is known before the enqueue. Jobs can depend on the batch: `task.options(after=batch)`."""
         return UUID(bytes=self._bytes)
 
     def add(self, call: Call[Any]) -> Call[Any]:
-        """Put a call into it; returns the call, so that others may come after it. Raises UsageError when it is enqueued."""
+        """Add a call and return it, so that other calls can depend on it. Raises UsageError if the batch is already enqueued."""
         self.add_many((call,))
         return call
 
     def add_many(self, calls: Iterable[Call[Any]]) -> None:
-        """Put calls into it."""
+        """Add several calls."""
         if self._written:
             raise UsageError(f"Batch {self.id} is enqueued; its jobs are counted. Make another batch for more.")
         self._calls.extend(calls)
@@ -100,7 +100,7 @@ class Batch:
         return self
 
     def progress(self) -> BatchInfo:
-        """How far it is. Raises NotFound."""
+        """Return how many of the batch's jobs have ended, and how. Raises NotFound."""
         try:
             return do(self._app, batches.show, id=self.id).batch
         except NotFound:
@@ -114,7 +114,8 @@ class Batch:
         return await self._app.threads.run(self.progress)
 
     def wait(self, timeout: Duration | None = None) -> BatchInfo:
-        """Wait until all its jobs have ended, whichever way. Raises ResultTimeout (it goes on) and NotFound."""
+        """Wait until all jobs of the batch have ended, successfully or not. Raises ResultTimeout (the batch continues) and
+        NotFound."""
         return wait(self._until_ended(timeout), self.progress)
 
     async def await_(self, timeout: Duration | None = None) -> BatchInfo:  # noqa: ASYNC109  the same signature as wait
@@ -122,7 +123,7 @@ class Batch:
         return await await_(self._until_ended(timeout), self.progress, self._app.threads)
 
     def walk(self, state: str = "") -> Iterator[Job[Any]]:
-        """Its jobs as the store has them, the oldest first: all of them, or those that are open, succeeded, dead, cancelled."""
+        """Iterate over the batch's jobs, oldest first; `state` may be "open", "succeeded", "dead" or "cancelled"."""
         if state not in ("", "open", "succeeded", "dead", "cancelled"):
             raise UsageError(f"state={state!r}; use 'open', 'succeeded', 'dead' or 'cancelled'.")
 
@@ -170,7 +171,7 @@ class Batch:
 
 
 class Batches:
-    """`app.batches`: the batches that are there."""
+    """`app.batches`: the stored batches."""
 
     def __init__(self, app: Submitter) -> None:
         self._app = app

@@ -27,7 +27,7 @@ from relet.store.open import open_store
 
 
 class Circuit:
-    """One circuit breaker by name."""
+    """A handle to one circuit breaker."""
 
     def __init__(self, app: Caller, name: str, calls: Callable[[str], BreakerCalls]) -> None:
         self._app = app
@@ -68,25 +68,26 @@ class Circuit:
 
     # ── steering ──────────────────────────────────────────────────────────────────────────────────────────────────
     def status(self) -> BreakerStatus:
-        """How it stands. Raises NotFound."""
+        """Return the breaker's rule and state. Raises NotFound."""
         return self._told(breakers.show)
 
     def open(self, reason: str = "", *, until: datetime | Duration | None = None, by: str = "") -> None:
-        """Let nothing pass until a person closes it; with `until`, until then, when probes may try.
+        """Open the breaker, so that nothing passes until `close`, or until `until`, when trial runs begin.
 
         `until` is a moment, a duration from now on, or an HTTP date as in a Retry-After header.
 
-        What runs goes on. It holds in all workers within about a second. Raises NotFound."""
+        Running jobs continue. All workers obey within about a second. Raises NotFound.
+        """
         self._told(breakers.trip, by, reason=reason, until=until)
         self._calls.look()
 
     def close(self, *, by: str = "") -> None:
-        """Let everything pass again, with nothing counted. Raises NotFound."""
+        """Close the breaker, so that everything passes, and reset its count of failures. Raises NotFound."""
         self._told(breakers.close, by)
         self._calls.look()
 
     def reset(self, *, by: str = "") -> None:
-        """As new: closed, and how often it has opened, and why, is forgotten. Raises NotFound."""
+        """Close the breaker, and also forget how often and why it has opened. Raises NotFound."""
         self._told(breakers.reset, by)
         self._calls.look()
 
@@ -100,7 +101,7 @@ class Circuit:
 
 
 class Breakers:
-    """`app.breakers`: by name, or all of them."""
+    """`app.breakers`: the circuit breakers; get one with `app.breakers["name"]`."""
 
     def __init__(self, app: Caller) -> None:
         self._app = app
@@ -129,7 +130,8 @@ class Breakers:
         return do(self._app, breakers.ls).breakers
 
     def flush(self) -> None:
-        """Until what calls in this process have come to is told: that happens beside them, mostly within milliseconds."""
+        """Wait until the outcomes of this process's calls through breakers are stored. That happens in the background, usually
+        within milliseconds."""
         for calls in tuple(self._calls.values()):
             calls.flush()
 

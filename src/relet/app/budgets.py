@@ -19,44 +19,47 @@ from relet.store.port.page import page_size
 
 
 class Budget:
-    """One budget by name: `app.budgets["claude"]`."""
+    """A handle to one budget: `app.budgets["claude"]`."""
 
     def __init__(self, app: Steered, name: str) -> None:
         self._app = app
         self.name = name
 
     def set(self, amount: str | None = None, *, by: str = "", **given: Any) -> None:
-        """Change it for all workers, from now on, whatever code says: `set("30 USD/day")`. What is not given stays as it is; one
-        that nobody has declared is made, and takes what `app.budget` takes. What it has closed is opened, until it is used up.
+        """Change or create the budget for all workers, overriding the code: `set("30 USD/day")`. It takes the options of
+        `app.budget`, and omitted ones stay as they are. Queues and limits that it had stopped are reopened, until it is used up
+        again.
 
-        Raises UsageError."""
+        Raises UsageError.
+        """
         check_names("set()", BudgetOptions, given)
         if (closes := given.get("closes")) is not None:
             given["closes"] = [closes] if isinstance(closes, str) else list(closes)
         do(self._app, budgets.change, by, name=self.name, amount=amount, **given)
 
     def forget(self, *, by: str = "") -> bool:
-        """End it, until a worker starts whose code declares it; what it has closed is opened. False: there was none."""
+        """Remove the budget until a worker starts whose code declares it, and reopen what it had stopped. Returns False if there
+        was none."""
         try:
             return bool(changed(self._app, budgets.forget, by, name=self.name))
         except NotFound:
             return False
 
     def lift(self, key: str = "", *, by: str = "") -> bool:
-        """Open what it has closed, and let it close nothing more in this window. False: it has closed nothing.
-        Raises NotFound."""
+        """Reopen what the budget has stopped, for the rest of the current period. Returns False if it had stopped nothing. Raises
+        NotFound."""
         return bool(changed(self._app, budgets.lift, by, name=self.name, key=key))
 
     def info(self) -> BudgetInfo:
-        """What it says. Raises NotFound."""
+        """Return the budget's definition. Raises NotFound."""
         return do(self._app, budgets.show, name=self.name, limit=1).budget
 
     def status(self, key: str = "") -> BudgetUse:
-        """What was spent in the present window, of one key. Raises NotFound."""
+        """Return what was spent in the current period; `key` is the tenant, if each has its own amount. Raises NotFound."""
         return do(self._app, budgets.show, name=self.name, key=key, limit=1).budget.use
 
     def keys(self, *, after: str | None = None, limit: int = 50) -> list[BudgetUse]:
-        """A page of its keys that have spent in the present window, behind `after`. Raises NotFound."""
+        """A page of the tenants that have spent in the current period, starting after `after`. Raises NotFound."""
         found = do(self._app, budgets.show, name=self.name, after=after, limit=page_size(limit))
         whole = [found.budget] if after is None and found.budget.spent else []
         return [one.use for one in (*whole, *found.keys)][:limit]
@@ -66,7 +69,7 @@ class Budget:
 
 
 class Budgets:
-    """`app.budgets`: by name, or all of them by iteration."""
+    """`app.budgets`: the spending limits; iterate over them, or get one by name."""
 
     def __init__(self, app: Steered) -> None:
         self._app = app

@@ -33,10 +33,10 @@ class Chain:
 
 
 def chain(*calls: Call[Any]) -> Chain:
-    """Let each call run when the one before it has succeeded: `chain(fetch.call(1), clean.call(), store.call()).enqueue()`.
+    """Run calls in sequence, each after the previous one has succeeded: `chain(fetch.call(1), clean.call()).enqueue()`.
 
-    A call finds what the one before it returned in `ctx.parents[0].result`. If one dies or is cancelled, those behind it are
-    skipped (cancelled), or what their `on_dep_failure` says. Raises UsageError for no calls.
+    Each job finds the previous result in `ctx.parents[0].result`. If a job dies or is cancelled, the later ones are cancelled,
+    unless their `on_dep_failure` says otherwise. Raises UsageError if there are no calls.
     """
     if not calls or not all(type(call) is Call for call in calls):
         raise UsageError("chain(…) takes calls of tasks: chain(fetch.call(1), store.call()).")

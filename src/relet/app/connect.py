@@ -80,7 +80,7 @@ class Connects:
 
     @property
     def url(self) -> str:
-        """Where the store is, with its secrets."""
+        """The store's URL, including any password."""
         return self.settings.url
 
     def open_store(self) -> Store:
@@ -90,18 +90,19 @@ class Connects:
         return open_store(settings.url, self.clock, self._absence, self._folder, settings.keys)
 
     def cluster_health(self) -> ClusterHealth:
-        """Which nodes of the store answer now, which one leads, and how many may still fail. It answers also when none does."""
+        """Return which cluster nodes answer, which is the leader, and how many more may fail. It also works when no node
+        answers."""
         from relet.operations.cluster import health_at
 
         return health_at(self.settings.url)
 
     def open(self) -> Self:
-        """Open the store now and not at the first use. A SQLite file is made, PostgreSQL is checked. Raises StoreError."""
+        """Open the store now instead of at first use. This creates a SQLite file, or checks PostgreSQL. Raises StoreError."""
         with self.shared.use():
             return self
 
     def close(self) -> None:
-        """Release the store and the threads. The next use opens them again."""
+        """Close the app's connections and threads. The next use opens them again."""
         self.shared.close()
         self.threads.close()
 
@@ -118,7 +119,7 @@ class Connects:
 
     @cached_property
     def ids(self) -> Ids:
-        """Makes job ids."""
+        """The generator of job ids."""
         return Ids(self.clock)
 
     @property

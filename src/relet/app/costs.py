@@ -21,7 +21,7 @@ from relet.records.costs import Cost
 
 
 class Costs:
-    """`app.costs`."""
+    """`app.costs`: totals of the usage and costs that jobs have reported."""
 
     def __init__(self, app: Steered) -> None:
         self._app = app
@@ -37,16 +37,17 @@ class Costs:
         model: str = "",
         tenant: str = "",
     ) -> list[Cost]:
-        """Sums by any of task, queue, model, tenant, kind, and day or hour; at most 10,000, in the order of time and names.
+        """Sum the costs, grouped `by` any of task, queue, model, tenant, kind, and day or hour; at most 10,000 rows, sorted by
+        time and name.
 
-        `since` is a moment or how long ago. Sums are of whole hours if that is at most two days ago or `by` names the hour, else
-        of whole days, in UTC: those in which `since` and `until` are count as a whole. Hours are kept for 35 days, days for 400.
-        What failed runs have consumed is in them, and what belonged to jobs that are forgotten. Raises UsageError.
+        `since` is a moment, or a duration before now. Sums cover whole hours if that is at most two days ago or `by` names the
+        hour, and otherwise whole days, in UTC; those that contain `since` and `until` count in full. Hours are kept for 35 days,
+        and days for 400. Failed runs and deleted jobs are included. Raises UsageError.
         """
         names = {"task": task_name_of(task), "queue": queue, "model": model, "tenant": tenant}
         named = [by] if isinstance(by, str) else list(by)
         return do(self._app, costs.add_up, by=named, since=since, until=until, **names).costs
 
     def total(self, **wanted: Any) -> dict[str, Decimal]:
-        """All of it by unit: `{"USD": Decimal("0.1875"), "tokens": Decimal(37500)}`. Takes what `sum` takes, but for `by`."""
+        """Return the totals by unit: `{"USD": Decimal("0.1875"), "tokens": Decimal(37500)}`. It takes the filters of `sum`."""
         return summed((cost.unit, cost.amount) for cost in self.sum(**wanted))

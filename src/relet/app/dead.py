@@ -21,25 +21,25 @@ from relet.store.port.page import LONGEST_PAGE
 
 
 class DeadConditions(TypedDict, total=False):
-    """Which dead letters: all given conditions hold. Without `resolved`, the unresolved ones."""
+    """A dead letter must match all filters that are given. By default only unresolved ones match."""
 
     task: AnyTask | str
     queue: str
     reason: str
-    """attempts, permanent, rejected, poison or deadline."""
+    """Why the job died: attempts, permanent, rejected, poison or deadline."""
     error: str
     """Part of the error's text; not case-sensitive."""
     cause: str
-    """The key of its cause, as `app.dead.causes()` names it."""
+    """The key of a cause, from `app.dead.causes()`."""
     since: datetime | Duration
-    """Dead then or later; a duration counts back from now."""
+    """Died at this moment or later; a duration counts back from now."""
     until: datetime | Duration
     resolved: bool | None
-    """None: resolved or not."""
+    """True selects resolved dead letters, and None both kinds."""
 
 
 class Dead:
-    """`app.dead`."""
+    """`app.dead`: the dead letters, which are jobs that have failed for good and wait for your decision."""
 
     def __init__(self, app: Steered) -> None:
         self._app = app
@@ -58,21 +58,21 @@ class Dead:
         return await self._app.threads.run(lambda: self.list(limit=limit, before=before, **query))
 
     def walk(self, **query: Unpack[DeadConditions]) -> Iterator[DeadJob]:
-        """All of them, page by page."""
+        """Iterate over all matching dead letters, reading them page by page."""
         before: UUID | None = None
         while page := self.list(limit=dead.PAGE, before=before, **query):
             yield from page
             before = page[-1].id
 
     def undo(self, job_id: UUID | str, *, by: str = "") -> UUID:
-        """Give up a dead flow, and undo its steps. Returns the id of the job that does it. Raises NotFound, and Refused if
-        there is nothing to undo."""
+        """Give up a dead flow, and run the `undo` functions of its steps. Returns the id of the undo job. Raises NotFound, and
+        Refused if there is nothing to undo."""
         from relet.operations import flows
 
         return do(self._app, flows.undo, by, id=job_id).undo_id
 
     def count(self, **query: Unpack[DeadConditions]) -> int:
-        """How many match. Counting stops at 100,000."""
+        """Count the matching dead letters. Counting stops at 100,000."""
         return do(self._app, dead.ls, **_said(query), limit=1).total or 0
 
     def get(self, job_id: UUID | str) -> DeadJob:
@@ -80,13 +80,13 @@ class Dead:
         return do(self._app, dead.show, id=as_uuid(job_id))
 
     def stats(self) -> list[DeadStats]:
-        """Per queue."""
+        """Count the dead letters of each queue."""
         return do(self._app, dead.stats).queues
 
     def retry(self, job_id: UUID | str, *, patch: Mapping[str, Any] | None = None, by: str = "") -> None:
-        """Let it run again, with fresh counters; `patch` gives arguments by name that are different now.
+        """Run a dead job again with its attempts reset; `patch` overrides arguments by name.
 
-        Raises NotFound, PayloadError (a patch that does not fit the task) and UniqueConflict (its key is taken).
+        Raises NotFound, PayloadError (the patch does not fit the task) and UniqueConflict (another job holds its unique key).
         """
         do(self._app, dead.retry, by, id=as_uuid(job_id), patch=dict(patch or {}))
 
@@ -98,55 +98,56 @@ class Dead:
         by: str = "",
         **query: Unpack[DeadConditions],
     ) -> int:
-        """Retry every one that matches, without a condition all that are not resolved; returns how many, or how many it would be.
+        """Retry the matching dead letters (without a filter, all unresolved ones), and return their number; `dry_run` only
+        counts.
 
-        `patch` gives arguments by name that are different now: for jobs that were enqueued before a parameter was added. One
-        whose unique key is taken stays where it is. Raises PayloadError at the first one that the patch does not fit, and
-        UsageError for a condition that is None or empty.
+        `patch` overrides arguments by name, for example for jobs that were enqueued before a parameter was added. A job whose
+        unique key is taken stays dead. Raises PayloadError at the first job that the patch does not fit, and UsageError for a
+        filter that is None or empty.
         """
         return self._all(dead.retry_many, by, query, dry_run, patch=dict(patch or {}), strict=True)
 
     def resolve_all(
         self, *, note: str = "", dry_run: bool = False, by: str = "", **query: Unpack[DeadConditions]
     ) -> int:
-        """Mark every one that matches as dealt with; the rest is as in `retry_all`."""
+        """Resolve the matching dead letters; otherwise like `retry_all`."""
         return self._all(dead.resolve_many, by, query, dry_run, note=note)
 
     def delete_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[DeadConditions]) -> int:
-        """Remove every one that matches, and its job, for good; the rest is as in `retry_all`."""
+        """Permanently delete the matching dead letters and their jobs; otherwise like `retry_all`."""
         return self._all(dead.delete_many, by, query, dry_run)
 
     def resolve(self, job_id: UUID | str, *, by: str = "", note: str = "") -> None:
-        """Mark it as dealt with: retention may forget it from then on. Raises NotFound."""
+        """Mark a dead letter as dealt with, so that it is deleted after `keep_dead`. Raises NotFound."""
         do(self._app, dead.resolve, by, id=as_uuid(job_id), note=note)
 
     def reopen(self, job_id: UUID | str, *, by: str = "", note: str = "") -> None:
-        """Take that back. Raises NotFound."""
+        """Mark a resolved dead letter as unresolved again. Raises NotFound."""
         do(self._app, dead.resolve, by, id=as_uuid(job_id), resolved=False, note=note)
 
     def delete(self, job_id: UUID | str, *, by: str = "") -> None:
-        """Remove it and its job for good. Raises NotFound."""
+        """Permanently delete a dead letter and its job. Raises NotFound."""
         do(self._app, dead.delete, by, id=as_uuid(job_id))
 
     def causes(self, *, task: AnyTask | str | None = None, queue: str | None = None) -> list[CauseInfo]:
-        """Why jobs are dead: the newest 10,000 that are not resolved, by task and error, the most frequent causes first."""
+        """Group the newest 10,000 unresolved dead letters by task and error into causes, the most frequent first."""
         return do(self._app, causes.ls, task=task_name_of(task), queue=queue, limit=causes.MOST_FAILURES).causes
 
     def muted(self) -> list[MutedCause]:
-        """Causes that are muted, the latest first."""
+        """List the muted causes, the latest first."""
         return do(self._app, causes.muted).muted
 
     def mute(self, cause: str, *, by: str = "", note: str = "") -> int:
-        """Resolve dead letters of this cause, now and whenever they come; returns how many were there. `cause` is its key. Raises
+        """Resolve all present and future dead letters of a cause, and return how many there were. `cause` is its key. Raises
         NotFound."""
         return do(self._app, causes.mute, by, causes=[cause], note=note).jobs
 
     def note(self, cause: str, note: str, *, by: str = "") -> None:
-        """Write the note of a cause, which is shown with it, also when it comes back. Raises NotFound."""
+        """Attach a note to a cause; it is shown with the cause, even if that returns later. Raises NotFound."""
         do(self._app, causes.note, by, cause=cause, note=note)
 
     def unmute(self, cause: str, *, by: str = "") -> bool:
-        """Let later ones wait for somebody again; what was resolved stays so. False: it was not muted."""
+        """Stop resolving new dead letters of a cause. Returns False if it was not muted."""
         return bool(changed(self._app, causes.unmute, by, causes=[cause]))
 
     def _all(self, act: Operation[Changes], by: str, query: DeadConditions, dry_run: bool, **given: Any) -> int:

@@ -52,7 +52,7 @@ class Declares(Producer):
 
     def __init__(self) -> None:
         self.tasks: dict[str, Task[..., Any]] = {}
-        """Its tasks, by name."""
+        """The app's tasks, by name."""
         self.queue_limits_of_code: dict[str, QueueRule] = {}
         """What queues are held to, as far as code says it. See `App.queue`."""
         self.limits_of_code: dict[str, QueueRule] = {}
@@ -66,7 +66,7 @@ class Declares(Producer):
         self.schedules_of_code: dict[str, Schedule] = {}
         """Routines, by name: workers of this app write them to the store when they start."""
         self.prices = Prices()
-        """What models cost, for `ctx.llm`."""
+        """The prices of language models, which `ctx.llm` uses."""
         self.tracing: Tracing | None = None
         """Told of what is enqueued, and put around what runs."""
         self.around = Around()
@@ -86,11 +86,10 @@ class Declares(Producer):
     def task(
         self, fn: Callable[..., Any] | None = None, /, *, name: str | None = None, **given: Unpack[TaskOptions]
     ) -> Any:
-        """Make a task of a function: `@app.task`, or `@app.task(queue="billing", timeout="2m")`.
+        """Declare a function as a task: `@app.task`, or `@app.task(queue="billing", timeout="2m")`.
 
-        A first parameter annotated as `Context` is filled in by the worker; as `Flow` or `AsyncFlow`, it makes the task a
-        durable flow. Everything is checked now: raises
-        DefinitionError for options and hints that cannot be, and TypeError for an option that does not exist.
+        If the first parameter is annotated as `Context`, the worker fills it in; `Flow` or `AsyncFlow` makes the task a durable
+        flow. Raises DefinitionError for invalid options and type hints, and TypeError for an unknown option.
         """
         check_names("app.task()", TaskOptions, given)
 
@@ -104,16 +103,16 @@ class Declares(Producer):
     @overload
     def around_run(self, hook: AroundRun, /) -> AroundRun: ...
     def around_run(self, *given: Any) -> Any:
-        """Do something around each run of all tasks, or of these: `@app.around_run(charge, refund)`.
+        """Register middleware: a generator that wraps each run of all tasks, or of some: `@app.around_run(charge, refund)`.
 
             @app.around_run
             def tenant(ctx: Context) -> Iterator[None]:
                 with database.tenant(ctx.tags["tenant"]):
                     yield                               # the function runs here; what it raises is raised here
 
-        Where it raises before the `yield`, the function is not called, and the run has failed. What the function has come to
-        stands, whatever follows: an error of the hook is logged then, and only a verdict (`RetryLater`, `Reject` …) counts. An
-        `async` hook is for async tasks. The first that was declared is the outermost. Raises DefinitionError.
+        If the hook raises before the `yield`, the function is not called, and the run fails. After the `yield`, its exceptions
+        are only logged, and only a verdict (`RetryLater`, `Reject` …) changes the outcome. An `async` hook is for async tasks.
+        The hook that was declared first is the outermost. Raises DefinitionError.
         """
         if len(given) == 1 and not isinstance(given[0], (Task, str)):
             self.around.runs.append(Hook(given[0], takes_context=True))
@@ -129,15 +128,15 @@ class Declares(Producer):
         return declare
 
     def around_worker(self, hook: AroundWorker, /) -> AroundWorker:
-        """Do something once in each process that runs jobs, child processes too: before its first job, and after its last.
+        """Register a generator that sets up and tears down each process that runs jobs, child processes included.
 
             @app.around_worker
             async def pools() -> AsyncIterator[None]:
                 async with create_pool(DSN) as shop.pool:
                     yield
 
-        Where it raises before the `yield`, the worker does not start. An `async` one lives on the event loop of the async tasks,
-        a plain one in a thread of its own. Raises DefinitionError.
+        If the hook raises before the `yield`, the worker does not start. An `async` hook runs on the event loop of the async
+        tasks, a plain one in its own thread. Raises DefinitionError.
         """
         self.around.workers.append(Hook(hook, takes_context=False))
         return hook

@@ -15,11 +15,11 @@ class Emits(Produces):
     """The side of an app that emits events."""
 
     def emit(self, event: str, value: object = True, *, tx: object | None = None, by: str = "") -> int:
-        """Answer the flows that wait for `event` (`flow.wait_for`), and those that exist now and will wait for it later.
+        """Send an event to the flows that wait for it in `flow.wait_for`, and to existing flows that will wait for it later.
 
-        Returns how many waits it has answered: 0 if none waits yet, or another event came first. It takes part in a transaction
-        as an enqueue does; then it counts from the commit on, and returns how many wait now. Raises PayloadError, UsageError
-        and StoreError.
+        Returns the number of waits that it ended: 0 if no flow waits yet, or an earlier event came first. It joins a transaction
+        as an enqueue does; then it takes effect at the commit, and returns the number of current waits. Raises PayloadError,
+        UsageError and StoreError.
         """
         new, tx = self._event(event, value, by), self._transaction(tx)
         return self._emit(new) if tx is None else self.transactions.write(tx, lambda: keep_event(new))

@@ -70,9 +70,9 @@ class Produces(Declares, Moves):
         return (await self._asubmit([call], call.task.tx))[0]
 
     def enqueue_many(self, calls: Iterable[Call[R]], *, tx: object | None = None) -> list[Job[R]]:
-        """Enqueue all calls or none, in one transaction; returns their handles, in order.
+        """Enqueue all calls or none, in one transaction, and return their jobs in order.
 
-        A mistake is named by its place, from 0: "call 17: …". Raises what `task.enqueue` raises.
+        An error names the position of the call, from 0: "call 17: …". Raises what `task.enqueue` raises.
         """
         listed = checked(self, calls)
         tx = _one_tx(listed, tx)
@@ -88,11 +88,11 @@ class Produces(Declares, Moves):
     def enqueue_by_name(
         self, name: str, arguments: Mapping[str, Any], *, job_id: UUID | None = None, **given: Unpack[CallOptions]
     ) -> Job[Any]:
-        """Enqueue a task whose code may be elsewhere, with arguments by name.
+        """Enqueue a job by the task's name, with a mapping of keyword arguments; this process need not have the task's code.
 
-        A task that this app declares is checked as by `enqueue`, and values may be in their JSON form. Of another one
-        only names and JSON are checked, and its declared queue and priority are not known: give them as options.
-        `job_id` is for who may have to ask again after a lost answer: one id makes one job, however often it is enqueued.
+        If this app declares the task, the arguments are checked as by `enqueue`, and may be in their JSON form. Otherwise only
+        names and JSON are checked, and you must pass queue and priority as options. Pass `job_id` to make a repeated call safe:
+        one id creates one job, however often it is enqueued.
         """
         check_names("app.enqueue_by_name()", CallOptions, given)
         _ = self.settings
@@ -118,24 +118,24 @@ class Produces(Declares, Moves):
             return Detached(task, self.clock, self.ids, self.prices).context
 
     def bind(self, tx: object) -> AbstractContextManager[None]:
-        """Within this block, everything enqueued through this app is written in this transaction.
+        """Within this block, write every job that this app enqueues in your database transaction `tx`.
 
-        For code that enqueues without knowing of its caller's transaction. Holds for this thread, or for this async task
-        and those that it starts, until the block ends. Raises UsageError in a dependency of FastAPI that is written `def` with
-        `yield`: the request would not be in it. Write `async def`.
+        Use it for code that enqueues without knowing its caller's transaction. It applies to this thread, or to this async task
+        and those that it starts. Raises UsageError in a FastAPI dependency that is a plain `def` with `yield`, because the
+        request would run outside the block: write `async def`.
         """
         return bound(self._ambient, Bound(tx))
 
     def transaction(self) -> OwnTransaction:
-        """A transaction on the store's own database, outside of any job: for tables of your own, and all that belongs to them.
+        """Open a transaction on the store's database, outside any job, to write your own tables and enqueue jobs atomically.
 
             with app.transaction() as db:           # async with, in async code
                 db.execute("insert into orders …")
                 ship.enqueue(7)                     # written in the same transaction
 
-        `db` is the engine's own connection, as that of `ctx.transaction()`. Committed at the end of the block, and undone when it
-        raises; so is all that is done and read through this app in the block: jobs that are enqueued or cancelled, queues that
-        are paused. Within another one, or that of a task, it is a part of that. On SQLite nobody else can write meanwhile: keep
+        `db` is the driver's connection, as in `ctx.transaction()`. The transaction commits at the end of the block, and rolls
+        back if the block raises. It includes everything done through this app in the block, such as enqueues, cancels and pauses.
+        Inside another transaction, or that of a task, it becomes part of that one. On SQLite it blocks all other writers, so keep
         it short.
         """
         return OwnTransaction(self, self._ambient, lambda: self._written([]))

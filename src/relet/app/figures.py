@@ -92,14 +92,14 @@ class DepthInfo(msgspec.Struct, frozen=True):
 
 
 class Figures:
-    """What runs came to. Workers write it once a second; what a crash loses of it is never more than that."""
+    """Statistics of finished runs. Workers write them once a second, so a crash loses at most a second of them."""
 
     def __init__(self, app: Steered) -> None:
         self._app = app
 
     def totals(self, *, since: datetime | Duration | None = None, queue: str = "") -> list[FigureInfo]:
-        """By queue and task: from then on (a duration counts back from now, in minutes, or hours beyond six of them), or since
-        ever. Never goes down."""
+        """Return totals by queue and task, for all time or from `since` on. A duration counts back from now in whole minutes, or
+        in whole hours beyond six hours. Totals never decrease."""
         with self._app.shared.use() as store:
             since_at = moment_of(store, since, "since")
             rows = store.insights.figure_sums(since_at, queue)
@@ -113,8 +113,8 @@ class Figures:
         queue: str = "",
         task: str = "",
     ) -> list[FigureInfo]:
-        """In steps of whole minutes (known for six hours) or whole hours (for 35 days), the oldest first. Steps in which nothing
-        ended are left out. Raises UsageError."""
+        """Return a time series, oldest first, in steps of whole minutes (kept for six hours) or whole hours (kept for 35 days).
+        Steps in which no run ended are left out. Raises UsageError."""
         span_us = to_us(step, name="step")
         if span_us <= 0 or span_us % MINUTE or (span_us > HOUR and span_us % HOUR):
             raise UsageError(f"step: {step!r} is neither whole minutes, up to an hour, nor whole hours.")
@@ -123,7 +123,7 @@ class Figures:
             return [FigureInfo.of(point.figure, queue, task, point.at) for point in points]
 
     def depths(self, *, since: datetime | Duration = "1h", queue: str = "") -> list[DepthInfo]:
-        """How many jobs each queue had, by minutes, the oldest first; known for a day."""
+        """Return the number of jobs in each queue per minute, oldest first; kept for a day."""
         with self._app.shared.use() as store:
             return [DepthInfo.of(row) for row in store.insights.depths(moment_of(store, since, "since") or 0, queue)]
 
@@ -132,7 +132,7 @@ class Figures:
         return do(self._app, task_stats.stats, since=since, queue=queue).tasks
 
     def events(self) -> dict[str, int]:
-        """How often workers have told of each event (`job.claimed`, `session.reclaimed`, `job.fenced`), since ever."""
+        """Count how often workers have ever reported each event (`job.claimed`, `session.reclaimed`, `job.fenced`)."""
         with self._app.shared.use() as store:
             return store.insights.event_counts()
 

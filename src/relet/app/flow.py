@@ -61,11 +61,11 @@ class FlowContext(Context):
 
     @property
     def enqueued_at(self) -> datetime:
-        """When the flow was enqueued, in UTC: tells flows from before a deploy from later ones."""
+        """When the flow was enqueued, in UTC; use it to tell flows that began before a deploy from later ones."""
         return from_at(self._created_at)
 
     def under(self, key: Key) -> Self:
-        """The same flow with `key` before all of its keys: for a helper function that is called more than once."""
+        """Return this flow with `key` as a prefix of all step keys, for a helper function that is called more than once."""
         scoped = copy.copy(self)
         scoped._prefix = self._key(key)
         return scoped
@@ -86,7 +86,8 @@ class FlowContext(Context):
 
 
 class Flow(FlowContext):
-    """The context of a flow that is a plain function. Its verbs are called from the function's own thread."""
+    """The context of a durable flow: a task whose steps are recorded, so that it resumes where it was after a crash or a wait.
+    Call its methods from the function's own thread."""
 
     def step(
         self,
@@ -98,27 +99,28 @@ class Flow(FlowContext):
         undo: Task[[R], Any] | None = None,
         retry: Retry | int | None = None,
     ) -> R:
-        """Run a call of a task, or a function without arguments, here, and record what it returns. At least once; once recorded,
-        never again. The result is decoded by the function's return hint, in the first run too.
+        """Run `what` (a `task.call(…)`, or a function without arguments) in this worker, and record its result. Returns the
+        recorded result in later runs, without running the step again. Raises StepFailed after the last try.
 
-        `name` is by default that of the function, `retry` that of the task. `undo` is called with the result if the flow is
-        given up. Raises StepFailed after the last try, and UsageError.
+        A step runs at least once. Its result is decoded by the function's return hint, in the first run too. `name` defaults to
+        the function's name, and `retry` to the task's policy. `undo` is called with the result if the flow is given up. Raises
+        UsageError for invalid arguments.
         """
         return completed(self._verbs.step(what, name, self._key(key), undo, retry))
 
     def run(
         self, call: Call[R], /, *, key: Key | None = None, name: str | None = None, undo: Task[[R], Any] | None = None
     ) -> R:
-        """Enqueue a job, exactly once, and wait for its result. Raises JobFailed and JobCancelled."""
+        """Enqueue `call` as a child job, exactly once, and wait for its result. Raises JobFailed and JobCancelled."""
         return completed(self._verbs.run([(self._key(key), call)], name, undo))[0]
 
     def run_all(self, calls: Mapping[K, Call[R]], /, *, key: Key | None = None, name: str | None = None) -> dict[K, R]:
-        """Enqueue jobs as one batch and wait until all have ended; their results by the same keys. Raises what `run` would for
-        the first that has not succeeded."""
+        """Enqueue the calls as one batch, wait until all have ended, and return their results under the same keys. Raises
+        JobFailed or JobCancelled for the first that did not succeed."""
         return completed(self._run_all(calls, key, name))
 
     def sleep(self, until: datetime | Duration, /, *, key: Key | None = None) -> None:
-        """Wait for a duration, or until a moment, without a worker. No crash or restart begins the time anew."""
+        """Wait for a duration, or until a moment, without occupying a worker. A crash or restart does not reset the timer."""
         completed(self._verbs.sleep(until, self._key(key)))
 
     @overload
@@ -134,21 +136,21 @@ class Flow(FlowContext):
     def wait_for(
         self, event: str, type_: Any = Any, /, *, timeout: datetime | Duration | None = None, key: Key | None = None
     ) -> Any:
-        """Wait for `app.emit(event, value)`, and return the value as `type_`; None after `timeout`.
+        """Wait for `app.emit(event, value)`, and return the value as `type_`, or None after `timeout`.
 
-        The first event of this name since the flow was enqueued counts, also if it came before this call. One whose value does
-        not fit the type is passed over, with a line in the job's log.
+        The first event of this name since the flow was enqueued counts, even if it came before this call. An event whose value
+        does not fit the type is skipped, with a line in the job's log.
         """
         return completed(self._verbs.wait_for(event, type_, timeout, self._key(key)))
 
     def now(self, *, key: Key | None = None) -> datetime:
-        """The store's time when the flow first came here, in UTC."""
+        """Return the store's time (UTC) at which the flow first reached this call; later runs get the same value."""
         return completed(self._verbs.now(self._key(key)))
 
 
 class AsyncFlow(FlowContext):
-    """The context of a flow that is `async def`: the verbs of `Flow`, awaited. Run them side by side with `asyncio.gather` or a
-    `TaskGroup`; the flow leaves its worker when every branch waits in one."""
+    """The context of an `async def` flow: it has the methods of `Flow`, which you await. Run them concurrently with
+    `asyncio.gather` or a `TaskGroup`; the flow frees its worker when all branches are waiting."""
 
     @overload
     async def step(

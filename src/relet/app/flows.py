@@ -12,7 +12,7 @@ from relet.records.flows import FlowInfo, FlowSteps
 
 
 class Flows:
-    """`app.flows`."""
+    """`app.flows`: inspect durable flows, and send them events."""
 
     def __init__(self, app: Steered) -> None:
         self._app = app
@@ -36,5 +36,6 @@ class Flows:
         return do(self._app, flows.steps, id=job_id)
 
     def emit(self, event: str, value: Any = True, *, by: str = "") -> int:
-        """`app.emit` with an entry in the audit log, for a person's decision. Returns how many waits it has answered."""
+        """Like `app.emit`, but with an entry in the audit log, for a person's decision. Returns the number of waits that it
+        ended."""
         return do(self._app, flows.emit, by, event=event, value=flows.plain(event, value)).answered

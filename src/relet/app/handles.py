@@ -80,7 +80,7 @@ class Reader(Steered, Protocol):
 
 
 class Job(JobAdvice, Generic[R_co]):
-    """One job. Cheap: it reads the store only when asked."""
+    """A handle to one job, as `task.enqueue` returns it. It reads the store only when you ask for something."""
 
     __slots__ = ("_app", "_bytes", "created", "in_transaction", "task")
 
@@ -95,33 +95,33 @@ class Job(JobAdvice, Generic[R_co]):
         self._app = app
         self._bytes = job_id
         self.task = task
-        """Its task, if known."""
+        """The job's task, if this handle knows it."""
         self.created = created
-        """False when a job that was there before stands for this call, by its unique key: with the arguments of this call where
-        `debounce` or `rerun` was asked for, else with its own."""
+        """False if a job with the same unique key existed, and this is its handle. That job keeps its own arguments, unless
+        `debounce` or `rerun` gives it those of this call."""
         self.in_transaction = in_transaction
-        """True when it was written in the caller's own transaction: it is there once that commits."""
+        """True if the job was written in the caller's transaction, so that it exists only after that commits."""
 
     @property
     def id(self) -> UUID:
-        """The id, known before anything is committed."""
+        """The job's id, which is known before the commit."""
         return UUID(bytes=self._bytes)
 
     @property
     def state(self) -> State:
-        """Where the job stands now. Raises NotFound."""
+        """The job's current `State`. Raises NotFound."""
         self._app.warn_on_loop("job.state", "job.ainfo()", 3)
         return self._row().state
 
     @property
     def progress(self) -> Progress | None:
-        """What it last said about how far it is, while it runs; None: nothing. Raises NotFound."""
+        """The percentage and message that the running job last gave to `ctx.progress`, or None. Raises NotFound."""
         self._app.warn_on_loop("job.progress", "job.ainfo()", 3)
         row = self._row()
         return None if row.percent is None else Progress(row.percent, row.message or "")
 
     def info(self) -> JobInfo:
-        """Everything about it, read once. Raises NotFound."""
+        """Return a snapshot of the job's stored fields. Raises NotFound."""
         self._app.warn_on_loop("job.info()", "job.ainfo()", 3)
         return JobInfo.of(self._row())
 
@@ -131,25 +131,25 @@ class Job(JobAdvice, Generic[R_co]):
 
     @property
     def attempts(self) -> list[AttemptInfo]:
-        """Its ended claims, oldest first, a success included."""
+        """The job's finished runs, oldest first, including a successful one."""
         with self._app.shared.use() as store:
             return [AttemptInfo.of(row) for row in store.insights.attempts(self._bytes)]
 
     @property
     def parents(self) -> list[BondInfo]:
-        """What it comes after, those first that have not ended; at most 1,000."""
+        """The jobs and batches that this job depends on, unfinished ones first; at most 1,000."""
         with self._app.shared.use() as store:
             return [BondInfo.of(row, parent=True) for row in store.insights.parents(self._bytes, MOST_DEPENDENCIES)]
 
     @property
     def children(self) -> list[BondInfo]:
-        """What comes after it, the oldest first; at most 1,000."""
+        """The jobs that depend on this job, oldest first; at most 1,000."""
         with self._app.shared.use() as store:
             return [BondInfo.of(row, parent=False) for row in store.insights.children(self._bytes, MOST_DEPENDENCIES)]
 
     @property
     def logs(self) -> list[LogEntry]:
-        """The lines that it wrote, oldest first, over all attempts."""
+        """The job's log lines from all attempts, oldest first."""
         found: list[LogEntry] = []
         while page := self._logs_after((found[-1].claim, found[-1].n) if found else (0, -1)):
             found += page
@@ -157,7 +157,7 @@ class Job(JobAdvice, Generic[R_co]):
 
     @property
     def usage(self) -> list[UsageEntry]:
-        """What it consumed, over all attempts."""
+        """The usage and cost entries that the job reported in all attempts."""
         found: list[UsageEntry] = []
         after = (0, -1)
         while True:
@@ -170,13 +170,14 @@ class Job(JobAdvice, Generic[R_co]):
 
     @property
     def cost(self) -> dict[str, Decimal]:
-        """What it consumed by unit, over all attempts, also those that failed: `job.cost["USD"]`. Gone with the job."""
+        """The job's total usage by unit, failed attempts included: `job.cost["USD"]`. It is deleted with the job."""
         return summed((unit_of(entry.kind, entry.unit), entry.amount) for entry in self.usage)
 
     def result(self, timeout: Duration | None = None) -> R_co:
-        """Wait for the end and return what the function returned. Without a timeout, wait for as long as it takes.
+        """Wait until the job has ended, and return the function's result. Raises JobFailed if the job is dead, JobCancelled, and
+        ResultTimeout after `timeout`.
 
-        Raises JobFailed (it is dead), JobCancelled, ResultTimeout (the job goes on) and NotFound.
+        Without `timeout` it waits indefinitely. A timeout does not stop the job. Raises NotFound if there is no such job.
         """
         return self._decoded(wait(self._until_ended(timeout), self._look))
 
@@ -185,10 +186,10 @@ class Job(JobAdvice, Generic[R_co]):
         return self._decoded(await await_(self._until_ended(timeout), self._look, self._app.threads))
 
     def cancel(self, reason: str = "", *, grace: Duration | None = None, by: str = "") -> bool:
-        """Cancel it: at once if it waits; if it runs, its worker is asked, and ends it by force after `grace`
-        (by default the setting `cancel_grace` of this app).
+        """Cancel a waiting job at once, or ask a running job to stop and force it after `grace` (default: the setting
+        `cancel_grace`). Returns False if it had already ended.
 
-        True: it was waiting or running. False: it had ended before. Raises NotFound.
+        Raises NotFound.
         """
         try:
             return bool(changed(self._app, jobs.cancel, by, id=self.id, reason=storable(reason), grace=grace))
@@ -200,10 +201,11 @@ class Job(JobAdvice, Generic[R_co]):
         return await self._app.threads.run(lambda: self.cancel(reason, grace=grace, by=by))
 
     async def events(self, after: str = "") -> AsyncIterator[JobEvent]:
-        """What changes about the job, until it has ended. `after` is the cursor of an event seen before.
+        """Iterate with `async for` over the job's state changes, progress and log lines until it has ended. To resume, pass the
+        cursor of an earlier event as `after`.
 
-        A state or a progress that came and went between two looks (100 ms) is not reported; log lines all are. Each step of a
-        flow is reported when it changes; after a cursor, those from the first unfinished one on may be repeated.
+        The store is polled every 100 ms, so a shorter-lived state or progress may be missed; no log line is. Each step of a flow
+        is reported when it changes; after a cursor, the steps from the first unfinished one on may be repeated.
         """
         from asyncio import sleep
 

@@ -17,7 +17,7 @@ from relet.job.names import label_name
 
 
 class Received(msgspec.Struct, frozen=True):
-    """One event as it came: what the task of a hook is given."""
+    """An incoming webhook event: the argument of an `@app.inbound` task."""
 
     hook: str
     """Which hook received it."""

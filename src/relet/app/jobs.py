@@ -31,20 +31,20 @@ Which = Job[Any] | UUID | str
 
 
 class JobConditions(TypedDict, total=False):
-    """Which jobs: all given conditions hold."""
+    """A job must match all filters that are given."""
 
     state: State | str
     task: AnyTask | str
     queue: str
     worker: str
     since: datetime | Duration
-    """Enqueued then or later; a duration counts back from now."""
+    """Enqueued at this moment or later; a duration counts back from now."""
     until: datetime | Duration
     stuck: Duration
     """Running for longer than this, or held by a worker that is gone."""
     tenant: str
     customer: str
-    """Its tenant, or else an argument such as `customer` or `account_id`."""
+    """The job's tenant, or else an argument such as `customer` or `account_id`."""
     args: Mapping[str, object]
     """Values of arguments by their path: `{"user.id": 42}`."""
     text: str
@@ -59,7 +59,7 @@ class JobConditions(TypedDict, total=False):
 
 
 class Jobs:
-    """`app.jobs`: many jobs at once, by filter."""
+    """`app.jobs`: find and change jobs, by id or by filter."""
 
     def __init__(self, app: Steered) -> None:
         self._app = app
@@ -77,14 +77,14 @@ class Jobs:
         return await self._app.threads.run(lambda: self.list(limit=limit, before=before, **query))
 
     def walk(self, **query: Unpack[JobConditions]) -> Iterator[JobInfo]:
-        """All of them, page by page."""
+        """Iterate over all matching jobs, reading them page by page."""
         return self._found(query)
 
     def _found(self, query: JobConditions, before: UUID | None = None, limit: int | None = None) -> Iterator[JobInfo]:
         return listed(self._app, jobs.ls, lambda page: page.jobs, before, limit, **conditions(query))
 
     def counts(self) -> dict[State, int]:
-        """Jobs per state. Counting stops at 100,000: that figure means "or more"."""
+        """Return the number of jobs in each state. Counting stops at 100,000: that figure means "or more"."""
         with self._app.shared.use() as store:
             return store.insights.counts()
 
@@ -99,14 +99,15 @@ class Jobs:
         dry_run: bool = False,
         **query: Unpack[JobConditions],
     ) -> int:
-        """Cancel these jobs, or every one that matches, as far as they have not ended; returns how many, or how many it would be.
+        """Cancel the given jobs, or all unfinished jobs that match, and return their number; `dry_run` only counts.
 
             app.jobs.cancel(job.id)                         # a job, its id, or several of them
             app.jobs.cancel(task=send, queue="mail", reason="wrong month")
             app.jobs.cancel(all=True)                       # every job that has not ended
 
-        `grace` is as for `Job.cancel`. Beside conditions, a text that comes first is the reason. Raises UsageError when nothing
-        says which, and NotFound, before anything is cancelled, for an id that is not in the store."""
+        `grace` is as for `Job.cancel`. If filters are given, a string as the first argument is the reason. Raises UsageError
+        without jobs, a filter or `all`, and NotFound, before anything is cancelled, for an unknown id.
+        """
         named, reason = _chosen(which, reason, query, everything=all)
         how = {"reason": storable(reason), "grace": grace}
         if named is None:
@@ -118,32 +119,32 @@ class Jobs:
         return sum(changed(self._app, jobs.cancel_many, by, ids=some, **how) for some in _portions(live))
 
     def delete_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
-        """Remove every job that matches and has succeeded or was cancelled; returns how many, or how many it would be. Raises
-        UsageError without a condition."""
+        """Delete the matching jobs that succeeded or were cancelled, and return their number; `dry_run` only counts. Raises
+        UsageError without a filter."""
         return self._many(jobs.delete_many, by, query, dry_run)
 
     def prioritize_all(
         self, priority: Priority, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]
     ) -> int:
-        """`prioritize` every job that matches and waits; the rest is as in `delete_all`."""
+        """Set the priority of the matching jobs that wait; otherwise like `delete_all`."""
         return self._many(reorder.prioritize_many, by, query, dry_run, priority=priority)
 
     def snooze_all(
         self, due: datetime | Duration, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]
     ) -> int:
-        """Let every job that matches and waits run then, and no sooner; the rest is as in `delete_all`."""
+        """Reschedule the matching jobs that wait to `due`; otherwise like `delete_all`."""
         return self._many(reorder.snooze_many, by, query, dry_run, due=due)
 
     def release_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
-        """`release` every job that matches and runs; the rest is as in `delete_all`."""
+        """Call `release` for the matching running jobs; otherwise like `delete_all`."""
         return self._many(reorder.release_many, by, query, dry_run)
 
     def again_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
-        """Run every job that matches and has ended once more; the rest is as in `delete_all`."""
+        """Enqueue a copy of each matching job that has ended; otherwise like `delete_all`."""
         return self._many(again.run_many_again, by, query, dry_run)
 
     def retry_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
-        """Run every job that matches and is dead again, with fresh counters; the rest is as in `delete_all`."""
+        """Retry the matching dead jobs with their attempts reset; otherwise like `delete_all`."""
         return self._many(again.retry_many, by, query, dry_run)
 
     def _many(self, act: Operation[Changes], by: str, query: JobConditions, dry_run: bool, **given: Any) -> int:
@@ -165,20 +166,22 @@ class Jobs:
         return live
 
     def prioritize(self, job_id: UUID | str, priority: Priority, *, by: str = "") -> None:
-        """Let a job that waits go before others, or behind them. Raises NotFound, and Refused if it runs or has ended."""
+        """Change the priority of a job that waits. Raises NotFound, and Refused if it is running or has ended."""
         _need(do(self._app, reorder.prioritize, by, id=as_uuid(job_id), priority=priority))
 
     def snooze(self, job_id: UUID | str, until: datetime | Duration | None = None, *, by: str = "") -> None:
-        """Let a job that waits run then, and no sooner: a moment, or a duration from now on; None: as soon as it may.
+        """Reschedule a job that waits: `until` is a moment, a duration from now, or None for now.
 
-        An expiry or a deadline that would have passed by then is dropped. Raises as `prioritize`."""
+        An expiry or a deadline that would have passed by then is removed. Raises the same errors as `prioritize`.
+        """
         _need(do(self._app, reorder.snooze, by, id=as_uuid(job_id), due="now" if until is None else until))
 
     def release(self, job_id: UUID | str, *, by: str = "") -> None:
-        """Take a job that runs from its worker, and let it run again: for one that hangs, without ending the worker.
+        """Take a hanging job from its worker and requeue it, without stopping the worker.
 
-        It costs the job no attempt. What its run writes from now on is refused, but it may go on: what it does elsewhere may
-        happen twice. Raises NotFound, and Refused if it does not run."""
+        This uses no attempt. The store refuses further writes of the old run, but its code may continue, so its side effects may
+        happen twice. Raises NotFound, and Refused if the job is not running.
+        """
         _need(do(self._app, reorder.release, by, id=as_uuid(job_id)))
 
     def delete(self, job_id: UUID | str, *, by: str = "") -> None:
@@ -186,9 +189,10 @@ class Jobs:
         do(self._app, jobs.delete, by, id=as_uuid(job_id))
 
     def again(self, job_id: UUID | str, *, patch: Mapping[str, Any] | None = None, by: str = "") -> Job[Any]:
-        """Enqueue a job anew that has run, with the same task, queue and priority. `patch`: arguments by name that are different.
+        """Enqueue a copy of a job that has run, with the same task, queue and priority; `patch` overrides arguments by name.
 
-        Raises NotFound, PayloadError (they do not fit the task), and Refused (its arguments cannot be read)."""
+        Raises NotFound, PayloadError (the arguments do not fit the task), and Refused (they cannot be read).
+        """
         made = do(self._app, again.run_again, by, id=as_uuid(job_id), patch=patch or {})
         return Job(self._app, made.id.bytes, self._app.tasks.get(made.task), made.created)
 

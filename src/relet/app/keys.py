@@ -15,17 +15,20 @@ class EncryptionKeys:
         self._app = app
 
     def list(self) -> list[EncryptionKey]:
-        """The keys of this process and those of stored values, with the number of values of each. It reads all of them."""
+        """List the keys that this process has or that stored values use, with the number of values of each. This reads all stored
+        values."""
         return do(self._app, keys.ls).keys
 
     def rotate(self, *, force: bool = False, by: str = "") -> KeyReport:
-        """Encrypt all stored values anew with the first key, while work goes on.
+        """Re-encrypt all stored values with the first key, while workers keep running.
 
-        Raises Refused without keys, and, unless forced, while a live worker does not have that key."""
+        Raises Refused if there are no keys, or, without `force`, if a live worker does not have that key.
+        """
         return do(self._app, keys.rotate, by, force=force)
 
     def hash(self, value: object) -> str:
-        """What keys show of this value in a field `{name:hash}`: `app.lines[f"mail:{app.keys.hash(email)}"]`.
+        """Return the hash that a `{name:hash}` field makes of this value: `app.lines[f"mail:{app.keys.hash(email)}"]`.
 
-        Raises UsageError without the setting `hash_key`."""
+        Raises UsageError without the setting `hash_key`.
+        """
         return hashed(value, self._app.settings.hash_key)

@@ -25,15 +25,15 @@ from relet.job.textsafe import shown
 
 @dataclass(frozen=True)
 class Limit:
-    """At most so many jobs at once, and so many starts in a time, for each key. For `@app.task(limits=[…])`.
+    """A concurrency or rate limit that tasks share by name, counted separately for each key. For `@app.task(limits=[…])`.
 
-    Jobs of all tasks that name the limit share it, in the whole cluster, whatever their queue. A job that would be too many
-    waits in line by its age, of which a step of priority is worth ten minutes, and holds up nobody else. No race exceeds a limit
-    and no crash leaks a place: whoever has passed is a job that is ready or runs. Raises UsageError.
+    It applies across all queues and workers. A job over the limit waits, and blocks no other job; the oldest goes first, and each
+    priority level counts as ten minutes of age. No race exceeds a limit and no crash leaks a place, because the limit counts the
+    admitted jobs that are ready or running. Raises UsageError.
 
-    `rate` is text: "50/min", "10/s", "500/min;20000/day": at most so many units start in any window of that length.
-    `per` makes the key of a call from its arguments: `"{customer_id}"`; without it, all share one key.
-    `units` is what a job weighs in the rates: a number, or an argument: `"{n_tokens}"`.
+    `rate` ("50/min", "10/s", "500/min;20000/day") is the most units that start in any window of that length. `per` builds the key
+    from the arguments, as in `"{customer_id}"`; without it, all jobs share one key. `units` is how much of the rate a job uses: a
+    number, or an argument such as `"{n_tokens}"`.
     """
 
     name: str

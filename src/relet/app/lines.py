@@ -12,16 +12,18 @@ from relet.store.port.page import page_size
 
 
 class OrderLine:
-    """The jobs of one order key: `app.lines["account:7"]`. Each method raises NotFound when all of them have finished.
+    """The unfinished jobs of one order key, of which the first is the head: `app.lines["account:7"]`. Each method raises NotFound
+    if there are none.
 
-    With `head`, an act raises Refused unless that job is still the head."""
+    With `head`, a method raises Refused unless that job is still the head.
+    """
 
     def __init__(self, app: Steered, key: str) -> None:
         self._app = app
         self.key = key
 
     def status(self) -> LineInfo:
-        """Its head, and how many wait behind it."""
+        """Return the head, and how many jobs wait behind it."""
         return do(self._app, lines.show, key=self.key, limit=1).line
 
     def waiting(self, *, limit: int = 50) -> list[JobInfo]:
@@ -29,7 +31,7 @@ class OrderLine:
         return do(self._app, lines.show, key=self.key, limit=page_size(limit)).jobs
 
     def retry(self, *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Run the head again now, in its place. Raises Refused unless it is dead or scheduled."""
+        """Run the head again now, keeping its place in the line. Raises Refused unless it is dead or scheduled."""
         return do(self._app, lines.retry, by, key=self.key, head=head)
 
     def skip(self, reason: str = "", *, head: UUID | str | None = None, by: str = "") -> Change:
@@ -37,7 +39,7 @@ class OrderLine:
         return do(self._app, lines.skip, by, key=self.key, head=head, reason=reason)
 
     def release(self, *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Go on without the head, which stays as it is: it may run beside the next jobs, or after them."""
+        """Let the next jobs run without the head, which is left as it is, and so may run at the same time as them or later."""
         return do(self._app, lines.release, by, key=self.key, head=head)
 
     def __repr__(self) -> str:
@@ -55,5 +57,5 @@ class OrderLines:
         return OrderLine(self._app, key)
 
     def list(self, *, blocked: bool = False, after: str = "", limit: int = 50) -> list[LineInfo]:
-        """A page of lines behind the key `after`; `blocked`: only those whose head is dead."""
+        """A page of lines, starting after the key `after`; `blocked` selects those whose head is dead."""
         return do(self._app, lines.ls, blocked=blocked, after=after, limit=page_size(limit)).lines

@@ -17,7 +17,7 @@ from relet.records.operating import BulkAction, BulkJob, BulkPreview, CustomerIn
 
 
 class BulkActions:
-    """`app.bulk`: one change to all jobs that match, with progress and an undo."""
+    """`app.bulk`: apply one change to all matching jobs, with progress and an undo."""
 
     def __init__(self, app: Steered) -> None:
         self._app = app
@@ -37,28 +37,28 @@ class BulkActions:
         by: str = "",
         **query: Unpack[JobConditions],
     ) -> BulkAction:
-        """Start an action; workers go on with what is not done within a second. Raises UsageError without a condition."""
+        """Start a bulk action; workers finish whatever is not done within a second. Raises UsageError without a filter."""
         refuse_slips("app.bulk", query)
         return do(
             self._app, bulk_actions.start, by, verb=verb, due=due, priority=priority, note=note, **conditions(query)
         )
 
     def get(self, action_id: UUID | str) -> BulkAction:
-        """Its progress. Raises NotFound."""
+        """Return the progress of an action. Raises NotFound."""
         return do(self._app, bulk_actions.show, id=action_id)
 
     def jobs(
         self, action_id: UUID | str, outcome: str = "done", *, after: UUID | str | None = None, limit: int = 50
     ) -> list[BulkJob]:
-        """A page of its jobs that are "pending", "done", "skipped", "undone" or "kept". Raises NotFound."""
+        """A page of the action's jobs with this `outcome`: "pending", "done", "skipped", "undone" or "kept". Raises NotFound."""
         return do(self._app, bulk_actions.jobs, id=action_id, outcome=outcome, after=after, limit=limit).jobs
 
     def stop(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
-        """Stop it after its current step. Raises NotFound, and Refused if it is not running."""
+        """Stop an action after its current step. Raises NotFound, and Refused if it is not running."""
         return do(self._app, bulk_actions.stop, by, id=action_id)
 
     def undo(self, action_id: UUID | str, *, by: str = "") -> BulkAction:
-        """Undo it; cancelled jobs come back as copies. Raises NotFound, and Refused if it has been undone before."""
+        """Undo an action; cancelled jobs come back as copies. Raises NotFound, and Refused if it was already undone."""
         return do(self._app, bulk_actions.undo, by, id=action_id)
 
     def list(self, limit: int = 20) -> list[BulkAction]:
@@ -86,7 +86,7 @@ class Customers:
         return do(self._app, customers.hold, by, value=value, field=field, rate=rate, until=until, reason=reason)
 
     def resume(self, value: str, *, field: str = "customer", by: str = "") -> None:
-        """End its hold. Raises NotFound if it has none."""
+        """End a customer's pause or throttle. Raises NotFound if there is none."""
         do(self._app, customers.resume, by, value=value, field=field)
 
     def holds(self) -> list[HoldInfo]:
@@ -96,7 +96,7 @@ class Customers:
     def list(
         self, field: str = "customer", *, since: datetime | Duration = "24h", limit: int = 50
     ) -> list[CustomerInfo]:
-        """Waiting, running and dead jobs and costs of each, among the newest 2,000 jobs of each state."""
+        """List each customer's waiting, running and dead jobs and costs, counted among the newest 2,000 jobs of each state."""
         return do(self._app, customers.ls, field=field, since=since, limit=limit).customers
 
 
@@ -111,9 +111,9 @@ class Views:
         return do(self._app, views.save, by, name=name, query=query)
 
     def delete(self, name: str, *, by: str = "") -> None:
-        """Delete one. Raises NotFound."""
+        """Delete a saved view. Raises NotFound."""
         do(self._app, views.delete, by, name=name)
 
     def list(self) -> list[SavedView]:
-        """All of them, by name."""
+        """List the saved views, by name."""
         return do(self._app, views.ls).views

@@ -85,62 +85,62 @@ class TaskSpec(msgspec.Struct, frozen=True):
 
 
 class TaskOptions(TypedDict, total=False):
-    """What `@app.task(...)` takes, beside the name."""
+    """The options of `@app.task(...)`, besides `name`."""
 
     queue: str
-    """By default "default"."""
+    """The queue of the task's jobs; "default" if omitted."""
     priority: Priority
-    """low, normal, high, critical, or an integer of 16 bits: the higher one goes first."""
+    """"low", "normal" (the default), "high", "critical", or a 16-bit integer. Higher priorities run first within a queue."""
     retry: Retry | int
-    """A policy, or a number of attempts. By default 3, and 10 while something else is away."""
+    """A `Retry` policy, or the total number of attempts. The default is 3, or 10 if the error shows that a service is down."""
     timeout: Duration
-    """How long one run may take."""
+    """How long one run may take. A run that takes longer is stopped, and counts as a failed attempt."""
     expires: Duration
-    """Not started for the first time so long after the enqueue: cancelled."""
+    """Cancel the job if its first run has not started within this time after the enqueue."""
     deadline: Duration
-    """No run goes on so long after the enqueue: dead."""
+    """The time allowed from the enqueue to the end of the job, retries included. After that the job is dead."""
     unique: str
-    """A key template, such as "order:{order_id}": one live job for each key."""
+    """A key built from the arguments, such as "order:{order_id}". The task has at most one unfinished job per key."""
     on_conflict: OnConflict
-    """When another job holds the key: return it (existing, the default), raise, replace it, or debounce."""
+    """What to do if the unique key is taken: "existing" (the default) returns that job; or "raise", "replace", "debounce"."""
     debounce: Duration
-    """Start so long after the last call with this key, with its arguments."""
+    """Start the job this long after the last call with the same unique key, with that call's arguments."""
     max_wait: Duration
-    """However many calls come, a debounced job is due so long after the first one. Ten times the window by default."""
+    """The longest that calls can postpone a debounced job, from the first call. The default is ten times `debounce`."""
     rerun: bool
-    """The last call with this key counts: a job that waits takes its arguments, and behind one that runs there is one more run.
-    So it is with `debounce`, unless you say False."""
+    """If the unique key is taken, a waiting job gets the new arguments, and a running job is followed by one more run. With
+    `debounce` this is the default."""
     order: str
-    """A key template, such as "account:{account_id}": jobs with one key run one at a time, in the order of their commits."""
+    """A key such as "account:{account_id}". Jobs with the same key run one at a time, in the order of their commits."""
     order_on_dead: OrderOnDead
-    """When such a job dies, those behind it wait for somebody's decision (hold, the default), or go on (continue)."""
+    """If an ordered job dies, later jobs with its key wait for your decision ("hold", the default) or run ("continue")."""
     searchable: Sequence[str]
-    """Arguments by which its jobs are found even when they are encrypted: ["user.id"]."""
+    """Arguments that stay searchable when arguments are encrypted: ["user.id"]."""
     limits: Sequence[Limit]
-    """Limits that its jobs share with others, by name and key."""
+    """Concurrency and rate limits (`Limit`) that the task shares with other tasks."""
     fair_by: str
-    """A template of the tenant, such as "{customer_id}": tenants share the queue, whoever came first and with how much."""
+    """The job's tenant, such as "{customer_id}". Tenants take turns in the queue, however many jobs each has enqueued."""
     requires: Mapping[str, Scalar]
-    """What a worker has to offer: {"gpu": "a100"}."""
+    """Run only on workers whose setting `offers` has these values: {"gpu": "a100"}."""
     executor: Executor
-    """auto: coroutines on the event loop, functions in threads. process: a child process. remote: a worker over HTTP."""
+    """Where it runs: "auto" (async on the event loop, else in a thread), "thread", "process", or "remote" (an HTTP worker)."""
     memory: int | str
-    """Bound of such a process: "2G"."""
+    """The memory limit of the child process with `executor="process"`, in bytes or as "2G"."""
     cpu: Duration
-    """Processor time that such a process may use."""
+    """The limit on processor time of the child process with `executor="process"`."""
     max_crashes: int
-    """So many times it may take its process down before it is poison. 3 by default."""
+    """How often a job may crash its worker before it becomes a dead letter (a poison job). The default is 3."""
     breaker: Breaker
-    """When its jobs are not started for a while, because they fail."""
+    """A circuit breaker that stops starting the task's jobs for a while when they keep failing."""
 
 
 class CallOptions(TypedDict, total=False):
-    """What `task.options(...)` takes. None means: as before; `unique=False`, `fair_by=False`: without those of the task."""
+    """The options of `task.options(...)`. None changes nothing; `unique=False` and `fair_by=False` turn the task's off."""
 
     delay: Duration | None
-    """Start so long after the enqueue."""
+    """Start the job no sooner than this long after the enqueue."""
     at: datetime | None
-    """Start at this moment."""
+    """Start the job no sooner than this moment."""
     priority: Priority | None
     queue: str | None
     unique: str | Literal[False] | None
@@ -148,20 +148,20 @@ class CallOptions(TypedDict, total=False):
     on_conflict: OnConflict | None
     """What to do when another job holds the key: return it (existing), raise, replace it, or debounce."""
     debounce: Duration | None
-    """Instead of on_conflict: start so long after the last call with this key, with its arguments."""
+    """Start the job this long after the last call with the same unique key, with that call's arguments."""
     max_wait: Duration | None
-    """With debounce: due so long after the first call at the latest. Ten times the window by default."""
+    """The longest that calls can postpone a debounced job, from the first call. The default is ten times `debounce`."""
     rerun: bool | None
-    """The last call with this key counts: a job that waits takes its arguments; behind one that runs there is one more run."""
+    """If the unique key is taken, a waiting job gets the new arguments, and a running job is followed by one more run."""
     tx: object | None
-    """The caller's own connection or session: the job is written, and rolled back, with its transaction."""
+    """Your database connection or session. The job is committed, or rolled back, with its transaction."""
     expires: Duration | None
     deadline: Duration | None
     timeout: Duration | None
     max_attempts: int | None
-    """Instead of those of its retry policy."""
+    """The total number of attempts, overriding the task's retry policy."""
     tags: Mapping[str, str] | None
-    """Kept with the job, and seen in `ctx.tags`."""
+    """String labels that are stored with the job. The task reads them in `ctx.tags`."""
     requires: Mapping[str, Scalar] | None
     fair_by: str | Literal[False] | None
     """A template of the tenant; False: of none, whatever the task says."""
@@ -169,12 +169,12 @@ class CallOptions(TypedDict, total=False):
     """A template of the order key; False: in no order, whatever the task says."""
     order_on_dead: OrderOnDead | None
     notify: str | None
-    """An address that is told of the job's end: https://…"""
+    """A URL that receives a webhook when the job ends."""
     after: Parent | Iterable[Parent] | None
     """Jobs and batches that must have ended before this job is ready."""
     on_dep_failure: OnDepFailure | None
-    """When one of them does not succeed: skip this job (cancelled), run it all the same, or hold it until a person has
-    retried the dead one and it has succeeded."""
+    """If a job in `after` does not succeed: "skip" (the default) cancels this job, "run" runs it anyway, and "hold" keeps it
+    waiting until the dead job has been retried and has succeeded."""
 
 
 class CallSpec(msgspec.Struct, frozen=True):

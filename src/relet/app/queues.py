@@ -14,24 +14,25 @@ from relet.records.queues import QueueInfo, ShareInfo
 
 
 class Queue:
-    """One queue by name; it need not have jobs."""
+    """A handle to one queue, which need not have jobs."""
 
     def __init__(self, app: Steered, name: str) -> None:
         self._app = app
         self.name = queue_name(name)
 
     def pause(self, reason: str = "", *, until: datetime | Duration | None = None, by: str = "") -> None:
-        """No claims from it until `resume`, or until then: a moment, a duration from now on, or the text of one.
+        """Start no jobs from the queue until `resume`, or until `until`: a moment, or a duration from now.
 
-        What runs goes on."""
+        `until` may also be given as text. Running jobs continue, and new jobs are still accepted.
+        """
         do(self._app, queues.pause, by, name=self.name, reason=reason, until=until)
 
     def resume(self, *, by: str = "") -> bool:
-        """End the pause, and open it again if it was closed. False: it was neither."""
+        """End a pause or a drain. Returns False if the queue was neither paused nor drained."""
         return bool(changed(self._app, queues.resume, by, name=self.name))
 
     def close(self, reason: str = "", *, by: str = "") -> None:
-        """Drain it: new jobs are refused, what is there is worked off."""
+        """Drain the queue: it refuses new jobs, and those in it still run."""
         do(self._app, queues.drain, by, name=self.name, reason=reason)
 
     drain = close
@@ -44,40 +45,41 @@ class Queue:
         per_worker: int | Kept | None = KEPT,
         by: str = "",
     ) -> None:
-        """Hold it to at most so many jobs at once in all workers, so many in each of them, and so many starts in a time.
+        """Limit the queue's running jobs in all workers (`concurrency`) or in each (`per_worker`), and its starts (`rate`).
 
-        `rate` is text: "50/min", "10/s", "500/min;20000/day". What is not given stays as it is; None takes it away. It holds
-        from the next start on; what runs goes on. Raises UsageError.
+        `rate` is a string: "50/min", "10/s", "500/min;20000/day". An omitted limit stays as it is, and None removes it. Running
+        jobs continue. Raises UsageError.
         """
         parts = {"concurrency": part(concurrency), "rate": part(rate), "per_worker": part(per_worker)}
         do(self._app, queues.limit, by, name=self.name, **parts)
 
     def unlimit(self, *, forget: bool = False, by: str = "") -> None:
-        """End all its limits, also one that code declares. With `forget`, until code declares one again, at a worker's start."""
+        """Remove the queue's limits, including those declared in code; with `forget`, those return at the next start of a
+        worker."""
         do(self._app, queues.unlimit, by, name=self.name, forget=forget)
 
     def share(self, tenant: str, weight: int, *, by: str = "") -> None:
-        """How many jobs a tenant may start while one of weight 1, which all have at first, starts one: 1 to 1,000.
+        """Set a tenant's weight (1 to 1,000; default 1): it starts that many jobs for each job of a tenant of weight 1.
 
-        `tenant` is what the task's `fair_by` makes of its calls; "" stands for jobs that name none. It holds for jobs that
-        become ready from now on, also where code declares another weight. Raises UsageError.
+        `tenant` is a value of the task's `fair_by` template; "" stands for jobs without a tenant. The weight applies to jobs that
+        become ready from now on, and overrides one declared in code. Raises UsageError.
         """
         do(self._app, queues.share, by, name=self.name, tenant=tenant, weight=weight)
 
     def unshare(self, tenant: str, *, by: str = "") -> bool:
-        """Forget the weight of a tenant: it is 1 again, until code declares another at a worker's start. False: it had none."""
+        """Reset a tenant's weight to 1, until a worker starts whose code declares another. Returns False if it had none."""
         return bool(changed(self._app, queues.unshare, by, name=self.name, tenant=tenant))
 
     def shares(self) -> list[ShareInfo]:
-        """Its tenants with their ready jobs, those with the most first."""
+        """List the queue's tenants with their ready jobs, the busiest first."""
         return do(self._app, queues.shares, name=self.name).shares
 
     def purge(self, *, by: str = "") -> int:
-        """Cancel all its jobs that are not running; returns how many."""
+        """Cancel all jobs that wait in the queue, and return their number."""
         return do(self._app, queues.purge, by, name=self.name).purged
 
     def status(self) -> QueueInfo:
-        """Its counts and settings."""
+        """Return the queue's job counts and settings."""
         return do(self._app, queues.show, name=self.name)
 
     def __repr__(self) -> str:
@@ -85,7 +87,7 @@ class Queue:
 
 
 class Queues:
-    """`app.queues`: `app.queues["billing"]`, or all of them by `list()`."""
+    """`app.queues`: get one queue with `app.queues["billing"]`."""
 
     def __init__(self, app: Steered) -> None:
         self._app = app

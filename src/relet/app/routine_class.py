@@ -38,10 +38,10 @@ R = TypeVar("R")
 
 
 class Routine:
-    """Override `run`, which may be `async def`, and set the options of `@app.routine` as attributes.
+    """The base class of a periodic task: override `run`, and set the options of `@app.routine` as attributes.
 
-    Each run has an instance of its own, which is made without arguments when the run begins; all passes of a continuous run
-    have the same one. The name is that of the class with hyphens (`clean-up`), unless `name` is another.
+    `run` may be `async def`. Each run creates a new instance, without arguments; all passes of a continuous run share one. The
+    routine's name is that of the class with hyphens (`clean-up`), unless you set `name`.
     """
 
     name: ClassVar[str]

@@ -29,22 +29,22 @@ class RoutineOptions(WhenOptions, total=False):
     """When a routine runs, and how. Without `every`, `cron` and `continuous`: only when it is triggered."""
 
     continuous: bool
-    """It runs all the time: whoever holds it calls it again and again; when that worker goes or dies, another one goes on."""
+    """One worker calls the function again and again; if that worker exits or dies, another one takes over."""
     idle: Duration
-    """Of a continuous one: the pause between two calls. 1 second by default."""
+    """For a continuous routine: the pause between two calls. The default is 1 second."""
     replicas: int
-    """Of a continuous one: so many runs at once. 1 by default."""
+    """For a continuous routine: how many runs there are at once. The default is 1."""
     standby: int
-    """Of a continuous one: so many further workers should be there that could take over; `status().standing_by` counts them."""
+    """For a continuous routine: how many more workers should be able to take over. `status().standing_by` counts them."""
     blocks: Sequence[str]
-    """Names of routines beside whose runs this one never runs, nor they beside its: in the whole cluster."""
+    """The names of routines that never run at the same time as this one, on any worker."""
     max_consecutive_failures: int | None
-    """So many dead runs in a row disable it. 5 by default; None: never."""
+    """Disable the routine after this many dead runs in a row. The default is 5, and None means never."""
     queue: str
     priority: Priority
     retry: Retry | int
     timeout: Duration
-    """How long a run may take; of a continuous one, each call."""
+    """How long a run may take; for a continuous routine, each call."""
     deadline: Duration
     limits: Sequence[Limit]
     requires: Mapping[str, Scalar]

@@ -25,7 +25,7 @@ __all__ = ["Backfill", "FiringInfo", "RoutineHandle", "RoutineStatus", "Routines
 
 
 class RoutineHandle:
-    """One routine by name. All methods raise NotFound if no worker has declared it yet."""
+    """A handle to one routine. All methods raise NotFound if no worker has declared it yet."""
 
     kind = ScheduleKind.ROUTINE
 
@@ -35,30 +35,29 @@ class RoutineHandle:
         self.name = name
 
     def status(self) -> RoutineStatus:
-        """How it is doing."""
+        """Return the routine's definition and current state."""
         return do(self._app, self._of.show, name=self.name)
 
     def why(self) -> list[str]:
-        """Why it does not run now, or when it will: sentences, the decisive one first."""
+        """Explain why the routine is not running, or when it will run, in sentences with the main reason first."""
         return do(self._app, self._of.why, name=self.name).why
 
     def history(self, *, before: datetime | None = None, limit: int = 50) -> list[FiringInfo]:
-        """A page of its due times and triggers, the newest first. `before` is the due time of the last one seen."""
+        """A page of the routine's due times and triggers, newest first. `before` is the due time of the last one seen."""
         limit = max(1, min(limit, LONGEST_PAGE))
         return do(self._app, self._of.history, name=self.name, before=before, limit=limit).firings
 
     def trigger(self, *, force: bool = False, by: str = "", job_id: UUID | None = None) -> UUID:
-        """Run it now, whatever its rule; returns the id of the job. Raises Refused, which says why: it is disabled, it runs,
-        or what it depends on has not succeeded. `force` runs it all the same. `job_id` is for who may have to ask again after a
-        lost answer: one id makes one job."""
+        """Run the routine now, and return the job's id. Raises Refused if it is disabled, is running, or waits for a dependency,
+        unless you pass `force`. Pass `job_id` to make a repeated call safe: one id creates one job."""
         return do(self._app, self._of.trigger, by, name=self.name, force=force, job_id=job_id).job_id
 
     def backfill(
         self, start: datetime, end: datetime, *, limit: int = 1_000, by: str = "", dry_run: bool = False
     ) -> Backfill:
-        """Make up for due times from `start` until before `end` that have no run: one run for each, at most `limit` of them. They
-        keep its overlap, one after the other unless it is "allow". Repeating it makes no second run. `dry_run` makes none and
-        says which due times would get one.
+        """Create one run for each due time from `start` until before `end` that has none, at most `limit` runs. They run one
+        after the other, unless `overlap` is "allow". Repeating the call creates no second run. `dry_run` only lists the due
+        times.
 
         Raises UsageError (no due times, or the end has not passed) and Refused (it is disabled, or its queue is closed).
         """
@@ -66,24 +65,24 @@ class RoutineHandle:
         return do(self._app, self._of.backfill, by, **given)
 
     def enable(self, *, by: str = "") -> bool:
-        """Let it run again, with no failures counted. False: it was enabled."""
+        """Enable the routine, and reset its count of failures. Returns False if it was already enabled."""
         return bool(changed(self._app, self._of.enable, by, name=self.name))
 
     def disable(self, reason: str = "", *, by: str = "") -> None:
-        """No runs, not even triggered ones, until it is enabled. What runs goes on."""
+        """Start no runs, not even triggered ones, until `enable`. Running jobs continue."""
         do(self._app, self._of.disable, by, name=self.name, reason=reason)
 
     def pause(self, reason: str = "", *, by: str = "") -> None:
-        """No runs by time until `resume`; it may still be triggered. What runs goes on."""
+        """Start no scheduled runs until `resume`; triggers still work. Running jobs continue."""
         do(self._app, self._of.pause, by, name=self.name, reason=reason)
 
     def resume(self, *, by: str = "") -> bool:
-        """Go on with the next due time. False: it was not paused."""
+        """End the pause, starting with the next due time. Returns False if it was not paused."""
         return bool(changed(self._app, self._of.resume, by, name=self.name))
 
     def delete(self, *, by: str = "") -> None:
-        """Remove it from the store; its jobs stay. Raises Refused while a worker that knows its task lives: it would declare the
-        routine again. Meant for routines whose code is gone."""
+        """Delete a routine whose code is gone; its jobs stay. Raises Refused while a live worker has its task, and would declare
+        it again."""
         do(self._app, self._of.delete, by, name=self.name)
 
     def __repr__(self) -> str:
@@ -91,7 +90,7 @@ class RoutineHandle:
 
 
 class Routines:
-    """`app.routines`: by name, or all of them."""
+    """`app.routines`: the periodic tasks that are declared in code; get one with `app.routines["name"]`."""
 
     def __init__(self, app: Steered) -> None:
         self._app = app

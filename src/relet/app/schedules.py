@@ -30,28 +30,28 @@ __all__ = ["ScheduleHandle", "ScheduleOptions", "ScheduleStatus", "Schedules"]
 
 
 class ScheduleOptions(WhenOptions, total=False):
-    """When, and what holds a run back. Either `every` or `cron` is needed. What it depends on has to be in the store."""
+    """When a schedule fires, and what holds a run back. Give `every` or `cron`. Its dependencies must be in the store."""
 
     max_consecutive_failures: int | None
-    """So many dead runs in a row disable it. None, the default: never."""
+    """Disable the schedule after this many dead runs in a row. The default, None, means never."""
 
 
 class ScheduleHandle(RoutineHandle):
-    """One schedule by name. All methods raise NotFound if there is none."""
+    """A handle to one schedule. All methods raise NotFound if it does not exist."""
 
     kind = ScheduleKind.SCHEDULE
 
     def __init__(self, app: Steered, name: str, changed: bool | None = None) -> None:
         super().__init__(app, name)
         self.changed = changed
-        """From `upsert`: whether it was made or changed by that; False: it was so already."""
+        """True if the `upsert` that returned this handle created or changed the schedule."""
 
     def status(self) -> ScheduleStatus:
-        """How it is doing."""
+        """Return the schedule's definition and current state."""
         return cast("ScheduleStatus", super().status())
 
     def delete(self, *, by: str = "") -> None:
-        """Remove it; its jobs stay, and run."""
+        """Delete the schedule; jobs that it has already created still run."""
         super().delete(by=by)
 
 
@@ -71,19 +71,19 @@ _PUT = replace(schedules.put, run=_put)
 
 
 class Schedules:
-    """`app.schedules`: those that were added at run time, by name, or all of them. What code declares is `app.routines`."""
+    """`app.schedules`: periodic jobs that are added at run time; get one with `app.schedules["name"]`. Those declared in code are
+    in `app.routines`."""
 
     def __init__(self, app: Steered) -> None:
         self._app = app
 
     def upsert(self, name: str, call: Call[Any], *, by: str = "", **given: Unpack[ScheduleOptions]) -> ScheduleHandle:
-        """Let this call be made by time: `upsert("report-7", report.call(7), cron="0 6 * * *", tz="Europe/Oslo")`.
+        """Create or replace a schedule: `upsert("report-7", report.call(7), cron="0 6 * * *", tz="Europe/Oslo")`.
 
-        Makes the schedule, or changes it: its rule, its call and all options are as given now; whether it is paused or
-        disabled, and how it went, stays. An interval that stays the same goes on as it was. Queue, priority, timeout and
-        such are those of the call (`report.options(queue="slow").call(7)`).
+        The rule, the call and all options are replaced; the history, and whether it is paused or disabled, are kept. An unchanged
+        interval keeps its rhythm. Queue, priority and timeout come from the call (`report.options(queue="slow").call(7)`).
 
-        Raises UsageError and PayloadError for what cannot be, and Refused for the name of a routine, which code declares.
+        Raises UsageError and PayloadError for invalid values, and Refused if a routine has this name.
         """
         check_names("app.schedules.upsert()", ScheduleOptions, given)
         checked(cast("Producer", self._app), [call])
@@ -104,9 +104,10 @@ class Schedules:
         options: CallOptions | None = None,
         **given: Unpack[ScheduleOptions],
     ) -> ScheduleHandle:
-        """`upsert` of a task whose code may be elsewhere, with arguments by name; `options` are those of the call.
+        """Like `upsert`, by the task's name, with a mapping of keyword arguments; `options` are those of `task.options`.
 
-        Checked is what `app.enqueue_by_name` checks."""
+        The arguments are checked as by `app.enqueue_by_name`.
+        """
         check_names("app.schedules.upsert_by_name()", ScheduleOptions, given)
         check_names("app.schedules.upsert_by_name(options=…)", CallOptions, options or {})
         return self._put(self.definition(name, task, arguments, options or {}, given), by)

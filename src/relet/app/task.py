@@ -48,7 +48,7 @@ MOST_WINDOWS = 10
 
 
 class Call(Generic[R_co]):
-    """One call of a task, not yet enqueued. The arguments are checked and encoded when it is."""
+    """A task together with its arguments, not yet enqueued. The arguments are checked and encoded at the enqueue."""
 
     __slots__ = ("args", "kwargs", "parents", "task")
 
@@ -60,12 +60,13 @@ class Call(Generic[R_co]):
         """What it comes after: calls of the same enqueue_many, and ids of jobs and batches that are there."""
 
     def after(self, *parents: Call[Any] | Parent) -> Self:
-        """Let this call run after these: calls that are enqueued together with it, jobs, batches. Returns this call.
+        """Make this call wait for `parents`, which are jobs, batches, or calls that are enqueued together with it. Returns this
+        call.
 
             a, b = fetch.call(1), fetch.call(2)
             app.enqueue_many([a, b, merge.call().after(a, b)])
 
-        What happens when one of them does not succeed, say by `task.options(on_dep_failure=…)`.
+        `task.options(on_dep_failure=…)` decides what happens if a parent does not succeed.
         """
         self.parents += tuple(parent if isinstance(parent, Call) else parent_id(parent) for parent in parents)
         return self
@@ -123,7 +124,7 @@ class Producer(Protocol):
 
 
 class Task(TaskAdvice, Generic[P, R]):
-    """A function with a name, a policy and a codec. Calling it calls the function, here and now.
+    """A function that can be enqueued, as `@app.task` returns it. Calling it directly just runs the function.
 
     `P` are the parameters that a caller gives: a leading `Context` is left out of them, the worker fills it in.
     """
@@ -171,22 +172,24 @@ class Task(TaskAdvice, Generic[P, R]):
         return self.fn(*self._with_context(args), **kwargs)
 
     def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
-        """Bind arguments, for `app.enqueue_many`."""
+        """Return a `Call` with these arguments, for `app.enqueue_many`, a batch, a chain or a flow; nothing is enqueued yet."""
         return Call(self, args, kwargs)
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
-        """Write a job and return its handle. When this returns, the job outlives any crash.
+        """Store a job that calls the task with these arguments, and return its `Job`. Once it is committed, the job survives any
+        crash.
 
-        Raises PayloadError (an argument that does not fit), UniqueConflict, Refused (a closed queue) and StoreError.
+        Raises PayloadError (an argument does not match its type hint), UniqueConflict, Refused (the queue is drained) and
+        StoreError.
         """
         return self.app.submit(Call(self, args, kwargs))
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
-        """`enqueue` from async code. Cancelled while it waits, the job may be written or not."""
+        """`enqueue` from async code. If the await is cancelled, the job may still be written."""
         return await self.app.asubmit(Call(self, args, kwargs))
 
     def options(self, **given: Unpack[CallOptions]) -> Self:
-        """This task with options for the calls that are made of it. Checked here; raises UsageError."""
+        """Return a copy of the task with options for its jobs: `send.options(delay="5m").enqueue(7)`. Raises UsageError."""
         check_names(f"{self.name}.options()", CallOptions, given)
         task = copy.copy(self)
         task._said = call_spec(self._said, self.name, self.codec.signature, given)
@@ -203,9 +206,9 @@ class Task(TaskAdvice, Generic[P, R]):
         return task
 
     def run_now(self, *args: P.args, **kwargs: P.kwargs) -> Trial[R]:
-        """For unit tests: run the function here, through the codec, with a context that keeps what it was told.
+        """For unit tests: run the function at once, with arguments passed through JSON and a context that records its calls.
 
-        What the function raises comes out of here. Nothing is stored or retried.
+        The function's exceptions propagate. Nothing is stored or retried.
         """
         self._refuse_flow()
         return self.app.try_out(Call(self, args, kwargs))
@@ -230,7 +233,7 @@ class Task(TaskAdvice, Generic[P, R]):
 
     @property
     def said(self) -> CallSpec:
-        """What `options` has said."""
+        """The options that were set with `options`."""
         return self._said
 
     @property

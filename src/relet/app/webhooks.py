@@ -27,38 +27,39 @@ class AddedWebhook(msgspec.Struct, frozen=True):
 
     name: str
     secret: str | None
-    """What its receiver verifies signatures by, shown this once; None: it was there, and has the one that it had."""
+    """The secret with which the receiver verifies signatures, shown only this once. None if an existing webhook kept its
+    secret."""
 
 
 class WebhookHandle:
-    """One webhook by name."""
+    """A handle to one webhook."""
 
     def __init__(self, app: Steered, name: str) -> None:
         self._app = app
         self.name = name
 
     def info(self) -> WebhookInfo:
-        """How it stands. Raises NotFound, as do the verbs below."""
+        """Return the webhook's definition and state. Raises NotFound, as do the other methods."""
         return do(self._app, webhooks.show, name=self.name)
 
     def test(self, *, by: str = "") -> UUID:
-        """Send it a message of the event `webhook.test`; returns the id of the delivery."""
+        """Send the webhook a `webhook.test` message, and return the id of the delivery."""
         return UUID(do(self._app, webhooks.test, by, name=self.name).delivery)
 
     def rotate(self, secret: str | None = None, *, keep: Duration = ROTATION_US / 1e6, by: str = "") -> str:
-        """Sign by another secret, which is returned this once; for `keep`, by the former one, too. Raises UsageError."""
+        """Replace the signing secret, and return the new one; the old one also signs for `keep` (a day). Raises UsageError."""
         return do(self._app, webhooks.rotate, by, name=self.name, secret=secret, keep=keep).secret
 
     def disable(self, reason: str = "", *, by: str = "") -> bool:
-        """It hears of nothing from now on, and what was not sent is dropped. False: it was disabled."""
+        """Stop sending to the webhook, and drop its unsent messages. Returns False if it was already disabled."""
         return bool(changed(self._app, webhooks.disable, by, name=self.name, reason=reason))
 
     def enable(self, *, by: str = "") -> bool:
-        """It hears of what happens from now on. False: it was not disabled."""
+        """Send new events to the webhook again. Returns False if it was not disabled."""
         return bool(changed(self._app, webhooks.enable, by, name=self.name))
 
     def delete(self, *, by: str = "") -> None:
-        """Remove it. What was sent stays in the history, and the rest is dropped."""
+        """Delete the webhook. Sent messages stay in the history, and unsent ones are dropped."""
         do(self._app, webhooks.delete, by, name=self.name)
 
     def __repr__(self) -> str:
@@ -66,7 +67,7 @@ class WebhookHandle:
 
 
 class Webhooks:
-    """`app.webhooks`: by name, or all of them."""
+    """`app.webhooks`: the outgoing webhooks; get one with `app.webhooks["name"]`."""
 
     def __init__(self, app: Steered) -> None:
         self._app = app
@@ -94,10 +95,10 @@ class Webhooks:
         format: Format = "standard",  # noqa: A002  the word of both standards
         by: str = "",
     ) -> AddedWebhook:
-        """Tell this address of what happens from now on, or change what it hears of. Raises UsageError.
+        """Add a webhook that sends these `events` to `url`, or change an existing one. Raises UsageError.
 
-        Without a name, it is called by its host, and by a number if another address there has that name. `events` are names such
-        as "job.dead", or "*" for all. With `queues` or `tasks`, it hears of jobs of these alone. Without a secret, one is made.
+        The default name is the URL's host, with a number if that name is taken. `events` are names such as "job.dead", or "*" for
+        all. `queues` and `tasks` restrict it to their jobs. Without `secret`, one is generated.
         """
         if not name:
             with self._app.shared.use() as store:
@@ -115,7 +116,7 @@ class Webhooks:
         before: UUID | None = None,
         limit: int = PAGE,
     ) -> list[Delivery]:
-        """A page of messages, newest first: to one webhook, in one state, about one job."""
+        """A page of messages, newest first, optionally filtered by webhook, state or job."""
         page = {"job": job, "before": before, "limit": page_size(limit), "bodies": True}
         return do(self._app, webhooks.deliveries, webhook=webhook, state=state, **page).deliveries
 
@@ -124,7 +125,7 @@ class Webhooks:
         return do(self._app, webhooks.delivery, id=delivery_id).tries
 
     def redeliver(self, delivery_id: UUID | str, *, job_id: UUID | None = None) -> UUID:
-        """Send a message once more, with the same id and body; returns the job that does. Raises NotFound, and Refused if it is
-        on its way, or its webhook is disabled. `job_id` is for who may have to ask again after a lost answer."""
+        """Send a message again with the same id and body, and return the job that sends it. Raises NotFound, and Refused if it is
+        still being sent or its webhook is disabled. Pass `job_id` to make a repeated call safe."""
         sender_id = UUID(bytes=self._app.ids.job()) if job_id is None else job_id
         return UUID(do_once(self._app, webhooks.redeliver, sender_id, id=delivery_id).job_id)

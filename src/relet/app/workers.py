@@ -20,7 +20,7 @@ class Workers:
         self._app = app
 
     def list(self, *, ended_within: Duration = 0) -> list[WorkerInfo]:
-        """Living and lapsed ones, and those that ended lately."""
+        """List live workers, those whose lease has lapsed, and those that ended within `ended_within`."""
         return do(self._app, workers.ls, ended_within=ended_within).workers
 
     def wanted(self, queue: str = "", *, within: Duration = "30s", slots: int = 0) -> ScaleHint:
@@ -30,28 +30,28 @@ class Workers:
         return do(self._app, health.scale, queue=queue, within=exact_us(to_us(within, name="within")), slots=slots)
 
     def drain(self, worker: UUID | str, *, by: str = "") -> list[UUID]:
-        """Ask a worker, by id or name, to claim no more, finish what it runs, and go.
+        """Ask a worker, by id or name, to take no new jobs, finish its running ones, and exit.
 
-        A name may stand for several; returns the ids. Raises NotFound.
+        Several workers may have the same name, so it returns their ids. Raises NotFound.
         """
         return do(self._app, workers.drain, by, worker=worker).sessions
 
     def stop(self, worker: UUID | str, *, by: str = "") -> list[UUID]:
-        """Ask it to go now: what it runs is given back. Raises NotFound."""
+        """Ask a worker to requeue its running jobs and exit now. Raises NotFound."""
         return do(self._app, workers.stop, by, worker=worker).sessions
 
     def promote(self, worker: UUID | str, *, by: str = "") -> UUID:
-        """Let this worker, which stands by, have the seat that it names. Who has it now claims nothing more, and finishes what it
-        runs. Raises NotFound, and Refused if it does not stand by."""
+        """Make a standby worker the active one of its seat. The previous one takes no new jobs, and finishes its running ones.
+        Raises NotFound, and Refused if the worker is not on standby."""
         return do(self._app, workers.promote, by, worker=worker).sessions[0]
 
 
 class Leases:
-    """`app.leases`: the jobs that are held now."""
+    """`app.leases`: the running jobs, with the workers that hold them."""
 
     def __init__(self, app: Steered) -> None:
         self._app = app
 
     def list(self, limit: int = 1000) -> list[LeaseInfo]:
-        """The oldest claim first."""
+        """List them, the longest-running first."""
         return do(self._app, workers.leases, limit=limit).leases

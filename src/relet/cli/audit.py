@@ -16,9 +16,9 @@ def configure(parser: Parser) -> None:
     parser.uses_store(run)
     parser.add_argument("--who", metavar="NAME", help="only actions of this user")
     parser.add_argument("--act", metavar="ACT", help='only this action, such as "queues.pause"')
-    parser.add_argument("--subject", metavar="NAME", help="only what was done to this")
+    parser.add_argument("--subject", metavar="NAME", help="only actions on this queue, job or other subject")
     parser.add_argument("--limit", type=count, default=50, help="how many (50, at most 1000)")
-    parser.add_argument("--before", metavar="ID", help="only what was done before this: the next page")
+    parser.add_argument("--before", metavar="ID", help="only entries older than this one: the next page")
 
 
 def run(args: Namespace, out: Output) -> None:

@@ -29,9 +29,9 @@ def configure(parser: Parser) -> None:
     parser.uses_store(run)
     parser.add_argument("folder", help="where to write it; it is made if need be")
     parser.add_argument(
-        "--keep", metavar="N", type=count, default=0, help="remove all copies there but the last so many"
+        "--keep", metavar="N", type=count, default=0, help="keep only the newest N backups in the folder"
     )
-    parser.add_argument("--every", metavar="DURATION", help="go on, and write another one each time this has passed")
+    parser.add_argument("--every", metavar="DURATION", help="keep running, and write a backup at this interval")
 
 
 def run(args: Namespace, out: Output) -> int:

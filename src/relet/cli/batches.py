@@ -30,13 +30,13 @@ def configure(parser: Parser) -> None:
     ls.add_argument("--open", dest="only_open", action="store_true", help="only batches that have not ended")
     ls.add_argument("--limit", type=count, default=50, metavar="N", help="at most N batches (50)")
     ls.add_argument("--before", metavar="ID", help="only batches older than this one: the next page")
-    show = verbs.add("show", "how far a batch is, what comes after it, and its jobs", run_show)
+    show = verbs.add("show", "show a batch's progress, its jobs, and the jobs that depend on it", run_show)
     show.add_argument("id", help="batch id, or its first digits")
     show.add_argument(
         "--state",
         choices=("open", "succeeded", "dead", "cancelled"),
         default="dead",
-        help="list its jobs of which this became (dead)",
+        help="list its jobs in this state (dead)",
     )
     show.add_argument("--jobs", type=int, default=MEMBERS, metavar="N", help=f"at most N of them ({MEMBERS})")
 

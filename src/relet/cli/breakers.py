@@ -22,11 +22,11 @@ def configure(parser: Parser) -> None:
     verbs.add("ls", "list circuit breakers, with their states", run_ls)
     show = verbs.add("show", "one breaker", run_show)
     show.add_argument("name", help="name of a breaker: stripe, task:shop.charge, queue:billing")
-    opens = verbs.add("open", "pause their calls until they are closed", run_open)
-    opens.add_argument("--for", dest="duration", metavar="DURATION", help="so long only; then probes may try")
-    opens.add_argument("--reason", default="", help="said to whoever asks why a job does not run")
-    closes = verbs.add("close", "let everything pass again", run_close)
-    reset = verbs.add("reset", "close them, and forget how often they have opened", run_reset)
+    opens = verbs.add("open", "open breakers, so that nothing passes until they are closed", run_open)
+    opens.add_argument("--for", dest="duration", metavar="DURATION", help="only for this long; then trial runs begin")
+    opens.add_argument("--reason", default="", help="a reason, which `relet why` shows")
+    closes = verbs.add("close", "close breakers, so that everything passes again", run_close)
+    reset = verbs.add("reset", "close breakers, and forget how often they have opened", run_reset)
     for verb in (opens, closes, reset):
         verb.add_argument("names", nargs="+", metavar="NAME", help="name of a breaker")
 

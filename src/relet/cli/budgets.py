@@ -22,14 +22,14 @@ _NAMES = ("queue", "task", "model", "tenant", "limit", "warn")
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    verbs.add("ls", "list budgets, and what is spent of them", run_ls)
-    show = verbs.add("show", "one budget, with its tenants", run_show)
-    show.add_argument("--after", metavar="KEY", help="the page behind this key")
+    verbs.add("ls", "list budgets with their spending", run_ls)
+    show = verbs.add("show", "show one budget, with its tenants", run_show)
+    show.add_argument("--after", metavar="KEY", help="start after this key: the next page")
     show.add_argument("--keys", type=count, default=KEYS, metavar="N", help=f"at most N keys ({KEYS})")
-    change = verbs.add("set", "change a budget, or make one; what is not given stays as it is", run_set)
-    lift = verbs.add("lift", "open what a budget has closed, until its window ends", run_lift)
+    change = verbs.add("set", "change or create a budget; omitted options stay as they are", run_set)
+    lift = verbs.add("lift", "reopen what a budget has stopped, for the rest of its period", run_lift)
     lift.add_argument("--key", default="", metavar="KEY", help="the tenant, where each has an amount of its own")
-    forget = verbs.add("forget", "end a budget, until a worker starts whose code declares it", run_forget)
+    forget = verbs.add("forget", "remove a budget until a worker starts whose code declares it", run_forget)
     for verb in (show, change, lift, forget):
         verb.add_argument("name", help="name of a budget")
     _configure_set(change)
@@ -38,13 +38,13 @@ def configure(parser: Parser) -> None:
 def _configure_set(parser: Parser) -> None:
     parser.add_argument("amount", nargs="?", help='"20 USD/day": an amount for an hour, day, week or month, in UTC')
     for name in ("queue", "task", "model", "tenant"):
-        parser.add_argument(f"--{name}", metavar="NAME", help=f"count only what is of this {name}")
+        parser.add_argument(f"--{name}", metavar="NAME", help=f"count only the costs of this {name}")
     parser.add_argument("--per", choices=("tenant", ""), help="each tenant has an amount of its own")
     parser.add_argument(
-        "--closes", action="append", metavar="QUEUE", help="a queue to close; by default that of --queue"
+        "--closes", action="append", metavar="QUEUE", help="a queue to stop when it is used up (default: --queue)"
     )
-    parser.add_argument("--limit", metavar="NAME", help="pause the key of this limit: the tenant, or the one of all")
-    parser.add_argument("--warn", metavar="SHARE", help="warn when so much of it is spent (0.8)")
+    parser.add_argument("--limit", metavar="NAME", help="also pause this shared limit; with --per, the tenant's key")
+    parser.add_argument("--warn", metavar="SHARE", help="warn when this fraction is spent (0.8)")
     parser.add_argument("--on-exceeded", choices=("pause", "reject"), help="pause queues, or refuse new jobs in them")
 
 

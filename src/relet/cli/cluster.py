@@ -10,4 +10,6 @@ def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     cluster_demo.configure(verbs.add("demo", "run three nodes here, kill the leader, and prove that nothing was lost"))
     cluster_nodes.add_verbs(verbs)
-    cluster_health.configure(verbs.add("health", "which nodes answer and which leads; exit status 1 if none can write"))
+    cluster_health.configure(
+        verbs.add("health", "show which nodes answer and which leads; exit status 1 if none can write")
+    )

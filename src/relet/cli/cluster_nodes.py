@@ -28,7 +28,7 @@ _NUMBERS = (1, 2, 3)
 
 
 def add_verbs(verbs: Verbs) -> None:
-    init = verbs.add("init", "begin a cluster of three machines, on one of them; or restore one").runs(run_init)
+    init = verbs.add("init", "create or restore a cluster of three machines; run it on one of them").runs(run_init)
     init.add_argument(
         "addresses", nargs="+", metavar="ADDRESS", help="three times HOST or HOST:PORT (8710, and the next two)"
     )
@@ -41,7 +41,9 @@ def add_verbs(verbs: Verbs) -> None:
     node = verbs.add("node", "run this machine's node: etcd, and its copy of the store").runs(run_node)
     node.add_argument("--until-eof", action="store_true", help=SUPPRESS)
     add_talk_flags(node.add_argument_group("output"))
-    replace = verbs.add("replace", "let a node join anew that has lost its disk, or moves").runs(run_replace)
+    replace = verbs.add("replace", "let a node rejoin after it has lost its disk or changed its address").runs(
+        run_replace
+    )
     replace.add_argument("number", type=int, choices=_NUMBERS, metavar="NODE", help="1, 2 or 3")
     replace.add_argument("address", nargs="?", metavar="ADDRESS", help="its new address, if that changes")
     compare = verbs.add("compare", "check that all three copies are equal; exit status 6 if not").runs(run_compare)

@@ -19,12 +19,12 @@ def configure(parser: Parser) -> None:
         "--by",
         default="task",
         metavar="NAMES",
-        help=f'what sums are of: {", ".join((*NAMES, *TIMES))}; "" for totals (task)',
+        help=f'group by: {", ".join((*NAMES, *TIMES))}; "" for totals (task)',
     )
     parser.add_argument("--since", default="30d", metavar="WHEN", help='"30d" ago (the default), or an ISO 8601 time')
-    parser.add_argument("--until", metavar="WHEN", help="the same; by default, now")
+    parser.add_argument("--until", metavar="WHEN", help="the end of the period (now)")
     for name in ("task", "queue", "model", "tenant"):
-        parser.add_argument(f"--{name}", default="", metavar="NAME", help=f"only of this {name}")
+        parser.add_argument(f"--{name}", default="", metavar="NAME", help=f"only costs of this {name}")
 
 
 def run(args: Namespace, out: Output) -> None:

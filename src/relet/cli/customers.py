@@ -21,12 +21,12 @@ def configure(parser: Parser) -> None:
     ls.add_argument("--since", default="24h", metavar="WHEN", help="dead letters and costs since then (24h)")
     ls.add_argument("--limit", type=count, default=50, help="how many (50)")
     verbs.add("holds", "the customers that are paused or throttled", run_holds)
-    pause = verbs.add("pause", "start none of a customer's jobs; running ones go on", run_hold)
-    throttle = verbs.add("throttle", "start a customer's jobs at a rate", run_hold)
+    pause = verbs.add("pause", "start no more jobs of a customer; running jobs continue", run_hold)
+    throttle = verbs.add("throttle", "limit the rate at which a customer's jobs start", run_hold)
     throttle.add_argument("--rate", required=True, help='such as "10/min"')
     resume = verbs.add("resume", "end the pause or the throttle", run_resume)
     for verb in (pause, throttle):
-        verb.add_argument("--until", metavar="WHEN", help='resume by itself: "2h" from now on, or an ISO 8601 time')
+        verb.add_argument("--until", metavar="WHEN", help='resume automatically: "2h" from now, or an ISO 8601 time')
         verb.add_argument("--reason", default="", help="why")
     for verb in (pause, throttle, resume):
         verb.add_argument("value", metavar="CUSTOMER", help="as in `relet customers ls`")

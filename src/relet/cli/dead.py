@@ -31,18 +31,20 @@ from relet.store.port.store import Store
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     _configure_ls(verbs.add("ls", "list dead letters, newest first"))
-    show = verbs.add("show", "one dead letter with its stack", run_show)
+    show = verbs.add("show", "show one dead letter with its traceback", run_show)
     show.add_argument("id", help="job id, or its first digits")
-    verbs.add("stats", "how many there are in each queue", run_stats)
+    verbs.add("stats", "count the dead letters of each queue", run_stats)
     undo = verbs.add("undo", "give up a dead flow, and undo its steps", run_undo)
     undo.add_argument("id", help="job id, or its first digits")
     _configure_causes(verbs)
-    retry = _changing(verbs.add("retry", "run them again, with fresh counters", run_retry))
+    retry = _changing(verbs.add("retry", "run dead jobs again, with their attempts reset", run_retry))
     _configure_args(retry)
-    resolve = _changing(verbs.add("resolve", "mark as resolved, with who and when", run_resolve))
+    resolve = _changing(
+        verbs.add("resolve", "mark dead letters as dealt with, recording who did it and when", run_resolve)
+    )
     resolve.add_argument("--notes", default="", help="what was done about it")
-    resolve.add_argument("--reopen", action="store_true", help="the other way: mark as not resolved")
-    remove = _changing(verbs.add("rm", "remove them and their jobs, for good", run_rm))
+    resolve.add_argument("--reopen", action="store_true", help="mark them as unresolved instead")
+    remove = _changing(verbs.add("rm", "permanently delete dead letters and their jobs", run_rm))
     remove.add_argument("--resolved", action="store_true", help="with a filter: only resolved ones")
 
 
@@ -55,8 +57,8 @@ def _configure_ls(parser: Parser) -> None:
     add_dead_filter(parser)
     which = parser.add_mutually_exclusive_group()
     which.add_argument("--resolved", action="store_true", help="only resolved ones")
-    which.add_argument("--all", action="store_true", help="open and resolved ones")
-    parser.add_argument("--limit", type=count, default=50, help="how many (50)")
+    which.add_argument("--all", action="store_true", help="both unresolved and resolved ones")
+    parser.add_argument("--limit", type=count, default=50, help="list at most this many (50)")
     parser.add_argument("--before", metavar="ID", help="only letters of jobs older than this one: the next page")
 
 
@@ -191,16 +193,16 @@ def run_undo(args: Namespace, out: Output) -> None:
 
 def _configure_causes(verbs: Verbs) -> None:
     """The verbs on causes, beside those on single dead letters."""
-    causes = verbs.add("causes", "why they are dead: the newest 10,000, grouped by task and error", run_causes)
-    causes.add_argument("--task", default="", help="only of this task, by its whole name")
-    causes.add_argument("--queue", default="", help="only of this queue")
-    verbs.add("muted", "causes that are muted", run_muted)
-    mute = verbs.add("mute", "resolve dead letters of a cause, now and whenever they come", run_mute)
+    causes = verbs.add("causes", "group the newest 10,000 dead letters by task and error", run_causes)
+    causes.add_argument("--task", default="", help="only jobs of this task (its full name)")
+    causes.add_argument("--queue", default="", help="only jobs of this queue")
+    verbs.add("muted", "list the muted causes", run_muted)
+    mute = verbs.add("mute", "resolve all present and future dead letters of a cause", run_mute)
     mute.add_argument("--notes", default="", help="why they need no review")
     unmute = verbs.add("unmute", "stop resolving new dead letters of a cause", run_unmute)
     for verb in (mute, unmute):
         verb.add_argument("causes", nargs="+", metavar="CAUSE", help="its name in `relet dead causes`")
-    note = verbs.add("note", "write the note of a cause; it is still there when the cause comes back", run_note)
+    note = verbs.add("note", "attach a note to a cause; it is kept if the cause returns", run_note)
     note.add_argument("cause", metavar="CAUSE", help="its name in `relet dead causes`")
     note.add_argument("note", help='the text; "" removes it')
 
@@ -266,9 +268,11 @@ def _configure_args(parser: Parser) -> None:
         action="append",
         default=[],
         metavar="NAME=VALUE",
-        help="with this argument besides its own; for each of them, and as often as you like",
+        help="add or replace this argument in each job; may be repeated",
     )
-    parser.add_argument("--unset", action="append", default=[], metavar="NAME", help="without this argument of its own")
+    parser.add_argument(
+        "--unset", action="append", default=[], metavar="NAME", help="remove this argument from each job"
+    )
 
 
 def new_arguments(args: Namespace) -> dict[str, Any]:

@@ -43,9 +43,9 @@ def configure(parser: Parser) -> None:
         "--checklist",
         metavar="LIST",
         choices=("daily", "weekly", "monthly"),
-        help="what to look at each day, week or month instead: daily, weekly, monthly",
+        help="run a periodic checklist instead: daily, weekly, monthly",
     )
-    parser.add_argument("--strict", action="store_true", help="warnings make the exit status 6 too")
+    parser.add_argument("--strict", action="store_true", help="exit with status 6 for warnings too")
 
 
 def run(args: Namespace, out: Output) -> int:

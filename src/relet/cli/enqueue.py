@@ -49,7 +49,7 @@ OPTIONS = (
 def configure(parser: Parser) -> None:
     parser.uses_store(run)
     parser.epilog = HELP
-    parser.add_argument("task", help="name of the task; its last part is enough")
+    parser.add_argument("task", help="name of the task; the part after the last dot is enough")
     parser.add_argument("arguments", nargs="*", metavar="ARG", help="arguments of the task; see below")
     when = parser.add_mutually_exclusive_group()
     when.add_argument("--delay", metavar="DURATION", help='run it after this time, such as "5m"')
@@ -57,33 +57,39 @@ def configure(parser: Parser) -> None:
     parser.add_argument(
         "--after", metavar="ID", action="append", default=[], help="run it after this job or batch has ended"
     )
-    parser.add_argument("--expires", metavar="DURATION", help="cancel it if it has not begun by then")
-    parser.add_argument("--deadline", metavar="DURATION", help="no attempt of it goes on after this time")
-    parser.add_argument("--max-attempts", metavar="N", help="how many runs may fail, instead of what its task says")
+    parser.add_argument("--expires", metavar="DURATION", help="cancel it if it has not started within this time")
+    parser.add_argument(
+        "--deadline", metavar="DURATION", help="make it a dead letter if it has not finished within this time"
+    )
+    parser.add_argument("--max-attempts", metavar="N", help="total number of attempts, overriding the task's policy")
     parser.add_argument("--priority", help="low, normal, high, critical or a number; higher goes first")
     parser.add_argument("--queue", help="instead of the task's own queue")
     _configure_unique(parser)
     parser.add_argument("--order", metavar="KEY", help="run after earlier jobs with this key; {name} is an argument")
     parser.add_argument("--tag", metavar="NAME=VALUE", action="append", default=[], help="kept with the job")
-    parser.add_argument("--notify", metavar="URL", help="an address that is told of its end")
+    parser.add_argument("--notify", metavar="URL", help="send a webhook to this URL when the job ends")
     parser.add_argument(
-        "--by-name", action="store_true", help="the task's code is elsewhere: check only that its name is whole"
+        "--by-name", action="store_true", help="do not load the task's code; TASK must be its full name"
     )
     parser.add_argument("--wait", action="store_true", help="wait for the end, and print the result")
-    parser.add_argument("--timeout", metavar="DURATION", help="with --wait: no longer than this (exit status 124)")
+    parser.add_argument("--timeout", metavar="DURATION", help="with --wait: exit with status 124 after this time")
 
 
 def _configure_unique(parser: Parser) -> None:
     parser.add_argument(
-        "--unique", metavar="KEY", help="at most one live job with this key; {name} stands for an argument"
+        "--unique", metavar="KEY", help="at most one unfinished job with this key; {name} stands for an argument"
     )
     parser.add_argument(
         "--on-conflict", choices=("existing", "raise", "replace"), help="when the key is taken (existing)"
     )
     parser.add_argument(
-        "--debounce", metavar="DURATION", help="run it so long after the last call with this key, with its arguments"
+        "--debounce",
+        metavar="DURATION",
+        help="run it this long after the last call with this key, with that call's arguments",
     )
-    parser.add_argument("--max-wait", metavar="DURATION", help="with --debounce: so long after the first at the latest")
+    parser.add_argument(
+        "--max-wait", metavar="DURATION", help="with --debounce: run at most this long after the first call"
+    )
     parser.add_argument("--rerun", action="store_true", help="when the job with this key runs already, run once more")
 
 

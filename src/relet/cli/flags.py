@@ -22,11 +22,11 @@ DEAD_FILTERS = ("task", "queue", "reason", "error", "since", "until")
 def add_job_filter(group: FlagGroup) -> None:
     """These flags."""
     group.add_argument("--state", choices=[state.value for state in State], help="only jobs in this state")
-    group.add_argument("--task", help="only jobs of this task, by its whole name")
+    group.add_argument("--task", help="only jobs of this task (its full name)")
     group.add_argument("--queue", help="only jobs of this queue")
     group.add_argument("--worker", metavar="NAME", help="only jobs that this worker runs or ended")
-    group.add_argument("--since", metavar="WHEN", help='enqueued since: "2h" ago, or an ISO 8601 time')
-    group.add_argument("--until", metavar="WHEN", help="enqueued before that")
+    group.add_argument("--since", metavar="WHEN", help='only jobs enqueued since WHEN: "2h" ago, or an ISO 8601 time')
+    group.add_argument("--until", metavar="WHEN", help="only jobs enqueued before WHEN")
     group.add_argument(
         "--stuck",
         nargs="?",
@@ -35,7 +35,7 @@ def add_job_filter(group: FlagGroup) -> None:
         help="only jobs that have run for longer than FOR (10m), or whose worker is gone",
     )
     group.add_argument("--tenant", help="only jobs of this tenant")
-    group.add_argument("--customer", help="only jobs of this tenant, or with it in an argument such as customer")
+    group.add_argument("--customer", help="only jobs with this tenant, or this value in an argument such as customer")
     group.add_argument("--arg", dest="args", action="append", metavar="PATH=VALUE", help="only jobs with this argument")
     group.add_argument("--text", help="only jobs with this text in their task, arguments or errors")
     group.add_argument("--cause", dest="causes", action="append", metavar="CAUSE", help="only dead jobs of this cause")
@@ -43,20 +43,22 @@ def add_job_filter(group: FlagGroup) -> None:
     group.add_argument("--resolved", action="store_true", help="only dead jobs that are resolved")
     group.add_argument("--ended-since", metavar="WHEN", help="only jobs that ended since then")
     group.add_argument("--ended-until", metavar="WHEN", help="only jobs that ended before then")
-    group.add_argument("--slower", metavar="DURATION", help="only jobs whose last attempt took at least so long")
-    group.add_argument("--waited", metavar="DURATION", help="only jobs that started at least so long after the enqueue")
+    group.add_argument("--slower", metavar="DURATION", help="only jobs whose last attempt took at least this long")
+    group.add_argument("--waited", metavar="DURATION", help="only jobs that waited at least this long to start")
     group.add_argument("--failed", action="store_true", help="only jobs that are dead or have a failed attempt")
 
 
 def add_dead_filter(group: FlagGroup) -> None:
     """Flags that choose dead letters."""
-    group.add_argument("--task", help="only of this task, by its whole name")
-    group.add_argument("--queue", help="only of this queue")
-    group.add_argument("--reason", help="only with this reason: attempts, permanent, rejected, poison, deadline")
-    group.add_argument("--error", metavar="TEXT", help="only with this text in the error, in any case")
+    group.add_argument("--task", help="only jobs of this task (its full name)")
+    group.add_argument("--queue", help="only jobs of this queue")
+    group.add_argument(
+        "--reason", help="only with this reason of death: attempts, permanent, rejected, poison, deadline"
+    )
+    group.add_argument("--error", metavar="TEXT", help="only with this text in the error, ignoring case")
     group.add_argument("--cause", help="only of this cause, by its name in `relet dead causes`")
-    group.add_argument("--since", metavar="WHEN", help='failed since: "2h" ago, or an ISO 8601 time')
-    group.add_argument("--until", metavar="WHEN", help="failed before that")
+    group.add_argument("--since", metavar="WHEN", help='only jobs that died since WHEN: "2h" ago, or an ISO 8601 time')
+    group.add_argument("--until", metavar="WHEN", help="only jobs that died before WHEN")
 
 
 def said(args: Namespace, names: Sequence[str]) -> dict[str, Any]:

@@ -23,7 +23,7 @@ from relet.records.words import ago, plural
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     ls = verbs.add("ls", "list flows that are under way or dead, with what each waits for", run_ls)
-    ls.add_argument("--task", help="only flows of this task, by its whole name")
+    ls.add_argument("--task", help="only flows of this task (its full name)")
     ls.add_argument("--waiting-for", metavar="EVENT", help="only flows that wait for this event; * stands for any text")
     ls.add_argument("--all", action="store_true", help="also those that succeeded or were cancelled")
     ls.add_argument("--limit", type=count, default=50, metavar="N", help="at most N flows (50)")
@@ -34,7 +34,7 @@ def configure(parser: Parser) -> None:
     emit = verbs.add("emit", "emit an event to the flows that wait for it", run_emit)
     emit.add_argument("event", help="its name")
     emit.add_argument("value", nargs="?", default="true", help="JSON, or - to read it from stdin (true)")
-    check = verbs.add("check", "whether unfinished flows can continue with this code; exit status 6 if not")
+    check = verbs.add("check", "check that unfinished flows can continue with this code; exit status 6 if not")
     check.uses_store(flows_check.run).add_argument("--task", help="only flows of this task")
 
 

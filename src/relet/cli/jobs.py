@@ -29,20 +29,20 @@ LOG_LINES = 200
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     _configure_ls(verbs.add("ls", "list jobs, newest first"))
-    _configure_show(verbs.add("show", "everything about one job: facts, history, log lines, usage"))
-    why = verbs.add("why", "why a job is not running, or how it ended", run_why)
+    _configure_show(verbs.add("show", "show one job with its history, log lines and usage"))
+    why = verbs.add("why", "explain why a job is not running, or how it ended", run_why)
     why.add_argument("id", help="job id, or its first digits")
     cancel = _acting(verbs, "cancel", "cancel jobs that wait, and ask running ones to end")
-    cancel.add_argument("--reason", default="", help="said to the job and kept in its history")
+    cancel.add_argument("--reason", default="", help="a reason, passed to the job and kept in its history")
     cancel.add_argument("--grace", help="how long a running job may take to end (the setting cancel_grace: 20s)")
-    first = _acting(verbs, "prioritize", "let jobs that wait go before others, or behind them")
+    first = _acting(verbs, "prioritize", "change the priority of jobs that wait")
     first.add_argument("--to", required=True, metavar="PRIORITY", help="low, normal, high, critical, or a number")
-    later = _acting(verbs, "snooze", "let jobs that wait run later, or now")
+    later = _acting(verbs, "snooze", "reschedule jobs that wait, to a later time or to now")
     later.add_argument("--due", required=True, metavar="WHEN", help='"2h" from now on, an ISO 8601 time, or now')
-    _acting(verbs, "release", "take jobs that hang from their worker, and let them run again")
-    _acting(verbs, "retry", "run dead jobs again, with fresh counters")
-    _acting(verbs, "again", "enqueue jobs anew that have succeeded or were cancelled")
-    _acting(verbs, "rm", "remove ended jobs with their history, for good")
+    _acting(verbs, "release", "take hanging jobs from their workers, and requeue them")
+    _acting(verbs, "retry", "run dead jobs again, with their attempts reset")
+    _acting(verbs, "again", "enqueue copies of jobs that succeeded or were cancelled")
+    _acting(verbs, "rm", "permanently delete finished jobs and their history")
 
 
 def _acting(verbs: Verbs, verb: str, sentence: str) -> Parser:
@@ -58,7 +58,7 @@ def _run_act(verb: str, args: Namespace, out: Output) -> int:
 def _configure_ls(parser: Parser) -> None:
     parser.uses_store(run_ls)
     add_job_filter(parser)
-    parser.add_argument("--limit", type=count, default=50, help="how many (50)")
+    parser.add_argument("--limit", type=count, default=50, help="list at most this many (50)")
     parser.add_argument("--before", metavar="ID", help="only jobs older than this one: the next page")
 
 

@@ -19,8 +19,8 @@ def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     verbs.add("ls", "count the stored values of each key", run_ls)
     add_output_flags(verbs.add("new", "print a new key, for RELET_KEYS").runs(run_new))
-    rotate = verbs.add("rotate", "encrypt all stored values anew with the first key", run_rotate)
-    rotate.add_argument("--force", action="store_true", help="also while live workers do not have that key")
+    rotate = verbs.add("rotate", "re-encrypt all stored values with the first key", run_rotate)
+    rotate.add_argument("--force", action="store_true", help="even if live workers do not have that key")
 
 
 def run_new(_args: Namespace, out: Output) -> None:

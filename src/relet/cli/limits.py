@@ -24,22 +24,22 @@ KEYS = 20
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    verbs.add("ls", "list limits, and what is used of them", run_ls)
+    verbs.add("ls", "list limits with their current use", run_ls)
     show = verbs.add("show", "one limit, with its keys", run_show)
-    show.add_argument("--after", metavar="KEY", help="the page behind this key")
+    show.add_argument("--after", metavar="KEY", help="start after this key: the next page")
     show.add_argument("--limit", type=count, default=KEYS, metavar="N", help=f"at most N keys ({KEYS})")
-    change = verbs.add("set", "hold each key to so many jobs at once, and so many starts in a time", run_set)
+    change = verbs.add("set", "set the concurrency and rate of limits, which apply to each key", run_set)
     change.add_argument("--concurrency", metavar="N", help='jobs at once, ready or running; "none" takes it away')
     change.add_argument(
         "--rate", metavar="RATE", help='units that start in a time: "50/min", "10/s;20000/day"; or "none"'
     )
-    pause = verbs.add("pause", "let no further job in; what has passed goes on", run_pause)
-    pause.add_argument("--for", dest="span", metavar="DURATION", help="resume by itself after this time")
-    pause.add_argument("--reason", default="", help="said to whoever asks why jobs do not run")
+    pause = verbs.add("pause", "admit no more jobs; admitted jobs continue", run_pause)
+    pause.add_argument("--for", dest="span", metavar="DURATION", help="resume automatically after this time")
+    pause.add_argument("--reason", default="", help="a reason, which `relet why` shows")
     resume = verbs.add("resume", "end a pause", run_resume)
     for verb in (pause, resume):
-        verb.add_argument("--key", metavar="KEY", help="only this key of them")
-    forget = verbs.add("forget", "end limits, until a worker starts whose code declares it", run_forget)
+        verb.add_argument("--key", metavar="KEY", help="only this key of the limits")
+    forget = verbs.add("forget", "remove limits until a worker starts whose code declares them", run_forget)
     show.add_argument("name", help="name of a limit")
     for verb in (change, pause, resume, forget):
         verb.add_argument("names", nargs="+", metavar="NAME", help="name of a limit")

@@ -18,8 +18,8 @@ _INSTALL_NEWER = "Next: install the newer Relet here; this one must not write to
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser, required=False)
-    status = verbs.add("status", "the version of the schema, and whether this program may write to it").runs(run_status)
-    plan = verbs.add("plan", "the steps that are missing, with their SQL").runs(run_plan)
+    status = verbs.add("status", "show the schema's version, and whether this program may write to it").runs(run_status)
+    plan = verbs.add("plan", "show the missing steps, with their SQL").runs(run_plan)
     apply = verbs.add("apply", "run the missing steps; the same as no command").runs(run_apply)
     for verb in (parser.runs(run_apply), status, plan, apply):
         add_store_flags(verb)

@@ -200,32 +200,36 @@ def add_output_flags(parser: argparse.ArgumentParser) -> None:
     """The flags of every command that prints data."""
     group = parser.add_argument_group("output")
     form = group.add_mutually_exclusive_group()
-    form.add_argument("--json", dest="form", action="store_const", const="json", default="text", help="one JSON object")
-    form.add_argument("--jsonl", dest="form", action="store_const", const="jsonl", help="one JSON object a line")
+    form.add_argument(
+        "--json", dest="form", action="store_const", const="json", default="text", help="print one JSON object"
+    )
+    form.add_argument(
+        "--jsonl", dest="form", action="store_const", const="jsonl", help="print one JSON object per line"
+    )
     add_talk_flags(group)
 
 
 def add_talk_flags(group: FlagGroup) -> None:
     """The flags of every command."""
-    group.add_argument("--quiet", action="store_true", help="say nothing but data and errors")
-    group.add_argument("--no-color", action="store_true", help="no colours (as with NO_COLOR, or off a terminal)")
+    group.add_argument("--quiet", action="store_true", help="print only data and errors")
+    group.add_argument("--no-color", action="store_true", help="print no colours, as with NO_COLOR")
 
 
 def add_store_flags(parser: argparse.ArgumentParser) -> None:
     """The flags of every command that opens the store."""
     group = parser.add_argument_group("store")
-    group.add_argument("--url", metavar="URL", help="where jobs are kept; better RELET_URL when it holds a password")
+    group.add_argument("--url", metavar="URL", help="the store's URL; use RELET_URL if it contains a password")
     add_app_flag(group)
 
 
 def add_app_flag(group: FlagGroup) -> None:
     """The flag that names the App."""
-    group.add_argument("-A", "--app", metavar="MODULE[:ATTR]", help="where the App is (RELET_APP)")
+    group.add_argument("-A", "--app", metavar="MODULE[:ATTR]", help="the App to load (or set RELET_APP)")
 
 
 def add_change_flags(parser: argparse.ArgumentParser) -> None:
     """The flags of every command that changes many things at once."""
     group = parser.add_argument_group("safety")
     group.add_argument("--dry-run", action="store_true", help="show what would be changed, and change nothing")
-    group.add_argument("--yes", action="store_true", help="do not ask")
-    group.add_argument("--no-input", action="store_true", help="never ask: refuse what would need an answer")
+    group.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    group.add_argument("--no-input", action="store_true", help="fail instead of asking for confirmation")

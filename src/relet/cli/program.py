@@ -39,7 +39,7 @@ def build(wanted: str | None = None) -> Parser:
 
 _OPTIONS = (
     "options:",
-    "  -h, --help  say this; behind a command, more of it: relet COMMAND --help",
+    "  -h, --help  show this help; for a command: relet COMMAND --help",
     "  --version   print the version",
 )
 

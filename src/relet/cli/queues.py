@@ -31,36 +31,40 @@ from relet.store.port.store import Store
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     verbs.add("ls", "list queues with their counts", run_ls)
-    pause = verbs.add("pause", "no new runs from these queues; what runs goes on", run_pause)
-    pause.add_argument("--for", dest="span", metavar="DURATION", help="resume by itself after this time")
-    resume = verbs.add("resume", "end a pause, and take new jobs again after a drain", run_resume)
-    drain = verbs.add("drain", "refuse new jobs, work off those that are there", run_drain)
+    pause = verbs.add("pause", "start no more jobs from these queues; running jobs continue", run_pause)
+    pause.add_argument("--for", dest="span", metavar="DURATION", help="resume automatically after this time")
+    resume = verbs.add("resume", "end a pause or a drain", run_resume)
+    drain = verbs.add("drain", "refuse new jobs; those already enqueued still run", run_drain)
     purge = verbs.add("purge", "cancel all jobs that wait in these queues; running ones go on", run_purge)
     for verb in (pause, drain):
-        verb.add_argument("--reason", default="", help="said to whoever asks why jobs do not run")
+        verb.add_argument("--reason", default="", help="a reason, which `relet why` and errors show")
     for verb in (pause, resume, drain, purge):
         verb.add_argument("queues", nargs="+", metavar="QUEUE", help="name of a queue")
     add_change_flags(purge)
-    limit = verbs.add("limit", "hold queues to so many jobs at once, and so many starts in a time", run_limit)
+    limit = verbs.add("limit", "set the concurrency and rate limits of queues", run_limit)
     limit.add_argument("--concurrency", metavar="N", help="jobs that run at once, in all workers together")
-    limit.add_argument("--rate", metavar="RATE", help='jobs that start in a time: "50/min", "10/s;20000/day"')
+    limit.add_argument("--rate", metavar="RATE", help='job starts per period: "50/min", "10/s;20000/day"')
     limit.add_argument("--per-worker", metavar="N", help="jobs that run at once in each worker")
-    unlimit = verbs.add("unlimit", "end the limits of queues", run_unlimit)
+    unlimit = verbs.add("unlimit", "remove the limits of queues", run_unlimit)
     unlimit.add_argument(
         "--forget",
         action="store_true",
-        help="only until a worker starts whose code or settings declare one: that counts again",
+        help="let limits from code or settings apply again when a worker next starts",
     )
     for verb in (limit, unlimit):
         verb.add_argument("queues", nargs="+", metavar="QUEUE", help="name of a queue")
     shares = verbs.add("shares", "list the tenants of a queue with their weights and ready jobs", run_shares)
-    share = verbs.add("share", "let a tenant start so many jobs of a queue while others start one", run_share)
-    unshare = verbs.add("unshare", "forget the weight of a tenant: it is 1, or what code declares", run_unshare)
+    share = verbs.add(
+        "share", "set a tenant's weight: it starts WEIGHT jobs for each job of a tenant of weight 1", run_share
+    )
+    unshare = verbs.add("unshare", "reset a tenant's weight to 1, or to what the code declares", run_unshare)
     for verb in (shares, share, unshare):
         verb.add_argument("queue", metavar="QUEUE", help="name of the queue")
     for verb in (share, unshare):
-        verb.add_argument("tenant", metavar="TENANT", help='as fair_by says; "" for jobs that name none')
-    share.add_argument("weight", metavar="WEIGHT", help="1 to 1000; all have 1 at first")
+        verb.add_argument(
+            "tenant", metavar="TENANT", help='a value of the fair_by template; "" for jobs without a tenant'
+        )
+    share.add_argument("weight", metavar="WEIGHT", help="1 to 1000; the default weight is 1")
 
 
 def run_ls(args: Namespace, out: Output) -> None:

@@ -15,9 +15,7 @@ from relet.records.words import plural
 
 def configure(parser: Parser) -> None:
     parser.uses_store(run)
-    parser.add_argument(
-        "--dry-run", action="store_true", help="show whose jobs would be given back, and change nothing"
-    )
+    parser.add_argument("--dry-run", action="store_true", help="show whose jobs would be requeued, and change nothing")
 
 
 def run(args: Namespace, out: Output) -> None:

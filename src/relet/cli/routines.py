@@ -33,17 +33,17 @@ def configure(parser: Parser) -> None:
 def steering(verbs: Verbs, kind: ScheduleKind) -> None:
     """The verbs of routines and of schedules."""
     noun = kind.value
-    ls = verbs.add("ls", f"list {noun}s, and how they are doing", run_ls)
-    show = verbs.add("show", f"one {noun}, with its last due times", run_show)
-    history = verbs.add("history", f"the due times of a {noun} and their results, the newest first", run_history)
+    ls = verbs.add("ls", f"list {noun}s with their states", run_ls)
+    show = verbs.add("show", f"show one {noun}, with its last due times", run_show)
+    history = verbs.add("history", f"list the due times of a {noun} with their results, newest first", run_history)
     for verb in (show, history):
         verb.add_argument("--limit", type=count, default=HISTORY, metavar="N", help=f"at most N due times ({HISTORY})")
     history.add_argument("--before", metavar="TIME", help="only due times before this one (ISO 8601): the next page")
     trigger = verbs.add("trigger", f"run a {noun} now", run_trigger)
     trigger.add_argument(
-        "--force", action="store_true", help="also if it is disabled, runs, or waits for what it depends on"
+        "--force", action="store_true", help="even if it is disabled, is running, or waits for a dependency"
     )
-    backfill = verbs.add("backfill", "make runs for due times in the past that have none", run_backfill)
+    backfill = verbs.add("backfill", "create runs for past due times that have none", run_backfill)
     for verb in (show, history, trigger, backfill):
         verb.add_argument("name", help=f"name of a {noun}")
     backfill.add_argument("start", help="the first due time (ISO 8601)")
@@ -57,13 +57,13 @@ def steering(verbs: Verbs, kind: ScheduleKind) -> None:
 
 def _changes(verbs: Verbs, noun: str) -> list[Parser]:
     """Verbs on many at once."""
-    enable = verbs.add("enable", f"let disabled {noun}s run again, with no failures counted", run_enable)
-    disable = verbs.add("disable", f"no runs of these {noun}s, not even triggered ones", run_disable)
-    pause = verbs.add("pause", "no runs by time; they may still be triggered", run_pause)
+    enable = verbs.add("enable", f"enable {noun}s, and reset their count of failures", run_enable)
+    disable = verbs.add("disable", f"start no runs of these {noun}s, not even triggered ones", run_disable)
+    pause = verbs.add("pause", "start no scheduled runs; triggers still work", run_pause)
     resume = verbs.add("resume", "end a pause", run_resume)
     delete = verbs.add("delete", f"remove {noun}s; their jobs stay", run_delete)
     for verb in (disable, pause):
-        verb.add_argument("--reason", default="", help="said to whoever asks why it does not run")
+        verb.add_argument("--reason", default="", help="a reason, which `relet why` shows")
     found = [enable, disable, pause, resume, delete]
     for verb in found:
         verb.add_argument("names", nargs="+", metavar="NAME", help=f"name of a {noun}")

@@ -26,9 +26,11 @@ if TYPE_CHECKING:
 def configure(parser: Parser) -> None:
     parser.uses_store(run)
     parser.epilog = HELP
-    parser.add_argument("task", nargs="?", help="name of the task; its last part is enough")
+    parser.add_argument("task", nargs="?", help="name of the task; the part after the last dot is enough")
     parser.add_argument("arguments", nargs="*", metavar="ARG", help="arguments of the task; see below")
-    parser.add_argument("--once", action="store_true", help="instead: work off what is ready in the store, then end")
+    parser.add_argument(
+        "--once", action="store_true", help="instead of one task, run the ready jobs in the store, and exit"
+    )
     parser.add_argument(
         "-q", "--queues", action="append", metavar="QUEUE[=SHARE]", help="with --once: only these queues"
     )

@@ -16,10 +16,14 @@ from relet.records.words import plural
 
 def configure(parser: Parser) -> None:
     parser.uses_store(run)
-    parser.add_argument("-q", "--queue", metavar="QUEUE", default="", help="of this queue alone")
+    parser.add_argument("-q", "--queue", metavar="QUEUE", default="", help="only for this queue")
     parser.add_argument("--within", metavar="DURATION", default="30s", help="how long a job should wait at most (30s)")
     parser.add_argument(
-        "--slots", metavar="N", type=count, default=0, help="of each worker (as those have that are there)"
+        "--slots",
+        metavar="N",
+        type=count,
+        default=0,
+        help="slots of each worker (default: as the current workers have)",
     )
 
 

@@ -30,33 +30,33 @@ RULE = (
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    upsert = verbs.add("upsert", "add a schedule, or change it: all of its rule and call", run_upsert)
+    upsert = verbs.add("upsert", "add a schedule, or replace its rule and call", run_upsert)
     upsert.epilog = HELP
     upsert.add_argument("name", help="its name")
-    upsert.add_argument("task", help="name of the task; its last part is enough")
+    upsert.add_argument("task", help="name of the task; the part after the last dot is enough")
     upsert.add_argument("arguments", nargs="*", metavar="ARG", help="arguments of the task; see below")
     when = upsert.add_mutually_exclusive_group(required=True)
     when.add_argument("--every", metavar="DURATION", help="time between due times; the first is now")
     when.add_argument("--cron", metavar="EXPRESSION", help='five fields, such as "30 9 * * mon-fri"')
     upsert.add_argument("--tz", metavar="ZONE", help="the zone of --cron, such as Europe/Oslo (UTC)")
     upsert.add_argument(
-        "--catchup", metavar="HOW", help="due times while no worker ran: skip, latest or a number (latest)"
+        "--catchup", metavar="HOW", help="which missed due times to run: skip, latest or a number (latest)"
     )
     upsert.add_argument(
-        "--overlap", choices=("skip", "queue", "allow"), help="a due time while a run has not ended (skip)"
+        "--overlap", choices=("skip", "queue", "allow"), help="what to do if the previous run has not ended (skip)"
     )
-    upsert.add_argument("--jitter", metavar="DURATION", help="runs start up to so much later")
+    upsert.add_argument("--jitter", metavar="DURATION", help="delay each run by up to this long")
     upsert.add_argument(
         "--depends-on", action="append", metavar="NAME", help="wait for this one to succeed first; repeatable"
     )
     upsert.add_argument(
         "--max-consecutive-failures", type=count, metavar="N", help="dead runs in a row that disable it (never)"
     )
-    upsert.add_argument("--disabled", action="store_true", help="a new one is disabled at first")
+    upsert.add_argument("--disabled", action="store_true", help="create a new schedule as disabled")
     upsert.add_argument("--priority", help="low, normal, high, critical or a number; higher goes first")
     upsert.add_argument("--queue", help="instead of the task's own queue")
     upsert.add_argument(
-        "--by-name", action="store_true", help="the task's code is elsewhere: check only that its name is whole"
+        "--by-name", action="store_true", help="do not load the task's code; TASK must be its full name"
     )
     steering(verbs, ScheduleKind.SCHEDULE)
 

@@ -17,20 +17,23 @@ from relet.records.words import ago
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     verbs.add("ls", "list tokens", run_ls)
-    add = verbs.add("add", "make a token, and print it, this once", run_add)
-    add.add_argument("name", help="whose it is: a program, or a person")
+    add = verbs.add("add", "create a token and print it; it is never shown again", run_add)
+    add.add_argument("name", help="the program or person that will use it")
     roles = [role.word for role in Role]
     add.add_argument(
-        "--role", choices=roles, default="viewer", help="viewer reads, operator changes, admin lets people in"
+        "--role",
+        choices=roles,
+        default="viewer",
+        help="viewer can read, operator can also change, admin also manages tokens, webhooks and keys",
     )
     add.add_argument(
         "--scope",
         action="append",
         metavar="PATTERN",
-        help='what it is for, such as "jobs.*" or "dead.list"; may be repeated (all)',
+        help='the operations that it allows, such as "jobs.*" or "dead.list"; may be repeated (all)',
     )
     add.add_argument("--lasts", default="90d", metavar="DURATION", help='how long it is valid (90d), or "forever"')
-    revoke = verbs.add("revoke", "end tokens, and the sign-ins that came from them", run_revoke)
+    revoke = verbs.add("revoke", "revoke tokens, and end the sign-ins that were made with them", run_revoke)
     revoke.add_argument("ids", nargs="+", metavar="ID", help="ids, as ls shows them")
 
 

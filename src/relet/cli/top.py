@@ -57,8 +57,8 @@ class Picture(msgspec.Struct):
 
 def configure(parser: Parser) -> None:
     parser.uses_store(run)
-    parser.add_argument("--interval", default="1s", metavar="DURATION", help="between two pictures (1s)")
-    parser.add_argument("--once", action="store_true", help="one picture, and end")
+    parser.add_argument("--interval", default="1s", metavar="DURATION", help="time between refreshes (1s)")
+    parser.add_argument("--once", action="store_true", help="print once, and exit")
 
 
 def run(args: Namespace, out: Output) -> None:

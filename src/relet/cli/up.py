@@ -34,23 +34,23 @@ PATIENCE_US = 60 * SECOND
 """How long `--daemon` waits for what it has started."""
 
 _VERBS: tuple[tuple[str, str, Callable[[tuple[str, ...]], Request]], ...] = (
-    ("reload", "read the configuration anew, and replace processes one by one, without a gap", requests.Reload),
-    ("restart", "end processes, and start them anew", requests.Restart),
-    ("start", "start what is stopped or errored", requests.Start),
-    ("stop", "end processes; without a name, all of them and the supervisor", requests.Stop),
-    ("delete", "end processes, and forget them until the configuration is read anew", requests.Delete),
+    ("reload", "reread the configuration, and replace processes one by one without downtime", requests.Reload),
+    ("restart", "stop processes, and start them again", requests.Restart),
+    ("start", "start processes that are stopped or errored", requests.Start),
+    ("stop", "stop processes; without a name, stop all of them and the supervisor", requests.Stop),
+    ("delete", "stop processes, and remove them until the configuration is reread", requests.Delete),
 )
 
 
 def configure(parser: Parser) -> None:
     parser.runs(run)
-    parser.add_argument("--only", action="append", metavar="PROGRAM", help="this program alone; may be repeated")
-    parser.add_argument("--no-node", action="store_true", help="in a cluster: the node is a service of its own")
+    parser.add_argument("--only", action="append", metavar="PROGRAM", help="run only this program; may be repeated")
+    parser.add_argument("--no-node", action="store_true", help="do not start the cluster node, which runs separately")
     how = parser.add_mutually_exclusive_group()
     how.add_argument(
-        "--dev", action="store_true", help="for development: new processes when code changes, .env.local, mocks"
+        "--dev", action="store_true", help="development mode: reload on code changes, read .env.local, turn mocks on"
     )
-    how.add_argument("--daemon", action="store_true", help="in the background; see relet up logs")
+    how.add_argument("--daemon", action="store_true", help="run in the background; see relet up logs")
     _add_folder(parser)
     add_store_flags(parser)
     add_talk_flags(parser.add_argument_group("output"))
@@ -64,33 +64,33 @@ def _add_verbs(parser: Parser) -> None:
         verb.forget_defaults(parser)
 
     def add_names(verb: Parser) -> None:
-        verb.add_argument("names", nargs="*", metavar="NAME", help="of a program or a slot; none: all")
+        verb.add_argument("names", nargs="*", metavar="NAME", help="a program or one of its processes (default: all)")
         add_shared(verb)
 
     verbs = Verbs(parser, required=False)
-    status = verbs.add("status", "how all slots stand").runs(run_status)
-    status.add_argument("--watch", action="store_true", help="again and again, until q")
-    status.add_argument("--ready", action="store_true", help="exit status 6 unless all that should run is ready")
+    status = verbs.add("status", "show the state of each process").runs(run_status)
+    status.add_argument("--watch", action="store_true", help="keep refreshing until you press q")
+    status.add_argument("--ready", action="store_true", help="exit with status 6 unless all processes are ready")
     add_names(status)
-    add_names(verbs.add("describe", "all that is known of some slots").runs(run_describe))
+    add_names(verbs.add("describe", "show the details of processes").runs(run_describe))
     add_verbs(verbs, add_names)
     for name, sentence, request in _VERBS:
         add_names(verbs.add(name, sentence).runs(_asks(request)))
-    scale = verbs.add("scale", "change how many slots a program has").runs(run_scale)
+    scale = verbs.add("scale", "change how many processes a program has").runs(run_scale)
     scale.add_argument("name", metavar="PROGRAM")
-    scale.add_argument("instances", type=count, metavar="N", help="how many slots")
+    scale.add_argument("instances", type=count, metavar="N", help="the number of processes")
     add_shared(scale)
-    systemd = verbs.add("systemd", "print the unit with which systemd runs all this")
+    systemd = verbs.add("systemd", "print a systemd unit that runs relet up")
     up_systemd.configure(systemd)
     add_shared(systemd)
-    imported = verbs.add("import", "print programs of PM2's ecosystem file or of a Procfile as sections of relet.toml")
+    imported = verbs.add("import", "translate a PM2 ecosystem file or a Procfile into sections of relet.toml")
     up_import.configure(imported)
     add_talk_flags(imported.add_argument_group("output"))
 
 
 def _add_folder(parser: Parser) -> None:
     parser.add_argument(
-        "--folder", metavar="PATH", help=f"for lock, control socket and logs ({FOLDER} beside the settings)"
+        "--folder", metavar="PATH", help=f"folder of the lock, control socket and logs ({FOLDER} beside the settings)"
     )
 
 

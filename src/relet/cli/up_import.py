@@ -23,7 +23,7 @@ _PROCFILE = re.compile(r"procfile(\..+)?|.+\.procfile", re.IGNORECASE)
 def configure(parser: Parser) -> None:
     parser.runs(run)
     parser.add_argument("file", type=Path, metavar="FILE", help="ecosystem.config.js, its JSON or YAML, or a Procfile")
-    parser.add_argument("--env", metavar="NAME", default="", help="of an ecosystem file: lay env_NAME over env")
+    parser.add_argument("--env", metavar="NAME", default="", help="apply the ecosystem file's env_NAME on top of env")
 
 
 def run(args: Namespace, out: Output) -> None:

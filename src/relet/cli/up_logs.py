@@ -31,10 +31,10 @@ LOOK_US = 250 * MS
 
 def add_verbs(verbs: Verbs, add_names: Callable[[Parser], None]) -> None:
     """To those of `relet up`."""
-    logs = verbs.add("logs", "what programs have printed, of all slots together by time").runs(run_logs)
-    logs.add_argument("--lines", metavar="N", type=count, default=20, help="the last so many lines (20)")
-    logs.add_argument("-f", "--follow", action="store_true", help="then whatever comes, until interrupted")
-    logs.add_argument("--grep", metavar="TEXT", default="", help="only lines with this text, in any case")
+    logs = verbs.add("logs", "show the output of all processes, merged by time").runs(run_logs)
+    logs.add_argument("--lines", metavar="N", type=count, default=20, help="show the last N lines (20)")
+    logs.add_argument("-f", "--follow", action="store_true", help="keep showing new lines until interrupted")
+    logs.add_argument("--grep", metavar="TEXT", default="", help="only lines with this text, ignoring case")
     add_names(logs)
     flushed = verbs.add("flush", "empty the logs").runs(run_flush)
     add_names(flushed)

@@ -20,9 +20,9 @@ def configure(parser: Parser) -> None:
         "--user",
         metavar="NAME",
         default="",
-        help="for the system, to run as this user; without it: a service of your own",
+        help="print a system unit that runs as this user (default: a user unit)",
     )
-    parser.add_argument("--node", action="store_true", help="in a cluster: the second unit, which runs the node")
+    parser.add_argument("--node", action="store_true", help="print the unit that runs the cluster node instead")
 
 
 def run(args: Namespace, out: Output) -> None:

@@ -24,7 +24,7 @@ def configure(parser: Parser) -> None:
         metavar="PERCENT",
         type=float,
         default=OBJECTIVE,
-        help=f"for how much of the time a queue should have one ({OBJECTIVE:g})",
+        help=f"the share of time in which a queue should have a worker ({OBJECTIVE:g})",
     )
 
 

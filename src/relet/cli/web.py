@@ -25,14 +25,14 @@ def configure(parser: Parser) -> None:
         "--auth",
         choices=("auto", "on", "off"),
         default="auto",
-        help="who has to sign in: nobody on loopback, everybody elsewhere (auto); everybody (on); nobody (off)",
+        help="require sign-in: on, off, or auto, which requires it except on loopback (auto)",
     )
     parser.add_argument(
         "--allow-host",
         action="append",
         default=[],
         metavar="NAME",
-        help="also answer to this name, where nobody has to sign in; may be repeated",
+        help="without sign-in: also accept this Host name; may be repeated",
     )
     add_store_flags(parser)
     add_talk_flags(parser.add_argument_group("output"))

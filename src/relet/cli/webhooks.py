@@ -24,15 +24,15 @@ STATES = ("pending", "delivered", "failed", "dropped")
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     named = [
-        verbs.add("show", "one webhook", run_show),
-        verbs.add("test", "send it a message of the event webhook.test", run_test),
-        verbs.add("enable", "let it hear of what happens from now on", run_enable),
+        verbs.add("show", "show one webhook", run_show),
+        verbs.add("test", "send a webhook.test message", run_test),
+        verbs.add("enable", "send new events to a webhook again", run_enable),
     ]
-    disable = verbs.add("disable", "let it hear of nothing; what was not sent is dropped", run_disable)
-    disable.add_argument("--reason", default="", help="kept with it")
-    rotate = verbs.add("rotate", "sign by another secret, which is shown once", run_rotate)
-    rotate.add_argument("--keep", default="1d", metavar="DURATION", help="how long the former one signs, too (1d)")
-    remove = verbs.add("rm", "remove it; what was not sent is dropped", run_rm)
+    disable = verbs.add("disable", "stop sending to a webhook, and drop its unsent messages", run_disable)
+    disable.add_argument("--reason", default="", help="a reason, kept with the webhook")
+    rotate = verbs.add("rotate", "replace the signing secret; the new one is shown once", run_rotate)
+    rotate.add_argument("--keep", default="1d", metavar="DURATION", help="how long the old secret also signs (1d)")
+    remove = verbs.add("rm", "delete a webhook, and drop its unsent messages", run_rm)
     named += [disable, rotate, remove]
     for verb in named:
         verb.add_argument("name", help="name of a webhook")
@@ -47,21 +47,21 @@ def _add(verbs: Verbs) -> None:
     add.add_argument("address", help="https://…")
     add.add_argument("-e", "--event", dest="events", action="append", required=True, help=f"{', '.join(EVENTS)}, or *")
     add.add_argument("--name", help="by default the name of the host")
-    add.add_argument("--queue", dest="queues", action="append", default=[], help="only of jobs of this queue")
-    add.add_argument("--task", dest="tasks", action="append", default=[], help="only of jobs of this task")
+    add.add_argument("--queue", dest="queues", action="append", default=[], help="only events of jobs of this queue")
+    add.add_argument("--task", dest="tasks", action="append", default=[], help="only events of jobs of this task")
     add.add_argument("--format", dest="told", choices=("standard", "cloudevents"), default="standard")
 
 
 def _deliveries(verbs: Verbs) -> None:
-    ls = verbs.add("deliveries", "what was sent, or one message with its attempts", run_deliveries)
+    ls = verbs.add("deliveries", "list messages, or show one with its attempts", run_deliveries)
     ls.add_argument("id", nargs="?", help="one message")
-    ls.add_argument("--webhook", default="", help="to this one")
+    ls.add_argument("--webhook", default="", help="only messages to this webhook")
     ls.add_argument("--state", default="", choices=STATES)
-    ls.add_argument("--limit", type=int, default=50, help="at most so many (50)")
+    ls.add_argument("--limit", type=int, default=50, help="list at most this many (50)")
 
 
 def _redeliver(verbs: Verbs) -> None:
-    again = verbs.add("redeliver", "send messages once more, as they are", run_redeliver)
+    again = verbs.add("redeliver", "send messages again, unchanged", run_redeliver)
     again.add_argument("ids", nargs="+", metavar="ID", help="messages")
 
 

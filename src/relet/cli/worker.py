@@ -54,7 +54,7 @@ def configure(parser: Parser) -> None:
     parser.names_app = True
     parser.usage = "relet worker [-A MODULE[:ATTR]] [-q QUEUE=SHARE] [--slots NUMBER] [option …]"
     usual = parser.add_argument_group(
-        "what most people need", "each also as a variable (RELET_SLOTS=20) or in relet.toml"
+        "what most people need", "also settable in the environment (RELET_SLOTS=20) or in relet.toml"
     )
     others = parser.add_rare_group("all other settings")
     short = {"app": ["-A"], "queues": ["-q"]}
@@ -67,7 +67,7 @@ def configure(parser: Parser) -> None:
         "--patience",
         metavar="DURATION",
         default="30s",
-        help="how long to wait for a store that does not answer at start (30s)",
+        help="how long to wait at start for an unreachable store (30s)",
     )
     add_talk_flags(parser.add_argument_group("output"))
 

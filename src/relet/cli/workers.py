@@ -22,14 +22,14 @@ def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     ls = verbs.add("ls", "list workers with their leases", run_ls)
     ls.add_argument("--ended", metavar="WITHIN", help='also those that ended within this time, such as "1h"')
-    drain = verbs.add("drain", "ask workers to finish what they run, and end", run_drain)
-    stop = verbs.add("stop", "ask workers to give back what they run, and end", run_stop)
+    drain = verbs.add("drain", "ask workers to finish their running jobs, and exit", run_drain)
+    stop = verbs.add("stop", "ask workers to requeue their running jobs, and exit", run_stop)
     for verb in (drain, stop):
         verb.add_argument(
             "workers", nargs="*", metavar="WORKER", help="name of a worker, or the beginning of its session id"
         )
         verb.add_argument("--all", action="store_true", help="all live workers")
-    promote = verbs.add("promote", "let a worker that stands by have its seat", run_promote)
+    promote = verbs.add("promote", "make a standby worker the active one of its seat", run_promote)
     promote.add_argument("worker", metavar="WORKER", help="name of a worker, or the beginning of its session id")
 
 

@@ -87,30 +87,30 @@ class RunLink(Protocol):
 
 
 class Lease:
-    """The right to run this job. While it stands, no other worker has the job."""
+    """The worker's time-limited right to run this job. While it is valid, no other worker gets the job."""
 
     __slots__ = ("_line", "token", "worker_id")
 
     def __init__(self, token: int, worker_id: str, line: RunLink) -> None:
         self.token = token
-        """Rises with each claim of the job: the fencing token. A resource that remembers the highest one that it has
-        seen, and refuses lower ones, is safe from a run that was overtaken."""
+        """The fencing token: a number that rises with each claim of the job. A resource that remembers the highest token that it
+        has seen, and refuses lower ones, is safe from a run that has lost its lease."""
         self.worker_id = worker_id
-        """The name of the worker."""
+        """The name of the worker that holds the lease."""
         self._line = line
 
     @property
     def remaining(self) -> float:
-        """Seconds for which the lease stands if it is not renewed; 0 when it is lost. The worker renews it by itself."""
+        """The seconds until the lease lapses unless it is renewed; 0 if it is lost. The worker renews it automatically."""
         return 0.0 if self._line.lost() else max(0, self._line.lease_left_us()) / 1e6
 
     @property
     def expires_at(self) -> datetime:
-        """When it ends if it is not renewed, by this host's clock, in UTC."""
+        """When the lease lapses unless it is renewed, by this host's clock, in UTC."""
         return datetime.fromtimestamp(self._line.now() / 1e6 + self.remaining, UTC)
 
     def check(self) -> None:
-        """Raise LeaseLost if the job may have been let to another worker. Cheap: ask before each effect."""
+        """Raise LeaseLost if another worker may have the job now. It is cheap, so call it before each side effect."""
         if self._line.lost() or self._line.lease_left_us() <= 0:
             raise LeaseLost(
                 "This run no longer holds its job: the lease has lapsed or was taken back. Another worker may run the job "
@@ -151,7 +151,8 @@ class Transaction:
 
 
 class Context:
-    """One run of one job. Its methods may be called from any thread of the task's own."""
+    """The current run of a job, which a task gets if its first parameter is annotated as `Context`. Its methods are
+    thread-safe."""
 
     def __init__(self, facts: Facts, line: RunLink) -> None:
         self._facts = facts
@@ -167,7 +168,7 @@ class Context:
 
     @property
     def idempotency_key(self) -> str:
-        """The same for every run of this job, and for no other job: hand it to whatever must act only once."""
+        """A key that is unique to this job and the same in all its runs: pass it to services that must act only once."""
         return str(self.job_id)
 
     @property
@@ -177,17 +178,17 @@ class Context:
 
     @property
     def queue(self) -> str:
-        """The queue that the job was in."""
+        """The queue from which the job was claimed."""
         return self._facts.queue
 
     @property
     def attempt(self) -> int:
-        """Which attempt this is: 1 for the first. Only runs that failed count."""
+        """The number of this attempt, starting at 1. Only failed runs raise it."""
         return self._facts.attempt
 
     @property
     def crashes(self) -> int:
-        """How many runs took their process down while they were alone in it."""
+        """How often this job has crashed its process while no other job ran there."""
         return self._facts.crashes
 
     @property
@@ -202,25 +203,26 @@ class Context:
 
     @property
     def limits(self) -> PassedLimits:
-        """The limits by name and key that the job has passed: `ctx.limits["stripe"]`."""
+        """The shared limits (`Limit`) that admitted this job, by name: `ctx.limits["stripe"]`."""
         return PassedLimits(self._facts.gates, self._line.note)
 
     @property
     def fire(self) -> Fire | None:
-        """Which due time this job is for, or who triggered it; None: no routine and no schedule made it."""
+        """The due time or trigger for which a routine or schedule created this job; None for other jobs."""
         fired = self._facts.fired
         return None if fired is None else Fire.of(fired)
 
     @property
     def trace(self) -> str | None:
-        """What the tracing of whoever enqueued the job has left for its runs; None: nothing."""
+        """The trace context that was captured at the enqueue, or None."""
         return self._facts.trace
 
     @property
     def parents(self) -> tuple[ParentResult, ...]:
-        """What the jobs and batches that this one came after have left, in the order in which they were named.
+        """The outcomes and results of the jobs and batches that this job depends on, in the order in which they were given.
 
-        Read from the store when it is first asked for; in an async task, write `await ctx.aparents()`."""
+        The first access reads the store; in an async task, write `await ctx.aparents()`.
+        """
         if self._parents is None:
             self._parents = tuple(self._line.parents())
         return self._parents
@@ -234,19 +236,20 @@ class Context:
     # ── being told to end ─────────────────────────────────────────────────────────────────────────────────────────
     @property
     def cancelled(self) -> bool:
-        """True when this run should end: someone cancelled the job, its time is up, or the worker has to go.
+        """True if this run should end now, because the job was cancelled, it timed out, or the worker must exit.
 
-        An async task is cancelled anyway; a plain function has to look."""
+        An async task is cancelled automatically; a plain function has to check this.
+        """
         return self._line.asked() is not None
 
     @property
     def stopping(self) -> bool:
-        """True when this run should come to an end, but may finish what it is at: its worker has to go soon. So it is, too, when
-        `cancelled` is. A run that goes on all the same is told to end when the worker's grace is over."""
+        """True if the worker is shutting down, or `cancelled` is true: finish the current piece of work and return. A run that
+        continues is told to end when the worker's grace period is over."""
         return self._line.stopping() is not None
 
     def raise_if_cancelled(self) -> None:
-        """End the function here if it should end. Raises LeaseLost or Cancel."""
+        """Raise Cancel if `cancelled` is true, or LeaseLost if the lease is lost."""
         if self._line.lost():
             self.lease.check()
         reason = self._line.asked()
@@ -254,13 +257,13 @@ class Context:
             raise Cancel(reason)
 
     def is_final(self, error: BaseException) -> bool:
-        """Whether the job is dead if this run ends with this error: no attempt is left, or it is one that is not tried again. For
-        hooks that report errors; nothing is written."""
+        """Return True if `error` would make the job a dead letter, because no attempt is left or the error is not retried. It is
+        meant for hooks that report errors, and writes nothing."""
         return self._line.is_final(error)
 
     # ── reporting ─────────────────────────────────────────────────────────────────────────────────────────────────
     def progress(self, percent: float, message: str = "") -> None:
-        """How far the run is: 0 to 100, and a word about it. Seen by others within about a second."""
+        """Report the run's progress, from 0 to 100, with an optional message. Others see it within about a second."""
         if not math.isfinite(percent):
             raise UsageError(f"progress({shown(percent)}): the percentage is not a number from 0 to 100.")
         facts = self._facts
@@ -268,7 +271,7 @@ class Context:
         self._line.note(JobProgress(facts.job_id, facts.epoch, within, kept_text(message, MESSAGE_CHARS)))
 
     def log(self, message: str, *, level: str = "info", **fields: object) -> None:
-        """A line that is kept with the job. Lines beyond the first 10,000 of a run are dropped."""
+        """Add a line to the job's stored log. Lines beyond the first 10,000 of a run are dropped."""
         n = next(self._facts.lines)
         if n > MOST_LINES:
             return
@@ -289,15 +292,18 @@ class Context:
         )
 
     def usage(self, **amounts: Decimal | float | str) -> None:
-        """What the run consumed: `ctx.usage(gpu_seconds=3.2, pages=4)`. Kept and added up also if the run fails.
+        """Record what the run consumed: `ctx.usage(gpu_seconds=3.2, pages=4)`. It is counted even if the run fails.
 
-        Raises UsageError for what is no number from 0 to 10^15."""
+        Raises UsageError unless each amount is a number from 0 to 10^15.
+        """
         self._spending.usage(amounts)
 
     def cost(self, amount: Decimal | int | str, *, unit: str = "USD", kind: str = "", **details: object) -> None:
-        """Money that the run spent: a Decimal or text, never a float. `details` say on what; costs are summed by `model=`.
+        """Record money that the run spent, as a Decimal or string, never a float. `details` describe it; costs can be summed by
+        `model=`.
 
-        Raises UsageError for what is no number from 0 to 10^15."""
+        Raises UsageError unless the amount is a number from 0 to 10^15.
+        """
         self._spending.cost(amount, unit, kind, details)
 
     def llm(
@@ -311,25 +317,24 @@ class Context:
         provider: str = "",
         **details: object,
     ) -> Decimal | None:
-        """A call of a language model: its tokens, and what they cost by `app.prices`; returns that.
+        """Record the tokens of a call to a language model, and return their cost, or None if the model has no price.
 
             reply = client.messages.create(…)
             ctx.llm(reply.model, input_tokens=reply.usage.input_tokens, output_tokens=reply.usage.output_tokens)
 
-        `input_tokens` are all, those included that came from the cache or went into it. The price is stored with the amount.
-        None: nobody has a price for the model; its tokens are counted all the same, as "unpriced tokens" too. Raises UsageError.
+        `input_tokens` includes tokens read from or written to the cache. The price comes from `app.prices`, and is stored with
+        the amount. Without a price, the tokens are still counted, also as "unpriced tokens". Raises UsageError.
         """
         tokens = tokens_of(input_tokens, output_tokens, cache_read_tokens, cache_write_tokens)
         return self._spending.model(model, provider, tokens, self._line.now(), details)
 
     def pause_queue(self, until: datetime | Duration, reason: str = "") -> None:
-        """Nothing more is to start from this job's queue for a while: what a service asks for that says "too many requests".
+        """Pause this job's queue in all workers, for example when a service answers "too many requests".
 
-            ctx.pause_queue(until=response.headers["Retry-After"])      # then: raise Retry(…), or return
+            ctx.pause_queue(until=response.headers["Retry-After"])      # then raise RetryLater(…), or return
 
-        `until` is a moment, a duration from now on (a number of seconds too), or an HTTP date. What runs goes on. It is in force
-        with the next turn of the worker, in all workers. A pause that ends later, or not by itself, stays as it is.
-        Raises UsageError.
+        `until` is a moment, a duration from now (also a number of seconds), or an HTTP date. Running jobs continue. The pause
+        starts with this worker's next transaction, and never shortens an existing pause. Raises UsageError.
         """
         facts = self._facts
         delay_us, resume_at = span_or_at(until, name="until")
@@ -342,24 +347,24 @@ class Context:
 
     # ── effects ───────────────────────────────────────────────────────────────────────────────────────────────────
     def transaction(self) -> Transaction:
-        """Write into the store's own database exactly once.
+        """Open a transaction on the store's database that commits together with the job's success, so that its writes happen
+        exactly once.
 
             with ctx.transaction() as conn:          # async with, in an async task
                 conn.execute("insert into payments …")
 
-        `conn` is the engine's own connection (psycopg, apsw or sqlite3), inside a transaction. When the function returns,
-        its success and all that it has logged and used are written in the same transaction and committed with it, or, if
-        the job was let to another worker meanwhile, nothing of it. When the block or the function raises, the
-        writes are undone. Do not commit yourself.
+        `conn` is the driver's connection (psycopg, apsw or sqlite3). When the function returns, the job's success, logs and usage
+        are committed in the same transaction; if another worker has the job by then, nothing is committed. If the block or the
+        function raises, the writes are rolled back. Do not commit yourself.
 
-        Keep it short: on SQLite nobody else can write to the file from here to the end of the function. The connection
-        works synchronously, in an async task too.
+        Keep it short: on SQLite it blocks all other writers until the function ends. The connection is synchronous, even in an
+        async task.
         """
         return Transaction(self._line)
 
 
 def current() -> Context:
-    """The context of the run in which this code is called. Raises UsageError outside of one."""
+    """Return the `Context` of the job that is running this code. Raises UsageError outside a job."""
     running = RUNNING.get(None)
     if running is None:
         raise UsageError(

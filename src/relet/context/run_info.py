@@ -20,7 +20,7 @@ from relet.job.moment import from_at
 
 @dataclass(frozen=True, slots=True)
 class Fire:
-    """Why a schedule made this job: a due time, or somebody who triggered it."""
+    """The type of `ctx.fire`: the due time or manual trigger for which a routine or schedule created this job."""
 
     at: datetime
     """The due time, in UTC: the nominal one, whatever jitter, delays and retries came after. Of a run that nobody planned, when

@@ -70,18 +70,19 @@ class BreakerRule(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True)
 class Breaker:
-    """A rule for a circuit breaker: it opens after so many `failures` in a row, or when the share `rate` of the last runs failed.
+    """The rule of a circuit breaker: it opens after `failures` failures in a row, or when the fraction `rate` of recent runs
+    failed.
 
-    `failures`: so many in a row; None: they do not count. `within`: only those of so long ago; without it, however long it took.
-    `rate`: the share of failures, above 0 and up to 1, among the runs of the last `within` (by default a minute), if there were
-    at least `minimum`. `cool`: so long it stays open; then `probes` runs at once may try whether things work again: it closes
-    when so many have succeeded, and the first that fails opens it for another `cool`.
+    `failures=None` turns the first condition off; `within` ignores failures that are older than that. `rate` (above 0, up to 1)
+    is measured over the last `within` (by default a minute), if there were at least `minimum` runs. The breaker stays open for
+    `cool`, and then admits `probes` trial runs at once. It closes when that many have succeeded; a failed probe opens it for
+    another `cool`.
 
-    `only`: the exceptions that count as failures; `ignore`: those that do not, and win; of a group, one inside it that counts is
-    enough. Timeouts and child processes that died
-    count. What is no failure of the thing itself counts neither way: a snooze, a rejection, a cancel, a lost lease.
+    `only` lists the exceptions that count as failures, and `ignore`, which wins, those that do not. An exception group counts if
+    one of its members does. Timeouts and deaths of child processes count. A snooze, a rejection, a cancel and a lost lease count
+    neither as failure nor as success.
 
-    Raises UsageError for what cannot be.
+    Raises UsageError for invalid values.
     """
 
     failures: int | None = 5

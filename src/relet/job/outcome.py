@@ -12,7 +12,7 @@ from relet.job.moment import from_at
 
 
 class Snooze(Verdict):
-    """Not now: run again after `delay`. Costs no attempt."""
+    """Raise this in a task to run the job again after `delay` without using an attempt."""
 
     def __init__(self, delay: Duration, reason: str = "") -> None:
         super().__init__(reason or "snoozed")
@@ -21,9 +21,10 @@ class Snooze(Verdict):
 
 
 class BreakerOpen(Snooze):
-    """A circuit breaker lets nothing pass now: `until` (UTC) says when to try again.
+    """A circuit breaker is open, and `until` (UTC) says when to try again.
 
-    Where a task lets it through, its job runs again then, or when the breaker has closed, and no attempt is spent."""
+    If a task does not catch it, the job runs again at that time, or when the breaker has closed, without using an attempt.
+    """
 
     def __init__(self, breaker: str, until: int, delay_us: int, because: str) -> None:
         reason = f"breaker {breaker} is open{f': {because}' if because else ''}"
@@ -35,7 +36,7 @@ class BreakerOpen(Snooze):
 
 
 class RetryLater(Verdict):
-    """This attempt failed; run again after `delay`, whatever the back-off says. Counts as an attempt."""
+    """Raise this in a task to fail the attempt and retry after `delay` instead of the usual backoff. It uses an attempt."""
 
     def __init__(self, delay: Duration, reason: str = "") -> None:
         super().__init__(reason or "asked to retry later")
@@ -44,7 +45,7 @@ class RetryLater(Verdict):
 
 
 class Reject(Verdict):
-    """This job can never succeed: to the dead letters at once."""
+    """Raise this in a task to make the job a dead letter at once, without retries."""
 
     def __init__(self, reason: str = "") -> None:
         super().__init__(reason or "rejected")
@@ -52,7 +53,7 @@ class Reject(Verdict):
 
 
 class Cancel(Verdict):
-    """This job is not needed any more: it ends as cancelled."""
+    """Raise this in a task to end the job as cancelled."""
 
     def __init__(self, reason: str = "") -> None:
         super().__init__(reason or "cancelled by the task")

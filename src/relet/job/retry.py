@@ -17,18 +17,18 @@ Backoff = Literal["exp", "fixed", "linear"] | Sequence[Duration] | Callable[[int
 
 @dataclass(frozen=True)
 class Retry:
-    """A retry policy: `max` attempts in all; the wait before attempt n+1 by `backoff`.
+    """A retry policy: `max` is the number of attempts, the first included, and `backoff` sets the wait between them.
 
-    `"exp"` doubles from `first` up to `cap`; `"fixed"` waits `first` each time; `"linear"` waits n times `first` up to
-    `cap`; a list gives the waits one by one (its last one repeats); a callable is asked with the number of failed
-    attempts. With `jitter`, a wait of exp and linear is drawn evenly from its upper half ("equal jitter", AWS
-    Architecture Blog, "Exponential Backoff And Jitter", 2015): jobs that failed together do not return together.
+    `"exp"` doubles the wait from `first` (1 second) up to `cap`; `"fixed"` always waits `first`; `"linear"` adds `first` each
+    time, up to `cap`. A list gives the waits one by one, and its last one repeats; a callable gets the number of failed attempts.
+    `jitter` shortens exp and linear waits at random by up to half ("equal jitter", AWS Architecture Blog, "Exponential Backoff
+    And Jitter", 2015), so jobs that failed together do not return together.
 
-    `outage`: attempts in all while the errors say that something else is away: no connection, no answer in time, HTTP 429, 502,
-    503 or 504. `max`, if that is more. A task that does not say how it is retried has ten.
+    `outage` replaces `max`, if it is larger, while the error shows that a service is down: no connection, no answer in time, or
+    an HTTP status such as 429, 502, 503 or 504. It is 10 for a task that sets no `retry`.
 
-    `on`: only these exceptions are retried. `give_up_on`: these never are, and win over `on`. A group (`asyncio.TaskGroup`)
-    counts as what is inside it, an error that neither names as the one that it was raised `from`.
+    Only the exceptions in `on` are retried, and never those in `give_up_on`. An exception group counts as its members, and an
+    error that neither list names counts as the one that it was raised `from`.
     """
 
     max: int = MAX_ATTEMPTS

@@ -18,7 +18,8 @@ from enum import StrEnum
 
 
 class State(StrEnum):
-    """Where a job stands. A job has exactly one state, kept as one pointer row in the table of that name."""
+    """The state of a job: waiting, scheduled, ready, running, succeeded, cancelled or dead. A job has exactly one, kept as one
+    pointer row in the table of that name."""
 
     WAITING = "waiting"
     SCHEDULED = "scheduled"

@@ -34,22 +34,22 @@ class Restarts(msgspec.Struct, frozen=True):
     """When a process that has ended is started again."""
 
     autorestart: bool = True
-    """Start it again when it has ended."""
+    """Whether a process is restarted when it exits."""
     min_uptime_us: int = 10 * SECOND
-    """A shorter run is unstable."""
+    """A process that exits sooner than this counts as unstable."""
     most: int = 10
-    """More ends than this within the window, and it is given up: errored. Unstable runs count, and stable ones that did not end
-    with status 0."""
+    """After more exits than this within `restart_window`, the process is marked as errored and not restarted. Unstable runs
+    count, and so do stable ones that did not exit with status 0."""
     window_us: int = 60 * SECOND
-    """Sliding: ends that are older do not count any more."""
+    """The sliding window in which `max_restarts` counts exits."""
     delay_us: int = 0
-    """Pause before each restart."""
+    """The wait before each restart."""
     backoff_us: int = 100 * MS
-    """Longer pause after an unstable run: grows by half each time, up to 15 s, and varies by a fifth."""
+    """The wait after an unstable run. It grows by half each time, up to 15 s, and varies at random by a fifth."""
     cooldown_us: int = 5 * MINUTE
-    """When it is errored: how long until it is tried again; 0: never."""
+    """How long until an errored process is tried again; 0 means never."""
     stop_exit_codes: tuple[int, ...] = ()
-    """After an end with one of these, it is not started again."""
+    """A process that exits with one of these statuses is not restarted."""
     wrong_exit_codes: tuple[int, ...] = (CONFIGURATION,)
     """With these a process that was never ready says that its configuration is wrong: it would say so again."""
 
@@ -58,27 +58,27 @@ class Bounds(msgspec.Struct, frozen=True):
     """How long and how large a process may be. 0: without a bound."""
 
     max_memory_bytes: int = 0
-    """Looked at every 5 s. Above it three times in a row: replaced by a new process first, then drained. Above one and a half of
-    it: killed, after a moment in which what it runs may end. What does not is lost with it, and suspected: so no job that needs
-    too much comes back for ever."""
+    """A memory limit, checked every 5 s. After three checks in a row above it, a replacement starts and the process is drained.
+    Above 1.5 times the limit, the process is killed after a short wait. Jobs that were still running are then suspected of the
+    crash, so a job that needs too much memory is not retried for ever."""
     max_jobs: int = 0
-    """A worker is replaced after so many."""
+    """Replace a worker after it has run this many jobs."""
     max_lifetime_us: int = 0
-    """Replaced after this long; it varies by a tenth, so that not all go together."""
+    """Replace a process after this time, which varies by a tenth so that not all are replaced together."""
     hang_us: int = 5 * MINUTE
-    """A process that has not reported for so long is killed, and its jobs are let to others. One that has reported for so long
-    that its event loop or a thread of its own stands still is replaced."""
+    """A process that has not reported for this long is killed, and its jobs go to other workers. A process that reports a stalled
+    event loop or internal thread for this long is replaced."""
 
 
 class Scaling(msgspec.Struct, frozen=True):
     """How the number of a worker program's slots follows its load, from `Program.instances` on."""
 
     most: int = 0
-    """More than `instances`: the number of workers follows what there is to do, between the two."""
+    """Set it above `instances` to scale the number of workers with the load, between the two numbers."""
     within_us: int = 30 * SECOND
-    """So many workers are wanted that what is ready starts within this time."""
+    """The goal of scaling: enough workers that ready jobs start within this time."""
     cooldown_us: int = 5 * MINUTE
-    """A worker goes when for so long fewer would have done."""
+    """A worker is removed after fewer workers would have been enough for this long."""
 
 
 class Program(msgspec.Struct, frozen=True):
@@ -89,35 +89,35 @@ class Program(msgspec.Struct, frozen=True):
     command: tuple[str, ...]
     """What is executed, without a shell."""
     instances: int = 1
-    """How many processes of it there are. `"max"`: one for each processor; -1: one less."""
+    """The number of processes. `"max"` means one for each processor, and -1 one fewer than that."""
     env: Mapping[str, str] = msgspec.field(default_factory=dict[str, str])
     cwd: str = ""
-    """Where it runs. By default, beside the settings file."""
+    """The working directory; by default that of the settings file."""
     listens: tuple[str, int] | None = None
-    """Address and port that are held for its processes: they share it, and nobody is turned away while they change. Programs
-    that are not ours find it as under systemd: LISTEN_FDS is 1, and it is descriptor 3."""
+    """An address and port that the supervisor keeps open for the program's processes, so that no connection is refused during a
+    reload. Other programs get the socket as under systemd: LISTEN_FDS is 1, and it is descriptor 3."""
     restarts: Restarts = Restarts()
     bounds: Bounds = Bounds()
     scaling: Scaling = Scaling()
     stop_signal: signal.Signals = signal.SIGTERM
-    """What tells a program that is not ours to end."""
+    """The signal that stops a program other than a Relet worker or web server."""
     kill_timeout_us: int = 30 * SECOND
-    """From the first signal to SIGKILL; a worker gets its `grace` on top. A worker that is about to be killed first writes down
-    where it hangs."""
+    """The time from the stop signal to SIGKILL; a worker gets its `grace` in addition. Before it is killed, a worker logs where
+    it hangs."""
     drain_timeout_us: int = 0
-    """How long a worker that was replaced may finish what it runs. 0: as long as that takes."""
+    """How long a replaced worker may take to finish its running jobs; 0 means no limit."""
     wait_ready: bool = True
-    """A worker, or `relet web`, is online when it says that it is ready; false: when it runs. Other programs are online when they
-    have run for a second."""
+    """Whether a worker or `relet web` counts as online only after it reports that it is ready. Other programs are online when
+    they have run for a second."""
     listen_timeout_us: int = 30 * SECOND
-    """How long it has to get ready."""
+    """How long a process may take to become ready."""
     reload_parallel: int = 1
-    """How many processes may be on their way at a time in a reload, once a first one has got ready."""
+    """How many processes a reload replaces at a time, after the first new one is ready."""
     treekill: bool = True
-    """What a process has started ends with it."""
+    """Whether the processes that a process has started are killed with it."""
     cron_restart: str = ""
-    """When to reload it, one process after the other, or to start it if it has ended for good (`autorestart = false`). Five
-    fields of cron, in UTC."""
+    """A five-field cron expression (UTC) for reloading the program, one process at a time. It also starts a program that has
+    ended for good (`autorestart = false`)."""
     orphan_timeout_us: int = 3 * SECOND
     """How long a process may live when the supervisor was killed. Workers and servers end by themselves before."""
 

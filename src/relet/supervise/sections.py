@@ -162,10 +162,10 @@ SCALING = {
     "scale_cooldown": SectionKey("cooldown_us", _time),
 }
 WORDS = {
-    "command": "What is run, without a shell: text, or a list of words. Without it a worker; in `[up.web]`, the web server.",
-    "args": "More words of the command.",
-    "env": "Variables, as a table. Stronger than those of the supervisor.",
-    "env_file": "A file of NAME=value lines, or several; `env` is stronger.",
+    "command": "A string or a list, run without a shell. The default is a worker, or in `[up.web]` the web server.",
+    "args": "Further arguments of the command.",
+    "env": "Environment variables, as a table. They override those of the supervisor.",
+    "env_file": "A file of NAME=value lines, or a list of such files. `env` overrides them.",
 }
 KEYS = (*WORDS, *PROGRAM, *RESTARTS, *BOUNDS, *SCALING)
 

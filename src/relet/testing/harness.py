@@ -35,13 +35,13 @@ When = Literal["claim", "mid", "before_commit", "after_commit"]
 
 
 class Harness:
-    """See `relet.testing`. Made by `relet_test(app)`; closing it gives the app its own store back."""
+    """The test harness that `relet_test(app)` returns, with a store in memory and a manual clock. See `relet.testing`."""
 
     def __init__(self, app: App, *, offers: tuple[str, ...] | None = None, clock: ManualClock | None = None) -> None:
         """`offers`: what the worker offers, as `key=value`; by default all that the app's tasks require."""
         self.app = app
         self.clock = clock or ManualClock()
-        """Stands still but for `advance` and `play`."""
+        """The manual clock, which `advance` and `play` move."""
         self._ids = Ids(self.clock)
         self._offers = offers if offers is not None else _all_needs(app)
         self._stack = ExitStack()
@@ -68,24 +68,24 @@ class Harness:
 
     # ── what was enqueued ─────────────────────────────────────────────────────────────────────────────────────────
     def enqueued(self, task: Task[..., R], /, **partial: Any) -> list[Job[R]]:
-        """Jobs of a task, in any state, whose arguments are these as far as given; the oldest first."""
+        """List the task's jobs, in any state, that have the given arguments; the oldest first."""
         return [self._job(task, row) for row in reversed(list(jobs_of(self._store, task, partial)))]
 
     def assert_enqueued(self, task: Task[..., R], /, **partial: Any) -> Job[R]:
-        """There is such a job; returns the newest."""
+        """Assert that the task has a job with the given arguments, and return the newest."""
         found = self.enqueued(task, **partial)
         if not found:
             raise AssertionError(f"{call_text(task, partial)} was not enqueued. {listing(self._store)}")
         return found[-1]
 
     def refute_enqueued(self, task: Task[..., Any], /, **partial: Any) -> None:
-        """There is no such job."""
+        """Assert that the task has no job with the given arguments."""
         found = self.enqueued(task, **partial)
         if found:
             raise AssertionError(f"{call_text(task, partial)} was enqueued {len(found)} times. {listing(self._store)}")
 
     def result(self, task: Task[..., R], /, **partial: Any) -> Result[R]:
-        """How the newest such job ended. Fails if there is none, or if it has not ended."""
+        """Return how the task's newest job with the given arguments ended. Fails if there is none, or if it has not ended."""
         row = next(jobs_of(self._store, task, partial), None)
         if row is None:
             raise AssertionError(f"{call_text(task, partial)} was not enqueued. {listing(self._store)}")
@@ -101,7 +101,7 @@ class Harness:
 
     # ── time and work ─────────────────────────────────────────────────────────────────────────────────────────────
     def advance(self, duration: Duration) -> None:
-        """Let time pass, for the store, the leases and the app. Jobs that become due are run by `run_until_idle`."""
+        """Move the clock of the store, the leases and the app forward. Jobs that become due are run by `run_until_idle`."""
         self.clock.advance(to_us(duration, name="duration"))
         self._keep_alive()
 
@@ -117,7 +117,7 @@ class Harness:
         return runs
 
     def fire(self) -> list[str]:
-        """Make the jobs of routines and schedules that are due now, as any worker does each second; returns their names.
+        """Create the jobs of the routines and schedules that are due now, and return their names.
 
         The jobs are run by `run_until_idle`. A routine that waits for another one is fired when that has succeeded: call this
         again. An interval is due for the first time when the harness is made.
@@ -130,8 +130,8 @@ class Harness:
         return sorted(fired)
 
     def play(self, duration: Duration) -> int:
-        """Let time pass as a worker lives through it: whatever becomes due is fired and run in its time, be it routines,
-        schedules, retries or delayed jobs. Returns how many runs there were."""
+        """Move the clock forward, and run routines, schedules, retries and delayed jobs as they become due. Returns the number of
+        runs."""
         end = self.clock.now() + to_us(duration, name="duration")
         runs = self._fire_and_work(MOST_RUNS)
         while (due := self._next_event()) <= end:
@@ -168,7 +168,7 @@ class Harness:
         self._keep_alive()
 
     def run_at_most(self, most: Mapping[Task[..., Any], int]) -> int:
-        """`run_until_idle`, but these tasks at most so many times: for jobs that enqueue themselves again."""
+        """Like `run_until_idle`, but run each given task at most that many times, for jobs that enqueue themselves again."""
         return self._work({task.name: count for task, count in most.items()})
 
     def _work(self, most: dict[str, int], most_runs: int = MOST_RUNS) -> int:
@@ -218,7 +218,7 @@ class Harness:
 
     # ── faults ────────────────────────────────────────────────────────────────────────────────────────────────────
     def crash(self, task: Task[..., R], at: When | str = "mid") -> Job[R]:
-        """A worker takes the next job of this task and is killed; another one sees that, and gives its job back.
+        """Simulate a worker that takes the task's next job and is killed, after which the job is requeued.
 
         `at`: "claim", before the function is called; "mid", when it first says something to its context, or where it ends;
         "before_commit", when it has returned and that is not written yet; "after_commit", when it is written and the worker
@@ -262,8 +262,8 @@ class Harness:
         check: Callable[[Job[R]], object] | None = None,
         **kwargs: Any,
     ) -> int:
-        """Run a flow once to find its boundaries, before and after each record. Then run a new job of it for each boundary with a
-        kill there, with a cancel, and with both. Returns how many jobs there were.
+        """Test a flow against a crash, a cancel, and both, before and after each of its records, with a new job each time.
+        Returns the number of jobs.
 
         Fails, and says where, if a kill changes the result, if an undo does not succeed, or if `check` fails: that is given each
         job when it has ended and is undone, to look at the outside world. `reset` is called before each job. `events` are
@@ -307,9 +307,8 @@ class Harness:
         return worker.killed
 
     def zombie(self, task: Task[..., R], for_: Duration = "3m") -> Job[R]:
-        """A worker takes the next job of this task, and stands still for `for_`, twice its lease. Meanwhile another one runs
-        the job. Then the first wakes up, runs the function too, and writes: asserts that this is refused.
-        """
+        """Simulate a worker that takes the task's next job and freezes for `for_`, while another worker runs the job. The first
+        then wakes up and runs the function too; this asserts that its result is refused."""
         pause_us = to_us(for_, name="for_")
         zombie = self._new_worker(max(1, pause_us // 2))
         claim = self._claimed(zombie, task)

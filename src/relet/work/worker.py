@@ -106,7 +106,7 @@ class Worker(Scoped):
         self._causes: dict[bytes, str] = {}
         self._draining: int | None = None
         self.gave_back = False
-        """At its end something still ran, and was given back."""
+        """True if jobs were still running when the worker ended, and were requeued."""
         self._hurry = Event()
         self._claims_over = Event()
         self._stopped = Event()
@@ -114,7 +114,7 @@ class Worker(Scoped):
 
     # ── life ──────────────────────────────────────────────────────────────────────────────────────────────────────
     def start(self) -> None:
-        """Begin to work. Returns at once; claims start as soon as the store has registered the worker.
+        """Start the worker in the background. It claims jobs as soon as the store has registered it.
 
         Raises SettingsError, DefinitionError for a task or a hook that cannot run here, StoreError if the store is not one that
         this version may write to, and what a hook of `app.around_worker` raises. A store that is away is waited for.
@@ -212,7 +212,7 @@ class Worker(Scoped):
         house.asked = self._obey
 
     def drain(self, grace: Duration | None = None) -> None:
-        """Claim nothing more, let runs finish for `grace` (by default the setting), give back the rest, and end.
+        """Take no new jobs, give running jobs `grace` (by default the setting) to finish, requeue the rest, and end.
 
         Returns at once; `wait` waits for the end. A second call may shorten the grace.
         """
@@ -226,7 +226,7 @@ class Worker(Scoped):
             Thread(target=self._close, name="relet-closer", daemon=True).start()
 
     def stop(self) -> None:
-        """Give back what runs, and end. Returns at once; `wait` waits for the end."""
+        """Requeue the running jobs, and end. Returns at once; `wait` waits for the end."""
         leaving = self._began and self._draining is not None
         self._hurry.set()
         self.drain(0)
@@ -241,11 +241,11 @@ class Worker(Scoped):
             self._see_to_seat()
 
     def wait(self, timeout: Duration | None = None) -> bool:
-        """Until the worker has ended, or for so long. True: it has ended."""
+        """Block until the worker has ended, or for at most `timeout`. Returns True if it has ended."""
         return self._stopped.wait(None if timeout is None else to_us(timeout, name="timeout") / SECOND)
 
     def run(self) -> None:
-        """Start, and work until the process is told to stop: the first SIGTERM or SIGINT drains, the second stops."""
+        """Start the worker and block until it ends: the first SIGTERM or SIGINT drains it, and the second stops it."""
         from relet.work.signals import until_told
 
         until_told(self)
@@ -367,7 +367,7 @@ class Worker(Scoped):
 
     # ── how it is doing ───────────────────────────────────────────────────────────────────────────────────────────
     def status(self) -> WorkerStatus:
-        """A snapshot. Asks nobody."""
+        """Return a snapshot of the worker's state, without reading the store."""
         settings, running = self.settings, self._began and not self._stopped.is_set()
         if not self._began:
             return WorkerStatus(settings.worker, False, 0, settings.slots, settings.lease_us / SECOND, (), *AT_REST)
@@ -396,5 +396,5 @@ class Worker(Scoped):
 
     @property
     def healthy(self) -> bool:
-        """False when it has made no progress for long, though it lives: something should restart it."""
+        """False if the worker is alive but has made no progress for a long time, and should be restarted."""
         return self.status().healthy

@@ -19,7 +19,7 @@ def configure(parser: Parser) -> None:
         "fields", nargs="*", metavar="NAME=VALUE", help="with -A: task=NAME, and the arguments of each job"
     )
     parser.add_argument(
-        "--stay", action="store_true", help="run on at the end, to look at the dashboards, until Ctrl-C"
+        "--stay", action="store_true", help="keep running until Ctrl-C, so that you can look at the dashboards"
     )
     parser.add_argument(
         "--keep", nargs="?", const="cluster-demo", metavar="DIR", help="keep the nodes' files there (cluster-demo)"

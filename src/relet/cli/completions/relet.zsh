@@ -3,49 +3,49 @@
 
 _shtab_relet_commands() {
   local _commands=(
-    audit:'The audit log: who did what, and why.'
-    backup:'Copy the store into a folder, beside running workers.'
-    batches:'List batches, and show how far one is.'
+    audit:'Show the audit log: who did what, and why.'
+    backup:'Copy the store into a folder while workers keep running.'
+    batches:'List batches, and show their progress.'
     breakers:'List circuit breakers, and open, close and reset them.'
-    budgets:'List, set, lift and forget what may be spent in a day.'
+    budgets:'List, set, lift and remove spending limits.'
     bulk:'Change all jobs that match, with a preview, progress and an undo.'
-    cluster:'Keep the store on three machines, and see how they are.'
+    cluster:'Set up, run and check a store that is replicated on three machines.'
     completion:'Print the completion script of a shell.'
-    costs:'What jobs have consumed, by task, model, tenant and day.'
-    customers:'Jobs and costs by customer; pause, throttle and resume one.'
-    dead:'List, show, retry, resolve and remove dead letters.'
+    costs:'Show what jobs have consumed, by task, model, tenant and day.'
+    customers:'Show jobs and costs by customer; pause, throttle or resume a customer.'
+    dead:'List, retry, resolve and remove dead letters (jobs that failed for good).'
     demo:'Kill a worker while it works, and prove that nothing was lost.'
     doctor:'Check the store, the host and the jobs, and say what to do.'
     enqueue:'Enqueue one job.'
     flows:'List and watch durable flows, emit their events, check them before a deploy.'
-    health:'Which queues and workers are healthy, and why not; exit status 6 if not all are.'
+    health:'Check the health of queues and workers; exit status 6 if one is unhealthy.'
     import:'Translate the schedules of a Celery app.'
     init:'Write a starter app and relet.toml here; overwrites nothing.'
     jobs:'List, show, explain, cancel, retry and remove jobs.'
     keys:'Make an encryption key, see which are in use, and rotate them.'
     leases:'List running jobs, with their leases.'
-    limits:'List, set, pause and resume limits that jobs share by name and key.'
-    lines:'List lines of jobs with one order key; retry, skip or release their head.'
+    limits:'List, set and pause the rate and concurrency limits that tasks share.'
+    lines:'List ordered jobs by order key; retry, skip or release the first in line.'
     mcp:'Serve tools to an AI assistant, by the Model Context Protocol.'
-    migrate:'Bring the store'"'"'s schema to this version.'
-    queues:'List, pause, resume, drain and purge queues.'
-    recover:'Give back the jobs of workers whose lease has lapsed.'
-    routines:'List routines, and trigger, enable, disable, pause, resume and backfill them.'
-    run:'Run a task now, in this process; or work off what is ready, once.'
-    scale-hint:'How many workers are needed, for whoever starts them.'
-    schedules:'Add, change, list and delete schedules at run time, and steer them.'
-    status:'Jobs, queues, workers, and what needs attention.'
-    tasks:'Runs, failures, wait time and duration of each task, the slowest first.'
+    migrate:'Upgrade the store'"'"'s schema to this version.'
+    queues:'List, pause, resume, drain, purge and limit queues.'
+    recover:'Requeue the jobs of workers whose lease has lapsed.'
+    routines:'List, trigger, pause and backfill routines (periodic tasks declared in code).'
+    run:'Run one task in this process, or run all ready jobs and exit.'
+    scale-hint:'Print how many workers are needed, for an autoscaler.'
+    schedules:'Add, list, pause and delete schedules (periodic jobs added at run time).'
+    status:'Show jobs, queues, workers, and what needs attention.'
+    tasks:'Show runs, failures, wait time and duration of each task, slowest first.'
     tokens:'List, make and revoke tokens of the HTTP API.'
-    top:'Watch it live.'
-    up:'Run workers and the web server, and restart what ends.'
-    uptime:'For how much of the time each queue had a worker that could work, and the error budget.'
+    top:'Watch queues, workers and jobs live.'
+    up:'Run workers and the web server under a supervisor that restarts them.'
+    uptime:'Show how much of the time each queue had a worker, and its error budget.'
     version:'Print the version.'
     views:'List, save and delete the saved views of the dashboard.'
     web:'Serve the HTTP API and the dashboard.'
     webhooks:'Add, test, rotate and disable webhooks, and redeliver their messages.'
-    why:'Why a routine, a schedule or a job does not run, or when it will.'
-    worker:'Run jobs.'
+    why:'Explain why a job, routine or schedule is not running, or when it will run.'
+    worker:'Run a worker, which takes jobs from the queues and executes them.'
     workers:'List, drain and stop workers.'
   )
   _describe 'relet commands' _commands
@@ -55,18 +55,18 @@ _shtab_relet_batches_commands() {
   local _commands=(
     list:'List batches with their counts, newest first.'
     ls:'List batches with their counts, newest first.'
-    show:'How far a batch is, what comes after it, and its jobs.'
+    show:'Show a batch'"'"'s progress, its jobs, and the jobs that depend on it.'
   )
   _describe 'relet batches commands' _commands
 }
 
 _shtab_relet_breakers_commands() {
   local _commands=(
-    close:'Let everything pass again.'
+    close:'Close breakers, so that everything passes again.'
     list:'List circuit breakers, with their states.'
     ls:'List circuit breakers, with their states.'
-    open:'Pause their calls until they are closed.'
-    reset:'Close them, and forget how often they have opened.'
+    open:'Open breakers, so that nothing passes until they are closed.'
+    reset:'Close breakers, and forget how often they have opened.'
     show:'One breaker.'
   )
   _describe 'relet breakers commands' _commands
@@ -74,12 +74,12 @@ _shtab_relet_breakers_commands() {
 
 _shtab_relet_budgets_commands() {
   local _commands=(
-    forget:'End a budget, until a worker starts whose code declares it.'
-    lift:'Open what a budget has closed, until its window ends.'
-    list:'List budgets, and what is spent of them.'
-    ls:'List budgets, and what is spent of them.'
-    set:'Change a budget, or make one; what is not given stays as it is.'
-    show:'One budget, with its tenants.'
+    forget:'Remove a budget until a worker starts whose code declares it.'
+    lift:'Reopen what a budget has stopped, for the rest of its period.'
+    list:'List budgets with their spending.'
+    ls:'List budgets with their spending.'
+    set:'Change or create a budget; omitted options stay as they are.'
+    show:'Show one budget, with its tenants.'
   )
   _describe 'relet budgets commands' _commands
 }
@@ -88,10 +88,10 @@ _shtab_relet_bulk_commands() {
   local _commands=(
     list:'List bulk actions, newest first.'
     ls:'List bulk actions, newest first.'
-    show:'The progress of one, and why jobs were left as they were.'
-    start:'Change all jobs that match; if it is interrupted, workers go on with it.'
-    stop:'Stop one; what it has changed stays so.'
-    undo:'Undo one; cancelled jobs come back as copies.'
+    show:'Show the progress of an action, and why jobs were skipped.'
+    start:'Change all jobs that match; if the command is interrupted, workers finish the action.'
+    stop:'Stop an action; the changes made so far stay.'
+    undo:'Undo an action; cancelled jobs come back as copies.'
   )
   _describe 'relet bulk commands' _commands
 }
@@ -100,10 +100,10 @@ _shtab_relet_cluster_commands() {
   local _commands=(
     compare:'Check that all three copies are equal; exit status 6 if not.'
     demo:'Run three nodes here, kill the leader, and prove that nothing was lost.'
-    health:'Which nodes answer and which leads; exit status 1 if none can write.'
-    init:'Begin a cluster of three machines, on one of them; or restore one.'
+    health:'Show which nodes answer and which leads; exit status 1 if none can write.'
+    init:'Create or restore a cluster of three machines; run it on one of them.'
     node:'Run this machine'"'"'s node: etcd, and its copy of the store.'
-    replace:'Let a node join anew that has lost its disk, or moves.'
+    replace:'Let a node rejoin after it has lost its disk or changed its address.'
   )
   _describe 'relet cluster commands' _commands
 }
@@ -113,26 +113,26 @@ _shtab_relet_customers_commands() {
     holds:'The customers that are paused or throttled.'
     list:'Waiting, running and dead jobs and costs of each customer.'
     ls:'Waiting, running and dead jobs and costs of each customer.'
-    pause:'Start none of a customer'"'"'s jobs; running ones go on.'
+    pause:'Start no more jobs of a customer; running jobs continue.'
     resume:'End the pause or the throttle.'
-    throttle:'Start a customer'"'"'s jobs at a rate.'
+    throttle:'Limit the rate at which a customer'"'"'s jobs start.'
   )
   _describe 'relet customers commands' _commands
 }
 
 _shtab_relet_dead_commands() {
   local _commands=(
-    causes:'Why they are dead: the newest 10,000, grouped by task and error.'
+    causes:'Group the newest 10,000 dead letters by task and error.'
     list:'List dead letters, newest first.'
     ls:'List dead letters, newest first.'
-    mute:'Resolve dead letters of a cause, now and whenever they come.'
-    muted:'Causes that are muted.'
-    note:'Write the note of a cause; it is still there when the cause comes back.'
-    resolve:'Mark as resolved, with who and when.'
-    retry:'Run them again, with fresh counters.'
-    rm:'Remove them and their jobs, for good.'
-    show:'One dead letter with its stack.'
-    stats:'How many there are in each queue.'
+    mute:'Resolve all present and future dead letters of a cause.'
+    muted:'List the muted causes.'
+    note:'Attach a note to a cause; it is kept if the cause returns.'
+    resolve:'Mark dead letters as dealt with, recording who did it and when.'
+    retry:'Run dead jobs again, with their attempts reset.'
+    rm:'Permanently delete dead letters and their jobs.'
+    show:'Show one dead letter with its traceback.'
+    stats:'Count the dead letters of each queue.'
     undo:'Give up a dead flow, and undo its steps.'
     unmute:'Stop resolving new dead letters of a cause.'
   )
@@ -141,7 +141,7 @@ _shtab_relet_dead_commands() {
 
 _shtab_relet_flows_commands() {
   local _commands=(
-    check:'Whether unfinished flows can continue with this code; exit status 6 if not.'
+    check:'Check that unfinished flows can continue with this code; exit status 6 if not.'
     emit:'Emit an event to the flows that wait for it.'
     list:'List flows that are under way or dead, with what each waits for.'
     ls:'List flows that are under way or dead, with what each waits for.'
@@ -159,17 +159,17 @@ _shtab_relet_import_commands() {
 
 _shtab_relet_jobs_commands() {
   local _commands=(
-    again:'Enqueue jobs anew that have succeeded or were cancelled.'
+    again:'Enqueue copies of jobs that succeeded or were cancelled.'
     cancel:'Cancel jobs that wait, and ask running ones to end.'
     list:'List jobs, newest first.'
     ls:'List jobs, newest first.'
-    prioritize:'Let jobs that wait go before others, or behind them.'
-    release:'Take jobs that hang from their worker, and let them run again.'
-    retry:'Run dead jobs again, with fresh counters.'
-    rm:'Remove ended jobs with their history, for good.'
-    show:'Everything about one job: facts, history, log lines, usage.'
-    snooze:'Let jobs that wait run later, or now.'
-    why:'Why a job is not running, or how it ended.'
+    prioritize:'Change the priority of jobs that wait.'
+    release:'Take hanging jobs from their workers, and requeue them.'
+    retry:'Run dead jobs again, with their attempts reset.'
+    rm:'Permanently delete finished jobs and their history.'
+    show:'Show one job with its history, log lines and usage.'
+    snooze:'Reschedule jobs that wait, to a later time or to now.'
+    why:'Explain why a job is not running, or how it ended.'
   )
   _describe 'relet jobs commands' _commands
 }
@@ -179,19 +179,19 @@ _shtab_relet_keys_commands() {
     list:'Count the stored values of each key.'
     ls:'Count the stored values of each key.'
     new:'Print a new key, for RELET_KEYS.'
-    rotate:'Encrypt all stored values anew with the first key.'
+    rotate:'Re-encrypt all stored values with the first key.'
   )
   _describe 'relet keys commands' _commands
 }
 
 _shtab_relet_limits_commands() {
   local _commands=(
-    forget:'End limits, until a worker starts whose code declares it.'
-    list:'List limits, and what is used of them.'
-    ls:'List limits, and what is used of them.'
-    pause:'Let no further job in; what has passed goes on.'
+    forget:'Remove limits until a worker starts whose code declares them.'
+    list:'List limits with their current use.'
+    ls:'List limits with their current use.'
+    pause:'Admit no more jobs; admitted jobs continue.'
     resume:'End a pause.'
-    set:'Hold each key to so many jobs at once, and so many starts in a time.'
+    set:'Set the concurrency and rate of limits, which apply to each key.'
     show:'One limit, with its keys.'
   )
   _describe 'relet limits commands' _commands
@@ -199,11 +199,11 @@ _shtab_relet_limits_commands() {
 
 _shtab_relet_lines_commands() {
   local _commands=(
-    list:'List lines, each with its head.'
-    ls:'List lines, each with its head.'
-    release:'Go on without the head, which stays as it is.'
-    retry:'Run the head again now, in its place.'
-    show:'One line, with its jobs in order.'
+    list:'List the order keys, each with its first unfinished job (the head).'
+    ls:'List the order keys, each with its first unfinished job (the head).'
+    release:'Let the next jobs run without the head, which is left as it is.'
+    retry:'Run the head again now, keeping its place in the line.'
+    show:'Show the jobs of one order key, in order.'
     skip:'Give up the head: resolve or cancel it.'
   )
   _describe 'relet lines commands' _commands
@@ -212,41 +212,41 @@ _shtab_relet_lines_commands() {
 _shtab_relet_migrate_commands() {
   local _commands=(
     apply:'Run the missing steps; the same as no command.'
-    plan:'The steps that are missing, with their SQL.'
-    status:'The version of the schema, and whether this program may write to it.'
+    plan:'Show the missing steps, with their SQL.'
+    status:'Show the schema'"'"'s version, and whether this program may write to it.'
   )
   _describe 'relet migrate commands' _commands
 }
 
 _shtab_relet_queues_commands() {
   local _commands=(
-    drain:'Refuse new jobs, work off those that are there.'
-    limit:'Hold queues to so many jobs at once, and so many starts in a time.'
+    drain:'Refuse new jobs; those already enqueued still run.'
+    limit:'Set the concurrency and rate limits of queues.'
     list:'List queues with their counts.'
     ls:'List queues with their counts.'
-    pause:'No new runs from these queues; what runs goes on.'
+    pause:'Start no more jobs from these queues; running jobs continue.'
     purge:'Cancel all jobs that wait in these queues; running ones go on.'
-    resume:'End a pause, and take new jobs again after a drain.'
-    share:'Let a tenant start so many jobs of a queue while others start one.'
+    resume:'End a pause or a drain.'
+    share:'Set a tenant'"'"'s weight: it starts WEIGHT jobs for each job of a tenant of weight 1.'
     shares:'List the tenants of a queue with their weights and ready jobs.'
-    unlimit:'End the limits of queues.'
-    unshare:'Forget the weight of a tenant: it is 1, or what code declares.'
+    unlimit:'Remove the limits of queues.'
+    unshare:'Reset a tenant'"'"'s weight to 1, or to what the code declares.'
   )
   _describe 'relet queues commands' _commands
 }
 
 _shtab_relet_routines_commands() {
   local _commands=(
-    backfill:'Make runs for due times in the past that have none.'
+    backfill:'Create runs for past due times that have none.'
     delete:'Remove routines; their jobs stay.'
-    disable:'No runs of these routines, not even triggered ones.'
-    enable:'Let disabled routines run again, with no failures counted.'
-    history:'The due times of a routine and their results, the newest first.'
-    list:'List routines, and how they are doing.'
-    ls:'List routines, and how they are doing.'
-    pause:'No runs by time; they may still be triggered.'
+    disable:'Start no runs of these routines, not even triggered ones.'
+    enable:'Enable routines, and reset their count of failures.'
+    history:'List the due times of a routine with their results, newest first.'
+    list:'List routines with their states.'
+    ls:'List routines with their states.'
+    pause:'Start no scheduled runs; triggers still work.'
     resume:'End a pause.'
-    show:'One routine, with its last due times.'
+    show:'Show one routine, with its last due times.'
     trigger:'Run a routine now.'
   )
   _describe 'relet routines commands' _commands
@@ -254,46 +254,46 @@ _shtab_relet_routines_commands() {
 
 _shtab_relet_schedules_commands() {
   local _commands=(
-    backfill:'Make runs for due times in the past that have none.'
+    backfill:'Create runs for past due times that have none.'
     delete:'Remove schedules; their jobs stay.'
-    disable:'No runs of these schedules, not even triggered ones.'
-    enable:'Let disabled schedules run again, with no failures counted.'
-    history:'The due times of a schedule and their results, the newest first.'
-    list:'List schedules, and how they are doing.'
-    ls:'List schedules, and how they are doing.'
-    pause:'No runs by time; they may still be triggered.'
+    disable:'Start no runs of these schedules, not even triggered ones.'
+    enable:'Enable schedules, and reset their count of failures.'
+    history:'List the due times of a schedule with their results, newest first.'
+    list:'List schedules with their states.'
+    ls:'List schedules with their states.'
+    pause:'Start no scheduled runs; triggers still work.'
     resume:'End a pause.'
-    show:'One schedule, with its last due times.'
+    show:'Show one schedule, with its last due times.'
     trigger:'Run a schedule now.'
-    upsert:'Add a schedule, or change it: all of its rule and call.'
+    upsert:'Add a schedule, or replace its rule and call.'
   )
   _describe 'relet schedules commands' _commands
 }
 
 _shtab_relet_tokens_commands() {
   local _commands=(
-    add:'Make a token, and print it, this once.'
+    add:'Create a token and print it; it is never shown again.'
     list:'List tokens.'
     ls:'List tokens.'
-    revoke:'End tokens, and the sign-ins that came from them.'
+    revoke:'Revoke tokens, and end the sign-ins that were made with them.'
   )
   _describe 'relet tokens commands' _commands
 }
 
 _shtab_relet_up_commands() {
   local _commands=(
-    delete:'End processes, and forget them until the configuration is read anew.'
-    describe:'All that is known of some slots.'
+    delete:'Stop processes, and remove them until the configuration is reread.'
+    describe:'Show the details of processes.'
     flush:'Empty the logs.'
-    import:'Print programs of PM2'"'"'s ecosystem file or of a Procfile as sections of relet.toml.'
-    logs:'What programs have printed, of all slots together by time.'
-    reload:'Read the configuration anew, and replace processes one by one, without a gap.'
-    restart:'End processes, and start them anew.'
-    scale:'Change how many slots a program has.'
-    start:'Start what is stopped or errored.'
-    status:'How all slots stand.'
-    stop:'End processes; without a name, all of them and the supervisor.'
-    systemd:'Print the unit with which systemd runs all this.'
+    import:'Translate a PM2 ecosystem file or a Procfile into sections of relet.toml.'
+    logs:'Show the output of all processes, merged by time.'
+    reload:'Reread the configuration, and replace processes one by one without downtime.'
+    restart:'Stop processes, and start them again.'
+    scale:'Change how many processes a program has.'
+    start:'Start processes that are stopped or errored.'
+    status:'Show the state of each process.'
+    stop:'Stop processes; without a name, stop all of them and the supervisor.'
+    systemd:'Print a systemd unit that runs relet up.'
   )
   _describe 'relet up commands' _commands
 }
@@ -311,27 +311,27 @@ _shtab_relet_views_commands() {
 _shtab_relet_webhooks_commands() {
   local _commands=(
     add:'Add a webhook, or change its address and events.'
-    deliveries:'What was sent, or one message with its attempts.'
-    disable:'Let it hear of nothing; what was not sent is dropped.'
-    enable:'Let it hear of what happens from now on.'
+    deliveries:'List messages, or show one with its attempts.'
+    disable:'Stop sending to a webhook, and drop its unsent messages.'
+    enable:'Send new events to a webhook again.'
     list:'List webhooks.'
     ls:'List webhooks.'
-    redeliver:'Send messages once more, as they are.'
-    rm:'Remove it; what was not sent is dropped.'
-    rotate:'Sign by another secret, which is shown once.'
-    show:'One webhook.'
-    test:'Send it a message of the event webhook.test.'
+    redeliver:'Send messages again, unchanged.'
+    rm:'Delete a webhook, and drop its unsent messages.'
+    rotate:'Replace the signing secret; the new one is shown once.'
+    show:'Show one webhook.'
+    test:'Send a webhook.test message.'
   )
   _describe 'relet webhooks commands' _commands
 }
 
 _shtab_relet_workers_commands() {
   local _commands=(
-    drain:'Ask workers to finish what they run, and end.'
+    drain:'Ask workers to finish their running jobs, and exit.'
     list:'List workers with their leases.'
     ls:'List workers with their leases.'
-    promote:'Let a worker that stands by have its seat.'
-    stop:'Ask workers to give back what they run, and end.'
+    promote:'Make a standby worker the active one of its seat.'
+    stop:'Ask workers to requeue their running jobs, and exit.'
   )
   _describe 'relet workers commands' _commands
 }
@@ -348,15 +348,15 @@ _shtab_relet_audit_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--who[only actions of this user]:NAME:"
   "--act[only this action, such as \"queues.pause\"]:ACT:"
-  "--subject[only what was done to this]:NAME:"
+  "--subject[only actions on this queue, job or other subject]:NAME:"
   "--limit[how many (50, at most 1000)]:limit:"
-  "--before[only what was done before this\: the next page]:ID:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--before[only entries older than this one\: the next page]:ID:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -364,14 +364,14 @@ _shtab_relet_audit_defaults_added=0
 
 _shtab_relet_backup_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--keep[remove all copies there but the last so many]:N:"
-  "--every[go on, and write another one each time this has passed]:DURATION:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--keep[keep only the newest N backups in the folder]:N:"
+  "--every[keep running, and write a backup at this interval]:DURATION:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":where to write it\; it is made if need be:"
 )
 
@@ -391,12 +391,12 @@ _shtab_relet_batches_list_options=(
   "--open[only batches that have not ended]"
   "--limit[at most N batches (50)]:N:"
   "--before[only batches older than this one\: the next page]:ID:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -408,12 +408,12 @@ _shtab_relet_batches_ls_options=(
   "--open[only batches that have not ended]"
   "--limit[at most N batches (50)]:N:"
   "--before[only batches older than this one\: the next page]:ID:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -421,14 +421,14 @@ _shtab_relet_batches_ls_defaults_added=0
 
 _shtab_relet_batches_show_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--state[list its jobs of which this became (dead)]:state:(open succeeded dead cancelled)"
+  "--state[list its jobs in this state (dead)]:state:(open succeeded dead cancelled)"
   "--jobs[at most N of them (50)]:N:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":batch id, or its first digits:"
 )
 
@@ -444,12 +444,12 @@ _shtab_relet_breakers_defaults_added=0
 
 _shtab_relet_breakers_close_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a breaker:"
 )
 
@@ -458,12 +458,12 @@ _shtab_relet_breakers_close_defaults_added=0
 
 _shtab_relet_breakers_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -471,12 +471,12 @@ _shtab_relet_breakers_list_defaults_added=0
 
 _shtab_relet_breakers_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -484,14 +484,14 @@ _shtab_relet_breakers_ls_defaults_added=0
 
 _shtab_relet_breakers_open_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--for[so long only\; then probes may try]:DURATION:"
-  "--reason[said to whoever asks why a job does not run]:reason:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--for[only for this long\; then trial runs begin]:DURATION:"
+  "--reason[a reason, which \`relet why\` shows]:reason:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a breaker:"
 )
 
@@ -500,12 +500,12 @@ _shtab_relet_breakers_open_defaults_added=0
 
 _shtab_relet_breakers_reset_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a breaker:"
 )
 
@@ -514,12 +514,12 @@ _shtab_relet_breakers_reset_defaults_added=0
 
 _shtab_relet_breakers_show_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a breaker\: stripe, task\:shop.charge, queue\:billing:"
 )
 
@@ -535,12 +535,12 @@ _shtab_relet_budgets_defaults_added=0
 
 _shtab_relet_budgets_forget_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a budget:"
 )
 
@@ -550,12 +550,12 @@ _shtab_relet_budgets_forget_defaults_added=0
 _shtab_relet_budgets_lift_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--key[the tenant, where each has an amount of its own]:KEY:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a budget:"
 )
 
@@ -564,12 +564,12 @@ _shtab_relet_budgets_lift_defaults_added=0
 
 _shtab_relet_budgets_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -577,12 +577,12 @@ _shtab_relet_budgets_list_defaults_added=0
 
 _shtab_relet_budgets_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -590,21 +590,21 @@ _shtab_relet_budgets_ls_defaults_added=0
 
 _shtab_relet_budgets_set_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--queue[count only what is of this queue]:NAME:"
-  "--task[count only what is of this task]:NAME:"
-  "--model[count only what is of this model]:NAME:"
-  "--tenant[count only what is of this tenant]:NAME:"
+  "--queue[count only the costs of this queue]:NAME:"
+  "--task[count only the costs of this task]:NAME:"
+  "--model[count only the costs of this model]:NAME:"
+  "--tenant[count only the costs of this tenant]:NAME:"
   "--per[each tenant has an amount of its own]:per:(tenant )"
-  "*--closes[a queue to close\; by default that of --queue]:QUEUE:"
-  "--limit[pause the key of this limit\: the tenant, or the one of all]:NAME:"
-  "--warn[warn when so much of it is spent (0.8)]:SHARE:"
+  "*--closes[a queue to stop when it is used up (default\: --queue)]:QUEUE:"
+  "--limit[also pause this shared limit\; with --per, the tenant\'s key]:NAME:"
+  "--warn[warn when this fraction is spent (0.8)]:SHARE:"
   "--on-exceeded[pause queues, or refuse new jobs in them]:on_exceeded:(pause reject)"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a budget:"
   ":\"20 USD\/day\"\: an amount for an hour, day, week or month, in UTC:"
 )
@@ -614,14 +614,14 @@ _shtab_relet_budgets_set_defaults_added=0
 
 _shtab_relet_budgets_show_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--after[the page behind this key]:KEY:"
+  "--after[start after this key\: the next page]:KEY:"
   "--keys[at most N keys (20)]:N:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a budget:"
 )
 
@@ -638,12 +638,12 @@ _shtab_relet_bulk_defaults_added=0
 _shtab_relet_bulk_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--limit[how many (20)]:limit:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -652,12 +652,12 @@ _shtab_relet_bulk_list_defaults_added=0
 _shtab_relet_bulk_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--limit[how many (20)]:limit:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -665,12 +665,12 @@ _shtab_relet_bulk_ls_defaults_added=0
 
 _shtab_relet_bulk_show_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":its id in \`relet bulk ls\`:"
 )
 
@@ -683,14 +683,14 @@ _shtab_relet_bulk_start_options=(
   "--priority[for prioritize\: low, normal, high, critical, or a number]:priority:"
   "--note[why]:note:"
   "--state[only jobs in this state]:state:(waiting scheduled ready running succeeded cancelled dead)"
-  "--task[only jobs of this task, by its whole name]:task:"
+  "--task[only jobs of this task (its full name)]:task:"
   "--queue[only jobs of this queue]:queue:"
   "--worker[only jobs that this worker runs or ended]:NAME:"
-  "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[enqueued before that]:WHEN:"
+  "--since[only jobs enqueued since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs enqueued before WHEN]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
   "--tenant[only jobs of this tenant]:tenant:"
-  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "--customer[only jobs with this tenant, or this value in an argument such as customer]:customer:"
   "*--arg[only jobs with this argument]:PATH=VALUE:"
   "--text[only jobs with this text in their task, arguments or errors]:text:"
   "*--cause[only dead jobs of this cause]:CAUSE:"
@@ -698,19 +698,19 @@ _shtab_relet_bulk_start_options=(
   "--resolved[only dead jobs that are resolved]"
   "--ended-since[only jobs that ended since then]:WHEN:"
   "--ended-until[only jobs that ended before then]:WHEN:"
-  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
-  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--slower[only jobs whose last attempt took at least this long]:DURATION:"
+  "--waited[only jobs that waited at least this long to start]:DURATION:"
   "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":what to do:(cancel snooze prioritize retry resolve reopen again delete)"
   "(*)::job ids, or their first digits\; or give a filter\::"
 )
@@ -720,12 +720,12 @@ _shtab_relet_bulk_start_defaults_added=0
 
 _shtab_relet_bulk_stop_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":its id in \`relet bulk ls\`:"
 )
 
@@ -734,12 +734,12 @@ _shtab_relet_bulk_stop_defaults_added=0
 
 _shtab_relet_bulk_undo_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":its id in \`relet bulk ls\`:"
 )
 
@@ -756,10 +756,10 @@ _shtab_relet_cluster_defaults_added=0
 _shtab_relet_cluster_compare_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--url[cluster\:\/\/\/PATH, if cluster.toml is not in this project]:URL:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -768,12 +768,12 @@ _shtab_relet_cluster_compare_defaults_added=0
 _shtab_relet_cluster_demo_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   {-A,--app}"[run your own App\; it must not name a URL in its code]:MODULE:"
-  "--stay[run on at the end, to look at the dashboards, until Ctrl-C]"
+  "--stay[keep running until Ctrl-C, so that you can look at the dashboards]"
   "--keep[keep the nodes\' files there (cluster-demo)]:DIR:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*)::with -A\: task\=NAME, and the arguments of each job:"
 )
 
@@ -782,12 +782,12 @@ _shtab_relet_cluster_demo_defaults_added=0
 
 _shtab_relet_cluster_health_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -800,10 +800,10 @@ _shtab_relet_cluster_init_options=(
   "--folder[where nodes keep their data (relet-cluster beside that file)]:PATH:"
   "--yes[even though this replaces a cluster]"
   "--node[which one this is, if addresses do not tell (RELET_NODE)]:node:(1 2 3)"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):three times HOST or HOST\:PORT (8710, and the next two):"
 )
 
@@ -812,8 +812,8 @@ _shtab_relet_cluster_init_defaults_added=0
 
 _shtab_relet_cluster_node_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "--node[which one this is, if addresses do not tell (RELET_NODE)]:node:(1 2 3)"
   "--url[cluster\:\/\/\/PATH, if cluster.toml is not in this project]:URL:"
 )
@@ -824,10 +824,10 @@ _shtab_relet_cluster_node_defaults_added=0
 _shtab_relet_cluster_replace_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--url[cluster\:\/\/\/PATH, if cluster.toml is not in this project]:URL:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":1, 2 or 3:(1 2 3)"
   ":its new address, if that changes:"
 )
@@ -837,8 +837,8 @@ _shtab_relet_cluster_replace_defaults_added=0
 
 _shtab_relet_completion_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":which shell:(bash zsh)"
 )
 
@@ -847,19 +847,19 @@ _shtab_relet_completion_defaults_added=0
 
 _shtab_relet_costs_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--by[what sums are of\: task, queue, model, tenant, kind, day, hour\; \"\" for totals (task)]:NAMES:"
+  "--by[group by\: task, queue, model, tenant, kind, day, hour\; \"\" for totals (task)]:NAMES:"
   "--since[\"30d\" ago (the default), or an ISO 8601 time]:WHEN:"
-  "--until[the same\; by default, now]:WHEN:"
-  "--task[only of this task]:NAME:"
-  "--queue[only of this queue]:NAME:"
-  "--model[only of this model]:NAME:"
-  "--tenant[only of this tenant]:NAME:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--until[the end of the period (now)]:WHEN:"
+  "--task[only costs of this task]:NAME:"
+  "--queue[only costs of this queue]:NAME:"
+  "--model[only costs of this model]:NAME:"
+  "--tenant[only costs of this tenant]:NAME:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -874,12 +874,12 @@ _shtab_relet_customers_defaults_added=0
 
 _shtab_relet_customers_holds_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -890,12 +890,12 @@ _shtab_relet_customers_list_options=(
   "--since[dead letters and costs since then (24h)]:WHEN:"
   "--limit[how many (50)]:limit:"
   "--field[customer (the default), tenant, or an argument\: args.shop]:field:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -906,12 +906,12 @@ _shtab_relet_customers_ls_options=(
   "--since[dead letters and costs since then (24h)]:WHEN:"
   "--limit[how many (50)]:limit:"
   "--field[customer (the default), tenant, or an argument\: args.shop]:field:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -919,15 +919,15 @@ _shtab_relet_customers_ls_defaults_added=0
 
 _shtab_relet_customers_pause_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--until[resume by itself\: \"2h\" from now on, or an ISO 8601 time]:WHEN:"
+  "--until[resume automatically\: \"2h\" from now, or an ISO 8601 time]:WHEN:"
   "--reason[why]:reason:"
   "--field[customer (the default), tenant, or an argument\: args.shop]:field:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":as in \`relet customers ls\`:"
 )
 
@@ -937,12 +937,12 @@ _shtab_relet_customers_pause_defaults_added=0
 _shtab_relet_customers_resume_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--field[customer (the default), tenant, or an argument\: args.shop]:field:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":as in \`relet customers ls\`:"
 )
 
@@ -952,15 +952,15 @@ _shtab_relet_customers_resume_defaults_added=0
 _shtab_relet_customers_throttle_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--rate[such as \"10\/min\"]:rate:"
-  "--until[resume by itself\: \"2h\" from now on, or an ISO 8601 time]:WHEN:"
+  "--until[resume automatically\: \"2h\" from now, or an ISO 8601 time]:WHEN:"
   "--reason[why]:reason:"
   "--field[customer (the default), tenant, or an argument\: args.shop]:field:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":as in \`relet customers ls\`:"
 )
 
@@ -976,14 +976,14 @@ _shtab_relet_dead_defaults_added=0
 
 _shtab_relet_dead_causes_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--task[only of this task, by its whole name]:task:"
-  "--queue[only of this queue]:queue:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--task[only jobs of this task (its full name)]:task:"
+  "--queue[only jobs of this queue]:queue:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -991,23 +991,23 @@ _shtab_relet_dead_causes_defaults_added=0
 
 _shtab_relet_dead_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--task[only of this task, by its whole name]:task:"
-  "--queue[only of this queue]:queue:"
-  "--reason[only with this reason\: attempts, permanent, rejected, poison, deadline]:reason:"
-  "--error[only with this text in the error, in any case]:TEXT:"
+  "--task[only jobs of this task (its full name)]:task:"
+  "--queue[only jobs of this queue]:queue:"
+  "--reason[only with this reason of death\: attempts, permanent, rejected, poison, deadline]:reason:"
+  "--error[only with this text in the error, ignoring case]:TEXT:"
   "--cause[only of this cause, by its name in \`relet dead causes\`]:cause:"
-  "--since[failed since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[failed before that]:WHEN:"
+  "--since[only jobs that died since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs that died before WHEN]:WHEN:"
   "--resolved[only resolved ones]"
-  "--all[open and resolved ones]"
-  "--limit[how many (50)]:limit:"
+  "--all[both unresolved and resolved ones]"
+  "--limit[list at most this many (50)]:limit:"
   "--before[only letters of jobs older than this one\: the next page]:ID:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1015,23 +1015,23 @@ _shtab_relet_dead_list_defaults_added=0
 
 _shtab_relet_dead_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--task[only of this task, by its whole name]:task:"
-  "--queue[only of this queue]:queue:"
-  "--reason[only with this reason\: attempts, permanent, rejected, poison, deadline]:reason:"
-  "--error[only with this text in the error, in any case]:TEXT:"
+  "--task[only jobs of this task (its full name)]:task:"
+  "--queue[only jobs of this queue]:queue:"
+  "--reason[only with this reason of death\: attempts, permanent, rejected, poison, deadline]:reason:"
+  "--error[only with this text in the error, ignoring case]:TEXT:"
   "--cause[only of this cause, by its name in \`relet dead causes\`]:cause:"
-  "--since[failed since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[failed before that]:WHEN:"
+  "--since[only jobs that died since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs that died before WHEN]:WHEN:"
   "--resolved[only resolved ones]"
-  "--all[open and resolved ones]"
-  "--limit[how many (50)]:limit:"
+  "--all[both unresolved and resolved ones]"
+  "--limit[list at most this many (50)]:limit:"
   "--before[only letters of jobs older than this one\: the next page]:ID:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1040,12 +1040,12 @@ _shtab_relet_dead_ls_defaults_added=0
 _shtab_relet_dead_mute_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--notes[why they need no review]:notes:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):its name in \`relet dead causes\`:"
 )
 
@@ -1054,12 +1054,12 @@ _shtab_relet_dead_mute_defaults_added=0
 
 _shtab_relet_dead_muted_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1067,12 +1067,12 @@ _shtab_relet_dead_muted_defaults_added=0
 
 _shtab_relet_dead_note_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":its name in \`relet dead causes\`:"
   ":the text\; \"\" removes it:"
 )
@@ -1082,25 +1082,25 @@ _shtab_relet_dead_note_defaults_added=0
 
 _shtab_relet_dead_resolve_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--task[only of this task, by its whole name]:task:"
-  "--queue[only of this queue]:queue:"
-  "--reason[only with this reason\: attempts, permanent, rejected, poison, deadline]:reason:"
-  "--error[only with this text in the error, in any case]:TEXT:"
+  "--task[only jobs of this task (its full name)]:task:"
+  "--queue[only jobs of this queue]:queue:"
+  "--reason[only with this reason of death\: attempts, permanent, rejected, poison, deadline]:reason:"
+  "--error[only with this text in the error, ignoring case]:TEXT:"
   "--cause[only of this cause, by its name in \`relet dead causes\`]:cause:"
-  "--since[failed since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[failed before that]:WHEN:"
+  "--since[only jobs that died since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs that died before WHEN]:WHEN:"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
   "--notes[what was done about it]:notes:"
-  "--reopen[the other way\: mark as not resolved]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--reopen[mark them as unresolved instead]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*)::job ids, or their first digits\; or give a filter\::"
 )
 
@@ -1109,26 +1109,26 @@ _shtab_relet_dead_resolve_defaults_added=0
 
 _shtab_relet_dead_retry_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--task[only of this task, by its whole name]:task:"
-  "--queue[only of this queue]:queue:"
-  "--reason[only with this reason\: attempts, permanent, rejected, poison, deadline]:reason:"
-  "--error[only with this text in the error, in any case]:TEXT:"
+  "--task[only jobs of this task (its full name)]:task:"
+  "--queue[only jobs of this queue]:queue:"
+  "--reason[only with this reason of death\: attempts, permanent, rejected, poison, deadline]:reason:"
+  "--error[only with this text in the error, ignoring case]:TEXT:"
   "--cause[only of this cause, by its name in \`relet dead causes\`]:cause:"
-  "--since[failed since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[failed before that]:WHEN:"
+  "--since[only jobs that died since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs that died before WHEN]:WHEN:"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
   "--args[for one id\: run it with these arguments instead]:JSON:"
-  "*--set[with this argument besides its own\; for each of them, and as often as you like]:NAME=VALUE:"
-  "*--unset[without this argument of its own]:NAME:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "*--set[add or replace this argument in each job\; may be repeated]:NAME=VALUE:"
+  "*--unset[remove this argument from each job]:NAME:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*)::job ids, or their first digits\; or give a filter\::"
 )
 
@@ -1137,24 +1137,24 @@ _shtab_relet_dead_retry_defaults_added=0
 
 _shtab_relet_dead_rm_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--task[only of this task, by its whole name]:task:"
-  "--queue[only of this queue]:queue:"
-  "--reason[only with this reason\: attempts, permanent, rejected, poison, deadline]:reason:"
-  "--error[only with this text in the error, in any case]:TEXT:"
+  "--task[only jobs of this task (its full name)]:task:"
+  "--queue[only jobs of this queue]:queue:"
+  "--reason[only with this reason of death\: attempts, permanent, rejected, poison, deadline]:reason:"
+  "--error[only with this text in the error, ignoring case]:TEXT:"
   "--cause[only of this cause, by its name in \`relet dead causes\`]:cause:"
-  "--since[failed since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[failed before that]:WHEN:"
+  "--since[only jobs that died since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs that died before WHEN]:WHEN:"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
   "--resolved[with a filter\: only resolved ones]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*)::job ids, or their first digits\; or give a filter\::"
 )
 
@@ -1163,12 +1163,12 @@ _shtab_relet_dead_rm_defaults_added=0
 
 _shtab_relet_dead_show_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":job id, or its first digits:"
 )
 
@@ -1177,12 +1177,12 @@ _shtab_relet_dead_show_defaults_added=0
 
 _shtab_relet_dead_stats_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1190,12 +1190,12 @@ _shtab_relet_dead_stats_defaults_added=0
 
 _shtab_relet_dead_undo_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":job id, or its first digits:"
 )
 
@@ -1204,12 +1204,12 @@ _shtab_relet_dead_undo_defaults_added=0
 
 _shtab_relet_dead_unmute_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):its name in \`relet dead causes\`:"
 )
 
@@ -1219,12 +1219,12 @@ _shtab_relet_dead_unmute_defaults_added=0
 _shtab_relet_demo_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--url[run it on this store, such as an empty PostgreSQL database]:URL:"
-  "--chaos[go on killing and pausing workers for so long, such as 60s]:TIME:"
-  "--stay[run on at the end, to look at the dashboard, until Ctrl-C]"
+  "--chaos[keep killing and pausing workers for this long, such as 60s]:TIME:"
+  "--stay[keep running until Ctrl-C, so that you can look at the dashboard]"
   "--keep[keep the store, the ledger and the workers\' logs there]:DIR:"
   "--json[JSON events]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1232,14 +1232,14 @@ _shtab_relet_demo_defaults_added=0
 
 _shtab_relet_doctor_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--checklist[what to look at each day, week or month instead\: daily, weekly, monthly]:LIST:(daily weekly monthly)"
-  "--strict[warnings make the exit status 6 too]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--checklist[run a periodic checklist instead\: daily, weekly, monthly]:LIST:(daily weekly monthly)"
+  "--strict[exit with status 6 for warnings too]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1250,29 +1250,29 @@ _shtab_relet_enqueue_options=(
   "--delay[run it after this time, such as \"5m\"]:DURATION:"
   "--at[run it at this time (ISO 8601)]:TIME:"
   "*--after[run it after this job or batch has ended]:ID:"
-  "--expires[cancel it if it has not begun by then]:DURATION:"
-  "--deadline[no attempt of it goes on after this time]:DURATION:"
-  "--max-attempts[how many runs may fail, instead of what its task says]:N:"
+  "--expires[cancel it if it has not started within this time]:DURATION:"
+  "--deadline[make it a dead letter if it has not finished within this time]:DURATION:"
+  "--max-attempts[total number of attempts, overriding the task\'s policy]:N:"
   "--priority[low, normal, high, critical or a number\; higher goes first]:priority:"
   "--queue[instead of the task\'s own queue]:queue:"
-  "--unique[at most one live job with this key\; \{name\} stands for an argument]:KEY:"
+  "--unique[at most one unfinished job with this key\; \{name\} stands for an argument]:KEY:"
   "--on-conflict[when the key is taken (existing)]:on_conflict:(existing raise replace)"
-  "--debounce[run it so long after the last call with this key, with its arguments]:DURATION:"
-  "--max-wait[with --debounce\: so long after the first at the latest]:DURATION:"
+  "--debounce[run it this long after the last call with this key, with that call\'s arguments]:DURATION:"
+  "--max-wait[with --debounce\: run at most this long after the first call]:DURATION:"
   "--rerun[when the job with this key runs already, run once more]"
   "--order[run after earlier jobs with this key\; \{name\} is an argument]:KEY:"
   "*--tag[kept with the job]:NAME=VALUE:"
-  "--notify[an address that is told of its end]:URL:"
-  "--by-name[the task\'s code is elsewhere\: check only that its name is whole]"
+  "--notify[send a webhook to this URL when the job ends]:URL:"
+  "--by-name[do not load the task\'s code\; TASK must be its full name]"
   "--wait[wait for the end, and print the result]"
-  "--timeout[with --wait\: no longer than this (exit status 124)]:DURATION:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
-  ":name of the task\; its last part is enough:"
+  "--timeout[with --wait\: exit with status 124 after this time]:DURATION:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
+  ":name of the task\; the part after the last dot is enough:"
   "(*)::arguments of the task\; see below:"
 )
 
@@ -1289,12 +1289,12 @@ _shtab_relet_flows_defaults_added=0
 _shtab_relet_flows_check_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--task[only flows of this task]:task:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1302,12 +1302,12 @@ _shtab_relet_flows_check_defaults_added=0
 
 _shtab_relet_flows_emit_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":its name:"
   ":JSON, or - to read it from stdin (true):"
 )
@@ -1317,17 +1317,17 @@ _shtab_relet_flows_emit_defaults_added=0
 
 _shtab_relet_flows_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--task[only flows of this task, by its whole name]:task:"
+  "--task[only flows of this task (its full name)]:task:"
   "--waiting-for[only flows that wait for this event\; \* stands for any text]:EVENT:"
   "--all[also those that succeeded or were cancelled]"
   "--limit[at most N flows (50)]:N:"
   "--before[only flows older than this one\: the next page]:ID:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1335,17 +1335,17 @@ _shtab_relet_flows_list_defaults_added=0
 
 _shtab_relet_flows_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--task[only flows of this task, by its whole name]:task:"
+  "--task[only flows of this task (its full name)]:task:"
   "--waiting-for[only flows that wait for this event\; \* stands for any text]:EVENT:"
   "--all[also those that succeeded or were cancelled]"
   "--limit[at most N flows (50)]:N:"
   "--before[only flows older than this one\: the next page]:ID:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1354,12 +1354,12 @@ _shtab_relet_flows_ls_defaults_added=0
 _shtab_relet_flows_watch_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--once[draw the timeline once, and end]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":job id, or its first digits:"
 )
 
@@ -1368,12 +1368,12 @@ _shtab_relet_flows_watch_defaults_added=0
 
 _shtab_relet_health_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1389,8 +1389,8 @@ _shtab_relet_import_defaults_added=0
 _shtab_relet_import_celery_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   {-A,--app}"[the Celery app, as for celery -A]:MODULE[:ATTR]:"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1398,10 +1398,10 @@ _shtab_relet_import_celery_defaults_added=0
 
 _shtab_relet_init_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":where to write them (here):"
 )
 
@@ -1418,14 +1418,14 @@ _shtab_relet_jobs_defaults_added=0
 _shtab_relet_jobs_again_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--state[only jobs in this state]:state:(waiting scheduled ready running succeeded cancelled dead)"
-  "--task[only jobs of this task, by its whole name]:task:"
+  "--task[only jobs of this task (its full name)]:task:"
   "--queue[only jobs of this queue]:queue:"
   "--worker[only jobs that this worker runs or ended]:NAME:"
-  "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[enqueued before that]:WHEN:"
+  "--since[only jobs enqueued since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs enqueued before WHEN]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
   "--tenant[only jobs of this tenant]:tenant:"
-  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "--customer[only jobs with this tenant, or this value in an argument such as customer]:customer:"
   "*--arg[only jobs with this argument]:PATH=VALUE:"
   "--text[only jobs with this text in their task, arguments or errors]:text:"
   "*--cause[only dead jobs of this cause]:CAUSE:"
@@ -1433,19 +1433,19 @@ _shtab_relet_jobs_again_options=(
   "--resolved[only dead jobs that are resolved]"
   "--ended-since[only jobs that ended since then]:WHEN:"
   "--ended-until[only jobs that ended before then]:WHEN:"
-  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
-  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--slower[only jobs whose last attempt took at least this long]:DURATION:"
+  "--waited[only jobs that waited at least this long to start]:DURATION:"
   "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*)::job ids, or their first digits\; or give a filter\::"
 )
 
@@ -1455,14 +1455,14 @@ _shtab_relet_jobs_again_defaults_added=0
 _shtab_relet_jobs_cancel_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--state[only jobs in this state]:state:(waiting scheduled ready running succeeded cancelled dead)"
-  "--task[only jobs of this task, by its whole name]:task:"
+  "--task[only jobs of this task (its full name)]:task:"
   "--queue[only jobs of this queue]:queue:"
   "--worker[only jobs that this worker runs or ended]:NAME:"
-  "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[enqueued before that]:WHEN:"
+  "--since[only jobs enqueued since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs enqueued before WHEN]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
   "--tenant[only jobs of this tenant]:tenant:"
-  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "--customer[only jobs with this tenant, or this value in an argument such as customer]:customer:"
   "*--arg[only jobs with this argument]:PATH=VALUE:"
   "--text[only jobs with this text in their task, arguments or errors]:text:"
   "*--cause[only dead jobs of this cause]:CAUSE:"
@@ -1470,21 +1470,21 @@ _shtab_relet_jobs_cancel_options=(
   "--resolved[only dead jobs that are resolved]"
   "--ended-since[only jobs that ended since then]:WHEN:"
   "--ended-until[only jobs that ended before then]:WHEN:"
-  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
-  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--slower[only jobs whose last attempt took at least this long]:DURATION:"
+  "--waited[only jobs that waited at least this long to start]:DURATION:"
   "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
-  "--reason[said to the job and kept in its history]:reason:"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
+  "--reason[a reason, passed to the job and kept in its history]:reason:"
   "--grace[how long a running job may take to end (the setting cancel_grace\: 20s)]:grace:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*)::job ids, or their first digits\; or give a filter\::"
 )
 
@@ -1494,14 +1494,14 @@ _shtab_relet_jobs_cancel_defaults_added=0
 _shtab_relet_jobs_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--state[only jobs in this state]:state:(waiting scheduled ready running succeeded cancelled dead)"
-  "--task[only jobs of this task, by its whole name]:task:"
+  "--task[only jobs of this task (its full name)]:task:"
   "--queue[only jobs of this queue]:queue:"
   "--worker[only jobs that this worker runs or ended]:NAME:"
-  "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[enqueued before that]:WHEN:"
+  "--since[only jobs enqueued since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs enqueued before WHEN]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
   "--tenant[only jobs of this tenant]:tenant:"
-  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "--customer[only jobs with this tenant, or this value in an argument such as customer]:customer:"
   "*--arg[only jobs with this argument]:PATH=VALUE:"
   "--text[only jobs with this text in their task, arguments or errors]:text:"
   "*--cause[only dead jobs of this cause]:CAUSE:"
@@ -1509,17 +1509,17 @@ _shtab_relet_jobs_list_options=(
   "--resolved[only dead jobs that are resolved]"
   "--ended-since[only jobs that ended since then]:WHEN:"
   "--ended-until[only jobs that ended before then]:WHEN:"
-  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
-  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--slower[only jobs whose last attempt took at least this long]:DURATION:"
+  "--waited[only jobs that waited at least this long to start]:DURATION:"
   "--failed[only jobs that are dead or have a failed attempt]"
-  "--limit[how many (50)]:limit:"
+  "--limit[list at most this many (50)]:limit:"
   "--before[only jobs older than this one\: the next page]:ID:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1528,14 +1528,14 @@ _shtab_relet_jobs_list_defaults_added=0
 _shtab_relet_jobs_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--state[only jobs in this state]:state:(waiting scheduled ready running succeeded cancelled dead)"
-  "--task[only jobs of this task, by its whole name]:task:"
+  "--task[only jobs of this task (its full name)]:task:"
   "--queue[only jobs of this queue]:queue:"
   "--worker[only jobs that this worker runs or ended]:NAME:"
-  "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[enqueued before that]:WHEN:"
+  "--since[only jobs enqueued since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs enqueued before WHEN]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
   "--tenant[only jobs of this tenant]:tenant:"
-  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "--customer[only jobs with this tenant, or this value in an argument such as customer]:customer:"
   "*--arg[only jobs with this argument]:PATH=VALUE:"
   "--text[only jobs with this text in their task, arguments or errors]:text:"
   "*--cause[only dead jobs of this cause]:CAUSE:"
@@ -1543,17 +1543,17 @@ _shtab_relet_jobs_ls_options=(
   "--resolved[only dead jobs that are resolved]"
   "--ended-since[only jobs that ended since then]:WHEN:"
   "--ended-until[only jobs that ended before then]:WHEN:"
-  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
-  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--slower[only jobs whose last attempt took at least this long]:DURATION:"
+  "--waited[only jobs that waited at least this long to start]:DURATION:"
   "--failed[only jobs that are dead or have a failed attempt]"
-  "--limit[how many (50)]:limit:"
+  "--limit[list at most this many (50)]:limit:"
   "--before[only jobs older than this one\: the next page]:ID:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1562,14 +1562,14 @@ _shtab_relet_jobs_ls_defaults_added=0
 _shtab_relet_jobs_prioritize_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--state[only jobs in this state]:state:(waiting scheduled ready running succeeded cancelled dead)"
-  "--task[only jobs of this task, by its whole name]:task:"
+  "--task[only jobs of this task (its full name)]:task:"
   "--queue[only jobs of this queue]:queue:"
   "--worker[only jobs that this worker runs or ended]:NAME:"
-  "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[enqueued before that]:WHEN:"
+  "--since[only jobs enqueued since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs enqueued before WHEN]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
   "--tenant[only jobs of this tenant]:tenant:"
-  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "--customer[only jobs with this tenant, or this value in an argument such as customer]:customer:"
   "*--arg[only jobs with this argument]:PATH=VALUE:"
   "--text[only jobs with this text in their task, arguments or errors]:text:"
   "*--cause[only dead jobs of this cause]:CAUSE:"
@@ -1577,20 +1577,20 @@ _shtab_relet_jobs_prioritize_options=(
   "--resolved[only dead jobs that are resolved]"
   "--ended-since[only jobs that ended since then]:WHEN:"
   "--ended-until[only jobs that ended before then]:WHEN:"
-  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
-  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--slower[only jobs whose last attempt took at least this long]:DURATION:"
+  "--waited[only jobs that waited at least this long to start]:DURATION:"
   "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
   "--to[low, normal, high, critical, or a number]:PRIORITY:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*)::job ids, or their first digits\; or give a filter\::"
 )
 
@@ -1600,14 +1600,14 @@ _shtab_relet_jobs_prioritize_defaults_added=0
 _shtab_relet_jobs_release_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--state[only jobs in this state]:state:(waiting scheduled ready running succeeded cancelled dead)"
-  "--task[only jobs of this task, by its whole name]:task:"
+  "--task[only jobs of this task (its full name)]:task:"
   "--queue[only jobs of this queue]:queue:"
   "--worker[only jobs that this worker runs or ended]:NAME:"
-  "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[enqueued before that]:WHEN:"
+  "--since[only jobs enqueued since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs enqueued before WHEN]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
   "--tenant[only jobs of this tenant]:tenant:"
-  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "--customer[only jobs with this tenant, or this value in an argument such as customer]:customer:"
   "*--arg[only jobs with this argument]:PATH=VALUE:"
   "--text[only jobs with this text in their task, arguments or errors]:text:"
   "*--cause[only dead jobs of this cause]:CAUSE:"
@@ -1615,19 +1615,19 @@ _shtab_relet_jobs_release_options=(
   "--resolved[only dead jobs that are resolved]"
   "--ended-since[only jobs that ended since then]:WHEN:"
   "--ended-until[only jobs that ended before then]:WHEN:"
-  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
-  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--slower[only jobs whose last attempt took at least this long]:DURATION:"
+  "--waited[only jobs that waited at least this long to start]:DURATION:"
   "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*)::job ids, or their first digits\; or give a filter\::"
 )
 
@@ -1637,14 +1637,14 @@ _shtab_relet_jobs_release_defaults_added=0
 _shtab_relet_jobs_retry_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--state[only jobs in this state]:state:(waiting scheduled ready running succeeded cancelled dead)"
-  "--task[only jobs of this task, by its whole name]:task:"
+  "--task[only jobs of this task (its full name)]:task:"
   "--queue[only jobs of this queue]:queue:"
   "--worker[only jobs that this worker runs or ended]:NAME:"
-  "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[enqueued before that]:WHEN:"
+  "--since[only jobs enqueued since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs enqueued before WHEN]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
   "--tenant[only jobs of this tenant]:tenant:"
-  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "--customer[only jobs with this tenant, or this value in an argument such as customer]:customer:"
   "*--arg[only jobs with this argument]:PATH=VALUE:"
   "--text[only jobs with this text in their task, arguments or errors]:text:"
   "*--cause[only dead jobs of this cause]:CAUSE:"
@@ -1652,19 +1652,19 @@ _shtab_relet_jobs_retry_options=(
   "--resolved[only dead jobs that are resolved]"
   "--ended-since[only jobs that ended since then]:WHEN:"
   "--ended-until[only jobs that ended before then]:WHEN:"
-  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
-  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--slower[only jobs whose last attempt took at least this long]:DURATION:"
+  "--waited[only jobs that waited at least this long to start]:DURATION:"
   "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*)::job ids, or their first digits\; or give a filter\::"
 )
 
@@ -1674,14 +1674,14 @@ _shtab_relet_jobs_retry_defaults_added=0
 _shtab_relet_jobs_rm_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--state[only jobs in this state]:state:(waiting scheduled ready running succeeded cancelled dead)"
-  "--task[only jobs of this task, by its whole name]:task:"
+  "--task[only jobs of this task (its full name)]:task:"
   "--queue[only jobs of this queue]:queue:"
   "--worker[only jobs that this worker runs or ended]:NAME:"
-  "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[enqueued before that]:WHEN:"
+  "--since[only jobs enqueued since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs enqueued before WHEN]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
   "--tenant[only jobs of this tenant]:tenant:"
-  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "--customer[only jobs with this tenant, or this value in an argument such as customer]:customer:"
   "*--arg[only jobs with this argument]:PATH=VALUE:"
   "--text[only jobs with this text in their task, arguments or errors]:text:"
   "*--cause[only dead jobs of this cause]:CAUSE:"
@@ -1689,19 +1689,19 @@ _shtab_relet_jobs_rm_options=(
   "--resolved[only dead jobs that are resolved]"
   "--ended-since[only jobs that ended since then]:WHEN:"
   "--ended-until[only jobs that ended before then]:WHEN:"
-  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
-  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--slower[only jobs whose last attempt took at least this long]:DURATION:"
+  "--waited[only jobs that waited at least this long to start]:DURATION:"
   "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*)::job ids, or their first digits\; or give a filter\::"
 )
 
@@ -1711,12 +1711,12 @@ _shtab_relet_jobs_rm_defaults_added=0
 _shtab_relet_jobs_show_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--logs[at most N log lines (200)]:N:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":job id, or its first digits:"
 )
 
@@ -1726,14 +1726,14 @@ _shtab_relet_jobs_show_defaults_added=0
 _shtab_relet_jobs_snooze_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--state[only jobs in this state]:state:(waiting scheduled ready running succeeded cancelled dead)"
-  "--task[only jobs of this task, by its whole name]:task:"
+  "--task[only jobs of this task (its full name)]:task:"
   "--queue[only jobs of this queue]:queue:"
   "--worker[only jobs that this worker runs or ended]:NAME:"
-  "--since[enqueued since\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
-  "--until[enqueued before that]:WHEN:"
+  "--since[only jobs enqueued since WHEN\: \"2h\" ago, or an ISO 8601 time]:WHEN:"
+  "--until[only jobs enqueued before WHEN]:WHEN:"
   "--stuck[only jobs that have run for longer than FOR (10m), or whose worker is gone]:FOR:"
   "--tenant[only jobs of this tenant]:tenant:"
-  "--customer[only jobs of this tenant, or with it in an argument such as customer]:customer:"
+  "--customer[only jobs with this tenant, or this value in an argument such as customer]:customer:"
   "*--arg[only jobs with this argument]:PATH=VALUE:"
   "--text[only jobs with this text in their task, arguments or errors]:text:"
   "*--cause[only dead jobs of this cause]:CAUSE:"
@@ -1741,20 +1741,20 @@ _shtab_relet_jobs_snooze_options=(
   "--resolved[only dead jobs that are resolved]"
   "--ended-since[only jobs that ended since then]:WHEN:"
   "--ended-until[only jobs that ended before then]:WHEN:"
-  "--slower[only jobs whose last attempt took at least so long]:DURATION:"
-  "--waited[only jobs that started at least so long after the enqueue]:DURATION:"
+  "--slower[only jobs whose last attempt took at least this long]:DURATION:"
+  "--waited[only jobs that waited at least this long to start]:DURATION:"
   "--failed[only jobs that are dead or have a failed attempt]"
   "--all[all of them]"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
   "--due[\"2h\" from now on, an ISO 8601 time, or now]:WHEN:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*)::job ids, or their first digits\; or give a filter\::"
 )
 
@@ -1763,12 +1763,12 @@ _shtab_relet_jobs_snooze_defaults_added=0
 
 _shtab_relet_jobs_why_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":job id, or its first digits:"
 )
 
@@ -1784,12 +1784,12 @@ _shtab_relet_keys_defaults_added=0
 
 _shtab_relet_keys_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1797,12 +1797,12 @@ _shtab_relet_keys_list_defaults_added=0
 
 _shtab_relet_keys_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1810,10 +1810,10 @@ _shtab_relet_keys_ls_defaults_added=0
 
 _shtab_relet_keys_new_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1821,13 +1821,13 @@ _shtab_relet_keys_new_defaults_added=0
 
 _shtab_relet_keys_rotate_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--force[also while live workers do not have that key]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--force[even if live workers do not have that key]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1837,12 +1837,12 @@ _shtab_relet_leases_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--limit[how many (200, at most 1000)]:limit:"
   "--expired[only those whose lease has lapsed]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1857,12 +1857,12 @@ _shtab_relet_limits_defaults_added=0
 
 _shtab_relet_limits_forget_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a limit:"
 )
 
@@ -1871,12 +1871,12 @@ _shtab_relet_limits_forget_defaults_added=0
 
 _shtab_relet_limits_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1884,12 +1884,12 @@ _shtab_relet_limits_list_defaults_added=0
 
 _shtab_relet_limits_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1897,15 +1897,15 @@ _shtab_relet_limits_ls_defaults_added=0
 
 _shtab_relet_limits_pause_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--for[resume by itself after this time]:DURATION:"
-  "--reason[said to whoever asks why jobs do not run]:reason:"
-  "--key[only this key of them]:KEY:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--for[resume automatically after this time]:DURATION:"
+  "--reason[a reason, which \`relet why\` shows]:reason:"
+  "--key[only this key of the limits]:KEY:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a limit:"
 )
 
@@ -1914,13 +1914,13 @@ _shtab_relet_limits_pause_defaults_added=0
 
 _shtab_relet_limits_resume_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--key[only this key of them]:KEY:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--key[only this key of the limits]:KEY:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a limit:"
 )
 
@@ -1931,12 +1931,12 @@ _shtab_relet_limits_set_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--concurrency[jobs at once, ready or running\; \"none\" takes it away]:N:"
   "--rate[units that start in a time\: \"50\/min\", \"10\/s\;20000\/day\"\; or \"none\"]:RATE:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a limit:"
 )
 
@@ -1945,14 +1945,14 @@ _shtab_relet_limits_set_defaults_added=0
 
 _shtab_relet_limits_show_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--after[the page behind this key]:KEY:"
+  "--after[start after this key\: the next page]:KEY:"
   "--limit[at most N keys (20)]:N:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a limit:"
 )
 
@@ -1969,14 +1969,14 @@ _shtab_relet_lines_defaults_added=0
 _shtab_relet_lines_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--blocked[only those whose head is dead]"
-  "--after[the page behind this key]:KEY:"
+  "--after[start after this key\: the next page]:KEY:"
   "--limit[at most N (50)]:N:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -1985,14 +1985,14 @@ _shtab_relet_lines_list_defaults_added=0
 _shtab_relet_lines_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--blocked[only those whose head is dead]"
-  "--after[the page behind this key]:KEY:"
+  "--after[start after this key\: the next page]:KEY:"
   "--limit[at most N (50)]:N:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2001,12 +2001,12 @@ _shtab_relet_lines_ls_defaults_added=0
 _shtab_relet_lines_release_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--head[do nothing unless this job is still the head]:ID:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":an order key:"
 )
 
@@ -2016,12 +2016,12 @@ _shtab_relet_lines_release_defaults_added=0
 _shtab_relet_lines_retry_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--head[do nothing unless this job is still the head]:ID:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":an order key:"
 )
 
@@ -2031,12 +2031,12 @@ _shtab_relet_lines_retry_defaults_added=0
 _shtab_relet_lines_show_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--limit[at most N (50)]:N:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":an order key:"
 )
 
@@ -2047,12 +2047,12 @@ _shtab_relet_lines_skip_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--reason[kept with the job]:reason:"
   "--head[do nothing unless this job is still the head]:ID:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":an order key:"
 )
 
@@ -2063,10 +2063,10 @@ _shtab_relet_mcp_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--role[viewer reads, operator changes (viewer)]:role:(viewer operator admin)"
   "*--scope[offer these operations in place of the usual ones, such as \"dead.\*\"\; may be repeated]:PATTERN:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2074,12 +2074,12 @@ _shtab_relet_mcp_defaults_added=0
 
 _shtab_relet_migrate_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2087,12 +2087,12 @@ _shtab_relet_migrate_defaults_added=0
 
 _shtab_relet_migrate_apply_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2100,12 +2100,12 @@ _shtab_relet_migrate_apply_defaults_added=0
 
 _shtab_relet_migrate_plan_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2113,12 +2113,12 @@ _shtab_relet_migrate_plan_defaults_added=0
 
 _shtab_relet_migrate_status_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2133,13 +2133,13 @@ _shtab_relet_queues_defaults_added=0
 
 _shtab_relet_queues_drain_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--reason[said to whoever asks why jobs do not run]:reason:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--reason[a reason, which \`relet why\` and errors show]:reason:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a queue:"
 )
 
@@ -2149,14 +2149,14 @@ _shtab_relet_queues_drain_defaults_added=0
 _shtab_relet_queues_limit_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--concurrency[jobs that run at once, in all workers together]:N:"
-  "--rate[jobs that start in a time\: \"50\/min\", \"10\/s\;20000\/day\"]:RATE:"
+  "--rate[job starts per period\: \"50\/min\", \"10\/s\;20000\/day\"]:RATE:"
   "--per-worker[jobs that run at once in each worker]:N:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a queue:"
 )
 
@@ -2165,12 +2165,12 @@ _shtab_relet_queues_limit_defaults_added=0
 
 _shtab_relet_queues_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2178,12 +2178,12 @@ _shtab_relet_queues_list_defaults_added=0
 
 _shtab_relet_queues_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2191,14 +2191,14 @@ _shtab_relet_queues_ls_defaults_added=0
 
 _shtab_relet_queues_pause_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--for[resume by itself after this time]:DURATION:"
-  "--reason[said to whoever asks why jobs do not run]:reason:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--for[resume automatically after this time]:DURATION:"
+  "--reason[a reason, which \`relet why\` and errors show]:reason:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a queue:"
 )
 
@@ -2208,14 +2208,14 @@ _shtab_relet_queues_pause_defaults_added=0
 _shtab_relet_queues_purge_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a queue:"
 )
 
@@ -2224,12 +2224,12 @@ _shtab_relet_queues_purge_defaults_added=0
 
 _shtab_relet_queues_resume_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a queue:"
 )
 
@@ -2238,15 +2238,15 @@ _shtab_relet_queues_resume_defaults_added=0
 
 _shtab_relet_queues_share_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of the queue:"
-  ":as fair_by says\; \"\" for jobs that name none:"
-  ":1 to 1000\; all have 1 at first:"
+  ":a value of the fair_by template\; \"\" for jobs without a tenant:"
+  ":1 to 1000\; the default weight is 1:"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2254,12 +2254,12 @@ _shtab_relet_queues_share_defaults_added=0
 
 _shtab_relet_queues_shares_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of the queue:"
 )
 
@@ -2268,13 +2268,13 @@ _shtab_relet_queues_shares_defaults_added=0
 
 _shtab_relet_queues_unlimit_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--forget[only until a worker starts whose code or settings declare one\: that counts again]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--forget[let limits from code or settings apply again when a worker next starts]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a queue:"
 )
 
@@ -2283,14 +2283,14 @@ _shtab_relet_queues_unlimit_defaults_added=0
 
 _shtab_relet_queues_unshare_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of the queue:"
-  ":as fair_by says\; \"\" for jobs that name none:"
+  ":a value of the fair_by template\; \"\" for jobs without a tenant:"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2298,13 +2298,13 @@ _shtab_relet_queues_unshare_defaults_added=0
 
 _shtab_relet_recover_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--dry-run[show whose jobs would be given back, and change nothing]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--dry-run[show whose jobs would be requeued, and change nothing]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2321,14 +2321,14 @@ _shtab_relet_routines_backfill_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--limit[at most N runs (1000)]:N:"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a routine:"
   ":the first due time (ISO 8601):"
   ":due times before this one (ISO 8601):"
@@ -2340,14 +2340,14 @@ _shtab_relet_routines_backfill_defaults_added=0
 _shtab_relet_routines_delete_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a routine:"
 )
 
@@ -2356,13 +2356,13 @@ _shtab_relet_routines_delete_defaults_added=0
 
 _shtab_relet_routines_disable_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--reason[said to whoever asks why it does not run]:reason:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--reason[a reason, which \`relet why\` shows]:reason:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a routine:"
 )
 
@@ -2371,12 +2371,12 @@ _shtab_relet_routines_disable_defaults_added=0
 
 _shtab_relet_routines_enable_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a routine:"
 )
 
@@ -2387,12 +2387,12 @@ _shtab_relet_routines_history_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--limit[at most N due times (20)]:N:"
   "--before[only due times before this one (ISO 8601)\: the next page]:TIME:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a routine:"
 )
 
@@ -2401,12 +2401,12 @@ _shtab_relet_routines_history_defaults_added=0
 
 _shtab_relet_routines_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2414,12 +2414,12 @@ _shtab_relet_routines_list_defaults_added=0
 
 _shtab_relet_routines_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2427,13 +2427,13 @@ _shtab_relet_routines_ls_defaults_added=0
 
 _shtab_relet_routines_pause_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--reason[said to whoever asks why it does not run]:reason:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--reason[a reason, which \`relet why\` shows]:reason:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a routine:"
 )
 
@@ -2442,12 +2442,12 @@ _shtab_relet_routines_pause_defaults_added=0
 
 _shtab_relet_routines_resume_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a routine:"
 )
 
@@ -2457,12 +2457,12 @@ _shtab_relet_routines_resume_defaults_added=0
 _shtab_relet_routines_show_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--limit[at most N due times (20)]:N:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a routine:"
 )
 
@@ -2471,13 +2471,13 @@ _shtab_relet_routines_show_defaults_added=0
 
 _shtab_relet_routines_trigger_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--force[also if it is disabled, runs, or waits for what it depends on]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--force[even if it is disabled, is running, or waits for a dependency]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a routine:"
 )
 
@@ -2486,16 +2486,16 @@ _shtab_relet_routines_trigger_defaults_added=0
 
 _shtab_relet_run_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--once[instead\: work off what is ready in the store, then end]"
+  "--once[instead of one task, run the ready jobs in the store, and exit]"
   "*"{-q,--queues}"[with --once\: only these queues]:QUEUE[=SHARE]:"
   "--slots[with --once\: jobs at once]:NUMBER:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
-  ":name of the task\; its last part is enough:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
+  ":name of the task\; the part after the last dot is enough:"
   "(*)::arguments of the task\; see below:"
 )
 
@@ -2504,15 +2504,15 @@ _shtab_relet_run_defaults_added=0
 
 _shtab_relet_scale_hint_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  {-q,--queue}"[of this queue alone]:QUEUE:"
+  {-q,--queue}"[only for this queue]:QUEUE:"
   "--within[how long a job should wait at most (30s)]:DURATION:"
-  "--slots[of each worker (as those have that are there)]:N:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--slots[slots of each worker (default\: as the current workers have)]:N:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2529,14 +2529,14 @@ _shtab_relet_schedules_backfill_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--limit[at most N runs (1000)]:N:"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a schedule:"
   ":the first due time (ISO 8601):"
   ":due times before this one (ISO 8601):"
@@ -2548,14 +2548,14 @@ _shtab_relet_schedules_backfill_defaults_added=0
 _shtab_relet_schedules_delete_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--dry-run[show what would be changed, and change nothing]"
-  "--yes[do not ask]"
-  "--no-input[never ask\: refuse what would need an answer]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--yes[do not ask for confirmation]"
+  "--no-input[fail instead of asking for confirmation]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a schedule:"
 )
 
@@ -2564,13 +2564,13 @@ _shtab_relet_schedules_delete_defaults_added=0
 
 _shtab_relet_schedules_disable_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--reason[said to whoever asks why it does not run]:reason:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--reason[a reason, which \`relet why\` shows]:reason:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a schedule:"
 )
 
@@ -2579,12 +2579,12 @@ _shtab_relet_schedules_disable_defaults_added=0
 
 _shtab_relet_schedules_enable_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a schedule:"
 )
 
@@ -2595,12 +2595,12 @@ _shtab_relet_schedules_history_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--limit[at most N due times (20)]:N:"
   "--before[only due times before this one (ISO 8601)\: the next page]:TIME:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a schedule:"
 )
 
@@ -2609,12 +2609,12 @@ _shtab_relet_schedules_history_defaults_added=0
 
 _shtab_relet_schedules_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2622,12 +2622,12 @@ _shtab_relet_schedules_list_defaults_added=0
 
 _shtab_relet_schedules_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2635,13 +2635,13 @@ _shtab_relet_schedules_ls_defaults_added=0
 
 _shtab_relet_schedules_pause_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--reason[said to whoever asks why it does not run]:reason:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--reason[a reason, which \`relet why\` shows]:reason:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a schedule:"
 )
 
@@ -2650,12 +2650,12 @@ _shtab_relet_schedules_pause_defaults_added=0
 
 _shtab_relet_schedules_resume_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):name of a schedule:"
 )
 
@@ -2665,12 +2665,12 @@ _shtab_relet_schedules_resume_defaults_added=0
 _shtab_relet_schedules_show_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--limit[at most N due times (20)]:N:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a schedule:"
 )
 
@@ -2679,13 +2679,13 @@ _shtab_relet_schedules_show_defaults_added=0
 
 _shtab_relet_schedules_trigger_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--force[also if it is disabled, runs, or waits for what it depends on]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--force[even if it is disabled, is running, or waits for a dependency]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a schedule:"
 )
 
@@ -2697,23 +2697,23 @@ _shtab_relet_schedules_upsert_options=(
   "--every[time between due times\; the first is now]:DURATION:"
   "--cron[five fields, such as \"30 9 \* \* mon-fri\"]:EXPRESSION:"
   "--tz[the zone of --cron, such as Europe\/Oslo (UTC)]:ZONE:"
-  "--catchup[due times while no worker ran\: skip, latest or a number (latest)]:HOW:"
-  "--overlap[a due time while a run has not ended (skip)]:overlap:(skip queue allow)"
-  "--jitter[runs start up to so much later]:DURATION:"
+  "--catchup[which missed due times to run\: skip, latest or a number (latest)]:HOW:"
+  "--overlap[what to do if the previous run has not ended (skip)]:overlap:(skip queue allow)"
+  "--jitter[delay each run by up to this long]:DURATION:"
   "*--depends-on[wait for this one to succeed first\; repeatable]:NAME:"
   "--max-consecutive-failures[dead runs in a row that disable it (never)]:N:"
-  "--disabled[a new one is disabled at first]"
+  "--disabled[create a new schedule as disabled]"
   "--priority[low, normal, high, critical or a number\; higher goes first]:priority:"
   "--queue[instead of the task\'s own queue]:queue:"
-  "--by-name[the task\'s code is elsewhere\: check only that its name is whole]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--by-name[do not load the task\'s code\; TASK must be its full name]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":its name:"
-  ":name of the task\; its last part is enough:"
+  ":name of the task\; the part after the last dot is enough:"
   "(*)::arguments of the task\; see below:"
 )
 
@@ -2722,12 +2722,12 @@ _shtab_relet_schedules_upsert_defaults_added=0
 
 _shtab_relet_status_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2737,12 +2737,12 @@ _shtab_relet_tasks_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--since[\"24h\" ago (the default), or an ISO 8601 time]:WHEN:"
   "--queue[only runs in this queue]:queue:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2757,16 +2757,16 @@ _shtab_relet_tokens_defaults_added=0
 
 _shtab_relet_tokens_add_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--role[viewer reads, operator changes, admin lets people in]:role:(viewer operator admin)"
-  "*--scope[what it is for, such as \"jobs.\*\" or \"dead.list\"\; may be repeated (all)]:PATTERN:"
+  "--role[viewer can read, operator can also change, admin also manages tokens, webhooks and keys]:role:(viewer operator admin)"
+  "*--scope[the operations that it allows, such as \"jobs.\*\" or \"dead.list\"\; may be repeated (all)]:PATTERN:"
   "--lasts[how long it is valid (90d), or \"forever\"]:DURATION:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
-  ":whose it is\: a program, or a person:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
+  ":the program or person that will use it:"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2774,12 +2774,12 @@ _shtab_relet_tokens_add_defaults_added=0
 
 _shtab_relet_tokens_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2787,12 +2787,12 @@ _shtab_relet_tokens_list_defaults_added=0
 
 _shtab_relet_tokens_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2800,12 +2800,12 @@ _shtab_relet_tokens_ls_defaults_added=0
 
 _shtab_relet_tokens_revoke_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):ids, as ls shows them:"
 )
 
@@ -2814,14 +2814,14 @@ _shtab_relet_tokens_revoke_defaults_added=0
 
 _shtab_relet_top_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--interval[between two pictures (1s)]:DURATION:"
-  "--once[one picture, and end]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--interval[time between refreshes (1s)]:DURATION:"
+  "--once[print once, and exit]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2829,15 +2829,15 @@ _shtab_relet_top_defaults_added=0
 
 _shtab_relet_up_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "*--only[this program alone\; may be repeated]:PROGRAM:"
-  "--no-node[in a cluster\: the node is a service of its own]"
-  "--dev[for development\: new processes when code changes, .env.local, mocks]"
-  "--daemon[in the background\; see relet up logs]"
-  "--folder[for lock, control socket and logs (.relet beside the settings)]:PATH:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "*--only[run only this program\; may be repeated]:PROGRAM:"
+  "--no-node[do not start the cluster node, which runs separately]"
+  "--dev[development mode\: reload on code changes, read .env.local, turn mocks on]"
+  "--daemon[run in the background\; see relet up logs]"
+  "--folder[folder of the lock, control socket and logs (.relet beside the settings)]:PATH:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2845,12 +2845,12 @@ _shtab_relet_up_defaults_added=0
 
 _shtab_relet_up_delete_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--folder[for lock, control socket and logs (.relet beside the settings)]:PATH:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
-  "(*)::of a program or a slot\; none\: all:"
+  "--folder[folder of the lock, control socket and logs (.relet beside the settings)]:PATH:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
+  "(*)::a program or one of its processes (default\: all):"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2858,12 +2858,12 @@ _shtab_relet_up_delete_defaults_added=0
 
 _shtab_relet_up_describe_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--folder[for lock, control socket and logs (.relet beside the settings)]:PATH:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
-  "(*)::of a program or a slot\; none\: all:"
+  "--folder[folder of the lock, control socket and logs (.relet beside the settings)]:PATH:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
+  "(*)::a program or one of its processes (default\: all):"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2871,12 +2871,12 @@ _shtab_relet_up_describe_defaults_added=0
 
 _shtab_relet_up_flush_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--folder[for lock, control socket and logs (.relet beside the settings)]:PATH:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
-  "(*)::of a program or a slot\; none\: all:"
+  "--folder[folder of the lock, control socket and logs (.relet beside the settings)]:PATH:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
+  "(*)::a program or one of its processes (default\: all):"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2884,9 +2884,9 @@ _shtab_relet_up_flush_defaults_added=0
 
 _shtab_relet_up_import_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--env[of an ecosystem file\: lay env_NAME over env]:NAME:"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--env[apply the ecosystem file\'s env_NAME on top of env]:NAME:"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":ecosystem.config.js, its JSON or YAML, or a Procfile:"
 )
 
@@ -2895,15 +2895,15 @@ _shtab_relet_up_import_defaults_added=0
 
 _shtab_relet_up_logs_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--lines[the last so many lines (20)]:N:"
-  {-f,--follow}"[then whatever comes, until interrupted]"
-  "--grep[only lines with this text, in any case]:TEXT:"
-  "--folder[for lock, control socket and logs (.relet beside the settings)]:PATH:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
-  "(*)::of a program or a slot\; none\: all:"
+  "--lines[show the last N lines (20)]:N:"
+  {-f,--follow}"[keep showing new lines until interrupted]"
+  "--grep[only lines with this text, ignoring case]:TEXT:"
+  "--folder[folder of the lock, control socket and logs (.relet beside the settings)]:PATH:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
+  "(*)::a program or one of its processes (default\: all):"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2911,12 +2911,12 @@ _shtab_relet_up_logs_defaults_added=0
 
 _shtab_relet_up_reload_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--folder[for lock, control socket and logs (.relet beside the settings)]:PATH:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
-  "(*)::of a program or a slot\; none\: all:"
+  "--folder[folder of the lock, control socket and logs (.relet beside the settings)]:PATH:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
+  "(*)::a program or one of its processes (default\: all):"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2924,12 +2924,12 @@ _shtab_relet_up_reload_defaults_added=0
 
 _shtab_relet_up_restart_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--folder[for lock, control socket and logs (.relet beside the settings)]:PATH:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
-  "(*)::of a program or a slot\; none\: all:"
+  "--folder[folder of the lock, control socket and logs (.relet beside the settings)]:PATH:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
+  "(*)::a program or one of its processes (default\: all):"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2937,13 +2937,13 @@ _shtab_relet_up_restart_defaults_added=0
 
 _shtab_relet_up_scale_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--folder[for lock, control socket and logs (.relet beside the settings)]:PATH:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--folder[folder of the lock, control socket and logs (.relet beside the settings)]:PATH:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":PROGRAM:"
-  ":how many slots:"
+  ":the number of processes:"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2951,12 +2951,12 @@ _shtab_relet_up_scale_defaults_added=0
 
 _shtab_relet_up_start_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--folder[for lock, control socket and logs (.relet beside the settings)]:PATH:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
-  "(*)::of a program or a slot\; none\: all:"
+  "--folder[folder of the lock, control socket and logs (.relet beside the settings)]:PATH:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
+  "(*)::a program or one of its processes (default\: all):"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2964,14 +2964,14 @@ _shtab_relet_up_start_defaults_added=0
 
 _shtab_relet_up_status_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--watch[again and again, until q]"
-  "--ready[exit status 6 unless all that should run is ready]"
-  "--folder[for lock, control socket and logs (.relet beside the settings)]:PATH:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
-  "(*)::of a program or a slot\; none\: all:"
+  "--watch[keep refreshing until you press q]"
+  "--ready[exit with status 6 unless all processes are ready]"
+  "--folder[folder of the lock, control socket and logs (.relet beside the settings)]:PATH:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
+  "(*)::a program or one of its processes (default\: all):"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2979,12 +2979,12 @@ _shtab_relet_up_status_defaults_added=0
 
 _shtab_relet_up_stop_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--folder[for lock, control socket and logs (.relet beside the settings)]:PATH:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
-  "(*)::of a program or a slot\; none\: all:"
+  "--folder[folder of the lock, control socket and logs (.relet beside the settings)]:PATH:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
+  "(*)::a program or one of its processes (default\: all):"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -2992,13 +2992,13 @@ _shtab_relet_up_stop_defaults_added=0
 
 _shtab_relet_up_systemd_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--user[for the system, to run as this user\; without it\: a service of your own]:NAME:"
-  "--node[in a cluster\: the second unit, which runs the node]"
-  "--folder[for lock, control socket and logs (.relet beside the settings)]:PATH:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--user[print a system unit that runs as this user (default\: a user unit)]:NAME:"
+  "--node[print the unit that runs the cluster node instead]"
+  "--folder[folder of the lock, control socket and logs (.relet beside the settings)]:PATH:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -3006,13 +3006,13 @@ _shtab_relet_up_systemd_defaults_added=0
 
 _shtab_relet_uptime_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--objective[for how much of the time a queue should have one (99.9)]:PERCENT:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--objective[the share of time in which a queue should have a worker (99.9)]:PERCENT:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -3020,10 +3020,10 @@ _shtab_relet_uptime_defaults_added=0
 
 _shtab_relet_version_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -3038,12 +3038,12 @@ _shtab_relet_views_defaults_added=0
 
 _shtab_relet_views_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -3051,12 +3051,12 @@ _shtab_relet_views_list_defaults_added=0
 
 _shtab_relet_views_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -3064,12 +3064,12 @@ _shtab_relet_views_ls_defaults_added=0
 
 _shtab_relet_views_rm_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":the name of the view:"
 )
 
@@ -3078,12 +3078,12 @@ _shtab_relet_views_rm_defaults_added=0
 
 _shtab_relet_views_save_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":the name of the view:"
   ":as in the search bar\: \"state\:dead customer\:acme\":"
 )
@@ -3095,12 +3095,12 @@ _shtab_relet_web_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--host[address to listen on (127.0.0.1\: this host alone)]:host:"
   "--port[port to listen on (8700)\; 0\: any that is free]:port:"
-  "--auth[who has to sign in\: nobody on loopback, everybody elsewhere (auto)\; everybody (on)\; nobody (off)]:auth:(auto on off)"
-  "*--allow-host[also answer to this name, where nobody has to sign in\; may be repeated]:NAME:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--auth[require sign-in\: on, off, or auto, which requires it except on loopback (auto)]:auth:(auto on off)"
+  "*--allow-host[without sign-in\: also accept this Host name\; may be repeated]:NAME:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -3117,15 +3117,15 @@ _shtab_relet_webhooks_add_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "*"{-e,--event}"[job.succeeded, job.failed, job.dead, job.cancelled, job.recovered, cause.new, cause.returned, queue.paused, queue.resumed, schedule.disabled, breaker.opened, breaker.closed, health.changed, or \*]:events:"
   "--name[by default the name of the host]:name:"
-  "*--queue[only of jobs of this queue]:queues:"
-  "*--task[only of jobs of this task]:tasks:"
+  "*--queue[only events of jobs of this queue]:queues:"
+  "*--task[only events of jobs of this task]:tasks:"
   "--format[told]:told:(standard cloudevents)"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":https\:\/\/\…:"
 )
 
@@ -3134,15 +3134,15 @@ _shtab_relet_webhooks_add_defaults_added=0
 
 _shtab_relet_webhooks_deliveries_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--webhook[to this one]:webhook:"
+  "--webhook[only messages to this webhook]:webhook:"
   "--state[state]:state:(pending delivered failed dropped)"
-  "--limit[at most so many (50)]:limit:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--limit[list at most this many (50)]:limit:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":one message:"
 )
 
@@ -3151,13 +3151,13 @@ _shtab_relet_webhooks_deliveries_defaults_added=0
 
 _shtab_relet_webhooks_disable_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--reason[kept with it]:reason:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--reason[a reason, kept with the webhook]:reason:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a webhook:"
 )
 
@@ -3166,12 +3166,12 @@ _shtab_relet_webhooks_disable_defaults_added=0
 
 _shtab_relet_webhooks_enable_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a webhook:"
 )
 
@@ -3180,12 +3180,12 @@ _shtab_relet_webhooks_enable_defaults_added=0
 
 _shtab_relet_webhooks_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -3193,12 +3193,12 @@ _shtab_relet_webhooks_list_defaults_added=0
 
 _shtab_relet_webhooks_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -3206,12 +3206,12 @@ _shtab_relet_webhooks_ls_defaults_added=0
 
 _shtab_relet_webhooks_redeliver_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*):messages:"
 )
 
@@ -3220,12 +3220,12 @@ _shtab_relet_webhooks_redeliver_defaults_added=0
 
 _shtab_relet_webhooks_rm_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a webhook:"
 )
 
@@ -3234,13 +3234,13 @@ _shtab_relet_webhooks_rm_defaults_added=0
 
 _shtab_relet_webhooks_rotate_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--keep[how long the former one signs, too (1d)]:DURATION:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--keep[how long the old secret also signs (1d)]:DURATION:"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a webhook:"
 )
 
@@ -3249,12 +3249,12 @@ _shtab_relet_webhooks_rotate_defaults_added=0
 
 _shtab_relet_webhooks_show_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a webhook:"
 )
 
@@ -3263,12 +3263,12 @@ _shtab_relet_webhooks_show_defaults_added=0
 
 _shtab_relet_webhooks_test_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a webhook:"
 )
 
@@ -3277,12 +3277,12 @@ _shtab_relet_webhooks_test_defaults_added=0
 
 _shtab_relet_why_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a routine or schedule\; or a job\'s id, or its first digits:"
 )
 
@@ -3292,57 +3292,57 @@ _shtab_relet_why_defaults_added=0
 _shtab_relet_worker_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--help-all[also show all other settings]"
-  {-A,--app}"[Where the App is\: module\:attribute, or module when it holds one App. (the only App in app.py, tasks.py, main.py or \<package\>\/tasks.py)]:TEXT:"
-  "--url[Where jobs are kept\: sqlite\:\/\/\/file.db, sqlite\+stdlib\:\/\/\/file.db, postgresql\:\/\/host,host\/database or cluster\:\/\/\/cluster.toml. A cluster.toml in the project sets it, over the other files. (sqlite\:\/\/\/relet.db)]:URL:"
-  "*"{-q,--queues}"[Queues to work on with their shares, such as email\=5,default\=1\; \* stands for all others. (all queues, evenly)]:QUEUE=SHARE:"
-  "--slots[Jobs that run at once in one worker process. A worker of async def tasks alone may have 1000 and more. (10)]:NUMBER:"
-  "--worker[Name of this worker in the registry and in log lines. Only a label\: each process start has an identity of its own. (host name and process id)]:NAME:"
-  "--grace[How long running jobs may go on after a worker was told to stop\; what remains is given back, at no cost to it. (30s)]:DURATION:"
-  "--log-level[The least level of log lines that are written. (info)]:debug|info|warning|error:"
-  "--queue-limits[What queues are held to in all workers together, such as lead\=5 50\/min 2\/worker\: at once, in a time, and in each worker. A person may say something else at run time. (none)]:QUEUE=LIMIT:"
-  "--turn-size[Jobs that one transaction settles and claims at most. (500)]:NUMBER:"
-  "--claims[quick\: a job starts without waiting for the disk\; after a crash of the database its token may come twice. (durable)]:durable|quick:"
-  "--lease[How long a worker that is not heard of keeps its jobs. Not a limit for the run of a job\: that is its timeout. (1m30s)]:DURATION:"
-  "--heartbeat[How often a worker renews its lease\; at most a third of it, or half if it is 2 minutes or more. (a third of the lease)]:DURATION:"
-  "--hold-lease[For how long a process beside the worker renews the lease while native code lets none of the worker\'s threads run. (not at all\: the lease lapses)]:DURATION:"
-  "--poll[The longest sleep before an idle worker looks for jobs again, should no wake-up reach it. (2s, or a quarter of a lease below 8s)]:DURATION:"
-  "--routine-grace[The same for runs of routines and schedules, if it is shorter than grace. A continuous one ends with its pass. (30s)]:DURATION:"
-  "--orphan-grace[The same for processes whose supervisor (relet up) has been killed\: a second later they are gone. (2s)]:DURATION:"
-  "--max-concurrent-routines[Runs of routines at once, in the whole cluster\; the others wait, by priority. Continuous ones do not count. (no limit)]:NUMBER:"
-  "--cancel-grace[How long a cancelled or timed-out job has to end by itself before it is abandoned or killed, unless its cancel says. (20s)]:DURATION:"
-  "--offers[What this worker offers to jobs that need it, such as gpu\=a100,region\=eu. (nothing)]:KEY=VALUE:"
-  "--tier[Workers of tier 0 claim first\; those of a higher number take only what has waited for tier_wait\: a standby. (0)]:NUMBER:"
-  "--tier-wait[How long a job has to wait before a worker of a higher tier takes it. (5s)]:DURATION:"
-  "--seat[Of the workers that name the same seat one claims jobs\; the others are ready, and take over when it is gone. (none\: it claims at once)]:TEXT:"
-  "--seat-rank[Which of them is preferred\: the one with the lowest number. (0)]:NUMBER:"
-  "--seat-failback[Whether this worker, once it is ready, takes the seat back from one with a higher number (auto), or a person decides. (manual)]:manual|auto:"
-  "--max-payload[The largest encoded arguments, and the largest result, of one job. Larger ones belong into a file or a table. (256K)]:SIZE:"
-  "--max-backlog[Jobs that may wait in one queue. A worker closes a fuller one within seconds, until a tenth of them is done. (no limit)]:NUMBER:"
+  {-A,--app}"[The App to load\: module\:attribute, or module if it has one App. (the only App in app.py, tasks.py, main.py or \<package\>\/tasks.py)]:TEXT:"
+  "--url[The store\'s URL\: sqlite\:\/\/\/file.db, sqlite\+stdlib\:\/\/\/file.db, postgresql\:\/\/host,host\/database or cluster\:\/\/\/cluster.toml. A cluster.toml in the project overrides the other files. (sqlite\:\/\/\/relet.db)]:URL:"
+  "*"{-q,--queues}"[The queues to serve, with their weights, such as email\=5,default\=1\; \* stands for all others. (all queues, evenly)]:QUEUE=SHARE:"
+  "--slots[How many jobs one worker runs at once. With only async def tasks, 1000 or more is fine. (10)]:NUMBER:"
+  "--worker[The worker\'s name in lists and logs. It is only a label, and need not be unique. (host name and process id)]:NAME:"
+  "--grace[How long running jobs may continue at shutdown. Unfinished ones are requeued without using an attempt. (30s)]:DURATION:"
+  "--log-level[The lowest level that is logged. (info)]:debug|info|warning|error:"
+  "--queue-limits[Limits of queues, such as lead\=5 50\/min 2\/worker\: 5 jobs at once in all workers, 50 starts a minute, and 2 at once in each worker. A limit set at run time overrides them. (none)]:QUEUE=LIMIT:"
+  "--turn-size[The most jobs that a worker finishes and claims in one database transaction. (500)]:NUMBER:"
+  "--claims[With quick, a job starts before its claim is on disk, so a fencing token may repeat after a database crash. (durable)]:durable|quick:"
+  "--lease[How long a worker keeps its jobs after its last heartbeat. It does not limit a job\'s run time\; timeout does. (1m30s)]:DURATION:"
+  "--heartbeat[How often a worker renews its lease\: at most a third of the lease, or half of a lease of 2 minutes or more. (a third of the lease)]:DURATION:"
+  "--hold-lease[How long a helper process keeps renewing the lease while native code holds the GIL and blocks the worker. (not at all\: the lease lapses)]:DURATION:"
+  "--poll[How often an idle worker looks for jobs if no notification wakes it. (2s, or a quarter of a lease below 8s)]:DURATION:"
+  "--routine-grace[Like grace, for routines and schedules\; the shorter one applies. A continuous routine ends after its current call. (30s)]:DURATION:"
+  "--orphan-grace[Like grace, for when the supervisor (relet up) was killed. Its processes exit a second after this time. (2s)]:DURATION:"
+  "--max-concurrent-routines[How many routine runs all workers may have at once\; others wait by priority. Continuous routines do not count. (no limit)]:NUMBER:"
+  "--cancel-grace[How long a cancelled or timed-out job has to stop before it is abandoned or killed. A cancel can set its own time. (20s)]:DURATION:"
+  "--offers[The worker\'s capabilities, such as gpu\=a100,region\=eu, which tasks ask for with requires. (nothing)]:KEY=VALUE:"
+  "--tier[A tier above 0 makes a standby worker, which takes only jobs that have waited for tier times tier_wait. (0)]:NUMBER:"
+  "--tier-wait[How long a job must have waited before a worker of tier 1 takes it. (5s)]:DURATION:"
+  "--seat[The name of an active\/standby group. One of its workers claims jobs, and another takes over when that one is gone. (none\: it claims at once)]:TEXT:"
+  "--seat-rank[The worker\'s rank within its seat. The lowest number is preferred. (0)]:NUMBER:"
+  "--seat-failback[With auto, this worker takes the seat back from one with a higher seat_rank\; with manual, you promote it. (manual)]:manual|auto:"
+  "--max-payload[The size limit of a job\'s encoded arguments, and of its result. Keep larger data in a file or a table. (256K)]:SIZE:"
+  "--max-backlog[How many jobs may wait in one queue. A fuller queue refuses new jobs within seconds, until a tenth of them is done. (no limit)]:NUMBER:"
   "--keep-finished[How long finished jobs and their results are kept. (7d)]:DURATION:"
-  "--keep-dead[How long dead letters are kept after they were resolved\; unresolved ones are kept for ever. (30d)]:DURATION:"
-  "--keep-audit[How long it is kept what people did over HTTP. (90d)]:DURATION:"
-  "--health-window[By the runs of so long a queue or a worker is judged healthy or not. (5m)]:DURATION:"
-  "--health-errors[More failed runs than this while none succeeds, within the window\: not healthy. (5)]:NUMBER:"
-  "--health-recovered-errors[To be healthy again, fewer runs than this must have failed within the window, and one must have succeeded. (3)]:NUMBER:"
-  "--health-failure-percent[A larger part of the runs failed within the window\: not healthy\; to be healthy again, it has to be smaller. (5)]:NUMBER:"
-  "--health-minimum[The part that failed counts from so many runs on, or when more have failed than health_errors. (20)]:NUMBER:"
-  "--prices[What models cost per million tokens, in and out, for ctx.llm, such as claude-3-haiku\*\=0.25\/1.25. What code says comes before it, what genai-prices says behind it. (none)]:MODEL=IN/OUT:"
-  "--lock-dir[A directory of this host for the files by whose locks workers notice each other\'s death at once. (\/tmp\/relet-UID)]:TEXT:"
-  "--webhook-slots[Messages to webhooks that are on their way at once in one worker process, beside its jobs. 0\: it sends none. (20)]:NUMBER:"
-  "--webhook-timeout[How long a webhook has to answer, all in all. (15s)]:DURATION:"
-  "--webhook-allow[Networks of your own that messages may be sent to, such as 10.1.0.0\/16, beside public addresses. (none)]:NETWORK:"
-  "--webhook-patience[A webhook that has failed for so long without a success is disabled\; 0\: never. (5d)]:DURATION:"
-  "--webhook-secret[Signs what jobs tell to addresses of their own (notify). Not for a command line. (none\: it goes unsigned)]:SECRET:"
-  "--keys[Encrypt what jobs carry with the first of these keys, and decrypt with any\; or module\:function, which returns them. (none\: nothing is encrypted)]:KEY:"
-  "--hash-key[Hashes the fields of key templates that are written \{email\:hash\}. It is never rotated. Not for a command line. ()]:KEY:"
-  "--decrypt-role[The least role that sees encrypted values on the dashboard and over HTTP. (operator)]:viewer|operator|admin|nobody:"
-  "--mock[1\: calls that the app declares by app.mock go to their stand-ins, and not to the outside world. always\: also with a store that others share. (0)]:0|1|always:"
+  "--keep-dead[How long dead letters are kept after they were resolved. Unresolved ones are kept for ever. (30d)]:DURATION:"
+  "--keep-audit[How long entries of the audit log are kept. (90d)]:DURATION:"
+  "--health-window[The period of recent runs by which the health of a queue or worker is judged. (5m)]:DURATION:"
+  "--health-errors[A queue or worker is unhealthy if more runs than this failed within health_window, and none succeeded. (5)]:NUMBER:"
+  "--health-recovered-errors[To be healthy again, it needs fewer failed runs than this within health_window, and at least one success. (3)]:NUMBER:"
+  "--health-failure-percent[A queue or worker is unhealthy if more than this percentage of its runs failed, and recovers only below it. (5)]:NUMBER:"
+  "--health-minimum[health_failure_percent applies only after this many runs, or after more failures than health_errors. (20)]:NUMBER:"
+  "--prices[Model prices for ctx.llm per million input\/output tokens, such as claude-3-haiku\*\=0.25\/1.25. app.prices overrides them, and they override the package genai-prices. (none)]:MODEL=IN/OUT:"
+  "--lock-dir[A local directory for the lock files by which workers on one host notice at once that another has died. (\/tmp\/relet-UID)]:TEXT:"
+  "--webhook-slots[How many webhook messages one worker sends at once, in addition to its jobs. With 0 it sends none. (20)]:NUMBER:"
+  "--webhook-timeout[The total time allowed for one webhook request. (15s)]:DURATION:"
+  "--webhook-allow[Private networks that webhooks may be sent to, such as 10.1.0.0\/16. Otherwise only public addresses are allowed. (none)]:NETWORK:"
+  "--webhook-patience[A webhook is disabled after failing for this long without a success\; 0 means never. (5d)]:DURATION:"
+  "--webhook-secret[The secret that signs messages to a job\'s notify URL. Do not pass it on a command line. (none\: it goes unsigned)]:SECRET:"
+  "--keys[The keys that encrypt job data, or a module\:function that returns them. The first encrypts, and all decrypt. (none\: nothing is encrypted)]:KEY:"
+  "--hash-key[The key that hashes template fields such as \{email\:hash\}. It is never rotated. Do not pass it on a command line. ()]:KEY:"
+  "--decrypt-role[The lowest role that sees decrypted values on the dashboard and over HTTP. (operator)]:viewer|operator|admin|nobody:"
+  "--mock[With 1, functions decorated with app.mock call their stand-ins. always allows that even with a shared store, or under relet up without --dev. (0)]:0|1|always:"
   "--release[The version of your application. Charts mark when the first worker of each release started. (none)]:TEXT:"
-  "--trace-url[Where traces are shown, with \{trace\} in the place of the id\: pages of jobs link there. (none)]:ADDRESS:"
-  "--log-format[Log lines for people (pretty) or for programs (json). (pretty)]:pretty|json:"
-  "--patience[how long to wait for a store that does not answer at start (30s)]:DURATION:"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--trace-url[The URL of your trace viewer, with \{trace\} for the trace id. The dashboard links jobs to it. (none)]:ADDRESS:"
+  "--log-format[The format of log lines\: pretty for people, or json for programs. (pretty)]:pretty|json:"
+  "--patience[how long to wait at start for an unreachable store (30s)]:DURATION:"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -3358,12 +3358,12 @@ _shtab_relet_workers_defaults_added=0
 _shtab_relet_workers_drain_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--all[all live workers]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*)::name of a worker, or the beginning of its session id:"
 )
 
@@ -3373,12 +3373,12 @@ _shtab_relet_workers_drain_defaults_added=0
 _shtab_relet_workers_list_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--ended[also those that ended within this time, such as \"1h\"]:WITHIN:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -3387,12 +3387,12 @@ _shtab_relet_workers_list_defaults_added=0
 _shtab_relet_workers_ls_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--ended[also those that ended within this time, such as \"1h\"]:WITHIN:"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
 )
 
 # guard to ensure default positional specs are added only once per session
@@ -3400,12 +3400,12 @@ _shtab_relet_workers_ls_defaults_added=0
 
 _shtab_relet_workers_promote_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   ":name of a worker, or the beginning of its session id:"
 )
 
@@ -3415,12 +3415,12 @@ _shtab_relet_workers_promote_defaults_added=0
 _shtab_relet_workers_stop_options=(
   "(- : *)"{-h,--help}"[show this help message and exit]"
   "--all[all live workers]"
-  "--url[where jobs are kept\; better RELET_URL when it holds a password]:URL:"
-  {-A,--app}"[where the App is (RELET_APP)]:MODULE[:ATTR]:"
-  "--json[one JSON object]"
-  "--jsonl[one JSON object a line]"
-  "--quiet[say nothing but data and errors]"
-  "--no-color[no colours (as with NO_COLOR, or off a terminal)]"
+  "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
+  {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
+  "--json[print one JSON object]"
+  "--jsonl[print one JSON object per line]"
+  "--quiet[print only data and errors]"
+  "--no-color[print no colours, as with NO_COLOR]"
   "(*)::name of a worker, or the beginning of its session id:"
 )
 

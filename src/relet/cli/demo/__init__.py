@@ -22,8 +22,10 @@ if TYPE_CHECKING:
 def configure(parser: Parser) -> None:
     """The arguments of `relet demo`."""
     parser.add_argument("--url", metavar="URL", help="run it on this store, such as an empty PostgreSQL database")
-    parser.add_argument("--chaos", metavar="TIME", help="go on killing and pausing workers for so long, such as 60s")
-    parser.add_argument("--stay", action="store_true", help="run on at the end, to look at the dashboard, until Ctrl-C")
+    parser.add_argument("--chaos", metavar="TIME", help="keep killing and pausing workers for this long, such as 60s")
+    parser.add_argument(
+        "--stay", action="store_true", help="keep running until Ctrl-C, so that you can look at the dashboard"
+    )
     parser.add_argument("--keep", metavar="DIR", help="keep the store, the ledger and the workers' logs there")
     group = parser.add_argument_group("output")
     group.add_argument("--json", dest="form", action="store_const", const="jsonl", default="text", help="JSON events")
