@@ -96,10 +96,10 @@ def states() -> str:
     ended = ", ".join(f"`{state.value}`" for state in State if state in ENDED)
     return page(
         "States and outcomes",
-        f"A job has exactly one state at any time. {ended} are ended: only a person moves a dead one any more.",
+        f"A job has exactly one state at any time. {ended} are final, unless a person retries a dead job.",
         f"```text\n{diagram}\n```",
         table(("State", "Meaning"), rows),
-        "## Outcomes\n\nHow one claim of a job ended: the word in `job.attempts` and in `relet jobs show`.",
+        "## Outcomes\n\nHow one run of a job ended, as shown in `job.attempts` and in `relet jobs show`.",
         table(("Outcome", "Meaning", "Costs"), [(f"`{ended.value}`", *_OUTCOME_WORDS[ended]) for ended in Ended]),
         "## Reasons of dead letters",
         table(("Reason", "Meaning"), [(f"`{reason.value}`", _REASON_WORDS[reason]) for reason in DeadReason]),
@@ -107,10 +107,10 @@ def states() -> str:
 
 
 _STATE_WORDS = {
-    State.WAITING: "comes after other jobs, of which not all have ended",
+    State.WAITING: "waits for other jobs to end, or for a shared limit to admit it",
     State.SCHEDULED: "waits for a time: delayed, snoozed, between two attempts, or a flow that waits",
     State.READY: "can be claimed",
-    State.RUNNING: "let to a worker under its lease",
+    State.RUNNING: "claimed by a worker, under that worker's lease",
     State.SUCCEEDED: "its function returned, and the result is stored",
     State.CANCELLED: "cancelled by a person or by its task, or not started before it expired",
     State.DEAD: "in the dead letters, with arguments, error and stack",
@@ -119,23 +119,23 @@ _OUTCOME_WORDS = {
     Ended.SUCCESS: ("the function returned", "nothing"),
     Ended.FAILURE: ("the function raised, or its result could not be stored", "an attempt"),
     Ended.TIMEOUT: ("the run took longer than its timeout", "an attempt"),
-    Ended.RETRY_LATER: ("the task said `RetryLater`", "an attempt"),
-    Ended.SNOOZE: ("the task said `Snooze`, or the store failed under it", "nothing"),
-    Ended.WAIT: ("a flow left its worker until a time, an event or the end of its jobs", "nothing"),
-    Ended.REJECT: ("the task said `Reject`", "an attempt; the job is dead"),
-    Ended.CANCEL: ("a person cancelled it, or the task said `Cancel`", "nothing; the job is cancelled"),
+    Ended.RETRY_LATER: ("the task raised `RetryLater`", "an attempt"),
+    Ended.SNOOZE: ("the task raised `Snooze`, or the store failed during the run", "nothing"),
+    Ended.WAIT: ("a flow freed its worker to wait for a time, an event or its child jobs", "nothing"),
+    Ended.REJECT: ("the task raised `Reject`", "an attempt; the job is dead"),
+    Ended.CANCEL: ("a person cancelled it, or the task raised `Cancel`", "nothing; the job is cancelled"),
     Ended.EXPIRE: ("it was not started before it expired", "nothing; the job is cancelled"),
     Ended.DEADLINE: ("its deadline passed", "nothing; the job is dead"),
     Ended.CHILD_DIED: ("the child process of the job died", "an attempt"),
-    Ended.CRASH: ("the job ran alone, under suspicion, and its process died", "a crash"),
-    Ended.RELEASE: ("given back unfinished: shutdown, drain, a lease that was lost", "nothing"),
-    Ended.LOST: ("the session that held it died or lapsed; written by whoever took the job back", "nothing"),
+    Ended.CRASH: ("the job was suspected of a crash and ran alone, and its process died", "a crash"),
+    Ended.RELEASE: ("requeued unfinished because of a shutdown, a drain or a lost lease", "nothing"),
+    Ended.LOST: ("its worker died, or that worker's lease lapsed, and the job was reclaimed", "nothing"),
 }
 _REASON_WORDS = {
     DeadReason.ATTEMPTS: "all its attempts failed",
     DeadReason.PERMANENT: "it failed with an error that its retry policy does not retry, or its data does not fit the task",
-    DeadReason.REJECTED: "its task said `Reject`",
-    DeadReason.POISON: "it took its process down too often",
+    DeadReason.REJECTED: "its task raised `Reject`",
+    DeadReason.POISON: "it crashed its process too often",
     DeadReason.DEADLINE: "its deadline passed",
 }
 

@@ -293,8 +293,8 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         return do(self, health.show)
 
     def uptime(self, objective: float = OBJECTIVE) -> list[QueueUptime]:
-        """Return the share of the last day, week and month in which each queue had a working worker, and the downtime that
-        `objective` (a percentage) still allows."""
+        """Return the share of the last day, week and month in which each queue had a worker that could run its jobs, and the
+        downtime that `objective` (a percentage) still allows."""
         from relet.operations import health
 
         return do(self, health.uptime, objective=objective).queues

@@ -19,7 +19,7 @@ from relet.store.port.metrics import DepthRow
 
 
 class Spread(msgspec.Struct, frozen=True):
-    """How long something took, of many. Parts of a bucket are taken as even, so the figures are as fine as the buckets."""
+    """The distribution of a duration over many runs. Percentiles are interpolated within the buckets of a histogram."""
 
     count: int
     mean: timedelta | None
@@ -34,14 +34,14 @@ class Spread(msgspec.Struct, frozen=True):
 
 
 class FigureInfo(msgspec.Struct, frozen=True):
-    """What was counted of runs that have ended."""
+    """Statistics of finished runs."""
 
     queue: str
-    """Empty: of all."""
+    """Empty for all queues together."""
     task: str
-    """Empty: of all."""
+    """Empty for all tasks together."""
     since: datetime | None
-    """From when on. None: since ever."""
+    """The start of the period; None for all time."""
     succeeded: int
     failed: int
     """Failed attempts of jobs that were tried again."""
@@ -49,13 +49,13 @@ class FigureInfo(msgspec.Struct, frozen=True):
     cancelled: int
     snoozed: int
     released: int
-    """Given back unfinished: a worker was stopping, or its lease was lost."""
+    """Runs that were requeued unfinished, because their worker was stopping or lost its lease."""
     failure_rate: float
-    """Failed and dead ones among these and those that succeeded: 0 to 1."""
+    """(failed + dead) / (failed + dead + succeeded), from 0 to 1."""
     wait: Spread
-    """How long their jobs were ready before they were claimed."""
+    """How long the jobs were ready before they were claimed."""
     run: Spread
-    """How long they took."""
+    """How long the runs took."""
 
     @classmethod
     def of(cls, figure: Figure, queue: str, task: str, since_at: int | None) -> FigureInfo:
@@ -81,9 +81,9 @@ class DepthInfo(msgspec.Struct, frozen=True):
     scheduled: int
     waiting: int
     dead: int
-    """Unresolved ones."""
+    """Unresolved dead letters."""
     oldest: timedelta
-    """How long the oldest ready one had been ready."""
+    """How long the oldest ready job had been ready."""
 
     @classmethod
     def of(cls, row: DepthRow) -> DepthInfo:

@@ -140,7 +140,7 @@ class Jobs:
         return self._many(reorder.release_many, by, query, dry_run)
 
     def again_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
-        """Enqueue a copy of each matching job that has ended; otherwise like `delete_all`."""
+        """Enqueue a copy of each matching job that succeeded or was cancelled; otherwise like `delete_all`."""
         return self._many(again.run_many_again, by, query, dry_run)
 
     def retry_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:

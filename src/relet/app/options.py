@@ -94,7 +94,7 @@ class TaskOptions(TypedDict, total=False):
     retry: Retry | int
     """A `Retry` policy, or the total number of attempts. The default is 3, or 10 if the error shows that a service is down."""
     timeout: Duration
-    """How long one run may take. A run that takes longer is stopped, and counts as a failed attempt."""
+    """How long one run may take. A run that takes longer is told to stop, and counts as a failed attempt."""
     expires: Duration
     """Cancel the job if its first run has not started within this time after the enqueue."""
     deadline: Duration

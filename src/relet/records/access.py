@@ -36,7 +36,7 @@ class TokenInfo(Record, frozen=True):
 
 
 class AuditEntry(Record, frozen=True):
-    """What somebody did."""
+    """One entry of the audit log."""
 
     known_as: ClassVar[str] = "AuditOut"
 
@@ -45,11 +45,11 @@ class AuditEntry(Record, frozen=True):
     who: Said
     role: str
     via: str
-    """How they came in: token, browser, open (nobody is asked who they are), python or cli."""
+    """How the user came in: token, browser, open (no sign-in), python or cli."""
     act: str
     subject: str
     asked: Value
-    """What they sent."""
+    """The input of the request."""
     reason: Said
     done: int | None
     """How many things were changed."""

@@ -24,12 +24,12 @@ class BreakerStatus(Record, frozen=True):
     rule: str
     """When it trips and how it tries again, in words."""
     failures: int
-    """In a row, up to now."""
+    """The current number of failures in a row."""
     trips: int
     """How often it has opened by itself."""
     opened_at: datetime | None
     probe_at: datetime | None
-    """From when on probes may pass. None: it is closed, or open until a person closes it."""
+    """When trial runs may begin. None if the breaker is closed, or stays open until a person closes it."""
     probes_out: int
     because: Said
     """Why it is open."""

@@ -60,7 +60,7 @@ class BudgetUse(Record, frozen=True):
     exceeded: bool
     """It is used up."""
     lifted: bool
-    """Somebody has said that it closes nothing more in this window."""
+    """A person has lifted the budget for the rest of this period."""
 
     @classmethod
     def of(cls, key: str, use: Use) -> BudgetUse:
@@ -99,16 +99,16 @@ class BudgetInfo(Record, frozen=True):
     task: str
     model: str
     tenant: Said
-    """What it counts; empty: all of them."""
+    """The tenant whose costs it counts; empty for all."""
     per: str
     closes: tuple[str, ...]
-    """Queues."""
+    """The queues that are stopped when the budget is used up."""
     limit: str
     warn: Amount
     on_exceeded: str
     """pause or reject."""
     origin: str
-    """Who said so last: "code", or "person"."""
+    """Who set it last: "code" or "person"."""
     changed_by: Said
     changed_at: datetime
     key: Said = ""

@@ -60,15 +60,14 @@ class DeadStats(Record, frozen=True):
 
 
 class CauseInfo(Record, frozen=True):
-    """Dead letters that have the same cause: the same task, and the same first line of the error but for what differs from job
-    to job."""
+    """Dead letters with the same cause: the same task, and the same first line of the error, apart from ids and other values."""
 
     known_as: ClassVar[str] = "CauseOut"
 
     key: str
     task: str
     line: Said
-    """Of the error, with quoted parts, ids and numbers left out."""
+    """The first line of the error, without quoted parts, ids and numbers."""
     jobs: int
     newest: UUID
     """The id of the newest one."""
@@ -101,7 +100,7 @@ class MutedCause(Record, frozen=True):
     task: str
     line: Said
     jobs: int
-    """So many were resolved because of it."""
+    """How many dead letters the mute has resolved."""
     last_at: datetime | None
     """When the last of them failed."""
     notes: Said

@@ -26,7 +26,7 @@ class StepInfo(Record, frozen=True):
     """One step, sleep, wait or child job of a flow."""
 
     name: str
-    """Of a wait, the name of its event."""
+    """The step's name; for a wait, the name of its event."""
     key: Said
     round: int
     kind: str
@@ -42,7 +42,7 @@ class StepInfo(Record, frozen=True):
     failed_tries: int
     result: Value
     error: Said
-    """The last one, also if a later try succeeded."""
+    """The last error, even if a later try succeeded."""
     stack: Said
     undo: str | None
     """The task that undoes it."""

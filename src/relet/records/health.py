@@ -17,21 +17,21 @@ class QueueHealth(Record, frozen=True):
     name: str
     healthy: bool
     because: Said
-    """Why not."""
+    """Why it is unhealthy."""
     since: datetime | None
-    """None: it never was anything else."""
+    """When its health last changed; None if it never did."""
     ready: int
     running: int
     succeeded: int
-    """Runs within the window of the rules."""
+    """Successful runs within `health_window`."""
     failed: int
-    """Those that failed by themselves: not what the task has rejected, or asked to try later."""
+    """Failed runs within `health_window`, not counting `Reject` and `RetryLater`."""
     failure_rate: float
     """Within the window: 0 to 1."""
     total_succeeded: int
-    """Since ever."""
+    """Successful runs of all time."""
     total_failed: int
-    """Runs, so several of a job that was tried again."""
+    """Failed runs of all time; a retried job may count several times."""
     total_dead: int
     """Jobs that have ended in the dead letters."""
 
@@ -79,13 +79,13 @@ class ScaleHint(Record, frozen=True):
     known_as: ClassVar[str] = "ScaleOut"
 
     queue: str | None
-    """Null: all together."""
+    """Null for all queues together."""
     wanted: int
-    """Workers that work off in time what waits."""
+    """How many workers are needed to start the ready jobs in time."""
     workers: int
-    """Those that are there."""
+    """How many workers there are."""
     slots: int
-    """Of each."""
+    """The slots of each worker."""
     ready: int
     """Jobs that only wait for a free slot. Those that a pause or a limit holds back are not among them."""
     running: int

@@ -23,7 +23,7 @@ from relet.store.port.rows import AttemptRow, JobRow
 
 
 class JobInfo(Record, frozen=True):
-    """One job, as it stood when it was read."""
+    """A snapshot of one job."""
 
     known_as: ClassVar[str] = "JobOut"
 
@@ -33,33 +33,33 @@ class JobInfo(Record, frozen=True):
     priority: int
     state: State
     args: Data
-    """By parameter name, in JSON's own types."""
+    """The arguments by parameter name, as JSON values."""
     tags: Tags
-    """What it was marked with when it was enqueued."""
+    """The tags that the job was enqueued with."""
     created_at: datetime
     run_at: datetime | None
     """When it is due, if scheduled."""
     started_at: datetime | None
     ended_at: datetime | None
     claims: int
-    """How often it has been let to a worker: the claim number, the fencing token, of the present claim."""
+    """How often workers have claimed the job. This is also the fencing token of the current claim."""
     attempts: int = field(name="failed_attempts")
     """How many runs have failed."""
     crashes: int
     releases: int
     worker: str | None
-    """Who runs it, or ended it."""
+    """The worker that is running the job, or that ended it."""
     progress: float | None = field(name="percent")
     message: Said | None
     error: Said | None
     cancel_asked: Said | None
-    """The reason, when someone asked to cancel it and it still runs."""
+    """The reason of a cancel that the running job has not obeyed yet."""
     needs: list[str] = field(default_factory=list[str])
     """What a worker must offer to run it."""
     suspicions: int = 0
     """How often it was running when its worker was killed or lost."""
     result: Value = None
-    """What it returned, in JSON's own types. `Job.result()` has it in those of the task."""
+    """The return value as JSON. `Job.result()` decodes it into the task's return type."""
     order: str | None = None
     """Its order key."""
     encrypted_with: str | None = None
@@ -85,17 +85,17 @@ class JobInfo(Record, frozen=True):
 
 
 class BondInfo(Record, frozen=True):
-    """That a job comes after another job, or after a batch, as seen from one of the two."""
+    """A dependency of a job on another job or on a batch, as seen from one of the two."""
 
     known_as: ClassVar[str] = "BondOut"
 
     id: UUID
-    """The other one."""
+    """The id of the other job or batch."""
     name: Said | None
-    """Its task, or the batch's label; None: it is forgotten."""
+    """Its task, or the batch's label; None if it has been deleted."""
     is_batch: bool = field(name="batch")
     state: str | None
-    """Where the other one stands; of a batch: open, succeeded, failed."""
+    """Its state; for a batch: open, succeeded or failed."""
     on_failure: str
     """What becomes of the child when the parent does not succeed: skip, run or hold."""
     outcome: str | None
@@ -110,7 +110,7 @@ class BondInfo(Record, frozen=True):
 
 
 class AttemptInfo(Record, frozen=True):
-    """One ended claim of a job. `outcome` is a word such as success, failure, timeout, snooze, lost."""
+    """One finished run of a job. `outcome` is a word such as success, failure, timeout, snooze or lost."""
 
     known_as: ClassVar[str] = "AttemptOut"
 
@@ -122,7 +122,7 @@ class AttemptInfo(Record, frozen=True):
     error: Said
     stack: Said
     seconds: float = 0.0
-    """From the claim to its end; nothing, where the clock was set back between."""
+    """The time from the claim to the end of the run; 0 if the clock was set back in between."""
 
     @property
     def took(self) -> timedelta:
@@ -155,7 +155,7 @@ class LogEntry(Record, frozen=True):
 
 
 class UsageEntry(Record, frozen=True):
-    """What one run of a job consumed, as it told."""
+    """An amount that one run of a job reported as consumed."""
 
     known_as: ClassVar[str] = "UsageOut"
 
@@ -186,9 +186,9 @@ class BatchInfo(Record, frozen=True):
     cancelled: int
     created_at: datetime
     ended_at: datetime | None
-    """When the last one ended for the first time."""
+    """When all its jobs had ended for the first time."""
     percent: float = 0.0
-    """How much of it has ended: 0 to 100."""
+    """The percentage of its jobs that have ended."""
 
     @property
     def failed(self) -> int:
@@ -210,11 +210,11 @@ class EnqueuedJob(Record, frozen=True):
     id: UUID
     task: str
     created: bool
-    """False: a job that was there before has the unique key and stands for this call; `id` is that one."""
+    """False if a job with the same unique key already existed; `id` is then that job's."""
 
 
 class Change(Record, frozen=True):
-    """What became of one thing that was to be changed."""
+    """The result of an action for one job or other object."""
 
     known_as: ClassVar[str] = "ChangeOut"
 
@@ -229,7 +229,7 @@ class Change(Record, frozen=True):
 
 
 class WhyJob(Record, frozen=True):
-    """Why a job does not run, or how it ended: sentences, the decisive one first."""
+    """Why a job is not running, or how it ended, in sentences with the main reason first."""
 
     known_as: ClassVar[str] = "WhyOut"
 

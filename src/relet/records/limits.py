@@ -23,15 +23,15 @@ class KeyInfo(Record, frozen=True):
     key: Said
     """Empty: the limit has no keys, and all its jobs count together."""
     passed: int
-    """Jobs that are ready or run, and count as running."""
+    """Admitted jobs, which are ready or running."""
     waiting: int
-    """Jobs that stand in line."""
+    """Jobs that wait to be admitted."""
     used: tuple[int, ...] = msgspec.field(name="rate_used")
     """Units that are used of each rate."""
     opens_at: datetime | None
     """When a pause or a rate lets the next one in, if it lets none in now."""
     paused: bool
-    """By itself, or with all keys of its limit."""
+    """Whether this key, or the whole limit, is paused."""
     paused_until: datetime | None
     """None: not paused, or until somebody resumes it."""
     pause_reason: Said | None = None
@@ -66,14 +66,14 @@ class LimitInfo(Record, frozen=True):
     paused_until: datetime | None
     """None: not paused, or until somebody resumes it."""
     origin: str
-    """Who said so last: "code", or "person"; empty: jobs name it, and nobody has said yet what it is."""
+    """Who set it last: "code" or "person". Empty if jobs name the limit, but it has not been declared yet."""
     changed_by: Said
     changed_at: datetime
     keys: int
     passed: int
-    """Jobs that are ready or run."""
+    """Admitted jobs, which are ready or running."""
     waiting: int
-    """Jobs that stand in line."""
+    """Jobs that wait to be admitted."""
     pause_reason: Said | None = None
 
     @classmethod

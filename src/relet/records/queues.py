@@ -39,21 +39,21 @@ class QueueInfo(Record, frozen=True):
     per_worker: int | None = None
     """Jobs that may run at once in each worker."""
     rate: str | None = None
-    """Jobs that may start in a time, such as "50/min"."""
+    """The limit on job starts, such as "50/min"."""
     rate_used: tuple[int, ...] = ()
-    """What of each rate is used now."""
+    """How much of each rate is used now."""
     next_start_at: datetime | None = None
-    """When the next job may start, where the rate lets none start now."""
+    """When the next job may start, if the rate allows none now."""
     limited_by: Said | None = None
-    """Who has limited it."""
+    """Who set the queue's limits."""
     state: str = "open"
     """ "open", "paused" (no claims) or "closed" (no new jobs)."""
     waiting: int = 0
-    """Jobs that come after others, or stand at a limit."""
+    """Jobs that wait for other jobs, or for a shared limit."""
     limit: str | None = None
-    """What it is held to, in words: "5 at once, 50/min, 2 per worker"."""
+    """The queue's limits in words: "5 at once, 50/min, 2 per worker"."""
     limit_use: str | None = None
-    """What of that is used, in words."""
+    """How much of the limits is used, in words."""
 
     @classmethod
     def of(cls, row: QueueRow) -> QueueInfo:

@@ -40,11 +40,11 @@ class RoutineStatus(Record, frozen=True):
     queued: tuple[UUID, ...]
     """Its jobs that wait to start: for a worker, a place, or their next attempt."""
     blocks: tuple[str, ...]
-    """What it names itself; others may name it."""
+    """The routines that this one declares it must not run beside; others may also name this one."""
     waits_for: tuple[str, ...]
-    """What it depends on that has not succeeded since it was fired last."""
+    """The dependencies that have not succeeded since the routine last fired."""
     due_since: datetime | None
-    """It is due since then, and waits for those."""
+    """Since when it has been due and waiting for its dependencies."""
     next_due_at: datetime | None
     consecutive_failures: int
     successes: int
@@ -59,7 +59,7 @@ class RoutineStatus(Record, frozen=True):
     standby: int = 0
     """Of a continuous one: how many further workers should be able to take over."""
     standing_by: int | None = None
-    """How many are. None: it asks for none."""
+    """How many workers are able to take over; None if the routine asks for no standby."""
     catchup: str | int | None = None
     """Which due times that passed without a worker are made up for: latest, skip (none), or so many. None: it has none."""
     overlap: str = "skip"
@@ -171,7 +171,7 @@ class Triggered(Record, frozen=True):
 
 
 class WhySchedule(Record, frozen=True):
-    """Why a routine or schedule does not run, or when it will: sentences, the decisive one first."""
+    """Why a routine or schedule is not running, or when it will run, in sentences with the main reason first."""
 
     known_as: ClassVar[str] = "WhyScheduleOut"
 

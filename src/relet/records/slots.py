@@ -9,7 +9,7 @@ from relet.records.shown import Said
 
 
 class SlotInfo(Record, frozen=True):
-    """One slot of a supervisor."""
+    """One process of a program under `relet up`."""
 
     known_as: ClassVar[str] = "SlotOut"
 
@@ -23,11 +23,11 @@ class SlotInfo(Record, frozen=True):
     up_seconds: float | None
     """Since its process was ready."""
     restarts: int
-    """Since the supervisor runs, those that nobody has asked for."""
+    """Automatic restarts since the supervisor started."""
     recent_ends: int
     """Within the window of its restart policy: too many, and it is errored."""
     running: int
-    """Jobs, of a worker."""
+    """For a worker: its running jobs."""
     done: int
     failed: int
     lag_seconds: float | None

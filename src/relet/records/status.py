@@ -35,7 +35,7 @@ class ScheduleCounts(Record, frozen=True):
 
 
 class Status(Record, frozen=True):
-    """How it stands. Circuit breakers are named if they are not closed."""
+    """An overview of the store. It lists only the circuit breakers that are not closed."""
 
     known_as: ClassVar[str] = "StatusOut"
 

@@ -13,19 +13,19 @@ from relet.records.shown import Said
 
 
 class Span(Record, frozen=True):
-    """The last day, week or month of 30 days."""
+    """The uptime over the last day, week or 30 days."""
 
     known_as: ClassVar[str] = "SpanOut"
 
     part: float | None
-    """For which part of it there was one, 0 to 1, as far as anybody has looked."""
+    """The share of the observed time in which there was a worker, from 0 to 1."""
     down_seconds: float
     left_seconds: float
-    """How much longer there may be none within such a time; below 0: the objective is missed."""
+    """The downtime that the objective still allows; negative if it is missed."""
     since: datetime | None
-    """From when on it counts: where the span begins, or when somebody began to look."""
+    """The start of the period, or of the observation if that is later."""
     paused_seconds: float
-    """For how long somebody had paused it. That does not count as down."""
+    """How long the queue was paused. That does not count as downtime."""
 
     @classmethod
     def of(cls, found: Uptime) -> Span:
@@ -51,7 +51,7 @@ class QueueUptime(Record, frozen=True):
 
     name: str
     served: bool
-    """It has one now."""
+    """Whether the queue has such a worker now."""
     because: Said
     """Why it has none, or had none the last time."""
     down_at: datetime | None
@@ -60,17 +60,17 @@ class QueueUptime(Record, frozen=True):
     week: Span
     month: Span
     down: bool
-    """That it has none counts: it is not paused, and there was something to do."""
+    """Whether the lack of a worker counts as downtime: the queue is not paused, and had work."""
 
 
 class Uptimes(Record, frozen=True):
-    """What was measured."""
+    """The measured uptime of the queues."""
 
     known_as: ClassVar[str] = "UptimeOut"
 
     together: Spans | None
-    """None: nothing yet."""
+    """All queues together; None if nothing has been measured yet."""
     queues: list[QueueUptime]
     """By name."""
     objective: float = OBJECTIVE
-    """Percent of the time."""
+    """The target, in percent of the time."""

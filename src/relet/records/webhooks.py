@@ -94,9 +94,9 @@ class DeliveryTry(Record, frozen=True):
     at: datetime
     seconds: float
     status: int | None
-    """None: there was no answer."""
+    """The HTTP status; None if there was no answer."""
     answer: Said
-    """How it began."""
+    """The beginning of the answer."""
     error: Said
 
     @classmethod

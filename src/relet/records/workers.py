@@ -33,17 +33,17 @@ class WorkerInfo(Record, frozen=True):
     pid: int
     """0 for a remote worker, whose `host` is the server at which it registered."""
     queues: tuple[str, ...]
-    """Those that it serves; none: all."""
+    """The queues that it serves; empty for all."""
     tasks: tuple[str, ...]
     offers: tuple[str, ...]
     slots: int
     """Jobs that it runs at once."""
     tier: int
     seat: str
-    """What it takes turns at with others; empty: with nobody."""
+    """The name of its active/standby group; empty if it has none."""
     seat_rank: int
     seat_holder: str
-    """The worker that has the seat; empty: nobody just now."""
+    """The active worker of that group; empty if there is none just now."""
     standby: bool
     """It claims nothing: another one has the seat."""
     version: str
@@ -60,12 +60,12 @@ class WorkerInfo(Record, frozen=True):
     ended_at: datetime | None
     end_cause: Said | None
     asked: str
-    """What people ask of it: "", "drain" or "stop"."""
+    """What it has been asked to do: "", "drain" or "stop"."""
     state: str = ""
     """ "live", "standby" (another one has its seat), "draining", "stopping",
     "lapsed" (its lease ran out; its jobs wait to be given back) or "ended"."""
     cpu_seconds: float = 0.0
-    """Time of processors that its process has taken since it was started."""
+    """The processor time that its process has used."""
     turned_at: datetime | None = None
     """When it asked for jobs last."""
     lease_seconds: float = 0.0
