@@ -340,14 +340,21 @@ def job_of(
     """What a task and a call say, as one job; `arguments` gives the arguments by name, if the key, the tenant or the limits need
     them."""
     key, tenant = key_template(spec, said), tenant_template(spec, said)
-    plain = key is None and tenant is None and not spec.limits
+    options, order = said.travels, spec.order if said.order is None else said.order
+    if key is not None or tenant is not None or spec.limits:
+        options = _rendered(options, key, tenant, spec.limits, arguments(), hash_key)
+    if spec.searchable:
+        options = replace(options, searchable=spec.searchable)
+    if order:
+        continues = (said.order_on_dead or spec.order_on_dead) == "continue"
+        options = replace(options, order=order.render(arguments(), hash_key), order_continues=continues)
     job = NewJob(
         job_id,
         name,
         spec.queue if said.queue is None else said.queue,
         spec.priority if said.priority is None else said.priority,
         encoded,
-        said.travels if plain else _rendered(said.travels, key, tenant, spec.limits, arguments(), hash_key),
+        options,
         spec.needs if said.needs is None else said.needs,
         said.delay_us,
         said.run_at,
@@ -358,15 +365,9 @@ def job_of(
     )
     if key is not None:
         job = _with_wishes(job, spec, said)
-    if spec.searchable:
-        job = replace(job, options=replace(job.options, searchable=spec.searchable))
-    order = spec.order if said.order is None else said.order
-    if not order:
-        return job
-    check_order(order, job.on_conflict, job.rerun)
-    continues = (said.order_on_dead or spec.order_on_dead) == "continue"
-    line = order.render(arguments(), hash_key)
-    return replace(job, options=replace(job.options, order=line, order_continues=continues))
+    if order:
+        check_order(order, job.on_conflict, job.rerun)
+    return job
 
 
 def _with_wishes(job: NewJob, spec: TaskSpec, said: CallSpec) -> NewJob:

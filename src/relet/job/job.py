@@ -85,7 +85,7 @@ class Fired(msgspec.Struct, frozen=True, array_like=True):
     """ "due", or who triggered it."""
 
 
-class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=False):
+class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=False, gc=False):
     """The policy that travels with one job and overrides its task's. Times are microseconds from the enqueue."""
 
     timeout_us: int | None = None
@@ -130,7 +130,7 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
         return None if bound_us is None or (self.lifted_us is not None and bound_us <= self.lifted_us) else bound_us
 
 
-class NewJob(msgspec.Struct, frozen=True):
+class NewJob(msgspec.Struct, frozen=True, gc=False):
     """A job to enqueue. The caller makes the id, so that repeating an enqueue makes no second job."""
 
     id: bytes

@@ -91,9 +91,11 @@ def _advance(keys: Sequence[str]) -> Steps[Heads]:
     found = yield Step("order_advance", [{"keys": _json(keys)}], fetch=True)
     if empty := [key for key, head, _, _ in found if head is None]:
         yield Step("order_close", [{"keys": _json(empty)}])
-    if free := [{"job_id": head} for _, head, is_plain, is_ready in found if is_plain and not is_ready]:
-        yield Step("free_ready", free)
-        yield Step("free_waiting", free)
+    if free := [head for _, head, is_plain, is_ready in found if is_plain and not is_ready]:
+        ((last,),) = yield Step("seq_reserve", [{"count": len(free)}], fetch=True)
+        placed = [{"job_id": head, "seq": seq} for seq, head in enumerate(free, last - len(free) + 1)]
+        yield Step("order_ready", placed)
+        yield Step("free_waiting", placed)
     others = sorted(head for _, head, is_plain, _ in found if head is not None and not is_plain)
     rows = (yield Step("order_front", [{"job_id": head} for head in others], fetch=True)) if others else []
     return {head: flags for head, flags, edges in rows if edges <= 0}

@@ -35,8 +35,15 @@ set job_id = (select w.job_id from relet.waiting w where w.order_key = relet.ord
 where key in (select value from json_each(:keys))
 returning key, job_id, (
     select w.edges = 1 and w.run_at is null and w.flags & 68 = 0
-           and not exists (select 1 from relet.queue q where q.name = w.queue and q.fair = 1)
+           and w.queue not in (select q.name from relet.queue q where q.fair = 1)
     from relet.waiting w where w.job_id = relet.order_line.job_id), false;
+
+-- name: order_ready
+-- waiting -> ready, for heads that nothing can hold back, at places that were reserved.
+insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
+select w.queue, w.rank, e.column2, w.job_id, w.task, w.needs, w.flags, w.epoch,
+       w.attempt, w.crashes, w.suspicions, w.releases, relet.now_us()
+from (values (:job_id, :seq)) e cross join relet.waiting w where w.job_id = e.column1;
 
 -- name: order_close
 delete from relet.order_line where key in (select value from json_each(:keys));
