@@ -1,26 +1,30 @@
 """Whose transaction a call waits for."""
 
 import sqlite3
+from contextlib import closing
 from pathlib import Path
-
-import pytest
 
 from relet.store.sqlite import caller
 
 
-def test_a_transaction_that_ends_while_it_is_looked_at_is_not_taken_for_the_callers(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    file = tmp_path / "shop.db"
-    connection = sqlite3.connect(file, check_same_thread=False)
+def in_transaction(file: Path, **how: bool) -> sqlite3.Connection:
+    connection = sqlite3.connect(file, **how)
     connection.execute("create table orders (id integer)")
     connection.execute("insert into orders values (1)")
-    found = caller._file_of  # pyright: ignore[reportPrivateUsage]  between the two looks at it
+    return connection
 
-    def ends(one: sqlite3.Connection) -> str:
-        path = found(one)
-        one.close()
-        return path
 
-    monkeypatch.setattr(caller, "_file_of", ends)
-    assert not caller.caller_writes(str(file.resolve()), {})
+def test_a_connection_of_this_thread_is_the_callers_if_it_writes_to_that_file(tmp_path: Path) -> None:
+    file = tmp_path.resolve() / "shop.db"
+    with closing(in_transaction(file)):
+        assert caller.caller_writes(str(file), {})
+        assert not caller.caller_writes(str(file.with_name("other.db")), {})
+
+
+def test_no_statement_is_run_on_a_connection_that_other_threads_may_use(tmp_path: Path) -> None:
+    """If one of them closes it meanwhile, `sqlite3` raises MemoryError."""
+    file, statements = tmp_path.resolve() / "shop.db", []
+    with closing(in_transaction(file, check_same_thread=False)) as connection:
+        connection.set_trace_callback(statements.append)
+        assert not caller.caller_writes(str(file), {})
+        assert statements == []

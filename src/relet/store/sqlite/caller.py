@@ -49,8 +49,12 @@ def caller_writes(file: str, made: Mapping[int, tuple[str, int]]) -> bool:
     pooled = [_driver(ref) for ref, owner in _LENT.get() if owner == me]
     for found in gc.get_objects():
         if issubclass(type(found), sqlite3.Connection) and _writes(found):
-            path, maker = made.get(id(found)) or (_file_of(found), me)
-            if path == file and (any(found is one for one in pooled) or (maker == me and _belongs_to_a_thread(found))):
+            path, maker = made.get(id(found)) or (None, me)
+            if path not in (None, file):
+                continue
+            # Only then is it asked for its file: another thread may use or close any other one meanwhile.
+            is_mine = any(found is one for one in pooled) or (maker == me and _belongs_to_a_thread(found))
+            if is_mine and (path or _file_of(found)) == file:
                 return True
     return False
 
