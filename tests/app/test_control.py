@@ -287,15 +287,15 @@ def test_what_code_declares_holds_until_a_person_says_otherwise(app: App, add: T
     assert queue.status().concurrency is None, "a worker writes it when it starts"
     for _ in range(2):
         with app.worker(poll="50ms"):
-            add.enqueue(1).result("10s")
+            add.enqueue(1).result("45s")
         assert (queue.status().concurrency, queue.status().rate) == (3, "10/s")
     queue.limit(concurrency=7, by="ann")
     with app.worker(poll="50ms"):
-        add.enqueue(1).result("10s")
+        add.enqueue(1).result("45s")
     assert (queue.status().concurrency, queue.status().limited_by) == (7, "ann")
     queue.unlimit(forget=True)
     with app.worker(poll="50ms"):
-        add.enqueue(1).result("10s")
+        add.enqueue(1).result("45s")
     assert queue.status().concurrency == 3
     with pytest.raises(UsageError, match="concurrency"):
         app.queue("sums", concurrency=0)
@@ -304,7 +304,7 @@ def test_what_code_declares_holds_until_a_person_says_otherwise(app: App, add: T
 def test_why_names_the_limit_that_holds_a_job_back(app: App, add: Task[[int], int]) -> None:
     app.queues["sums"].limit(rate="1/h")
     with app.worker(poll="50ms"):
-        add.enqueue(1).result("10s")
+        add.enqueue(1).result("45s")
         waiting = add.enqueue(2)
         reason = app.why(waiting.id)[0]
     assert reason.startswith("Queue sums has let 1 start in the last hour, as many as its rate allows (1/hour): ")

@@ -240,8 +240,8 @@ def test_chains_and_batches_in_a_transaction_of_the_callers_own(tmp_path: Path):
         connection.rollback()
 
     with mine.worker():
-        assert jobs[-1].result("10s") == 1
-        assert late.result("10s") == 1
+        assert jobs[-1].result("45s") == 1
+        assert late.result("45s") == 1
         assert batch.wait("10s").succeeded == 1
     with pytest.raises(NotFound):
         _ = lost[0].state

@@ -165,14 +165,14 @@ def test_a_job_does_not_meet_the_connection_that_broke_under_the_last_one(app: A
             cursor.execute("select pg_terminate_backend(%s)", [pid])
 
     with app.worker(slots=1, poll="50ms"):
-        first, again = (ask.enqueue().result("30s") for _ in range(2))
+        first, again = (ask.enqueue().result("45s") for _ in range(2))
         assert first == again, "a connection is kept for as long as CONN_MAX_AGE says"
         with default_connection.cursor() as cursor:  # between two runs: nobody is told
             cursor.execute("select pg_terminate_backend(%s)", [first[0]])
-        second = ask.enqueue().result("30s")
+        second = ask.enqueue().result("45s")
         with pytest.raises(JobFailed, match="terminat"):
-            break_it.enqueue(second[0]).result("30s")
-        third = ask.enqueue().result("30s")
+            break_it.enqueue(second[0]).result("45s")
+        third = ask.enqueue().result("45s")
     assert len({first[0], second[0], third[0]}) == 3
     assert first[1] == second[1] == third[1], "all were in one thread"
 
@@ -310,7 +310,7 @@ def test_what_a_task_or_hook_has_not_committed_is_rolled_back_aloud(
     *_, last = app.enqueue_many(map(pass_on.call, (1, 2, -1)))
     without_autocommit()
     with app.worker(slots=1, poll="50ms"):
-        until(lambda: last.state == "dead" and warnings() == 2, 30)
+        until(lambda: last.state == "dead" and warnings() == 2)
     assert ([job.args for job in app.jobs.list(task="add")], warnings()) == ([{"n": 2}], 2)
 
 

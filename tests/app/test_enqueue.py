@@ -33,7 +33,7 @@ def test_the_result_comes_back_through_the_store(app: App) -> None:
     add, charge = declare(app)
     jobs = add.enqueue(2, 3), charge.enqueue(7)
     assert work_off(app) == 2
-    assert [job.result("5s") for job in jobs] == [5, "charged 7"]
+    assert [job.result("45s") for job in jobs] == [5, "charged 7"]
 
 
 def test_async_callers_enqueue_wait_and_cancel(app: App) -> None:

@@ -28,7 +28,7 @@ def test_what_runs_came_to_is_told_by_queue_and_task_and_over_time(app: App) -> 
     jobs = [app.enqueue_by_name("good", {}) for _ in range(3)]
     with app.worker(poll="50ms"):
         for job in jobs:
-            job.result("10s")
+            job.result("45s")
         until(lambda: sum(one.run.count for one in app.figures.totals()) == 4, 10)
         until(lambda: len(app.figures.depths()) > 0, 10)
     bad, good = app.figures.totals(since="10m")
@@ -49,7 +49,8 @@ def test_a_step_that_is_not_counted_is_refused(app: App, step: str) -> None:
         app.figures.series(step=step)
 
 
-def test_a_worker_that_ran_nothing_leaves_what_it_has_told_of(app: App) -> None:
+def test_a_worker_that_ran_nothing_leaves_what_it_has_told_of(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("relet.work.worker.FLUSH_US", 300_000_000)  # a busy machine must not cost the last figures
     with app.worker():
         pass
     assert app.figures.events()["worker.draining"] == 1

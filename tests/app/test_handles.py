@@ -62,7 +62,7 @@ def test_a_waiter_wakes_when_the_job_ends(app: App) -> None:
     job = noop.enqueue()
     worker = threading.Timer(0.05, work_off, [app])
     worker.start()
-    assert job.result("10s") == 7
+    assert job.result("45s") == 7
     worker.join()
 
 

@@ -377,7 +377,7 @@ def test_a_worker_lives_within_its_hooks(app: App, said: Said, is_async: bool) -
 
     jobs = [ask.enqueue() for _ in range(3)]
     with app.worker(poll="50ms"):
-        assert [job.result("30s") for job in jobs] == [True] * 3
+        assert [job.result("45s") for job in jobs] == [True] * 3
         said.append("work")
     assert said == ["outer begins", "work", "closed", "outer ends"]
 

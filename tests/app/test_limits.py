@@ -60,7 +60,7 @@ def test_jobs_of_all_tasks_share_a_limit_by_its_key(app: App, tmp_path: Path) ->
     assert app.why(jobs[-1].id)[0].startswith("It waits in line before limit stripe of key 2")
     with app.worker(poll="50ms", slots=16, lock_dir=str(tmp_path / "locks")):
         for job in jobs:
-            job.result("20s")
+            job.result("45s")
     assert {key: (seen.most, seen.seen) for key, seen in inside.items()} == {1: (2, 20), 2: (2, 20)}
     (info,) = app.limits.list()
     assert (info.name, info.rule, info.keys, info.passed, info.waiting, info.origin) == (
@@ -92,11 +92,11 @@ def test_a_limit_is_steered_while_workers_run(app: App, tmp_path: Path) -> None:
         assert mail.status().paused
         assert mail.resume()
         assert not mail.resume()
-        assert held.result("10s") == "sent"
+        assert held.result("45s") == "sent"
 
         mail.set(concurrency=None, rate="1000/min", by="ann")
         assert (mail.status().rule, mail.status().changed_by) == ("1000/min", "ann")
-        assert send.enqueue().result("10s") == "sent"
+        assert send.enqueue().result("45s") == "sent"
         (key,) = mail.keys()
         assert key.used == (1,)
         assert mail.forget()
@@ -116,12 +116,12 @@ def test_a_running_job_pauses_its_key_for_all(app: App, tmp_path: Path) -> None:
 
     with app.worker(poll="50ms", lock_dir=str(tmp_path / "locks")):
         busy, other = ask.enqueue("busy"), ask.enqueue("calm")
-        assert other.result("10s") == "calm"
+        assert other.result("45s") == "calm"
         until(lambda: app.limits["api"].status().waiting == 1)
         assert "of key busy" in app.why(busy.id)[0]
         assert "it is paused until" in app.why(busy.id)[0]
         app.limits["api"].resume("busy")
-        assert busy.result("10s") == "busy"
+        assert busy.result("45s") == "busy"
 
 
 def test_routines_that_block_each_other_never_run_beside_each_other(app: App, tmp_path: Path) -> None:

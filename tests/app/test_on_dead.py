@@ -61,7 +61,7 @@ def test_a_hook_that_fails_is_logged_and_costs_nobody_anything(
     with caplog.at_level(logging.ERROR, "relet.on_dead"), app.worker(poll="50ms") as worker:
         dead = charge.enqueue(-1)
         assert heard.get(timeout=30).id == dead.id, "the others are called all the same"
-        assert charge.enqueue(1).result("30s") == "charged"
+        assert charge.enqueue(1).result("45s") == "charged"
         assert worker.healthy
     assert "no route to the pager" in caplog.text
     assert [one.id for one in app.dead.list()] == [dead.id]

@@ -65,7 +65,7 @@ class Traced:
         def found() -> list[ReadableSpan]:
             return [span for span in self.exporter.get_finished_spans() if span.name == name]
 
-        until(lambda: len(found()) >= count, 10)
+        until(lambda: len(found()) >= count)
         assert len(found()) == count
         return found()
 
@@ -117,7 +117,7 @@ def test_a_run_belongs_to_the_trace_of_whoever_enqueued_its_job(
     with traced.tracer.start_as_current_span("request") as request:
         job = enqueue(traced)
     with traced.app.worker(poll="20ms", worker="w-1"):
-        assert job.result("10s") == 1
+        assert job.result("45s") == 1
     (submit,), (process,), (inside,) = traced.spans("submit mail"), traced.spans("process mail"), traced.spans("inside")
     assert submit.kind is SpanKind.PRODUCER
     assert process.kind is SpanKind.CONSUMER
@@ -142,7 +142,7 @@ def test_a_run_belongs_to_the_trace_of_whoever_enqueued_its_job(
 def test_a_coroutine_is_traced_to_its_end(traced: Traced) -> None:
     job = traced.on_loop.enqueue()
     with traced.app.worker(poll="20ms"):
-        job.result("10s")
+        job.result("45s")
     (process,), (inside,) = traced.spans("process default"), traced.spans("inside")
     assert parent_of(inside) == id_of(process)
 
@@ -150,7 +150,7 @@ def test_a_coroutine_is_traced_to_its_end(traced: Traced) -> None:
 def test_a_run_that_is_not_the_first_is_linked_to_that_trace_and_an_error_is_told(traced: Traced) -> None:
     job = traced.flaky.enqueue()
     with traced.app.worker(poll="20ms"):
-        job.result("10s")
+        job.result("45s")
     (submit,) = traced.spans("submit default")
     first, second = traced.spans("process default", 2)
     assert first.status.status_code is StatusCode.ERROR
@@ -164,7 +164,7 @@ def test_a_run_that_is_not_the_first_is_linked_to_that_trace_and_an_error_is_tol
 def test_a_job_that_is_put_off_is_linked(traced: Traced) -> None:
     job = traced.plain.options(delay=0.05).enqueue(2)
     with traced.app.worker(poll="20ms"):
-        job.result("10s")
+        job.result("45s")
     (submit,), (process,) = traced.spans("submit mail"), traced.spans("process mail")
     assert parent_of(process) is None
     assert [link.context.span_id for link in process.links] == [id_of(submit)]
@@ -173,7 +173,7 @@ def test_a_job_that_is_put_off_is_linked(traced: Traced) -> None:
 def test_what_a_task_decides_itself_is_no_error(traced: Traced) -> None:
     job = traced.patient.enqueue()
     with traced.app.worker(poll="20ms"):
-        job.result("10s")
+        job.result("45s")
     assert [one.status.status_code for one in traced.spans("process default", 2)] == [StatusCode.UNSET] * 2
 
 
@@ -181,7 +181,7 @@ def test_many_jobs_are_one_submission_and_each_run_is_measured(traced: Traced) -
     jobs = traced.app.enqueue_many([traced.plain.call(n) for n in range(3)])
     with traced.app.worker(poll="20ms"):
         for job in jobs:
-            job.result("10s")
+            job.result("45s")
     (submit,) = traced.spans("submit mail")
     assert submit.attributes is not None
     assert submit.attributes["messaging.batch.message_count"] == 3

@@ -46,10 +46,10 @@ def test_an_error_undoes_both_and_leaves_as_it_was(app: App, ship: Task[[int], i
 
 def test_an_idle_worker_hears_of_the_job(app: App, ship: Task[[int], int]) -> None:
     with app.worker(poll="1m"):
-        assert ship.enqueue(1).result("10s") == 1
+        assert ship.enqueue(1).result("45s") == 1
         with app.transaction():
             job = ship.enqueue(2)
-        assert job.result("10s") == 2
+        assert job.result("45s") == 2
 
 
 def test_a_task_enqueues_what_comes_next_together_with_its_own_success(app: App, ship: Task[[int], int]) -> None:
@@ -60,9 +60,9 @@ def test_a_task_enqueues_what_comes_next_together_with_its_own_success(app: App,
             ship.options(tx=db).enqueue(number)
 
     with app.worker(poll="1m"):
-        order.enqueue(1).result("10s")
+        order.enqueue(1).result("45s")
         (job,) = app.jobs.list(task="ship")
-        assert app.job(job.id).result("10s") == 1
+        assert app.job(job.id).result("45s") == 1
 
 
 def test_in_a_test_it_is_one_on_the_store_of_the_test(ship: Task[[int], int]) -> None:

@@ -54,7 +54,7 @@ class Orders(TestCase):
 
     def test_a_worker_in_the_test_does_its_jobs(self):
         with app.worker(poll="50ms"):
-            assert place_order(9).result("30s") == 9
+            assert place_order(9).result("45s") == 9
 """
 
 SETTINGS = """

@@ -76,7 +76,7 @@ def test_a_triggered_one_runs_when_told_and_says_why_when_it_does_not(app: App, 
         assert routine.enable()
         assert not routine.enable()
         job_id = routine.trigger()
-        assert app.job(job_id).result("10s") == "done"
+        assert app.job(job_id).result("45s") == "done"
         until(lambda: routine.status().successes == 1)
     assert routine.status().consecutive_failures == 0
 

@@ -58,7 +58,7 @@ def names(engine: Engine) -> list[str]:
 
 def end_of(job: Job[Any]) -> str:
     try:
-        job.result("30s")
+        job.result("45s")
     except JobFailed as error:
         return error.error.partition(":")[0].rpartition(".")[2]
     return "ok"
@@ -109,10 +109,10 @@ def test_a_forgotten_commit_is_said(
         return len(session.scalars(select(User)).all())
 
     with caplog.at_level(logging.WARNING, "relet.hooks"), app.worker(slots=1, poll="50ms"):
-        assert look.enqueue().result("30s") == 0
+        assert look.enqueue().result("45s") == 0
         assert not caplog.records, "a read leaves nothing that could be lost"
-        add.enqueue("red").result("30s")
-        assert look.enqueue().result("30s") == 0
+        add.enqueue("red").result("45s")
+        assert look.enqueue().result("45s") == 0
     assert "Call session.commit()" in caplog.text
 
 
@@ -126,7 +126,7 @@ def test_the_connection_of_a_job_goes_back_to_its_pool(app: App, tmp_path: Path)
         return len(session.scalars(select(User)).all())
 
     with app.worker(slots=4, poll="50ms"):
-        assert [look.enqueue().result("30s") for _ in range(8)] == [0] * 8
+        assert [look.enqueue().result("45s") for _ in range(8)] == [0] * 8
     assert names(engine) == [], "nobody holds the only connection"
     engine.dispose()
 
@@ -157,7 +157,7 @@ def test_async_runs_leave_nothing_either(app: App, engine: Engine, tmp_path: Pat
     with app.worker(slots=1, poll="50ms"):
         ends = [end_of(add.enqueue(name)) for name in ("red", "red", "green")]
         ends += [end_of(hand_over.enqueue(name)) for name in ("blue", "blue", *"abcdefgh")]
-        end.enqueue().result("30s")
+        end.enqueue().result("45s")
     assert ends == ["ok", "IntegrityError", "ok", "ok", "IntegrityError", *["ok"] * 8]
 
 

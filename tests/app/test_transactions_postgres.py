@@ -199,7 +199,7 @@ def test_a_rolled_back_job_never_was(app: App, add: Task[[int], int], url: str, 
     job = enlisted(enlist, url, add, False)
     assert (work_off(app), app.jobs.list(), orders(url)) == (0, [], 0)
     with pytest.raises(NotFound, match=r"your own transaction.*rolled back"):
-        job.result("5s")
+        job.result("45s")
     assert add.enqueue(1).created
 
 

@@ -130,7 +130,7 @@ def test_a_rolled_back_job_never_was(app: App, add: Task[[int], int], path: Path
     job = enlist(path, lambda tx: add.options(tx=tx).enqueue(1), False)
     assert (work_off(app), app.jobs.list(), orders(path)) == (0, [], 0)
     with pytest.raises(NotFound, match=r"your own transaction.*rolled back"):
-        job.result("5s")
+        job.result("45s")
     assert add.enqueue(1).created  # its key is free again
 
 

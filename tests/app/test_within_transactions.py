@@ -207,13 +207,13 @@ def test_a_task_that_fails_leaves_nothing_of_what_it_did_within_its_transaction(
 
     with app.worker(queues={"pay": 1}):
         with pytest.raises(JobFailed):
-            pay.options(queue="pay").enqueue(True).result("20s")
+            pay.options(queue="pay").enqueue(True).result("45s")
         assert (old.state, len(app.jobs.list(task=ship)), app.queues["closed"].status().paused_at is not None) == (
             "ready",
             1,
             False,
         )
-        pay.options(queue="pay").enqueue(False).result("20s")
+        pay.options(queue="pay").enqueue(False).result("45s")
     assert (old.state, len(app.jobs.list(task=ship)), app.queues["closed"].status().paused_at is not None) == (
         "cancelled",
         3,

@@ -70,7 +70,7 @@ def _played(scene: Scene) -> Iterator[Scene]:
         yield scene
     finally:
         scene.close()
-    until(lambda: not _left(before, scene), 5)
+    until(lambda: not _left(before, scene), 15)
     scene.check()
 
 

@@ -124,7 +124,7 @@ class Scene:
 
     def settings(self, **given: str) -> dict[str, str]:
         """What workers of this scene are told, unless something else is given."""
-        own = {"url": self.url, "lease": "30s", "poll": "50ms", "grace": "5s", "cancel_grace": "300ms"}
+        own = {"url": self.url, "lease": "60s", "poll": "50ms", "grace": "5s", "cancel_grace": "300ms"}
         return {**own, "lock_dir": str(self.folder / "locks"), **given}
 
     # ── workers ───────────────────────────────────────────────────────────────────────────────────────────────────

@@ -88,7 +88,7 @@ def test_odd_names_are_names_like_others_at_every_door(scene: Scene, cli: Any) -
     listed = json.loads(cli("queues", "ls", "--json")[1])["queues"]
     assert sorted(queue["name"] for queue in listed) == sorted(ALLOWED)
     scene.worker(worker=ALLOWED[1])
-    assert [job.result("20s") for job in made] == [n + 1 for n in range(len(ALLOWED))]
+    assert [job.result("45s") for job in made] == [n + 1 for n in range(len(ALLOWED))]
     until(lambda: scene.rows("select count(*) from relet.finished") == [(2 * len(ALLOWED),)])
     assert {row.worker for row in map(scene.row, made)} == {ALLOWED[1]}
     assert [scene.row(job).queue for job in made] == ALLOWED
@@ -164,7 +164,7 @@ def test_what_can_be_carried_comes_back_exactly(scene: Scene) -> None:
     scene.worker()
     made = [tasks.echo.enqueue(value) for value in CARRIED]
     for value, job in zip(CARRIED, made, strict=True):
-        back = job.result("20s")
+        back = job.result("45s")
         assert (back, type(back)) == (value, type(value))
         assert isinstance(value, dict) or repr(back) == repr(value), "to the last bit; members come sorted"
 
@@ -206,7 +206,7 @@ def test_batches_of_none_one_and_many_are_all_or_nothing(scene: Scene) -> None:
 def good_goes_on(scene: Scene) -> None:
     """A worker takes the good jobs, before and behind a bad one."""
     first = tasks.add.enqueue(1, 1)
-    assert first.result("5s") == 2
+    assert first.result("45s") == 2
     assert not scene.told("worker.defect")
 
 

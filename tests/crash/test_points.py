@@ -78,7 +78,7 @@ def test_success_is_written_once_or_run_again(scene: Scene, when: str) -> None:
     done = written(scene, when)
     assert (scene.row(job).state is State.SUCCEEDED) == done
     scene.worker()
-    assert tasks.add.enqueue(1, 2).result("10s") == 3
+    assert tasks.add.enqueue(1, 2).result("45s") == 3
     row = scene.ended(job)
     assert (row.state, row.epoch, row.attempt) == (State.SUCCEEDED, 1 if done else 2, 0)
     assert len(scene.marks("ended")) == (1 if done else 2)
@@ -159,7 +159,7 @@ def test_rescuer_that_dies_leaves_the_rescue_to_the_next(scene: Scene, verb: str
     elsewhere = {} if verb == "reclaim" else {"lock_dir": str(scene.folder / "elsewhere")}
     died(scene, "turn:after:claim", lease="1s" if elsewhere else "30s", **elsewhere)
     assert scene.held() == 5
-    died(scene, f"{verb}:{when}:found" if when == "after" else f"{verb}:{when}", lease="30s" if not elsewhere else "1s")
+    died(scene, f"{verb}:{when}:found" if when == "after" else f"{verb}:{when}", lease="60s" if not elsewhere else "1s")
     scene.worker(lease="2s")
     rows = [scene.ended(job) for job in jobs]
     assert {(row.state, row.attempt, row.crashes) for row in rows} == {(State.SUCCEEDED, 0, 0)}

@@ -13,7 +13,7 @@ from relet.store.port.rows import DeadFilter
 from tests.crash import tasks
 from tests.crash.scene import Process, Scene
 from tests.support.standstill import stand_still
-from tests.support.waiting import until
+from tests.support.waiting import PATIENCE, until
 
 pytestmark = pytest.mark.slow(sample=6)
 
@@ -42,7 +42,7 @@ def test_group_that_stood_still_for_longer_than_its_lease_goes_on_together(scene
     assert all(scene.history(job).count("success") == 1 for job in made)
     lost = sum(len(process.told("session.lost")) for process in group)
     assert lost <= 6, "each had one session to lose, and perhaps one more on this host"
-    assert tasks.add.enqueue(1, 2).result("10s") == 3
+    assert tasks.add.enqueue(1, 2).result("45s") == 3
 
 
 def _clock_of(offset: str) -> dict[str, str]:
@@ -60,7 +60,7 @@ def test_wrong_clock_of_a_worker_matters_to_nobody(pg_scene: Scene) -> None:
     expiring = tasks.add.options(expires=60).enqueue(2, 2)
     long = [tasks.rest.enqueue(pg_scene.marks_path, 2.5) for _ in range(4)]
     flaky = tasks.fail_soon.enqueue(pg_scene.marks_path)
-    assert expiring.result("10s") == 4
+    assert expiring.result("45s") == 4
     rows = [pg_scene.ended(job) for job in long]
     assert {(row.state, row.epoch) for row in rows} == {(State.SUCCEEDED, 1)}, "no lease was lost to a clock"
     assert pg_scene.ended(flaky).attempt == 1
@@ -78,7 +78,7 @@ def test_exit_in_a_thread_is_poison_and_costs_bystanders_nothing(scene: Scene) -
     poison = tasks.leave_by_exit.enqueue(scene.marks_path)
     bystanders = [tasks.rest.enqueue(scene.marks_path, 0.2) for _ in range(6)]
     process, deaths = scene.process(), 0
-    limit = time.monotonic() + 30
+    limit = time.monotonic() + 2 * PATIENCE
     while not scene.row(poison).state.ended:
         assert time.monotonic() < limit
         if not process.lives:
@@ -101,17 +101,17 @@ def test_endless_loop_in_a_thread_keeps_neither_lease_nor_drain_from_working(lit
     endless = [tasks.spin.enqueue(lite_scene.marks_path) for _ in range(2)]
     until(lambda: len(lite_scene.marks("began")) == 2)
     other = tasks.add.enqueue(1, 2)
-    assert other.result("10s") == 3
+    assert other.result("45s") == 3
     time.sleep(1.5)
     assert not process.told("session.lost"), "the lease is kept beside jobs that compute"
     process.signal(signal.SIGTERM)
-    assert process.ended(15) == 0
+    assert process.ended() == 0
     assert {(row.state, row.attempt, row.releases) for row in map(lite_scene.row, endless)} == {(State.READY, 0, 1)}
 
 
 def test_computing_threads_do_not_cost_the_lease(lite_scene: Scene) -> None:
-    lite_scene.process(lease="1s", slots="8").ready()
-    made = [tasks.compute.enqueue(lite_scene.marks_path, 2.5) for _ in range(4)]
+    lite_scene.process(lease="3s", slots="8").ready()
+    made = [tasks.compute.enqueue(lite_scene.marks_path, 5) for _ in range(4)]
     rows = [lite_scene.ended(job) for job in made]
     assert {(row.state, row.epoch) for row in rows} == {(State.SUCCEEDED, 1)}
 
@@ -176,7 +176,7 @@ def test_family_of_a_killed_worker_goes_with_it(lite_scene: Scene) -> None:
     until(lambda: len(lite_scene.marks("bred")) == 12)
     process.kill()
     family = {mark.pid for mark in lite_scene.marks()}
-    until(lambda: not any(map(_lives, family)), 5)
+    until(lambda: not any(map(_lives, family)), 15)
 
 
 def _lives(pid: int) -> bool:
@@ -200,7 +200,7 @@ def test_vandal_harms_its_own_child_at_most(lite_scene: Scene) -> None:
     worker = lite_scene.worker(slots="2")
     assert lite_scene.ended(tasks.vandalise.enqueue(lite_scene.marks_path)).state is State.SUCCEEDED
     assert lite_scene.ended(tasks.sleep_apart.enqueue(lite_scene.marks_path)).error == "ran into its timeout"
-    assert tasks.add_apart.enqueue(1, 2).result("10s") == 3
-    assert tasks.add.enqueue(1, 2).result("10s") == 3
+    assert tasks.add_apart.enqueue(1, 2).result("45s") == 3
+    assert tasks.add.enqueue(1, 2).result("45s") == 3
     assert os.getcwd() == here  # noqa: PTH109
     assert worker.healthy

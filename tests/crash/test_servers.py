@@ -59,7 +59,7 @@ def test_enqueue_whose_answer_is_lost_asks_again_and_makes_one_job(pg_scene: Sce
         assert jobs(pg_scene) == 2
         assert pg_scene.row(job).state is State.READY
     pg_scene.worker()
-    assert job.result("10s") == 3
+    assert job.result("45s") == 3
 
 
 def test_enqueue_that_stays_unknown_says_so_and_can_be_repeated_with_the_same_id(
@@ -80,7 +80,7 @@ def test_enqueue_that_stays_unknown_says_so_and_can_be_repeated_with_the_same_id
         tasks.app.shared.enqueue([job])
     assert jobs(pg_scene) == 2
     pg_scene.worker()
-    assert tasks.app.job(str(_uuid(job)), tasks.add).result("10s") == 3
+    assert tasks.app.job(str(_uuid(job)), tasks.add).result("45s") == 3
 
 
 def _uuid(job: NewJob) -> Any:
@@ -126,7 +126,7 @@ def test_killed_server_loses_no_acknowledged_job_and_no_worker(own_scene: Scene,
     for producer in producers:
         producer.finish()
     acknowledged = [job for producer in producers for job in producer.acknowledged]
-    until(lambda: _all_ended(own_scene), 30)
+    until(lambda: _all_ended(own_scene))
     rows = [own_scene.row(job) for job in acknowledged]
     assert {row.state for row in rows} == {State.SUCCEEDED}
     assert {(row.attempt, row.crashes) for row in rows} == {(0, 0)}
@@ -151,7 +151,7 @@ def test_restart_of_the_server_costs_a_transaction_of_a_task_no_attempt(
     """Connections for such transactions are kept, and the kept one is dead after the restart."""
     own_scene.rows("create table effect (job text, epoch integer)")
     worker = own_scene.worker(slots="2", lease="5s")
-    assert tasks.pay.enqueue(own_scene.marks_path).result("10s") == "paid"
+    assert tasks.pay.enqueue(own_scene.marks_path).result("45s") == "paid"
     own_pg.kill()
     own_pg.start()
     until(lambda: own_scene.told("store.back"))
@@ -165,7 +165,7 @@ def test_server_that_is_away_when_a_task_asks_for_its_transaction_costs_no_attem
     own_scene: Scene, own_pg: PostgresServer
 ) -> None:
     own_scene.rows("create table effect (job text, epoch integer)")
-    own_scene.worker(lease="30s")
+    own_scene.worker(lease="60s")
     job = tasks.pay_when_told.enqueue(own_scene.marks_path)
     until(lambda: own_scene.marks("began"))
     own_pg.kill()
@@ -225,7 +225,7 @@ def test_worker_waits_for_a_connection_and_gives_up_in_the_end(own_scene: Scene,
             connection.close()
         patient.ready()
         job = tasks.add.enqueue(1, 2)
-        assert job.result("10s") == 3
+        assert job.result("45s") == 3
     finally:
         for connection in taken:
             connection.close()

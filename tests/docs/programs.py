@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.docs.pages import ROOT, Program
 
-SECONDS = 60
+SECONDS = 180
 SOURCE = ROOT / "src"
 """The package beside these pages, also where another one is installed."""
 PLAY = Path(__file__).with_name("play.py")

@@ -42,8 +42,8 @@ def test_changed_code_runs_in_new_processes_and_running_jobs_end_in_the_old_ones
         (tmp_path / ".env.local").write_text("CITY=Bonn\nRELET_MOCK=0\n")
         (tmp_path / "tasks.py").write_text(TASKS.replace("first", "second"))
         until(lambda: up.until("primary", "online").pid != old)
-        assert app.enqueue_by_name("tasks.tell", {"seconds": 0}).result("20s") == "second Bonn called"
-        assert job.result("20s") == "first Ulm mocked"
+        assert app.enqueue_by_name("tasks.tell", {"seconds": 0}).result("45s") == "second Bonn called"
+        assert job.result("45s") == "first Ulm mocked"
 
 
 def test_mocks_are_for_development(tmp_path: Path) -> None:

@@ -65,14 +65,14 @@ def test_one_works_and_the_other_one_takes_over(up: Up, app: App) -> None:
     print(f"the standby ran the job again {(at - killed_at) * 1000:.0f} ms after the kill")
     assert again == standby.pid
     assert at - killed_at < 3, "long before the lease could lapse"
-    assert job.result("20s") == standby.pid
+    assert job.result("45s") == standby.pid
     assert job.attempts[0].error == f"its process {holder.pid} is gone: killed by SIGKILL"
 
     up.until(holder.name, "standby")
     app.workers.promote(next(worker.name for worker in app.workers.list() if worker.standby))
     up.until(holder.name, "online")
     up.until(standby.name, "standby")
-    assert app.enqueue_by_name("tasks.nap", {"seconds": 0}).result("20s") == up.slots()[holder.name].pid
+    assert app.enqueue_by_name("tasks.nap", {"seconds": 0}).result("45s") == up.slots()[holder.name].pid
 
 
 @pytest.mark.by_turns(2)
@@ -82,6 +82,6 @@ def test_who_cannot_renew_claims_nothing_more(up: Up, app: App, shared_url: str)
     stand_still(holder.pid or 0, shared_url)
     up.until(standby.name, "online")
     os.kill(holder.pid or 0, signal.SIGCONT)
-    pids = {app.enqueue_by_name("tasks.nap", {"seconds": 0}).result("20s") for _ in range(10)}
+    pids = {app.enqueue_by_name("tasks.nap", {"seconds": 0}).result("45s") for _ in range(10)}
     assert pids == {standby.pid}
     assert up.until(holder.name, "standby").pid == holder.pid

@@ -250,6 +250,6 @@ def test_a_number_that_is_somebody_elses_by_now_is_left_alone(tmp_path: Path) ->
 
 def test_a_worker_that_hangs_at_its_start_is_replaced(tmp_path: Path) -> None:
     with Up(tmp_path, {"one": {"listen_timeout": "2s"}}, tasks=HANGS) as up:
-        until(lambda: sum(event["event"] == "slot.started" for event in up.events("one")) > 1, 30)
+        until(lambda: sum(event["event"] == "slot.started" for event in up.events("one")) > 1)
         assert "not ready within 2 s" in str(up.events("one"))
         assert up.slots()["one"].state in ("launching", "waiting")

@@ -104,7 +104,7 @@ def test_who_begins_to_crash_after_a_healthy_run_is_given_up_too(up: Up) -> None
 
 
 def test_who_uses_far_too_much_memory_is_replaced_within_seconds(up: Up) -> None:
-    ended = until(lambda: [event for event in up.events("grows") if event["event"] == "slot.ended"], 30)
+    ended = until(lambda: [event for event in up.events("grows") if event["event"] == "slot.ended"])
     assert re.search(r"uses 1\d\d MB of memory", ended[0]["cause"])
     until(lambda: starts(up, "grows") > 1)
 

@@ -107,7 +107,7 @@ def seconds_to_run_again(up: Up, app: App) -> float:
     os.kill(pid, signal.SIGKILL)
     again, at = until(lambda: runs(up)[before + 1 :])[0]
     assert again != pid
-    assert app.job(job_id).result("20s") == again
+    assert app.job(job_id).result("45s") == again
     assert up.until(name, "online").pid != pid
     return at - killed_at
 
@@ -157,7 +157,7 @@ def test_a_reload_loses_and_repeats_no_job_and_turns_no_request_away(up: Up, app
     assert [[one.outcome for one in job.attempts] for job in jobs] == [["success"]] * len(jobs)
     assert len(answers) > 20
     assert set(answers) == {200}
-    assert app.job(job_id).result("20s") == pid  # the old process has finished it
+    assert app.job(job_id).result("45s") == pid  # the old process has finished it
 
 
 def test_a_reload_ends_at_the_first_worker_that_does_not_start(up: Up, app: App) -> None:
@@ -168,7 +168,7 @@ def test_a_reload_ends_at_the_first_worker_that_does_not_start(up: Up, app: App)
     assert "backup not touched" in answer.said
     assert {name: slot.pid for name, slot in up.slots().items()} == before
     job_id, _ = nap(app, up, 0)
-    assert app.job(job_id).result("20s")
+    assert app.job(job_id).result("45s")
 
 
 def test_a_configuration_that_makes_no_sense_changes_nothing(up: Up) -> None:
@@ -216,10 +216,10 @@ def test_when_it_is_killed_nobody_is_left_and_the_next_one_takes_over(up: Up, ap
     up.popen.kill()
     up.popen.wait()
     killed_at = time.monotonic()
-    until(lambda: not alive(pids), 10)
+    until(lambda: not alive(pids), 15)
     assert time.monotonic() - killed_at < 5
     with Up(up.folder, {"primary": WORKER}, tasks=TASKS) as heir:
-        assert app.job(job_id).result("30s")
+        assert app.job(job_id).result("45s")
         assert heir.end() == 0
 
 
@@ -229,6 +229,6 @@ def test_workers_come_with_the_load_and_the_idle_one_goes(tmp_path: Path) -> Non
         *_, long = [app.enqueue_by_name("tasks.nap", {"seconds": seconds}) for seconds in (4, 4, 60)]
         with Up(tmp_path, {"primary": program}, tasks=TASKS) as up:
             until(lambda: len(up.slots()) == 2)
-            [left] = until(lambda: slots if len(slots := list(up.slots().values())) == 1 else [], 40)
+            [left] = until(lambda: slots if len(slots := list(up.slots().values())) == 1 else [])
             assert left.running == 1
             assert long.info().state == "running"

@@ -6,7 +6,8 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-PATIENCE = 20.0
+PATIENCE = 45.0
+"""Seconds: enough for a process to start on a slow and busy machine, less than the leases that no test means to wait for."""
 PAUSE = 0.005
 
 

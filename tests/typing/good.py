@@ -67,7 +67,7 @@ def email(ctx: Context, site: Site, to: str = "") -> None:
 job = add.enqueue(1, 2)
 assert_type(job, Job[int])
 assert_type(job.result(), int)
-assert_type(job.result("10s"), int)
+assert_type(job.result("45s"), int)
 assert_type(job.state, State)
 assert_type(job.id, UUID)
 assert_type(job.info(), JobInfo)

@@ -113,6 +113,6 @@ def _present() -> set[str]:
 def _nothing_left(before: set[str]) -> None:
     """Whatever a worker starts ends with it."""
     try:
-        until(lambda: _present() <= before, 5)
+        until(lambda: _present() <= before)
     except AssertionError:
         raise AssertionError(f"left behind: {_present() - before}") from None

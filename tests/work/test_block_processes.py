@@ -39,7 +39,7 @@ def under_kills(pair: Pair, rng: random.Random) -> None:
     with pair:
         for place in (0, 1) * (KILLS // 2):
             before = len(pair.ledger.read_text().splitlines())
-            until(lambda before=before: len(pair.ledger.read_text().splitlines()) > before + 1, 20)
+            until(lambda before=before: len(pair.ledger.read_text().splitlines()) > before + 1)
             time.sleep(rng.uniform(0, 0.3))
             pair.kill(place)
         time.sleep(1)

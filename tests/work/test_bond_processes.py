@@ -47,11 +47,11 @@ KILLS = 6
 def work(pair: Pair, rng: random.Random, look: Look) -> None:
     """Until the last one has run; now and then one of two workers is killed and replaced."""
     with pair:
-        until(lambda: rows(look, "ledger"), 20)
+        until(lambda: rows(look, "ledger"))
         for _ in range(KILLS):
             time.sleep(rng.uniform(0.05, 0.5))
             pair.kill(rng.randrange(2))
-        until(lambda: len(rows(look, "ledger")) >= len(NAMES) and not rows(look, "relet.running"), 30)
+        until(lambda: len(rows(look, "ledger")) >= len(NAMES) and not rows(look, "relet.running"))
 
 
 def rows(look: Look, table: str) -> list[tuple[Any, ...]]:

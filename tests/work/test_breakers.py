@@ -37,7 +37,7 @@ def test_it_trips_at_exactly_its_failure_and_what_is_held_keeps_its_attempts(any
     breaker = tasks.app.breakers[tasks.guarded]
     until(lambda: breaker.status().state is BreakerState.OPEN)
 
-    assert tasks.add.options(queue="guarded").enqueue(1, 2).result("5s") == 3, "other tasks of the queue go on"
+    assert tasks.add.options(queue="guarded").enqueue(1, 2).result("45s") == 3, "other tasks of the queue go on"
     status = breaker.status()
     assert (status.trips, status.because, status.last_error) == (1, "3 failures in a row", "OSError: it is down")
     assert states(any_shop, jobs).count(JobState.DEAD) == 3
@@ -49,7 +49,7 @@ def test_it_trips_at_exactly_its_failure_and_what_is_held_keeps_its_attempts(any
 
     flag.unlink()
     breaker.reset(by="ann")
-    assert [job.result("10s") for job in jobs if job.id.bytes in {row.id for row in held}] == ["done"] * 9
+    assert [job.result("45s") for job in jobs if job.id.bytes in {row.id for row in held}] == ["done"] * 9
     assert breaker.status().changed_by == "ann"
     assert until(lambda: any_shop.told("breaker.closed")) == [{"breaker": breaker.name}]
 
@@ -113,5 +113,5 @@ def test_a_call_that_is_turned_away_puts_its_job_off_until_the_breaker_closes(
 
     flag.unlink()
     tasks.app.breakers["service"].close(by="ann")
-    assert [Job(tasks.app, row.id, None).result("10s") for row in put_off] == ["done"] * 3
+    assert [Job(tasks.app, row.id, None).result("45s") for row in put_off] == ["done"] * 3
     assert [any_shop.row(Job(tasks.app, row.id, None)).attempt for row in put_off] == [0] * 3

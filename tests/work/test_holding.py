@@ -30,7 +30,7 @@ def test_native_code_that_keeps_the_interpreter_loses_no_lease(any_shop: Shop) -
         job = tasks.seize.enqueue(any_shop.ledger, 6)
         until(any_shop.lines)
         yard.worker(*LEASE).until(Phase.READY)
-        assert job.result("30s") == first.popen.pid
+        assert job.result("45s") == first.popen.pid
         assert len(any_shop.lines()) == 1, "nobody else has run it"
 
 
@@ -40,4 +40,4 @@ def test_a_worker_that_does_not_come_back_is_given_up(shop: Shop) -> None:
         job = tasks.seize.enqueue(shop.ledger, 12)
         until(shop.lines)
         second = yard.worker(*LEASE)
-        assert job.result("30s") == second.popen.pid
+        assert job.result("45s") == second.popen.pid

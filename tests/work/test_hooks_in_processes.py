@@ -17,8 +17,8 @@ def test_a_child_process_works_within_the_hooks_of_its_app(tmp_path: Path, monke
     code = {"url": f"sqlite:///{tmp_path}/jobs.db", "poll": "50ms", "lock_dir": str(tmp_path / "locks")}
     hooked.app.settings = Settings.load(code=code, env={}, cwd=tmp_path)
     with hooked.app, hooked.app.worker(slots=1):
-        child = hooked.plain.enqueue().result("30s")
-        assert hooked.on_loop.enqueue().result("30s") == child
+        child = hooked.plain.enqueue().result("45s")
+        assert hooked.on_loop.enqueue().result("45s") == child
     lines = [line.split(" ", 1) for line in ledger.read_text().splitlines()]
     assert [said for pid, said in lines if pid == str(child)] == [
         "opens",

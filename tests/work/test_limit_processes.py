@@ -43,7 +43,7 @@ def test_limits_hold_at_every_instant_while_workers_are_killed(any_shop: Shop, s
     jobs = {queue: _enqueue(any_shop, queue, count) for queue, (_, _, count) in TABLE.items()}
     _kill_five(any_shop, crew, start, 0.6)
     for queue in TABLE:
-        assert [job.result("30s") for job in jobs[queue]] == ["rested"] * len(jobs[queue])
+        assert [job.result("45s") for job in jobs[queue]] == ["rested"] * len(jobs[queue])
 
     lost = 0
     for queue, (concurrency, units, count) in TABLE.items():
@@ -67,7 +67,7 @@ def test_limits_by_key_hold_at_every_instant_while_workers_are_killed(
     }
     _kill_five(any_shop, crew, start, 0.25)
     for tenant, ones in jobs.items():
-        assert [job.result("30s") for job in ones] == ["rested"] * len(ones), tenant
+        assert [job.result("45s") for job in ones] == ["rested"] * len(ones), tenant
 
     lost = 0
     for tenant, ones in jobs.items():

@@ -18,7 +18,7 @@ def apart(n: int) -> list[int]:
 
 if __name__ == "__main__":
     with app.worker(lock_dir="{folder}/locks"):
-        n, pid = apart.enqueue(1).result("20s")
+        n, pid = apart.enqueue(1).result("45s")
         print("apart", n, pid != os.getpid())
 """
 
@@ -33,7 +33,7 @@ def apart() -> int:
 
 with app.worker(lock_dir="{folder}/locks"):
     try:
-        apart.enqueue().result("20s")
+        apart.enqueue().result("45s")
     except Exception as error:
         print(type(error).__name__, error)
 """

@@ -153,7 +153,7 @@ def test_what_a_run_had_is_freed_when_it_ends(app: App, seen: Seen, tmp_path: Pa
     with app.worker(slots=8, lock_dir=str(tmp_path / "locks")):
         until(lambda: sum(count for state, count in app.jobs.counts().items() if state.ended) == RUNS, 60)
         assert seen.count >= RUNS
-        until(lambda: not seen.alive, 5)
+        until(lambda: not seen.alive, 15)
 
 
 @pytest.mark.usefixtures("uncollected")
@@ -172,4 +172,4 @@ def test_many_runs_leave_nothing_to_the_collector(app: App, tmp_path: Path) -> N
 def test_a_run_in_a_process_leaves_nothing_here(shop: Shop) -> None:
     shop.worker()
     ours = {shop.ended(tasks.add_apart.enqueue(n, 1), 60).id for n in range(3)}
-    until(lambda: not [one for one in gc.get_objects() if type(one) is Run and one.key[0] in ours], 5)
+    until(lambda: not [one for one in gc.get_objects() if type(one) is Run and one.key[0] in ours], 15)

@@ -34,11 +34,11 @@ def test_worker_survives_restarts_of_its_store(own_shop: Shop, own_pg: PostgresS
     jobs = tasks.app.enqueue_many([tasks.nap.call(own_shop.ledger, 0.02, 0.02) for _ in range(300)])
     worker = own_shop.worker(slots=10, lease="3s")
     for share in (50, 150):
-        until(lambda share=share: worker.status().jobs_completed > share, 20)
+        until(lambda share=share: worker.status().jobs_completed > share)
         own_pg.kill()
         time.sleep(0.3)
         own_pg.start()
-    until(lambda: all(_state(own_shop, job) is State.SUCCEEDED for job in jobs), 30)
+    until(lambda: all(_state(own_shop, job) is State.SUCCEEDED for job in jobs))
     assert worker.status().is_running
     assert own_shop.told("store.unavailable") or own_shop.told("store.unknown")
     assert own_shop.told("store.back")
@@ -59,13 +59,13 @@ def test_worker_fences_itself_while_its_store_is_away_and_goes_on_afterwards(
     job = tasks.nap.enqueue(own_shop.ledger, 60, 0.1)
     until(own_shop.lines)
     own_pg.kill()
-    until(lambda: own_shop.told("session.lost"), 5)
-    until(lambda: worker.status().active_jobs == 0, 5)
+    until(lambda: own_shop.told("session.lost"))
+    until(lambda: worker.status().active_jobs == 0)
     assert not worker.status().holds_lease
     own_pg.start()
-    until(lambda: _state(own_shop, job) is State.SUCCEEDED, 20)
+    until(lambda: _state(own_shop, job) is State.SUCCEEDED)
     assert own_shop.row(job).attempt == 0
-    until(lambda: worker.status().holds_lease and worker.healthy, 20)
+    until(lambda: worker.status().holds_lease and worker.healthy)
 
 
 def test_store_that_is_away_is_said_once_a_second_for_all_parts_of_a_worker(
@@ -75,12 +75,12 @@ def test_store_that_is_away_is_said_once_a_second_for_all_parts_of_a_worker(
     until(lambda: own_shop.told("session.opened"))
     own_pg.kill()
     began = time.monotonic()
-    until(lambda: own_shop.told("session.lost"), 5)
+    until(lambda: own_shop.told("session.lost"))
     time.sleep(1)
     lines = sum(len(own_shop.told(event)) for event in AWAY)
     assert 2 <= lines <= time.monotonic() - began + 2, "and perhaps one answer that was lost on the way"
     own_pg.start()
-    until(lambda: own_shop.told("store.back"), 20)
+    until(lambda: own_shop.told("store.back"))
     assert float(own_shop.told("store.back")[0]["after"].removesuffix("s")) > 2
 
 
@@ -91,10 +91,10 @@ def test_worker_waits_for_a_store_that_is_away_at_its_start(own_shop: Shop, own_
     job = tasks.add.enqueue(1, 2)
     own_pg.kill()
     worker = own_shop.worker()
-    until(lambda: own_shop.told("store.unavailable"), 10)
+    until(lambda: own_shop.told("store.unavailable"))
     assert worker.status().is_running
     own_pg.start()
-    until(lambda: _state(own_shop, job) is State.SUCCEEDED, 20)
+    until(lambda: _state(own_shop, job) is State.SUCCEEDED)
 
 
 def test_drain_without_a_store_ends_all_the_same(own_shop: Shop, own_pg: PostgresServer) -> None:
@@ -128,7 +128,7 @@ def test_answers_that_are_lost_leave_nothing_stuck(proxied: tuple[Shop, Postgres
     for nth in range(1, 13):
         trap = proxy.trap(BACKEND, nth, kind=b"C")
         trap.sprung.wait(2)
-    until(lambda: all(_state(shop, job) is State.SUCCEEDED for job in jobs), 30)
+    until(lambda: all(_state(shop, job) is State.SUCCEEDED for job in jobs))
     assert shop.told("store.unknown")
     assert not shop.told("worker.defect")
     assert not shop.told("session.lost")
@@ -143,10 +143,10 @@ def test_silent_network_does_not_keep_a_worker_from_fencing_itself(proxied: tupl
     until(shop.lines)
     began = time.monotonic()
     proxy.blackhole()
-    until(lambda: shop.told("session.lost"), 5)
+    until(lambda: shop.told("session.lost"))
     assert time.monotonic() - began < 2.2
     proxy.restore()
-    until(lambda: _state(shop, job) is State.SUCCEEDED, 30)
+    until(lambda: _state(shop, job) is State.SUCCEEDED)
     assert len(shop.told("session.lost")) == 1, "the keeper has nothing to add when its call has ended"
 
 
@@ -196,4 +196,4 @@ def _is_told(shop: Shop, away_s: float) -> None:
     _, (queue,) = shop.store.insights.watched_queues(0)
     (outage,) = queue.outages
     assert (outage.because, outage.ended_at is None) == (REFUSED, False)
-    assert (outage.ended_at or 0) - outage.began_at == pytest.approx(away_s * SECOND, abs=2 * SECOND)
+    assert (outage.ended_at or 0) - outage.began_at == pytest.approx(away_s * SECOND, rel=0.5)

@@ -17,7 +17,7 @@ def test_a_task_pauses_its_queue(any_shop: Shop, how: str) -> None:
     any_shop.worker(slots=1)
     first = run.options(queue="api").enqueue("3600")
     second = run.options(queue="api").enqueue("1")
-    first.result("20s")
+    first.result("45s")
     until(lambda: tasks.app.queues["api"].status().paused_at)
     stats = tasks.app.queues["api"].status()
 
@@ -33,9 +33,9 @@ def test_a_pause_that_ends_later_or_not_at_all_stays(shop: Shop) -> None:
     shop.worker()
     queue = tasks.app.queues["default"]
     queue.pause("maintenance", until="2h")
-    tasks.hold_off.options(queue="other").enqueue("60").result("10s")
+    tasks.hold_off.options(queue="other").enqueue("60").result("45s")
     queue.resume()
-    tasks.hold_off.enqueue("60").result("10s")
+    tasks.hold_off.enqueue("60").result("45s")
     until(lambda: queue.status().paused_at)
     first = queue.status().paused_until
     queue.pause("for good")

@@ -16,7 +16,7 @@ from tests.support.receiver import Receiver, Reply, dripping, silent, status
 HERE = ("127.0.0.0/8", "::1/128")
 
 
-def send(url: str, allowed: tuple[str, ...] = HERE, timeout_us: int = SECOND) -> PostAnswer:
+def send(url: str, allowed: tuple[str, ...] = HERE, timeout_us: int = 20 * SECOND) -> PostAnswer:
     return asyncio.run(Post(allowed, timeout_us, SystemClock()).send(url, {"webhook-id": "msg_1"}, b"{}"))
 
 
@@ -167,6 +167,6 @@ def test_who_speaks_no_http_or_hangs_up_is_a_failure() -> None:
 
 def test_a_server_without_a_certificate_that_counts_is_not_trusted() -> None:
     with Receiver() as receiver:
-        answer = send(receiver.url.replace("http:", "https:"))
+        answer = send(receiver.url.replace("http:", "https:"), timeout_us=3 * SECOND)
     assert answer.status is None
     assert receiver.received == []

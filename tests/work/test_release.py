@@ -17,7 +17,7 @@ def test_a_job_that_hangs_runs_again_and_what_its_first_run_says_is_refused(shop
     job = task.enqueue(shop.ledger)
     until(lambda: shop.lines() == ["started"])
     tasks.app.jobs.release(job.id, by="ann")
-    until(lambda: shop.lines().count("started") == 2, 20)
+    until(lambda: shop.lines().count("started") == 2)
     row = shop.row(job)
     assert (row.state, row.epoch, row.attempt, row.releases) == (State.RUNNING, 2, 0, 1)
     assert "by ann" in job.attempts[0].error

@@ -20,13 +20,13 @@ pytestmark = pytest.mark.by_turns(2)
 def test_what_a_function_returns_to_be_awaited_is_awaited(shop: Shop, form: str) -> None:
     shop.worker()
     task = returned.DOUBLES[form]
-    assert task.enqueue(shop.ledger, 4).result("10s") == 8
+    assert task.enqueue(shop.ledger, 4).result("45s") == 8
     assert shop.lines() == [f"doubled 4 in returned.{form}"]
 
 
 def test_the_same_in_a_process_of_its_own(any_shop: Shop) -> None:
     any_shop.worker()
-    assert returned.double_apart.enqueue(any_shop.ledger, 4).result("20s") == 8
+    assert returned.double_apart.enqueue(any_shop.ledger, 4).result("45s") == 8
     assert len(any_shop.lines()) == 1
 
 

@@ -28,11 +28,11 @@ KILLS, RUN_S = 6, 8
 def under_kills(pair: Pair, store: Store, rng: random.Random) -> None:
     """Now and then one of two workers is killed and replaced, until there were enough due times."""
     with pair:
-        until(pair.ledger.exists, 20)
+        until(pair.ledger.exists)
         for _ in range(KILLS):
             time.sleep(rng.uniform(0.5, 2 * RUN_S / KILLS - 0.5))
             pair.kill(rng.randrange(2))
-        until(lambda: len(store.insights.firings("tick", None, 500)) >= RUN_S, 30)
+        until(lambda: len(store.insights.firings("tick", None, 500)) >= RUN_S)
 
 
 def judge(store: Store, ledger: Path) -> None:

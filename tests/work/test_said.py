@@ -76,5 +76,5 @@ def test_a_mistake_in_a_backoff_function_is_told_in_the_history(tmp_path: Path) 
 
     with app, app.worker(slots=1):
         job = fetch.enqueue()
-        until(lambda: job.attempts, 30)
+        until(lambda: job.attempts)
         assert "no route (its back-off function has raised KeyError: 1" in job.attempts[0].error

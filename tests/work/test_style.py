@@ -39,7 +39,7 @@ def test_class_style_worker_processes_its_jobs(shop: Shop, app: App) -> None:
     worker = Orders(app, worker_id="orders-1", lock_dir=str(shop.folder / "locks"))
     job = worker.enqueue(order="456", fails=1)
     with worker:
-        assert job.result("10s") == {"id": str(job.id), "order": "456", "attempts": 2}
+        assert job.result("45s") == {"id": str(job.id), "order": "456", "attempts": 2}
         status = worker.status()
     assert (status.worker_id, status.max_concurrent_jobs, status.lease_duration_seconds) == ("orders-1", 1, 300.0)
     assert not worker.status().is_running
@@ -49,7 +49,7 @@ def test_two_workers_of_a_class_share_its_jobs(shop: Shop, app: App) -> None:
     options: dict[str, Any] = {"lock_dir": str(shop.folder / "locks"), "max_concurrent_jobs": 2}
     with Orders(app, **options) as one, Orders(app, **options):
         jobs = [one.enqueue(order=n) for n in range(10)]
-        assert [job.result("10s")["order"] for job in jobs] == list(range(10))
+        assert [job.result("45s")["order"] for job in jobs] == list(range(10))
 
 
 def test_class_style_worker_takes_no_other_jobs(shop: Shop, app: App) -> None:
@@ -59,13 +59,13 @@ def test_class_style_worker_takes_no_other_jobs(shop: Shop, app: App) -> None:
     task = app.task(name="other", queue="orders")(other)
     job = task.enqueue()
     with Orders(app, lock_dir=str(shop.folder / "locks")) as worker:
-        worker.enqueue(order=1).result("10s")
+        worker.enqueue(order=1).result("45s")
     assert job.state == "ready"
 
 
 def test_process_job_may_be_async(shop: Shop, app: App) -> None:
     with AsyncOrders(app, lock_dir=str(shop.folder / "locks")) as worker:
-        assert worker.enqueue(n=7).result("10s") == 7
+        assert worker.enqueue(n=7).result("45s") == 7
 
 
 def test_class_without_process_job_says_so(shop: Shop, app: App) -> None:
@@ -98,7 +98,7 @@ def test_a_class_names_its_options_as_attributes(shop: Shop, app: App) -> None:
     assert (info.queue, info.priority) == ("parcels", 2)
     with worker:
         with pytest.raises(JobFailed):
-            jobs[0].result("10s")
+            jobs[0].result("45s")
         assert len(jobs[0].attempts) == 2
 
 
@@ -151,4 +151,4 @@ def test_ordinary_worker_of_the_app_leaves_them_to_the_class(shop: Shop, app: Ap
     job = orders.enqueue(order=1)
     assert not app.tasks
     with orders:
-        assert job.result("10s")["attempts"] == 1
+        assert job.result("45s")["attempts"] == 1

@@ -180,4 +180,4 @@ def test_standby_takes_over_as_soon_as_the_holder_drains(shop: Shop) -> None:
         holder.order(Drain())
         assert tasks.add.enqueue(1, 2).result("1.5s") == 3
         assert shop.row(long).state is State.RUNNING, "what the former holder runs it goes on running"
-        assert long.result("5s") == "rested"
+        assert long.result("45s") == "rested"

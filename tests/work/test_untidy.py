@@ -19,13 +19,13 @@ PUT_BACK = {"alarm", "timer", "handler", "sigterm", "folder", "environment", "um
 
 def test_a_job_finds_its_process_as_the_first_one_found_it(any_shop: Shop) -> None:
     any_shop.worker(slots=1)
-    untouched = untidy.look.enqueue().result("30s")
+    untouched = untidy.look.enqueue().result("45s")
     for habit in untidy.HABITS:
-        before = tasks.pid_apart.enqueue().result("30s")
-        assert untidy.leave.enqueue(habit).result("30s") == before
-        assert untidy.look.enqueue().result("30s") == untouched, habit
+        before = tasks.pid_apart.enqueue().result("45s")
+        assert untidy.leave.enqueue(habit).result("45s") == before
+        assert untidy.look.enqueue().result("45s") == untouched, habit
         if habit in PUT_BACK:
-            assert tasks.pid_apart.enqueue().result("30s") == before, f"{habit} is no reason to begin anew"
+            assert tasks.pid_apart.enqueue().result("45s") == before, f"{habit} is no reason to begin anew"
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
@@ -43,33 +43,33 @@ def test_process_tasks_have_pools_one_after_the_other(shop: Shop, method: str) -
 def test_a_copy_that_comes_back_from_its_task_ends_there(any_shop: Shop, task: Any) -> None:
     any_shop.worker(slots=1)
     jobs = [task.enqueue(any_shop.ledger, how) for how in ("return", "exit", "raise")]
-    assert [job.result("30s") for job in jobs] == [0, 7, 1]
+    assert [job.result("45s") for job in jobs] == [0, 7, 1]
     assert any_shop.lines() == ["copied"] * 3
     assert [any_shop.row(job).epoch for job in jobs] == [1, 1, 1]
-    assert tasks.pid_apart.enqueue().result("30s")
-    assert tasks.add.enqueue(1, 2).result("30s") == 3
+    assert tasks.pid_apart.enqueue().result("45s")
+    assert tasks.add.enqueue(1, 2).result("45s") == 3
 
 
 def test_shared_memory_of_a_killed_task_is_removed(shop: Shop) -> None:
     shop.worker()
     assert shop.ended(untidy.share.enqueue(shop.ledger), 30).error == "ran into its timeout"
     (name,) = shop.lines()
-    until(lambda: not Path("/dev/shm", name).exists(), 10)
+    until(lambda: not Path("/dev/shm", name).exists(), 15)
 
 
 def test_async_process_tasks_keep_a_client(shop: Shop) -> None:
     shop.worker(slots=1)
-    found = [untidy.ask.enqueue(number).result("30s") for number in range(4)]
+    found = [untidy.ask.enqueue(number).result("45s") for number in range(4)]
     assert found == [[found[0][0], number * 2] for number in range(4)]
 
 
 def test_what_is_left_on_the_loop_goes_on_between_jobs_and_ends_with_the_process(shop: Shop) -> None:
     worker = shop.worker(slots=1)
-    pid = untidy.leave_a_task.enqueue(shop.ledger).result("30s")
-    assert untidy.rest.enqueue(0.5).result("30s") == pid
+    pid = untidy.leave_a_task.enqueue(shop.ledger).result("45s")
+    assert untidy.rest.enqueue(0.5).result("45s") == pid
     seen = len(shop.lines())
     until(lambda: len(shop.lines()) > seen + 2)
-    assert tasks.pid_apart.enqueue().result("30s") == pid
+    assert tasks.pid_apart.enqueue().result("45s") == pid
     for child in set(worker._children._processes.values()):  # pyright: ignore[reportPrivateUsage]  as after a minute without jobs
         child.bid_farewell()
     until(lambda: shop.lines()[-1] == "ended")
@@ -82,16 +82,16 @@ def test_a_task_that_goes_elsewhere_does_not_take_the_store_along(
     monkeypatch.chdir(tmp_path)
     with closing(Shop("sqlite:///jobs.db", tmp_path)) as shop:
         shop.worker(slots=1)
-        assert untidy.write_from_elsewhere.enqueue().result("30s") == "done"
+        assert untidy.write_from_elsewhere.enqueue().result("45s") == "done"
         until(lambda: Path.cwd() == Path("/"))
-        assert untidy.write_here.enqueue().result("30s") == "done"
+        assert untidy.write_here.enqueue().result("45s") == "done"
 
 
 def test_process_tasks_begin_where_the_program_was_started(shop: Shop) -> None:
     here = Path.cwd()
     shop.worker(slots=1)
     try:
-        untidy.go_elsewhere.enqueue().result("30s")
-        assert untidy.look.enqueue().result("30s")["folder"] == str(here)
+        untidy.go_elsewhere.enqueue().result("45s")
+        assert untidy.look.enqueue().result("45s")["folder"] == str(here)
     finally:
         os.chdir(here)

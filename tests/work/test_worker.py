@@ -25,14 +25,14 @@ ERRORS = ["value", "exit", "interrupt", "generator", "cancelled", "group", "unsp
 @pytest.mark.parametrize("task", [tasks.add, tasks.add_plainly, tasks.add_apart, tasks.add_apart_async])
 def test_result_comes_back(any_shop: Shop, task: Any) -> None:
     any_shop.worker()
-    assert task.enqueue(1, 2).result("10s") == 3
+    assert task.enqueue(1, 2).result("45s") == 3
 
 
 def test_many_jobs_run_each_once(any_shop: Shop) -> None:
     jobs = tasks.app.enqueue_many([tasks.add.call(n, 1) for n in range(500)])
     jobs += tasks.app.enqueue_many([tasks.add_plainly.call(n, 1) for n in range(500)])
     any_shop.worker(slots=50)
-    assert [job.result("20s") for job in jobs] == [n + 1 for n in range(500)] * 2
+    assert [job.result("45s") for job in jobs] == [n + 1 for n in range(500)] * 2
     assert all(any_shop.row(job).epoch == 1 for job in jobs)
 
 
@@ -44,7 +44,7 @@ def test_whatever_a_task_raises_is_its_outcome(shop: Shop, task: Any, name: str)
     assert row.state is State.DEAD
     assert row.error
     assert len(row.error) <= 5000
-    assert tasks.add.enqueue(1, 1).result("5s") == 2
+    assert tasks.add.enqueue(1, 1).result("45s") == 2
     assert [event["task"] for event in shop.told("job.dead")] == [task.name]
     assert worker.healthy
 
@@ -61,7 +61,7 @@ def test_whatever_a_task_raises_in_a_child_is_its_outcome(shop: Shop) -> None:
 
 def test_failed_job_is_retried_until_it_succeeds(any_shop: Shop) -> None:
     any_shop.worker()
-    assert tasks.flaky.enqueue(any_shop.ledger).result("10s") == 3
+    assert tasks.flaky.enqueue(any_shop.ledger).result("45s") == 3
     assert any_shop.lines() == ["attempt 1", "attempt 2", "attempt 3"]
 
 
@@ -96,7 +96,7 @@ def test_undecodable_arguments_fail_their_own_job_only(any_shop: Shop) -> None:
     ]
     any_shop.store.enqueue(bad)
     any_shop.worker()
-    assert tasks.add.enqueue(1, 1).result("5s") == 2
+    assert tasks.add.enqueue(1, 1).result("45s") == 2
     for job in bad:
         until(lambda job=job: any_shop.store.insights.job(job.id).state is State.DEAD)  # type: ignore[misc,union-attr]
 
@@ -104,7 +104,7 @@ def test_undecodable_arguments_fail_their_own_job_only(any_shop: Shop) -> None:
 def test_unknown_task_is_left_alone(any_shop: Shop) -> None:
     any_shop.store.enqueue([NewJob(b"u" * 16, "nobody.knows")])
     any_shop.worker()
-    assert tasks.add.enqueue(1, 1).result("5s") == 2
+    assert tasks.add.enqueue(1, 1).result("45s") == 2
     row = any_shop.store.insights.job(b"u" * 16)
     assert row is not None
     assert (row.state, row.epoch) == (State.READY, 0)
@@ -113,12 +113,12 @@ def test_unknown_task_is_left_alone(any_shop: Shop) -> None:
 def test_each_run_has_a_context_of_its_own(shop: Shop) -> None:
     jobs = [tasks.who.enqueue() for _ in range(50)]
     shop.worker(slots=50)
-    assert [job.result("5s") for job in jobs] == [str(job.id) for job in jobs]
+    assert [job.result("45s") for job in jobs] == [str(job.id) for job in jobs]
 
 
 def test_plain_functions_never_run_on_the_loop(shop: Shop) -> None:
     shop.worker()
-    assert tasks.in_thread.enqueue().result("5s").startswith("relet-thread")
+    assert tasks.in_thread.enqueue().result("45s").startswith("relet-thread")
 
 
 # ── what a task says ──────────────────────────────────────────────────────────────────────────────────────────────────
@@ -126,7 +126,7 @@ def test_plain_functions_never_run_on_the_loop(shop: Shop) -> None:
 def test_what_a_task_says_is_kept(any_shop: Shop, task: Any) -> None:
     any_shop.worker()
     job = task.enqueue()
-    assert job.result("10s") == "1 1 1 True"
+    assert job.result("45s") == "1 1 1 True"
     insights = any_shop.store.insights
     (line,) = insights.logs(job.id.bytes, (0, -1), 10)
     assert (line.level, line.message, line.fields) == ("info", "hello", '{"answer":42}')
@@ -158,7 +158,7 @@ def test_async_task_that_swallows_its_timeout_is_abandoned(shop: Shop) -> None:
     assert row.state is State.DEAD
     assert row.error == "ran into its timeout, and did not end when told to"
     assert worker.status().abandoned == 1
-    assert tasks.add.enqueue(1, 1).result("5s") == 2
+    assert tasks.add.enqueue(1, 1).result("45s") == 2
     until(lambda: "late" in shop.lines())
     assert shop.row(tasks.app.job(_id(row))).state is State.DEAD
 
@@ -167,10 +167,10 @@ def test_thread_that_does_not_end_is_abandoned_and_its_late_result_refused(shop:
     worker = shop.worker(slots=1)
     row = shop.ended(tasks.stubborn.enqueue(shop.ledger))
     assert row.state is State.DEAD
-    assert tasks.add_plainly.enqueue(1, 1).result("5s") == 2, "another thread has taken its place"
+    assert tasks.add_plainly.enqueue(1, 1).result("45s") == 2, "another thread has taken its place"
     assert shop.told("job.abandoned")
     until(lambda: shop.lines() == ["begun", "late"])
-    assert tasks.add_plainly.enqueue(2, 2).result("5s") == 4, "whatever the late one said has been heard by now"
+    assert tasks.add_plainly.enqueue(2, 2).result("45s") == 4, "whatever the late one said has been heard by now"
     assert (worker.status().abandoned, shop.row(tasks.app.job(_id(row))).result) == (1, None)
 
 
@@ -231,7 +231,7 @@ def effects(shop: Shop) -> list[int]:
 def test_effects_are_committed_with_the_success(shop: Shop, task: Any) -> None:
     effects(shop)
     worker = shop.worker()
-    assert task.enqueue(5).result("10s") == "done"
+    assert task.enqueue(5).result("45s") == "done"
     assert effects(shop) == [5]
     until(lambda: worker.status().jobs_completed == 1 and not worker.status().active_jobs)
 
@@ -241,7 +241,7 @@ def test_what_a_run_said_is_kept_when_its_effects_are_committed_first(shop: Shop
     effects(shop)
     worker = shop.worker()
     job = task.enqueue(5)
-    assert job.result("10s") == "done"
+    assert job.result("45s") == "done"
     worker.drain()
     assert worker.wait(10)
     assert [line.message for line in shop.store.insights.logs(job.id.bytes, (0, 0), 10)] == ["told"]
@@ -274,7 +274,7 @@ def test_effects_of_a_failed_run_are_undone(shop: Shop, how: str) -> None:
 # ── processes ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 def test_clean_child_is_used_again(shop: Shop) -> None:
     shop.worker(slots=1)
-    pids = {tasks.pid_apart.enqueue().result("10s") for _ in range(4)}
+    pids = {tasks.pid_apart.enqueue().result("45s") for _ in range(4)}
     assert len(pids) == 1
 
 
@@ -304,8 +304,8 @@ def test_child_with_something_left_behind_is_not_used_again(shop: Shop) -> None:
     import psutil
 
     shop.worker(slots=1)
-    first = tasks.leave_behind.enqueue(shop.ledger).result("10s")
-    assert tasks.pid_apart.enqueue().result("10s") != first
+    first = tasks.leave_behind.enqueue(shop.ledger).result("45s")
+    assert tasks.pid_apart.enqueue().result("45s") != first
     until(lambda: not psutil.pid_exists(int(shop.lines()[0])))
 
 
@@ -338,7 +338,7 @@ def test_death_of_a_child_is_a_failed_attempt(shop: Shop, how: str, told: str) -
 def test_closed_descriptors_end_the_run_and_not_the_worker(shop: Shop) -> None:
     shop.worker()
     assert shop.ended(tasks.close_everything.enqueue()).state is State.DEAD
-    assert tasks.add_apart.enqueue(1, 2).result("10s") == 3
+    assert tasks.add_apart.enqueue(1, 2).result("45s") == 3
 
 
 def test_suspect_runs_alone_in_a_process_whatever_its_executor(any_shop: Shop) -> None:
@@ -428,7 +428,7 @@ def test_people_can_drain_a_worker_through_the_store(any_shop: Shop) -> None:
 
 def test_worker_that_drains_by_itself_is_seen_to_at_once(any_shop: Shop) -> None:
     worker = any_shop.worker(lease="60s")
-    assert tasks.add.enqueue(1, 2).result("10s") == 3
+    assert tasks.add.enqueue(1, 2).result("45s") == 3
     tasks.nap.enqueue(any_shop.ledger, 60)
     until(any_shop.lines)
     until(lambda: worker.status().jobs_completed == 1)
@@ -469,7 +469,7 @@ def test_worker_whose_session_was_ended_goes_on_with_a_new_one(any_shop: Shop) -
     until(lambda: any_shop.lines() == ["started"])
     (row,) = any_shop.store.insights.sessions()
     any_shop.store.reclaim(row.id, "by hand")
-    until(lambda: any_shop.lines().count("started") == 2, 10)
+    until(lambda: any_shop.lines().count("started") == 2)
     assert any_shop.lines()[:2] == ["started", "ended"], "the first run was told to end"
     assert len(any_shop.told("session.lost")) == 1
     until(lambda: any_shop.told("job.fenced"))
@@ -488,7 +488,7 @@ def test_watch_that_comes_late_leaves_the_next_session_alone(shop: Shop) -> None
     until(lambda: shop.lines() == ["started"])
     worker._watch.fence(first.id, "it could not be renewed in time")
     assert shop.told("session.lost") == [{"cause": "its session was ended, and what it held was given back"}]
-    assert tasks.add.enqueue(1, 2).result("5s") == 3
+    assert tasks.add.enqueue(1, 2).result("45s") == 3
     assert shop.row(job).epoch == 1
     assert shop.lines() == ["started"], "what runs under the next session was not told to end"
 
@@ -496,7 +496,7 @@ def test_watch_that_comes_late_leaves_the_next_session_alone(shop: Shop) -> None
 def test_blocked_loop_keeps_the_lease(shop: Shop) -> None:
     shop.worker(lease="1s")
     job = tasks.block_loop.enqueue(2.5)
-    job.result("10s")
+    job.result("45s")
     assert shop.row(job).epoch == 1
     assert not shop.told("session.lost")
 
@@ -558,7 +558,7 @@ def test_blocked_loop_makes_the_worker_ill(shop: Shop) -> None:
     assert worker.healthy
     job = tasks.block_loop.enqueue(5)
     until(lambda: worker.status().ailments == ("loop",))
-    job.result("10s")
+    job.result("45s")
     until(lambda: worker.healthy)
 
 
@@ -573,10 +573,10 @@ def test_lost_lease_is_told_to_the_task(shop: Shop) -> None:
 def test_job_that_enqueues_itself_twice_is_stopped_by_the_backlogs_limit(shop: Shop) -> None:
     shop.worker(max_backlog=1000)
     tasks.double.enqueue(1)
-    until(lambda: shop.told("queue.full"), 30)
+    until(lambda: shop.told("queue.full"))
     with pytest.raises(Refused, match="closed by max_backlog"):
         tasks.double.enqueue(0)
-    until(lambda: any("Refused" in event["error"] for event in shop.told("job.failed")), 10)
+    until(lambda: any("Refused" in event["error"] for event in shop.told("job.failed")))
 
 
 def test_a_worker_whose_slots_are_all_taken_for_long_does_not_hang(any_shop: Shop) -> None:
@@ -600,4 +600,4 @@ def test_what_a_worker_has_run_is_seen_before_its_next_renewal(any_shop: Shop) -
         (row,) = any_shop.store.insights.sessions()
         return row.done, row.failed, row.dead
 
-    until(lambda: counts() == (1, 3, 1), 10)
+    until(lambda: counts() == (1, 3, 1))

@@ -270,7 +270,7 @@ class Worker(Scoped):
         limit = self._clock.steady() + flush_us
         self._until(self._drained, lambda: limit)
         self._write(TellPasses.name, self._runner.untold, limit)
-        self._write(Measure.name, self._figures.news, min(limit, self._clock.steady() + SECOND))
+        self._write(Measure.name, self._figures.news, min(limit, self._clock.steady() + FLUSH_US // 10))
         self._caretaker.finish(SECOND)
         self._clerk.finish(SECOND)
         self._keeper.finish("stopped" if self._hurry.is_set() else "drained", flush_us)
