@@ -7,7 +7,7 @@
 #   make agency   leads get a site, a mail and a delivery, a worker is killed, and a proof (about 20 s)   ARGS="--stay" to look around
 #   make cluster  an order workflow on three nodes, two kills, and a proof (needs etcd; about a minute)   ARGS="--stay"
 #   make flow-order, flow-approval, flow-documents, flow-agent   four durable flows (seconds each)   ARGS="--url postgresql://…"
-#   make test     the whole test suite           TEST_JOBS=0 for one process, ARGS="-k lease" to choose
+#   make test     the tests, of the slow ones a daily part (RELET_TEST_ALL=1: all)   TEST_JOBS=0 for one process, ARGS="-k lease" to choose
 #   make check    lint, format, types, layers, size limits
 #   make bench    figures of this machine        ARGS is handed on
 #   make bench-peers   the same work by other job queues, side by side (12 min)   ARGS is handed on
