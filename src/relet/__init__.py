@@ -36,8 +36,7 @@ if TYPE_CHECKING:
     from relet.job.prices import Price
     from relet.job.retry import Retry
     from relet.job.state import State
-
-__version__ = "0.1.0"
+    from relet.runtime.version import __version__ as __version__
 
 __all__ = [
     "App",
@@ -88,6 +87,7 @@ _HOMES = {
     "Snooze": "relet.job.outcome",
     "State": "relet.job.state",
     "Task": "relet.app.task",
+    "__version__": "relet.runtime.version",
     "chain": "relet.app.chains",
     "current": "relet.context.context",
 }

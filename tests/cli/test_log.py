@@ -12,10 +12,10 @@ from contextlib import suppress
 
 import pytest
 
-from relet import log
 from relet.cli.safe import safe
 from relet.clock import SECOND, ManualClock
-from relet.events import Emitter, silent, tee
+from relet.runtime import log
+from relet.runtime.events import Emitter, silent, tee
 
 
 @pytest.fixture

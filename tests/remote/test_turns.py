@@ -17,9 +17,9 @@ from starlette.testclient import TestClient
 from relet import App, Breaker, Context, Flow, Retry
 from relet.clock import SECOND, ManualClock
 from relet.errors import DefinitionError
-from relet.events import silent
 from relet.operations.tokens import make_token
 from relet.operations.visitor import Role
+from relet.runtime.events import silent
 from relet.settings import Settings
 from relet.web.remote.upkeep import ReclaimWhenReachable
 from relet.web.site import make_site

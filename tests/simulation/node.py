@@ -8,9 +8,9 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from relet.clock import MS, SECOND, Ids
-from relet.events import silent
 from relet.job.outcome import Ended, Outcome
 from relet.maintain.chores import Chore, HonourCancels, Promote, Reclaim
+from relet.runtime.events import silent
 from relet.store.port.records import Beat, Renewed, SessionInfo, Turned
 from relet.work.actions import Action, Learn, LookUp, Probe, Reread, Sleep, Tell, Turn
 from relet.work.calls import sort

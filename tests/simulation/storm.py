@@ -11,11 +11,11 @@ from msgspec.structs import replace
 
 from relet.clock import MS, SECOND, Ids
 from relet.errors import NotFound, StoreUnavailable
-from relet.events import silent
 from relet.job.job import NewJob, Options
 from relet.job.limits import QueueRule, parse_rates
 from relet.maintain.chores import Chore, Mend, Tie
 from relet.maintain.fire import FireSchedules
+from relet.runtime.events import silent
 from relet.store.port.store import Store
 from relet.work.terms import Terms
 from tests.simulation.bodies import TASK, kinds

@@ -13,8 +13,8 @@ import psutil
 import pytest
 from msgspec.structs import replace
 
-from relet.clock import MINUTE, SECOND, SystemClock, jitter
-from relet.events import silent
+from relet.runtime.clock import MINUTE, SECOND, SystemClock, jitter
+from relet.runtime.events import silent
 from relet.supervise import memory
 from relet.supervise.fleet import OUT_OF_MEMORY, Fleet
 from relet.supervise.perform import RequestDesk, slot_out

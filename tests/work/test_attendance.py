@@ -6,8 +6,8 @@ import pytest
 
 from relet.clock import MINUTE, MS, SECOND, ManualClock
 from relet.errors import Contended, StoreUnavailable
-from relet.events import silent
 from relet.maintain.attendance import REFUSED, Attendance
+from relet.runtime.events import silent
 from relet.store.connections.connectivity import Reach
 from relet.store.port.metrics import Hindrance
 

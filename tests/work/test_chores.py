@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 
 from relet import App
-from relet.clock import MS, SECOND, Ids, ManualClock
 from relet.errors import Refused, StoreUnavailable
 from relet.job.job import NewJob
 from relet.job.moment import from_at
@@ -17,6 +16,7 @@ from relet.job.settlement import DeadReason, Settle
 from relet.job.state import State
 from relet.maintain.chores import Backlog, Chore, Neighbours, Promote, Prune, Reclaim
 from relet.maintain.fire import FireSchedules
+from relet.runtime.clock import MS, SECOND, Ids, ManualClock
 from relet.settings import Settings
 from relet.store.open import open_store
 from relet.store.port.records import Lane, Notes, SessionInfo, Want
@@ -236,8 +236,8 @@ def test_queue_that_a_person_has_closed_stays_closed(store: Store) -> None:
 def test_chore_that_fails_is_told_and_tried_again() -> None:
     import threading
 
-    from relet.clock import SystemClock, jitter
     from relet.maintain.caretaker import Caretaker
+    from relet.runtime.clock import SystemClock, jitter
     from relet.store.connections.connectivity import Reach
 
     class Sulky:

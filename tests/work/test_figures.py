@@ -8,12 +8,12 @@ import pytest
 
 from relet.clock import MS, SECOND, ManualClock
 from relet.errors import OutcomeUnknown, StoreUnavailable
-from relet.events import Emitter, silent
 from relet.job.figures import BOUNDS_US, RUN, RUN_US, WAIT, WAIT_US, Came, Figure, bucket
 from relet.job.health import HealthTally, Rules
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, SettleAnswer, settle
 from relet.maintain.measure import Measure
+from relet.runtime.events import Emitter, silent
 from relet.store.open import open_store
 from relet.store.port.metrics import FigureNews
 from relet.store.port.records import SessionInfo

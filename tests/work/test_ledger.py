@@ -9,7 +9,7 @@ import pytest
 from relet.clock import SystemClock
 from relet.job.job import Claim, Counters
 from relet.job.money import Sums
-from relet.log import LogEdge
+from relet.runtime.log import LogEdge
 from relet.store.port.records import JobUsage
 from relet.work.ledger import Ledger
 from tests.store.hands import IDS

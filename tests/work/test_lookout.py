@@ -3,9 +3,9 @@
 from queue import SimpleQueue
 from random import Random
 
-from relet.clock import MS, SECOND, ManualClock, SystemClock, jitter
 from relet.maintain.caretaker import Caretaker
 from relet.maintain.lookout import BUSY_US, IDLE_AFTER_US, IDLE_US, Lookout
+from relet.runtime.clock import MS, SECOND, ManualClock, SystemClock, jitter
 from relet.store.connections.connectivity import Reach
 from relet.store.open import open_store
 from relet.store.port.outlook import Cue

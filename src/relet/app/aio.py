@@ -13,7 +13,7 @@ from contextlib import closing
 from contextvars import copy_context
 from typing import TypeVar
 
-from relet.clock import SECOND, pause
+from relet.runtime.clock import SECOND, pause
 from relet.store.connections.apart import apart, do
 from relet.store.connections.asker import who
 from relet.store.connections.within import is_within

@@ -19,9 +19,7 @@ from relet.app.routine_options import RoutineOptions, definition_of, task_option
 from relet.app.subjects import Subjects
 from relet.app.task import AnyTask, Call, Task
 from relet.app.wasm.declare import DeclaresModules
-from relet.clock import Clock, Ids
 from relet.errors import DefinitionError
-from relet.events import tee
 from relet.job.breaker import Breaker, call_breaker, queue_breaker
 from relet.job.budget import BudgetOptions, budget_name
 from relet.job.budget import rule_of as rule_of_budget
@@ -32,6 +30,8 @@ from relet.job.limits import rule_of
 from relet.job.shares import tenant_of, weight_of
 from relet.job.uptime import OBJECTIVE
 from relet.operations.python import do
+from relet.runtime.clock import Clock, Ids
+from relet.runtime.events import tee
 from relet.settings import Settings
 
 if TYPE_CHECKING:
@@ -334,7 +334,7 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
 
         It logs to the logger `relet`, unless you pass `emit` to receive its events.
         """
-        from relet.log import edge
+        from relet.runtime.log import edge
         from relet.work.worker import Worker
 
         emit = tee(given.pop("emit", None) or edge(self.patience), self.hooks)

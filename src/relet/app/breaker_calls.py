@@ -17,13 +17,13 @@ from threading import Condition, Thread
 from typing import Any, Protocol
 
 from relet.app.base import Steered
-from relet.clock import MS, SECOND, Clock, jitter
 from relet.errors import StoreError
-from relet.forksafe import ProcessLock
 from relet.job.breaker import Breaker, BreakerFacts, BreakerState, hear, wait_us
 from relet.job.outcome import BreakerOpen, RetryLater
 from relet.job.raised import verdict_in
 from relet.job.textsafe import describe
+from relet.runtime.clock import MS, SECOND, Clock, jitter
+from relet.runtime.forksafe import ProcessLock
 from relet.store.port import records
 from relet.store.port.rows import BreakerRow
 from relet.store.port.store import Store

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Self, TypeVar
 
 from relet.app.aio import Threads
 from relet.app.rehearsal import said_by_a_test
-from relet.clock import Clock, Ids, SystemClock
-from relet.forksafe import cached_property
+from relet.runtime.clock import Clock, Ids, SystemClock
+from relet.runtime.forksafe import cached_property
 from relet.settings import Settings
 from relet.store.connections.connectivity import Absence
 from relet.store.connections.open_transactions import open_transactions

@@ -20,12 +20,12 @@ from relet.app.options import CallOptions, check_names
 from relet.app.rehearsal import is_running
 from relet.app.run_now import Detached, Trial, run_detached
 from relet.app.task import Call
-from relet.clock import Clock, Ids
 from relet.context.context import Context, ParentResult, current
 from relet.errors import ReletWarning, SettingsError, UniqueConflict, UsageError
 from relet.job.envelope import readable
 from relet.job.job import NewBatch, NewJob, ParentEnd
 from relet.job.state import State
+from relet.runtime.clock import Clock, Ids
 from relet.settings import Settings
 from relet.store.connections.asker import loop_runs_here
 from relet.store.foreign.django import has_django, in_orm, is_open_in_orm, open_atomic

@@ -7,7 +7,6 @@ from datetime import datetime, timedelta
 import msgspec
 
 from relet.app.base import Steered, moment_of
-from relet.clock import HOUR
 from relet.errors import UsageError
 from relet.job.duration import Duration, to_us
 from relet.job.figures import MINUTE, Came, Figure, Times
@@ -15,6 +14,7 @@ from relet.job.moment import from_at, from_at_or_none
 from relet.operations import task_stats
 from relet.operations.python import do
 from relet.records.operating import TaskStats
+from relet.runtime.clock import HOUR
 from relet.store.port.metrics import DepthRow
 
 

@@ -12,7 +12,6 @@ import msgspec
 from relet.app.aio import Looked, Threads, Waiting, await_, wait
 from relet.app.other_queues import JobAdvice
 from relet.app.watch import LOG_PAGE, JobEvent, Seen
-from relet.clock import SECOND, Clock
 from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout
 from relet.job.codec import Codec
 from relet.job.costs import summed, unit_of
@@ -23,6 +22,7 @@ from relet.job.textsafe import storable
 from relet.operations import jobs
 from relet.operations.python import Steered, changed
 from relet.records import AttemptInfo, BondInfo, JobInfo, LogEntry, UsageEntry
+from relet.runtime.clock import SECOND, Clock
 from relet.store.connections.within import waiting_for
 from relet.store.port.rows import JobRow
 

@@ -12,8 +12,8 @@ from typing import Any, Protocol
 
 from relet.context import current
 from relet.errors import DefinitionError, UsageError, Verdict
-from relet.events import logger
 from relet.job.textsafe import describe
+from relet.runtime.events import logger
 
 
 class Runs(Protocol):

@@ -16,8 +16,8 @@ from relet.app.rehearsal import (
     is_on_stack,
     is_running,
 )
-from relet.clock import Clock, Ids
-from relet.events import logger
+from relet.runtime.clock import Clock, Ids
+from relet.runtime.events import logger
 from relet.settings import Settings
 from relet.store.foreign.django import open_atomic
 from relet.store.foreign.place import StorePlace

@@ -14,8 +14,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, cast
 
-from relet.forksafe import ProcessLock
 from relet.job.state import State
+from relet.runtime.forksafe import ProcessLock
 from relet.store.connections.room import Room
 from relet.store.port.rows import JobFilter
 from relet.store.port.store import Store

@@ -10,13 +10,13 @@ from typing import Any, Generic, NoReturn, TypeVar
 
 from relet.app.awaited import by_itself, is_async, whole, whole_async
 from relet.app.handles import Progress
-from relet.clock import SECOND, Clock, Ids
 from relet.context.context import Context, enter
 from relet.context.prices import Prices
 from relet.context.run_info import Facts, ParentResult
 from relet.errors import UsageError, Verdict
 from relet.job.codec import Codec
 from relet.records import LogEntry, UsageEntry
+from relet.runtime.clock import SECOND, Clock, Ids
 from relet.store.connections.room import Room
 from relet.store.connections.within import RUNNING
 from relet.store.port.records import JobProgress as ProgressNote

@@ -30,11 +30,11 @@ from relet.context.prices import Prices
 from relet.context.run_info import ParentResult
 from relet.context.tracing import Tracing
 from relet.errors import UsageError
-from relet.forksafe import cached_property
 from relet.job.breaker import Breaker, queue_breaker, task_breaker
 from relet.job.codec import Codec
 from relet.job.job import After, NewJob, OnConflict, Options, ParentEnd
 from relet.job.keys import HashKey, KeyTemplate
+from relet.runtime.forksafe import cached_property
 
 P = ParamSpec("P")
 R = TypeVar("R")

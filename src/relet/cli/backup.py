@@ -13,9 +13,9 @@ from relet.cli.output import Output
 from relet.cli.parser import Parser, count
 from relet.cli.target import opened, resolved
 from relet.cli.who import operator
-from relet.clock import SECOND, Ids, SystemClock, pause
 from relet.job.duration import to_us
 from relet.records.words import size
+from relet.runtime.clock import SECOND, Ids, SystemClock, pause
 from relet.settings import Settings
 from relet.store.backup import ACT, backup, suffix
 

@@ -14,7 +14,6 @@ from relet.cli.named import job_named
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
-from relet.clock import SECOND, pause
 from relet.job.ids import id_text
 from relet.job.textsafe import clip
 from relet.operations import bulk_actions
@@ -23,6 +22,7 @@ from relet.operations.bulk_verbs import VERBS, VerbName
 from relet.records.operating import BulkAction
 from relet.records.shown import compact, shown
 from relet.records.words import ago, plural
+from relet.runtime.clock import SECOND, pause
 
 
 def configure(parser: Parser) -> None:

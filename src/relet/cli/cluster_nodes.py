@@ -12,12 +12,12 @@ from pathlib import Path
 from threading import Event, Thread
 from typing import TYPE_CHECKING
 
-from relet import __version__
 from relet.cli.exits import Exit, Problem
 from relet.cli.output import Output
 from relet.cli.parser import Verbs, add_output_flags, add_talk_flags
+from relet.runtime.cluster_file import FILE, TABLE
+from relet.runtime.version import __version__
 from relet.settings import Settings
-from relet.settings.cluster_file import FILE, TABLE
 from relet.settings.sources import home
 from relet.store.open import is_cluster, sqlite_file
 

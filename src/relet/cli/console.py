@@ -6,7 +6,7 @@ import re
 from typing import TextIO, cast
 
 from relet.cli.table import Style
-from relet.log import LineWriter
+from relet.runtime.log import LineWriter
 from relet.supervise.logfiles import LogFolder
 
 COLOURS = ("36", "33", "35", "32", "34", "96", "93", "95", "92", "94")

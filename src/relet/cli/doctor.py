@@ -13,7 +13,6 @@ from relet.cli.lookup import find_app
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.target import resolved
-from relet.clock import Clock, SystemClock
 from relet.errors import ReletError
 from relet.operations.doctor.engine import of_schema
 from relet.operations.doctor.examine import of_checklist, of_host, of_store, told
@@ -21,6 +20,7 @@ from relet.operations.doctor.findings import Findings, bad, note, ok
 from relet.operations.doctor.tasks import check_timeouts, check_waiting
 from relet.records.status import Finding
 from relet.records.words import plural
+from relet.runtime.clock import Clock, SystemClock
 from relet.settings import Settings
 from relet.settings.sources import home
 from relet.store.open import open_store, sqlite_file

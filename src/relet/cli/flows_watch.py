@@ -14,7 +14,6 @@ from relet.cli.named import job_named
 from relet.cli.output import Output
 from relet.cli.screen import can_draw, taken
 from relet.cli.table import Column, laid_out
-from relet.clock import SECOND, pause
 from relet.errors import StoreError
 from relet.job.duration import format_us
 from relet.job.ids import id_text
@@ -25,6 +24,7 @@ from relet.records.flows import FlowSteps, StepInfo, folded
 from relet.records.shown import compact, hidden
 from relet.records.timeline import placed
 from relet.records.words import at_of
+from relet.runtime.clock import SECOND, pause
 
 INTERVAL_US = SECOND // 4
 AXIS = 24

@@ -11,12 +11,12 @@ from relet.cli.exits import Problem
 from relet.cli.output import Output
 from relet.cli.target import names_store, opened, resolved
 from relet.cli.who import operator
-from relet.clock import Clock, Ids, SystemClock
-from relet.forksafe import cached_property
 from relet.operations.operation import Invocation, Operation, Trace
 from relet.operations.pages import ListPage, walked
 from relet.operations.perform import perform, taken
 from relet.operations.visitor import Role, Visitor
+from relet.runtime.clock import Clock, Ids, SystemClock
+from relet.runtime.forksafe import cached_property
 from relet.settings import Settings
 from relet.store.port.store import Store
 from relet.store.shared import SharedStore

@@ -8,10 +8,10 @@ from relet.cli.exits import Exit
 from relet.cli.host import host
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, add_output_flags
-from relet.clock import SECOND, Clock, secret
 from relet.operations import keys
 from relet.records.keys import EncryptionKey, KeyReport
 from relet.records.words import plural
+from relet.runtime.clock import SECOND, Clock, secret
 from relet.store.port.encryption import Scanned
 
 

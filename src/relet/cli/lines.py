@@ -6,11 +6,11 @@ import logging
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 
-from relet import log
 from relet.cli.output import Output
 from relet.cli.safe import safe
-from relet.clock import SystemClock
-from relet.events import Emitter
+from relet.runtime import log
+from relet.runtime.clock import SystemClock
+from relet.runtime.events import Emitter
 from relet.settings import Settings
 
 

@@ -14,8 +14,6 @@ from mcp import types
 from mcp.server.lowlevel import Server
 from mcp.server.stdio import stdio_server
 
-from relet import __version__
-from relet.clock import SECOND
 from relet.errors import NotFound, Refused, ReletError, UsageError
 from relet.job.nearest import nearest
 from relet.job.redact import Redactor
@@ -25,6 +23,8 @@ from relet.operations.operation import AnyOperation, Invocation
 from relet.operations.perform import check, perform, taken
 from relet.operations.visitor import Role, Visitor
 from relet.records.shown import shown
+from relet.runtime.clock import SECOND
+from relet.runtime.version import __version__
 from relet.store.port.store import Store
 from relet.web.decrypting import Decrypting
 

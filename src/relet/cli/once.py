@@ -9,8 +9,8 @@ from relet.cli.exits import Exit
 from relet.cli.lines import logging_to
 from relet.cli.output import Output
 from relet.cli.worker import quicken
-from relet.clock import SECOND, Clock, SystemClock, pause
 from relet.records.words import plural
+from relet.runtime.clock import SECOND, Clock, SystemClock, pause
 from relet.settings import Settings
 from relet.store.port.store import Store
 from relet.work.worker import Worker

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from relet.cli.host import host
 from relet.cli.output import Output
 from relet.cli.parser import Parser, count
-from relet.clock import SECOND
 from relet.job.duration import format_us, to_us
 from relet.records.health import ScaleHint
 from relet.records.words import plural
+from relet.runtime.clock import SECOND
 
 
 def configure(parser: Parser) -> None:

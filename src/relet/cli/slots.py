@@ -10,10 +10,10 @@ from relet.cli.exits import Exit, Problem
 from relet.cli.output import Output
 from relet.cli.screen import can_draw, taken
 from relet.cli.table import Column, laid_out
-from relet.clock import SECOND
 from relet.job.duration import format_us
 from relet.records.slots import SlotInfo
 from relet.records.words import plural, size
+from relet.runtime.clock import SECOND
 from relet.settings.sources import home
 from relet.supervise.control import ask
 from relet.supervise.place import FOLDER, SupervisorPlace

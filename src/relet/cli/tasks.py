@@ -8,9 +8,9 @@ from relet.cli.host import host
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.table import Column
-from relet.clock import SECOND
 from relet.job.duration import format_us
 from relet.operations import task_stats
+from relet.runtime.clock import SECOND
 
 
 def configure(parser: Parser) -> None:

@@ -17,7 +17,6 @@ from relet.cli.safe import safe
 from relet.cli.screen import Screen, can_draw, taken
 from relet.cli.table import laid_out
 from relet.cli.views import BY_LETTER, VIEWS, Row, View
-from relet.clock import SECOND, Clock, SystemClock, pause
 from relet.errors import ReletError, StoreError
 from relet.job.duration import to_us
 from relet.job.ids import id_text
@@ -26,6 +25,7 @@ from relet.operations import dead, jobs
 from relet.operations.status import status_of
 from relet.records.shown import shown
 from relet.records.status import Status
+from relet.runtime.clock import SECOND, Clock, SystemClock, pause
 from relet.store.port.records import uuid_of
 from relet.store.port.store import Store
 

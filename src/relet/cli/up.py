@@ -20,8 +20,8 @@ from relet.cli.parser import Parser, Run, Verbs, add_output_flags, add_store_fla
 from relet.cli.slots import asked, place_of, run_describe, run_status, show
 from relet.cli.up_dev import Reloading, Variables
 from relet.cli.up_logs import add_verbs
-from relet.clock import MS, SECOND, SystemClock, pause
 from relet.errors import ReletError, SettingsError, UsageError
+from relet.runtime.clock import MS, SECOND, SystemClock, pause
 from relet.settings import Settings
 from relet.settings.sources import home, other_table
 from relet.supervise import requests

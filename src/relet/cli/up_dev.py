@@ -7,8 +7,8 @@ from concurrent.futures import Future
 from pathlib import Path
 from threading import Event, Thread
 
-from relet.clock import Clock
-from relet.events import Emitter
+from relet.runtime.clock import Clock
+from relet.runtime.events import Emitter
 from relet.supervise.envfile import variables
 from relet.supervise.requests import Answer, Reload
 from relet.supervise.watching import changes

@@ -44,7 +44,7 @@ def run(args: Namespace, out: Output) -> None:
 
 
 def _programs(file: Path, environment: str) -> list[Imported]:
-    from relet.settings.textfile import decoded
+    from relet.job.textfile import decoded
     from relet.supervise import ecosystem, procfile
     from relet.supervise.envfile import variables
 

@@ -14,8 +14,8 @@ from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.safe import safe
 from relet.cli.slots import place_of
-from relet.clock import MS, pause
 from relet.records.slots import OutputLine
+from relet.runtime.clock import MS, pause
 from relet.supervise.logfiles import flush
 from relet.supervise.loglines import SUFFIX, Logs, SlotLine
 

@@ -8,8 +8,8 @@ from threading import Event, Thread
 
 from relet.cli.console import ConsolePrinter
 from relet.cli.output import Output
-from relet.clock import MS, SystemClock, pause
 from relet.errors import StoreError
+from relet.runtime.clock import MS, SystemClock, pause
 from relet.store.cluster.config import Cluster, locate
 from relet.store.cluster.etcd_process import find_etcd
 from relet.store.cluster.local import NodeProcess

@@ -9,12 +9,12 @@ from relet.cli.host import host
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.table import Column, laid_out
-from relet.clock import DAY, MINUTE, SECOND
 from relet.job.duration import format_us
 from relet.job.uptime import OBJECTIVE
 from relet.operations import health
 from relet.records.uptime import QueueUptime, Uptimes
 from relet.records.words import ago, at_of, percent, since_when, uptime
+from relet.runtime.clock import DAY, MINUTE, SECOND
 
 
 def configure(parser: Parser) -> None:

@@ -7,9 +7,9 @@ import sys
 from argparse import Namespace
 from importlib.metadata import PackageNotFoundError, version
 
-from relet import __version__
 from relet.cli.output import Output
 from relet.cli.parser import Parser, add_output_flags
+from relet.runtime.version import __version__
 
 
 def configure(parser: Parser) -> None:

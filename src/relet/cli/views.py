@@ -9,7 +9,6 @@ import msgspec
 
 from relet.cli import dead, jobs, queues, routines, workers
 from relet.cli.table import Column, Style
-from relet.clock import SECOND
 from relet.operations.schedules import routine_of
 from relet.operations.status import status_of
 from relet.records.dead import DeadJob
@@ -17,6 +16,7 @@ from relet.records.jobs import JobInfo
 from relet.records.queues import QueueInfo
 from relet.records.words import ago, at_of
 from relet.records.workers import LeaseInfo, WorkerInfo
+from relet.runtime.clock import SECOND
 from relet.store.port.rows import DeadFilter, JobFilter
 from relet.store.port.store import Store
 

@@ -24,13 +24,13 @@ from opentelemetry.metrics import MeterProvider
 from opentelemetry.trace import Link, SpanKind, Status, StatusCode, TracerProvider
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from relet import __version__
-from relet.clock import ticks
 from relet.context import Context, current
 from relet.context.tracing import Tracing
 from relet.errors import Verdict  # noqa: F401  # pyright: ignore[reportUnusedImport]  programs may take it from here
 from relet.job.job import NewJob, Options
 from relet.job.raised import verdict_in
+from relet.runtime.clock import ticks
+from relet.runtime.version import __version__
 
 SYSTEM: dict[str, Any] = {"messaging.system.name": "relet", "messaging.system": "relet"}
 """The second name is the former one (semantic conventions, registry of messaging attributes): dashboards may ask for it."""

@@ -15,12 +15,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from relet.clock import DAY, MS, SECOND
 from relet.errors import UsageError
 from relet.job.duration import Duration, format_us, to_us
 from relet.job.names import breaker_name
 from relet.job.raised import counts
 from relet.job.textsafe import clip, shown, storable
+from relet.runtime.clock import DAY, MS, SECOND
 
 STEPS = 10
 """Into so many steps the window of a rate is cut."""

@@ -12,11 +12,11 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from relet.clock import DAY, SECOND
 from relet.errors import UsageError
 from relet.job.job import Options
 from relet.job.money import Sums
 from relet.job.textsafe import shown
+from relet.runtime.clock import DAY, SECOND
 
 ONE = 10**12
 """A sum of 1."""

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from relet.clock import DAY, HOUR, SECOND
 from relet.errors import UsageError
 from relet.job.textsafe import shown
+from relet.runtime.clock import DAY, HOUR, SECOND
 
 if TYPE_CHECKING:
     from cronsim import CronSim

@@ -5,12 +5,12 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from relet.clock import DAY
 from relet.errors import UsageError
 from relet.job.costs import tenant_of
 from relet.job.job import Claim, Options, decode_options
 from relet.job.outcome import Ended, Outcome
 from relet.job.redact import Redactor
+from relet.runtime.clock import DAY
 
 CUSTOMER, TENANT, ARGS = "customer", "tenant", "args."
 NAMES = tuple(

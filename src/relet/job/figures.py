@@ -12,9 +12,9 @@ from itertools import pairwise
 
 import msgspec
 
-from relet.clock import MS, SECOND
 from relet.job.outcome import Ended
 from relet.job.state import State
+from relet.runtime.clock import MS, SECOND
 
 MINUTE = 60 * SECOND
 

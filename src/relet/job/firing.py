@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from relet.clock import SECOND
 from relet.job.recurrence import ON_TIME_US, Recurrence
 from relet.job.schedule import Mode, Schedule
+from relet.runtime.clock import SECOND
 
 AGAIN_US = SECOND
 """A continuous schedule whose run has just ended is looked at again so much later: one that ends at once must not spin."""

@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from relet.clock import SECOND
 from relet.job.duration import format_us
 from relet.job.uptime import PAUSED, UNEXPLAINED
+from relet.runtime.clock import SECOND
 
 UNSEEN_US = 60 * SECOND
 """When no worker has looked for so long, nobody is there."""

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
-from relet.clock import MS, SECOND
 from relet.job.limits import MOST, LimitTally, QueueRule, Rate, next_at, used
+from relet.runtime.clock import MS, SECOND
 
 GateKey = tuple[str, str]
 """The name of a limit, and the key."""

@@ -14,11 +14,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from relet.clock import DAY, SECOND
 from relet.errors import UsageError
 from relet.job.duration import exact_us, to_us
 from relet.job.names import checked_name
 from relet.job.textsafe import shown
+from relet.runtime.clock import DAY, SECOND
 
 STEPS = 60
 """Into so many steps a window is cut."""

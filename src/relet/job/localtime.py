@@ -19,11 +19,11 @@ from itertools import takewhile
 
 import msgspec
 
-from relet.clock import DAY, SECOND
 from relet.errors import UsageError
 from relet.job.cron import MINUTE, Cron
 from relet.job.nearest import nearest
 from relet.job.textsafe import shown
+from relet.runtime.clock import DAY, SECOND
 
 _MICROSECOND = timedelta(microseconds=1)
 _LONGEST_STRETCH = 30 * DAY

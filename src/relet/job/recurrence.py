@@ -9,13 +9,13 @@ from typing import Literal, Protocol, Self, cast
 
 import msgspec
 
-from relet.clock import DAY, HOUR, MS, SECOND
 from relet.errors import UsageError
 from relet.job.cron import MINUTE, parse
 from relet.job.duration import MAX_US, Duration, format_us, to_us
 from relet.job.localtime import LocalTimes, zone_of
 from relet.job.moment import LAST_AT
 from relet.job.textsafe import shown
+from relet.runtime.clock import DAY, HOUR, MS, SECOND
 
 Catchup = Literal["skip", "latest"] | int
 """What becomes of due times that passed while nobody could fire: none of them is made up for; the latest one is; all

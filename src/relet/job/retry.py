@@ -6,11 +6,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
-from relet.clock import Rng
 from relet.errors import DefinitionError
 from relet.job.duration import Duration, to_us
 from relet.job.job import MAX_ATTEMPTS
 from relet.job.raised import counts
+from relet.runtime.clock import Rng
 
 Backoff = Literal["exp", "fixed", "linear"] | Sequence[Duration] | Callable[[int], Duration]
 

@@ -7,9 +7,9 @@ and left nothing behind, is none; nor is a queue that somebody has paused, and h
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from relet.clock import SECOND
 from relet.job.surroundings import serves
 from relet.job.uptime import IDLE, Outage
+from relet.runtime.clock import SECOND
 
 AS_TOLD = ("drained", "stopped")
 """How a session ends that a worker has ended itself."""

@@ -7,11 +7,11 @@ from enum import StrEnum
 
 import msgspec
 
-from relet.clock import Rng
 from relet.job.job import MAX_CRASHES, Claim, Counters
 from relet.job.outcome import Ended, Outcome
 from relet.job.retry import Retry
 from relet.job.state import State
+from relet.runtime.clock import Rng
 
 
 class DeadReason(StrEnum):

@@ -6,10 +6,10 @@ from enum import StrEnum
 
 import msgspec
 
-from relet.clock import DAY
 from relet.errors import UsageError
 from relet.job.payload import flaw
 from relet.job.textsafe import shown
+from relet.runtime.clock import DAY
 
 UNDO_SUFFIX = ".undo"
 """The task that undoes the flow `shop.order` is `shop.order.undo`."""

@@ -15,13 +15,13 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from relet.clock import DAY, SECOND
 from relet.errors import UsageError
 from relet.job.moment import from_at
 from relet.job.names import checked_name, queue_name, task_name
 from relet.job.nearest import nearest
 from relet.job.retry import Retry
 from relet.job.textsafe import shown
+from relet.runtime.clock import DAY, SECOND
 
 QUEUE, TASK, LIMIT = "webhooks", "webhooks:deliver", "webhooks:receiver"
 """Where messages wait, what sends them, for each is a job, and the limit that holds each receiver."""

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from threading import Lock
 from typing import NamedTuple
 
-from relet.clock import SECOND, Clock
+from relet.runtime.clock import SECOND, Clock
 from relet.store.connections.connectivity import Reach
 from relet.store.port.metrics import Hindrance
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from relet.clock import SECOND
-from relet.events import Emitter
 from relet.job.costs import decimal_of
 from relet.job.moment import from_at
 from relet.job.money import money_text
+from relet.runtime.clock import SECOND
+from relet.runtime.events import Emitter
 from relet.store.port.outlook import Cue
 from relet.store.port.store import Store
 

@@ -6,12 +6,12 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from threading import Condition, Thread
 
-from relet.clock import SECOND, Clock, Rng
 from relet.errors import StoreError
-from relet.events import Emitter
 from relet.job.textsafe import describe
 from relet.maintain.chores import Chore
 from relet.maintain.lookout import Lookout
+from relet.runtime.clock import SECOND, Clock, Rng
+from relet.runtime.events import Emitter
 from relet.store.connections.connectivity import Reach, be_prompt
 from relet.store.port.store import Store
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, MutableMapping, Sequence
 from typing import Protocol
 
-from relet.clock import DAY, MS, SECOND
-from relet.events import Emitter
 from relet.maintain.lookout import BUSY_US, SOON_US
+from relet.runtime.clock import DAY, MS, SECOND
+from relet.runtime.events import Emitter
 from relet.store.port.outlook import Cue
 from relet.store.port.records import Reclaimed
 from relet.store.port.rows import SessionRow

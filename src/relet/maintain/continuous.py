@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from relet.clock import SECOND
-from relet.events import Emitter
+from relet.runtime.clock import SECOND
+from relet.runtime.events import Emitter
 from relet.store.port.outlook import Cue
 from relet.store.port.records import Passes, uuid_of
 from relet.store.port.store import Store

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from relet.clock import SECOND, Ids
-from relet.events import Emitter
 from relet.job.firing import CLOSED
 from relet.job.moment import from_at
 from relet.maintain.chores import MOST_BATCHES, Work
 from relet.maintain.lookout import SOON_US
+from relet.runtime.clock import SECOND, Ids
+from relet.runtime.events import Emitter
 from relet.store.port.outlook import Cue
 from relet.store.port.records import Declared, FiringRound, uuid_of
 from relet.store.port.store import Store

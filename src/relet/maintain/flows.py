@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from relet.clock import MS, SECOND
 from relet.maintain.chores import BATCH, Work
+from relet.runtime.clock import MS, SECOND
 from relet.store.port.outlook import Cue
 from relet.store.port.store import Store
 

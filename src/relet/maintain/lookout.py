@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from relet.clock import MS, SECOND, Clock
+from relet.runtime.clock import MS, SECOND, Clock
 from relet.store.port.outlook import Cue
 from relet.store.port.store import Store
 

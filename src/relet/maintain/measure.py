@@ -6,11 +6,11 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
-from relet.clock import SECOND, Clock
 from relet.errors import OutcomeUnknown
-from relet.events import Emitter
 from relet.job.health import HealthTally, Rules
 from relet.maintain.lookout import DEPTH_US, Lookout
+from relet.runtime.clock import SECOND, Clock
+from relet.runtime.events import Emitter
 from relet.store.port.metrics import FigureNews, HealthChange, Hindrance
 from relet.store.port.outlook import Cue
 from relet.store.port.records import Beat

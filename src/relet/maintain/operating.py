@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from relet.clock import DAY, SECOND, Ids
 from relet.job.customer import Holds
 from relet.maintain.chores import BATCH, BREATH_US
+from relet.runtime.clock import DAY, SECOND, Ids
 from relet.store.port.outlook import Cue
 from relet.store.port.store import Store
 

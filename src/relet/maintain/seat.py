@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from relet.clock import MS
-from relet.events import Emitter
+from relet.runtime.clock import MS
+from relet.runtime.events import Emitter
 from relet.store.port.leadership import Seat
 from relet.store.port.store import Store
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from relet.clock import MS, SECOND, Ids
 from relet.job.limits import QueueRule
 from relet.job.webhook import LIMIT, MOST_AT_ONCE
 from relet.maintain.chores import MOST_BATCHES
+from relet.runtime.clock import MS, SECOND, Ids
 from relet.store.port.outlook import Cue
 from relet.store.port.store import Store
 

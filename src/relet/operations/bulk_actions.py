@@ -8,7 +8,6 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import asdict, replace
 
-from relet.clock import MS, SECOND, pause
 from relet.errors import NotFound, Refused, UsageError
 from relet.job.envelope import key_of
 from relet.job.ids import as_uuid, id_or_none, id_text
@@ -25,6 +24,7 @@ from relet.records.jobs import JobInfo
 from relet.records.operating import BulkAction, BulkJob, BulkPreview
 from relet.records.record import Record
 from relet.records.words import due, when
+from relet.runtime.clock import MS, SECOND, pause
 from relet.store.port.operating import BulkRow
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store

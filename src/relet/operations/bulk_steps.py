@@ -14,13 +14,13 @@ from contextlib import contextmanager
 import msgspec
 from msgspec.structs import replace
 
-from relet.clock import SECOND, Ids
 from relet.job.envelope import key_of, readable
 from relet.job.state import State
 from relet.job.textsafe import storable
 from relet.operations.bulk_verbs import MOST_CHARS, Backup, BulkRequest, BulkRun, Change, Was, bring_back, verb_of
 from relet.operations.choice import is_undo
 from relet.operations.matching import matcher_of
+from relet.runtime.clock import SECOND, Ids
 from relet.store.engine.options import options_of
 from relet.store.port.operating import BulkItem, BulkRow
 from relet.store.port.rows import JobRow

@@ -8,7 +8,6 @@ from typing import Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from relet.clock import Ids
 from relet.errors import NotFound, Refused, UsageError
 from relet.job.envelope import key_of, readable
 from relet.job.ids import id_text
@@ -16,6 +15,7 @@ from relet.job.job import NewJob
 from relet.job.state import State
 from relet.operations.matching import JobQuery
 from relet.records.record import words_of
+from relet.runtime.clock import Ids
 from relet.store.engine.options import options_of
 from relet.store.port.operating import DeadLetterFacts
 from relet.store.port.rows import JobRow

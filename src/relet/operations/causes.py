@@ -7,7 +7,6 @@ from typing import Annotated
 
 import msgspec
 
-from relet.clock import HOUR
 from relet.errors import NotFound
 from relet.job.cause import Cause, continued, grouped
 from relet.operations.matching import shows
@@ -16,6 +15,7 @@ from relet.records.dead import CauseInfo, MutedCause
 from relet.records.record import Record
 from relet.records.shown import Said
 from relet.records.words import when
+from relet.runtime.clock import HOUR
 
 MOST_FAILURES = 10_000
 

@@ -7,7 +7,6 @@ from typing import Annotated
 
 import msgspec
 
-from relet.clock import DAY
 from relet.errors import UsageError
 from relet.job.costs import HOUR, start_of
 from relet.job.duration import to_us
@@ -16,6 +15,7 @@ from relet.operations.operation import Input, Invocation, Name, query
 from relet.records.costs import NAMES, TIMES, Cost
 from relet.records.record import Record
 from relet.records.words import when
+from relet.runtime.clock import DAY
 from relet.store.port.cost_rows import CostFilter
 
 HOURS_US = 2 * DAY

@@ -8,10 +8,10 @@ from math import ceil
 import msgspec
 from msgspec.structs import replace
 
-from relet.clock import MINUTE, SECOND
 from relet.job import surroundings
 from relet.records.health import ScaleHint
 from relet.records.workers import WorkerInfo
+from relet.runtime.clock import MINUTE, SECOND
 from relet.store.port.metrics import FigureSum
 from relet.store.port.rows import QueueRow
 from relet.store.port.store import Store

@@ -11,7 +11,6 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
-from relet.clock import SECOND
 from relet.errors import Refused
 from relet.job.duration import to_us
 from relet.job.ids import as_uuid, id_or_none
@@ -33,6 +32,7 @@ from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, P
 from relet.records.jobs import AttemptInfo, BondInfo, Change, EnqueuedJob, JobInfo, LogEntry, UsageEntry
 from relet.records.record import Record
 from relet.records.words import moment
+from relet.runtime.clock import SECOND
 from relet.store.port.rows import JobFilter, JobRow
 
 AT_MOST_US = SECOND

@@ -20,9 +20,9 @@ from relet.operations.visitor import Role, Visitor
 from relet.store.port.page import LONGEST_PAGE
 
 if TYPE_CHECKING:
-    from relet.clock import Clock
-    from relet.clock import Ids as IdSource
     from relet.job.breaker import Breaker
+    from relet.runtime.clock import Clock
+    from relet.runtime.clock import Ids as IdSource
     from relet.settings import Settings
     from relet.store.port.store import Store
     from relet.store.shared import SharedStore

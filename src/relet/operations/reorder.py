@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from relet.clock import jitter
 from relet.job.outcome import Ended, Outcome
 from relet.job.priority import to_priority
 from relet.job.settlement import Policy, SettleAnswer, settle
@@ -15,6 +14,7 @@ from relet.operations.choice import Fitting, ManyJobs, OneJob, change_each, chan
 from relet.operations.operation import Invocation, act
 from relet.records.jobs import Change
 from relet.records.words import due
+from relet.runtime.clock import jitter
 from relet.store.port.records import Notes
 from relet.store.port.store import Store
 

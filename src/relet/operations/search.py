@@ -7,7 +7,6 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from relet.clock import SECOND
 from relet.errors import UsageError
 from relet.job.ids import id_or_none
 from relet.job.moment import from_at_or_none
@@ -15,6 +14,7 @@ from relet.operations.matching import JobQuery, matcher_of
 from relet.operations.operation import Id, Invocation, query
 from relet.records.jobs import JobInfo
 from relet.records.record import Record
+from relet.runtime.clock import SECOND
 from relet.store.port.page import id_behind
 from relet.store.port.rows import JobFilter, JobRow
 from relet.store.port.store import Store

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from hashlib import sha256
 from typing import NamedTuple
 
-from relet.clock import DAY, MINUTE, secret
 from relet.errors import UsageError
 from relet.job.names import label_name
 from relet.operations.visitor import EVERYTHING, Role, Via, Visitor
+from relet.runtime.clock import DAY, MINUTE, secret
 from relet.store.port.access import TokenRow
 from relet.store.port.store import Store
 

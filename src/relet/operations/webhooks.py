@@ -10,7 +10,6 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from relet.clock import Ids
 from relet.job.duration import to_us
 from relet.job.ids import as_uuid, id_or_none, id_text
 from relet.job.webhook import TEST, Format, checked_secret, checked_url, name_for, secret_of, webhook_of
@@ -19,6 +18,7 @@ from relet.operations.operation import Id, Input, Invocation, Name, Note, PageSi
 from relet.operations.visitor import Role
 from relet.records.record import Record
 from relet.records.webhooks import Delivery, DeliveryTry, WebhookInfo
+from relet.runtime.clock import Ids
 from relet.store.port.store import Store
 
 Names = Annotated[list[Name], msgspec.Meta(max_length=100)]

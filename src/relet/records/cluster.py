@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from relet.clock import SECOND
 from relet.records.record import Record
 from relet.records.shown import Said
 from relet.records.words import plural, size
+from relet.runtime.clock import SECOND
 from relet.store.port.nodes import Kind, NodeRole, NodeRow, Survey
 
 

@@ -10,13 +10,13 @@ from uuid import UUID
 
 from msgspec import field
 
-from relet.clock import SECOND
 from relet.job.envelope import NEED
 from relet.job.moment import from_at, from_at_or_none
 from relet.job.state import State
 from relet.job.steps import FOREVER_US
 from relet.records.record import Record, data_of, value_of, words_of
 from relet.records.shown import Amount, Data, Said, Tags, Value
+from relet.runtime.clock import SECOND
 from relet.store.port.dependency_rows import BatchRow, EdgeRow
 from relet.store.port.records import JobUsage, LogLine
 from relet.store.port.rows import AttemptRow, JobRow

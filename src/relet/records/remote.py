@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from shlex import quote
 from typing import Any
 
-from relet.clock import DAY
 from relet.records.record import words_of
 from relet.records.workers import NO_PID
+from relet.runtime.clock import DAY
 from relet.store.port.insights import Insights
 
 LATELY_US = 7 * DAY

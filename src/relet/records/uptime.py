@@ -5,11 +5,11 @@ from __future__ import annotations
 from datetime import datetime
 from typing import ClassVar
 
-from relet.clock import SECOND
 from relet.job.moment import from_at
 from relet.job.uptime import OBJECTIVE, Uptime
 from relet.records.record import Record
 from relet.records.shown import Said
+from relet.runtime.clock import SECOND
 
 
 class Span(Record, frozen=True):

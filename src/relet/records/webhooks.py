@@ -6,11 +6,11 @@ from datetime import datetime
 from typing import ClassVar
 from uuid import UUID
 
-from relet.clock import SECOND
 from relet.job.moment import from_at
 from relet.job.webhook import Format, message_id
 from relet.records.record import Record
 from relet.records.shown import Said
+from relet.runtime.clock import SECOND
 from relet.store.port.webhook_rows import DeliveryRow, TryRow, WebhookRow
 
 

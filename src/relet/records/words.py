@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, tzinfo
 
-from relet.clock import DAY, MINUTE
 from relet.errors import UsageError
 from relet.job.duration import format_us, to_us
 from relet.job.moment import from_at, iso_date, to_at
+from relet.runtime.clock import DAY, MINUTE
 
 
 def at_of(when: datetime | str) -> int:

@@ -8,11 +8,11 @@ from uuid import UUID
 
 from msgspec import field
 
-from relet.clock import SECOND
 from relet.job import surroundings
 from relet.job.moment import from_at_or_none
 from relet.records.record import Record, words_of
 from relet.records.shown import Said
+from relet.runtime.clock import SECOND
 from relet.store.port.records import Reclaimed
 from relet.store.port.rows import LeaseRow, SessionRow
 

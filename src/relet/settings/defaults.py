@@ -4,7 +4,7 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 from relet.settings import kinds
 
 

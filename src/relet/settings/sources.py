@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any, cast
 
 from relet.errors import SettingsError, UsageError
-from relet.settings import cluster_file
+from relet.job.textfile import decoded
+from relet.runtime import cluster_file
 from relet.settings.setting import Given, Setting
 from relet.settings.table import BY_NAME, TABLE
-from relet.settings.textfile import decoded
 
 Found = dict[str, Given]
 

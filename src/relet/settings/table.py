@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from relet.clock import DAY, MINUTE, SECOND
 from relet.job.limits import parse_rule
 from relet.job.prices import parse_price
+from relet.runtime.clock import DAY, MINUTE, SECOND
 from relet.settings import kinds
 from relet.settings.defaults import host_and_pid, poll_within_lease, third_of_lease
 from relet.settings.setting import Setting, at_least, between, engine_known, engine_meant, none_or_at_least

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from relet.clock import DAY, SECOND
 from relet.job.duration import format_us
+from relet.runtime.clock import DAY, SECOND
 from relet.settings.defaults import poll_within_lease
 from relet.settings.setting import Given, is_local
 from relet.settings.table import BY_NAME

@@ -8,8 +8,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from relet.clock import Clock, SystemClock
 from relet.errors import SettingsError
+from relet.runtime.clock import Clock, SystemClock
 from relet.store.connections.connectivity import Absence
 from relet.store.connections.open_transactions import open_transactions
 from relet.store.port.store import Store

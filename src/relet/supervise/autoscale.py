@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 from relet.supervise.program import Program
 from relet.work.supervisor_protocol import Report, Weigh
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from relet.errors import UsageError
-from relet.settings.textfile import decoded
+from relet.job.textfile import decoded
 
 _GAP = re.compile(r"(?:[^\S\n]*(?:#[^\n]*)?\n)*[^\S\n]*(?:#[^\n]*\Z)?")
 _NAME = re.compile(r"(?:export[^\S\n]+)?(?P<name>[A-Za-z_][\w.-]*)[^\S\n]*(?:=|:(?=\s))[^\S\n]*")

@@ -14,9 +14,9 @@ from typing import NamedTuple, Protocol
 
 from msgspec import DecodeError
 
-from relet.clock import SECOND, Clock, Rng
 from relet.errors import StoreUnavailable
-from relet.events import Emitter
+from relet.runtime.clock import SECOND, Clock, Rng
+from relet.runtime.events import Emitter
 from relet.supervise import strays
 from relet.supervise.child import NOT_FOUND, ProcessEnd, SlotProcess
 from relet.supervise.life import Action, Announced, Launch, Life, Relieved, SendOrder, Signal

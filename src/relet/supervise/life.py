@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from relet.clock import SECOND, Rng
+from relet.runtime.clock import SECOND, Rng
 from relet.supervise.program import Program, ProgramKind
 from relet.work.supervisor_protocol import Drain, Order, Phase, Report
 

@@ -16,9 +16,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from relet.clock import DAY, SECOND, Clock, SystemClock
 from relet.job.moment import from_at
-from relet.log import LineWriter
+from relet.runtime.clock import DAY, SECOND, Clock, SystemClock
+from relet.runtime.log import LineWriter
 
 MOST_BYTES = 10_000_000
 KEEP = 30

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 from relet.work.guard import descendants
 
 KILLS = ("/sys/fs/cgroup/memory.events", "/proc/vmstat")

@@ -11,7 +11,7 @@ from collections.abc import MutableMapping
 from contextlib import suppress
 from typing import NamedTuple
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 
 EXTEND_US = 30 * SECOND
 """How much longer the end may take, said again and again while something drains."""

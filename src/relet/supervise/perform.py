@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterable, Sequence
 
-from relet.clock import SECOND
 from relet.errors import ReletError
-from relet.events import Emitter
 from relet.job.nearest import nearest
 from relet.job.redact import Redactor
 from relet.records.slots import SlotInfo
+from relet.runtime.clock import SECOND
+from relet.runtime.events import Emitter
 from relet.supervise.autoscale import Ask, Become, Scaler
 from relet.supervise.control import Reply
 from relet.supervise.fleet import Fleet

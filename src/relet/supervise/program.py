@@ -11,7 +11,7 @@ from enum import StrEnum
 
 import msgspec
 
-from relet.clock import MINUTE, MS, SECOND
+from relet.runtime.clock import MINUTE, MS, SECOND
 
 CONFIGURATION = 78
 """The exit status that says: my configuration is wrong (EX_CONFIG of sysexits.h)."""

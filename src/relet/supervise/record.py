@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import mkstemp
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 from relet.supervise import orphans, strays
 from relet.supervise.program import Program, ProgramKind
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from relet.clock import MS, SECOND, Rng
+from relet.runtime.clock import MS, SECOND, Rng
 from relet.supervise.program import Restarts
 
 GROWTH = 1.5

@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from enum import StrEnum
 
-from relet.clock import MINUTE, SECOND, Rng
 from relet.job.duration import format_us
+from relet.runtime.clock import MINUTE, SECOND, Rng
 from relet.supervise.life import DUMP, HURRY_US, KILL, Action, Announced, Launch, Life, Relieved, SendOrder
 from relet.supervise.program import Program, ProgramKind
 from relet.supervise.restarts import Again, EndHistory, Finished, GaveUp, RunEnd

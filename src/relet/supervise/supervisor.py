@@ -11,9 +11,9 @@ from queue import Empty, SimpleQueue
 from selectors import EVENT_READ, DefaultSelector
 from types import FrameType
 
-from relet.clock import MS, SECOND, Clock, SystemClock, jitter
 from relet.errors import Refused, SettingsError
-from relet.events import Emitter
+from relet.runtime.clock import MS, SECOND, Clock, SystemClock, jitter
+from relet.runtime.events import Emitter
 from relet.supervise import strays
 from relet.supervise.control import ControlSocket, Reply
 from relet.supervise.fleet import Fleet, Printer

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 
 LINGER_US = 10 * SECOND
 """So much longer than everything may take to end, systemd waits before it kills."""

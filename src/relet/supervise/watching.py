@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from threading import Event
 
-from relet.clock import MS, SECOND, Clock
+from relet.runtime.clock import MS, SECOND, Clock
 
 LOOK_US = 300 * MS
 REST = 30

@@ -11,13 +11,13 @@ from threading import Lock
 from typing import Any
 
 from relet.app.awaited import wait_by, whole_async
-from relet.clock import Clock, Rng
 from relet.context.context import enter
 from relet.errors import UsageError
 from relet.job.job import Claim, ClaimKey
 from relet.job.outcome import Outcome
 from relet.job.settlement import SettleAnswer
 from relet.job.steps import StepRow
+from relet.runtime.clock import Clock, Rng
 from relet.store.connections.asker import loop_runs_here
 from relet.store.foreign.django import has_django
 from relet.store.port.records import JobUsage, LogLine, Note

@@ -9,7 +9,6 @@ from typing import Any, Literal, Self, TypeVar, get_args
 from relet.app import App
 from relet.app.handles import Job
 from relet.app.task import Call, Task
-from relet.clock import SECOND, Ids, ManualClock
 from relet.errors import UsageError
 from relet.job.duration import Duration, to_us
 from relet.job.job import Claim
@@ -18,6 +17,7 @@ from relet.job.settlement import SettleAnswer
 from relet.job.state import State
 from relet.job.steps import FOREVER_US
 from relet.maintain.declaring import declare
+from relet.runtime.clock import SECOND, Ids, ManualClock
 from relet.store.port.records import uuid_of
 from relet.store.port.rows import JobRow
 from relet.testing.crashes import AtRecord, Crashes, before_its_record

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 
 WINDOW_US = 60 * SECOND
 MOST = 10

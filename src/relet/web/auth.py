@@ -14,12 +14,12 @@ from typing import TypeVar
 from starlette.requests import Request
 from starlette.responses import Response
 
-from relet.clock import SECOND, Clock, secret
-from relet.events import Emitter, silent
 from relet.operations import tokens
 from relet.operations.operation import AnyOperation
 from relet.operations.perform import check
 from relet.operations.visitor import Role, Visitor
+from relet.runtime.clock import SECOND, Clock, secret
+from relet.runtime.events import Emitter, silent
 from relet.store.port.store import Store
 from relet.web.attempts import Attempts
 from relet.web.desk import Desk

@@ -11,7 +11,6 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from relet.clock import SECOND
 from relet.errors import NotFound, StoreError
 from relet.job.moment import time_text
 from relet.job.nearest import find_task
@@ -30,6 +29,7 @@ from relet.records.health import Health
 from relet.records.jobs import JobInfo
 from relet.records.shown import shown
 from relet.records.workers import WorkerInfo
+from relet.runtime.clock import SECOND
 from relet.store.port.rows import DeadFilter, DeadRow, JobRow, SessionRow
 from relet.store.port.store import Store
 from relet.web import perform

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 import msgspec
 
 from relet.app import App
-from relet.clock import SECOND
 from relet.job.textsafe import clip, storable
 from relet.operations.visitor import Role, Visitor
+from relet.runtime.clock import SECOND
 from relet.store.port.store import Store
 
 ACT = "values.decrypt"

@@ -15,8 +15,8 @@ from queue import LifoQueue
 from typing import TypeVar
 
 from relet.app import App
-from relet.clock import SECOND
 from relet.errors import StoreError, StoreUnavailable
+from relet.runtime.clock import SECOND
 from relet.store.port.store import Store
 from relet.web.decrypting import Decrypting
 from relet.web.recent import Recent

@@ -12,12 +12,12 @@ from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
 from relet.app.watch import JobEvent, Seen
-from relet.clock import SECOND
 from relet.errors import ReletError
 from relet.job.redact import Redactor
 from relet.operations import flows, jobs
 from relet.operations.choice import job_of
 from relet.records.shown import shown
+from relet.runtime.clock import SECOND
 from relet.store.port.store import Store
 from relet.web.api import ROOT
 from relet.web.auth import Auth, check_site

@@ -12,11 +12,11 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from relet.app.inbound import InboundHook, received
-from relet.clock import SECOND
 from relet.errors import NotFound
 from relet.job.ids import id_text
 from relet.job.inbound import Forged, InboundEvent, challenge_of, verified
 from relet.job.moment import from_at
+from relet.runtime.clock import SECOND
 from relet.store.port.store import Store
 from relet.web.desk import Desk
 from relet.web.paths import places_of

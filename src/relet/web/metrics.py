@@ -18,8 +18,6 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from relet import __version__
-from relet.clock import SECOND
 from relet.job.breaker import BreakerState
 from relet.job.costs import decimal_of
 from relet.job.figures import BOUNDS_US, Came, Times
@@ -27,6 +25,8 @@ from relet.job.health import Rules
 from relet.job.webhook import TASK
 from relet.operations.demand import Outlook
 from relet.operations.every import BY_NAME
+from relet.runtime.clock import SECOND
+from relet.runtime.version import __version__
 from relet.store.measured.costs import EVER
 from relet.store.port.cost_rows import CostFilter
 from relet.store.port.metrics import FigureSum

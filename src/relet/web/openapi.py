@@ -7,10 +7,10 @@ from typing import Any
 
 import msgspec
 
-import relet
 from relet.operations.operation import AnyOperation
 from relet.operations.perform import REASON_CHARS
 from relet.records.record import Record
+from relet.runtime.version import __version__
 from relet.web.api import KEY_HEADER, REASON_HEADER, ROOT
 from relet.web.perform import KEY_CHARS
 from relet.web.problem import MEDIA_TYPE
@@ -43,7 +43,7 @@ def describe(operations: Sequence[AnyOperation], server: str = "") -> dict[str, 
             "openapi": "3.1.0",
             "info": {
                 "title": "Relet",
-                "version": relet.__version__,
+                "version": __version__,
                 "description": "Background jobs under a lease: read, enqueue and steer.",
             },
             "servers": [{"url": server + ROOT}],

@@ -9,7 +9,6 @@ from hashlib import sha256
 
 import msgspec
 
-from relet.clock import SECOND
 from relet.errors import OutcomeUnknown, StoreError
 from relet.job.redact import Redactor
 from relet.operations.bulk_steps import step_any
@@ -18,6 +17,7 @@ from relet.operations.perform import check
 from relet.operations.perform import perform as done_by
 from relet.operations.visitor import Visitor
 from relet.records.shown import shown
+from relet.runtime.clock import SECOND
 from relet.store.port.store import Store
 from relet.web.desk import Desk
 from relet.web.problem import HttpProblem, invalid

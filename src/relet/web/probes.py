@@ -10,7 +10,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 from relet.web.desk import Desk
 
 READY_WITHIN_US = 2 * SECOND

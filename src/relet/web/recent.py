@@ -8,7 +8,7 @@ from collections.abc import Callable, Hashable
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
-from relet.clock import SECOND, Clock
+from relet.runtime.clock import SECOND, Clock
 
 T = TypeVar("T")
 

@@ -17,11 +17,11 @@ import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol, RequestResponseCycle
 
 from relet.app import App
-from relet.clock import SECOND
 from relet.errors import Refused, StoreError
-from relet.events import Emitter
 from relet.operations import tokens
 from relet.operations.visitor import Role
+from relet.runtime.clock import SECOND
+from relet.runtime.events import Emitter
 from relet.web.site import make_site
 from relet.work.listening import held, listen
 from relet.work.supervisor_client import SupervisorClient, inherited

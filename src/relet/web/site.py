@@ -18,12 +18,12 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import BaseRoute, Route
 
 from relet.app import App
-from relet.clock import secret
 from relet.errors import ReletError
-from relet.events import Emitter, silent
 from relet.job.textsafe import describe as described_error
 from relet.job.textsafe import stack_of
 from relet.operations.every import OPERATIONS
+from relet.runtime.clock import secret
+from relet.runtime.events import Emitter, silent
 from relet.web import classic, cluster, inbound, metrics, signing
 from relet.web.api import problem_response, routes
 from relet.web.auth import Auth, Identify

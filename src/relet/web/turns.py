@@ -17,13 +17,13 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from relet.clock import SECOND
 from relet.errors import LeaseLost, OutcomeUnknown
-from relet.events import Emitter
 from relet.job.payload import MAX_DEPTH
 from relet.operations.operation import AnyOperation
 from relet.operations.perform import taken
 from relet.operations.visitor import Visitor
+from relet.runtime.clock import SECOND
+from relet.runtime.events import Emitter
 from relet.store.port.store import Store
 from relet.web.api import JSON, ROOT
 from relet.web.auth import Auth

@@ -9,7 +9,6 @@ from decimal import Decimal
 from typing import Any, cast
 from urllib.parse import quote, urlsplit
 
-from relet.clock import DAY, HOUR, MINUTE, SECOND
 from relet.job.customer import NAMES
 from relet.job.duration import format_us
 from relet.job.localtime import zone_of
@@ -18,6 +17,7 @@ from relet.job.money import money_text
 from relet.job.priority import priority_name
 from relet.records import words
 from relet.records.shown import compact
+from relet.runtime.clock import DAY, HOUR, MINUTE, SECOND
 
 CAP = 10_000
 """Pages count so far: a count of this many means "or more"."""

@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from relet.clock import MS, SECOND
 from relet.job.breaker import (
     QUEUE,
     TASK,
@@ -28,6 +27,7 @@ from relet.job.breaker import (
 from relet.job.duration import format_us
 from relet.job.job import Claim, ClaimKey
 from relet.job.outcome import Ended, Outcome
+from relet.runtime.clock import MS, SECOND
 from relet.store.port.records import BreakerReport, Lane, ProbeEnd, Want
 from relet.store.port.rows import BreakerRow
 from relet.work.actions import Probe, Tell

@@ -16,8 +16,8 @@ from relet.errors import (
     Unstorable,
     UsageError,
 )
-from relet.events import Emitter
 from relet.job.textsafe import describe
+from relet.runtime.events import Emitter
 from relet.store.connections.connectivity import Reach, be_prompt
 from relet.store.port.store import Store
 from relet.work.actions import Failure

@@ -21,11 +21,11 @@ from types import FrameType
 from typing import Any, TypeVar
 
 from relet.app.awaited import wait_by, whole_async
-from relet.clock import MS, SECOND, SystemClock, jitter
 from relet.context.context import enter
 from relet.job.job import ClaimKey
 from relet.job.outcome import Outcome
-from relet.log import print_at_once
+from relet.runtime.clock import MS, SECOND, SystemClock, jitter
+from relet.runtime.log import print_at_once
 from relet.store.open import open_store, working_folder
 from relet.store.port.records import JobProgress, Note
 from relet.store.port.store import Effects

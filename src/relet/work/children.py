@@ -14,11 +14,11 @@ from logging import getLogger
 from threading import Thread
 from typing import TYPE_CHECKING
 
-from relet.clock import SECOND, Clock
-from relet.events import Emitter
 from relet.job.job import SOLO_SUSPICIONS
 from relet.job.outcome import Ended, Outcome
 from relet.job.textsafe import describe
+from relet.runtime.clock import SECOND, Clock
+from relet.runtime.events import Emitter
 from relet.store.open import working_folder
 from relet.work.child_process import ChildBounds, ChildProcess, spawn
 from relet.work.finding import place_of

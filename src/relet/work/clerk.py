@@ -15,11 +15,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 
-from relet.clock import MS, SECOND, Rng
 from relet.job.job import Claim, ClaimKey
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, SettleAnswer, settle
 from relet.job.state import State
+from relet.runtime.clock import MS, SECOND, Rng
 from relet.store.port.records import Probed, Turned, Want
 from relet.work.actions import Action, Asked, Assist, Failure, Learn, Probe, Sleep, Taken, Tell, Turn
 from relet.work.breakers import HELD, WorkerBreakers

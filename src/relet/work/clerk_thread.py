@@ -10,14 +10,14 @@ from operator import itemgetter
 from threading import Thread
 from uuid import UUID
 
-from relet.clock import SECOND, Clock, pause
-from relet.events import Emitter
 from relet.job.duration import format_us
 from relet.job.job import Claim, ClaimKey, Flag
 from relet.job.outcome import Ended
 from relet.job.settlement import Ran, Settle, SettleAnswer
 from relet.job.state import State
 from relet.job.textsafe import describe
+from relet.runtime.clock import SECOND, Clock, pause
+from relet.runtime.events import Emitter
 from relet.store.connections.connectivity import Reach
 from relet.store.port.records import Turned
 from relet.store.port.store import Bell, Store

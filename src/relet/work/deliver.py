@@ -9,9 +9,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from relet.app import App
-from relet.clock import Clock
 from relet.errors import ReletError, UsageError
-from relet.events import Emitter
 from relet.job.breaker import Breaker
 from relet.job.envelope import key_of
 from relet.job.limits import QueueRule
@@ -36,6 +34,8 @@ from relet.job.webhook import (
 )
 from relet.records.jobs import JobInfo
 from relet.records.shown import shown
+from relet.runtime.clock import Clock
+from relet.runtime.events import Emitter
 from relet.settings import Settings
 from relet.store.port.store import Store
 from relet.store.port.webhook_rows import DeliveryRow, Tried, WebhookHealth

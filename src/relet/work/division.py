@@ -13,10 +13,10 @@ from collections.abc import Sequence
 import msgspec
 from msgspec.structs import replace
 
-from relet.clock import SECOND
 from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason, Settle
 from relet.job.state import State
+from relet.runtime.clock import SECOND
 
 TRIES = 2
 PARKED_US = 30 * SECOND

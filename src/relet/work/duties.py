@@ -6,8 +6,6 @@ from collections.abc import Callable, MutableMapping
 
 import msgspec
 
-from relet.clock import Clock, Ids, id_at, slept
-from relet.events import Emitter
 from relet.job.health import Rules
 from relet.maintain.attendance import Attendance
 from relet.maintain.budgets import TellBudgets
@@ -35,6 +33,8 @@ from relet.maintain.measure import Measure, Show
 from relet.maintain.operating import AdvanceBulk, LearnHolds, MarkRelease, PruneOperating, TrackCauses, WakeHeld
 from relet.maintain.seat import Sit
 from relet.maintain.tell import PruneDeliveries, TellWebhooks
+from relet.runtime.clock import Clock, Ids, id_at, slept
+from relet.runtime.events import Emitter
 from relet.settings import Settings
 from relet.store.connections.connectivity import Reach
 from relet.store.port.records import Beat

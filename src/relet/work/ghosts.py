@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from relet.clock import MS
 from relet.job.job import ClaimKey
+from relet.runtime.clock import MS
 from relet.work.actions import LookUp, Reread
 
 SECOND_LOOK_US = 200 * MS

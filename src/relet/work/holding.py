@@ -17,8 +17,8 @@ from contextlib import suppress
 from tempfile import TemporaryFile
 from typing import NamedTuple
 
-from relet.clock import SECOND, SystemClock
 from relet.errors import StoreError
+from relet.runtime.clock import SECOND, SystemClock
 from relet.store.open import open_store
 from relet.store.port.store import Store
 from relet.work.forks import at_fork, blank

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from relet.clock import SECOND, Clock
+from relet.runtime.clock import SECOND, Clock
 
 
 def host_name() -> str:

@@ -13,8 +13,8 @@ from collections.abc import Callable, Collection, Iterable
 from enum import StrEnum
 from typing import NamedTuple
 
-from relet.clock import MS, SECOND, Rng
 from relet.job.job import ClaimKey
+from relet.runtime.clock import MS, SECOND, Rng
 from relet.store.port.records import Renewed, RunControl
 from relet.work.terms import Terms
 

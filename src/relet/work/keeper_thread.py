@@ -8,10 +8,10 @@ from threading import Thread
 
 from msgspec.structs import replace
 
-from relet.clock import SECOND, Clock, Ids, pause
 from relet.errors import StoreError
-from relet.events import Emitter
 from relet.job.textsafe import describe
+from relet.runtime.clock import SECOND, Clock, Ids, pause
+from relet.runtime.events import Emitter
 from relet.store.connections.connectivity import Reach
 from relet.store.port.records import Beat, SessionInfo
 from relet.store.port.rows import BreakerRow

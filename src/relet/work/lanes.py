@@ -18,8 +18,8 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from relet.clock import MS, SECOND
 from relet.job.job import Claim, Flag
+from relet.runtime.clock import MS, SECOND
 from relet.store.port.records import Lane
 from relet.work.rota import Rota
 

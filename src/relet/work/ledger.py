@@ -6,10 +6,10 @@ from __future__ import annotations
 from threading import Lock
 from uuid import UUID
 
-from relet.events import Emitter
 from relet.job.costs import decimal_of, total_of, unit_of
 from relet.job.job import Claim, ClaimKey
 from relet.job.money import Sums
+from relet.runtime.events import Emitter
 from relet.store.port.records import JobUsage
 
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from relet.clock import MS, SECOND
 from relet.job.job import Claim, ClaimKey
+from relet.runtime.clock import MS, SECOND
 from relet.store.port.records import Lane, ReadyPlace, Want
 from relet.work.actions import Assist
 from relet.work.limits import WorkerLimits

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
-from relet.clock import MS, Rng
 from relet.job.job import Claim, ClaimKey
+from relet.runtime.clock import MS, Rng
 from relet.store.port.records import Lane, LimitedQueue
 
 FIRST_US = 5 * MS

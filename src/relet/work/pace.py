@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from threading import Event
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 
 
 class Pace:

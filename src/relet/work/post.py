@@ -15,10 +15,10 @@ from typing import Any, NamedTuple, cast
 
 import httpcore2
 
-from relet import __version__
-from relet.clock import SECOND, Clock
 from relet.job.address import may_be_reached
 from relet.job.textsafe import describe
+from relet.runtime.clock import SECOND, Clock
+from relet.runtime.version import __version__
 
 ANSWER_BYTES = 64 * 1024
 """So much of an answer is read at most."""

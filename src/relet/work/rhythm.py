@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from relet.clock import MS, Rng
+from relet.runtime.clock import MS, Rng
 
 FIRST_POLL_US = 5 * MS
 FIRST_POLL_BESIDE_BELL_US = 500 * MS

@@ -13,7 +13,6 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from relet.clock import SECOND, Rng, ticks
 from relet.errors import LeaseLost, OutcomeUnknown, PayloadError, Verdict
 from relet.job.breaker import queue_breaker, task_breaker
 from relet.job.firing import KEPT_UP
@@ -23,6 +22,7 @@ from relet.job.raised import gives_up, leads_to, leaves, verdict_in
 from relet.job.retry import Retry
 from relet.job.settlement import Policy, Ran, Settle, SettleAnswer, is_dead, settle
 from relet.job.textsafe import clip, describe, stack_of, storable
+from relet.runtime.clock import SECOND, Rng, ticks
 from relet.store.port.store import Effects
 from relet.work.calls import AWAY
 from relet.work.line import RunLine

@@ -14,13 +14,13 @@ from threading import Lock, Thread
 from typing import NamedTuple
 from uuid import UUID
 
-from relet.clock import SECOND, Clock, Rng, ticks
 from relet.errors import UsageError
-from relet.events import Emitter
 from relet.job.customer import Holds
 from relet.job.job import SOLO_SUSPICIONS, Claim, ClaimKey, Counters
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Ran, Settle, SettleAnswer
+from relet.runtime.clock import SECOND, Clock, Rng, ticks
+from relet.runtime.events import Emitter
 from relet.store.port.records import JobUsage, Note, Passes
 from relet.store.port.step_records import StepRecord, Writing
 from relet.store.port.store import Effects

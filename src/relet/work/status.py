@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from uuid import UUID
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 from relet.work.clerk_thread import ClerkThread
 from relet.work.keeper_thread import KeeperThread
 from relet.work.loop import Loop

@@ -25,7 +25,6 @@ from typing import TYPE_CHECKING, Any, Self, Unpack
 from uuid import UUID
 
 from relet.app.declare import import_path
-from relet.clock import SECOND
 from relet.context import Context
 from relet.errors import DefinitionError, ReletWarning, UsageError
 from relet.job.breaker import Breaker
@@ -33,6 +32,7 @@ from relet.job.budget import BudgetRule as Budget
 from relet.job.duration import Duration, to_us
 from relet.job.limits import QueueRule as Rule
 from relet.job.schedule import Schedule
+from relet.runtime.clock import SECOND
 from relet.settings.together import longest_heartbeat
 from relet.work.status import WorkerStatus
 from relet.work.style_options import mistaken, of_call, of_class

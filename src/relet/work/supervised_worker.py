@@ -9,9 +9,9 @@ from datetime import timedelta
 from threading import Lock, Thread
 from typing import Any
 
-from relet import __version__
 from relet.errors import StoreError
 from relet.job.duration import MAX_US
+from relet.runtime.version import __version__
 from relet.store.port.store import Store
 from relet.work.supervisor_client import SupervisorClient
 from relet.work.supervisor_protocol import Died, Drain, Order, Phase, Report, Weigh

@@ -12,8 +12,8 @@ from socket import socket
 from threading import Thread
 from typing import Protocol
 
-from relet.clock import SECOND, pause
 from relet.errors import UsageError
+from relet.runtime.clock import SECOND, pause
 from relet.work.forks import at_fork, blank
 from relet.work.frames import Frames, frame
 from relet.work.supervisor_protocol import VARIABLE, Drain, Order, Report, StopWorker, orders

@@ -7,9 +7,9 @@ from collections.abc import Mapping
 
 import msgspec
 
-from relet import __version__
-from relet.clock import SECOND
 from relet.job.breaker import Breaker, BreakerRule, rules_of
+from relet.runtime.clock import SECOND
+from relet.runtime.version import __version__
 from relet.settings import Settings
 from relet.store.port.records import SessionInfo
 from relet.work.holding import Holding

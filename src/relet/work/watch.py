@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from threading import Thread
 
-from relet.clock import MS, SECOND, Clock, pause
-from relet.events import Emitter
 from relet.job.textsafe import describe
+from relet.runtime.clock import MS, SECOND, Clock, pause
+from relet.runtime.events import Emitter
 from relet.work.keeper import NOT_RENEWED, Keeper
 from relet.work.loop import Loop
 from relet.work.runner import Runner

@@ -7,10 +7,10 @@ from importlib.util import find_spec
 from threading import Lock
 from typing import Protocol
 
-from relet.clock import Clock
-from relet.events import Emitter
 from relet.job.names import WORKER_BYTES
 from relet.job.webhook import QUEUE
+from relet.runtime.clock import Clock
+from relet.runtime.events import Emitter
 from relet.settings import Settings
 from relet.work.duties import beside
 

@@ -15,9 +15,7 @@ from typing import Protocol
 from uuid import UUID
 
 from relet.app.hooks import Around
-from relet.clock import MS, SECOND, Clock, Ids, SystemClock, jitter
 from relet.errors import Contended, OutcomeUnknown, StoreUnavailable, UsageError
-from relet.events import Emitter, silent, tee
 from relet.job.duration import Duration, to_us
 from relet.job.job import Flag
 from relet.job.outcome import Ended, Outcome
@@ -29,6 +27,8 @@ from relet.maintain.declaring import DeclaringApp, declare
 from relet.maintain.fire import tell_declared
 from relet.maintain.measure import Measure
 from relet.maintain.seat import Sit
+from relet.runtime.clock import MS, SECOND, Clock, Ids, SystemClock, jitter
+from relet.runtime.events import Emitter, silent, tee
 from relet.settings import Settings
 from relet.store.connections.connectivity import Reach
 from relet.store.port.records import Beat, SessionInfo

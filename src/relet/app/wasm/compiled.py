@@ -15,8 +15,8 @@ from pathlib import Path
 import wasmtime
 
 from relet.errors import ModuleFailed, UsageError
-from relet.forksafe import ProcessLock
-from relet.settings.textfile import decoded
+from relet.job.textfile import decoded
+from relet.runtime.forksafe import ProcessLock
 
 MAGIC = b"\0asm"
 CORE_MODULE = MAGIC + b"\1\0\0\0"

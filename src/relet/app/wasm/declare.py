@@ -14,9 +14,9 @@ from relet.app.declare import Declares, TaskDecorator
 from relet.app.options import TaskOptions, check_names
 from relet.app.task import AnyTask
 from relet.errors import DefinitionError, ModuleFailed, UsageError
-from relet.events import logger
-from relet.forksafe import cached_property
 from relet.job.duration import to_bytes
+from relet.runtime.events import logger
+from relet.runtime.forksafe import cached_property
 
 if TYPE_CHECKING:
     from relet.app.wasm.command import ModuleCommand

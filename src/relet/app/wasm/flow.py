@@ -19,11 +19,11 @@ from relet.app.task import AnyTask, Call
 from relet.app.wasm.command import ModuleCommand
 from relet.app.wasm.sandbox import HostFunction, Imports, Limits, Memory, Sandbox, Trapped
 from relet.app.wasm.wasi import SUCCESS, WASI, Timers
-from relet.clock import secret
 from relet.errors import JobCancelled, JobFailed, ModuleFailed, StepFailed
 from relet.job.codec import Codec
 from relet.job.moment import to_at
 from relet.job.payload import encode
+from relet.runtime.clock import secret
 
 MOST_BYTES = 32 * 2**20
 """Of a request and of an answer."""

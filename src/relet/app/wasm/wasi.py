@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from relet.app.wasm.sandbox import HostFunction, Imports, Memory, Trapped
-from relet.clock import SystemClock
+from relet.runtime.clock import SystemClock
 
 WASI = "wasi_snapshot_preview1"
 SUCCESS, BADF, INVAL = 0, 8, 28

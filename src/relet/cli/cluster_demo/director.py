@@ -21,10 +21,10 @@ from relet.cli.lookup import find_app
 from relet.cli.output import Output
 from relet.cli.table import Style
 from relet.cli.web import need_server
-from relet.clock import SECOND, SystemClock
 from relet.errors import NotFound
 from relet.job.state import State
 from relet.records.jobs import JobInfo
+from relet.runtime.clock import SECOND, SystemClock
 from relet.settings import Settings
 from relet.store.cluster.config import NODES
 from relet.store.cluster.etcd_process import find_etcd

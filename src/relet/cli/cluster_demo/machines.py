@@ -20,9 +20,9 @@ from uuid import UUID
 import msgspec
 
 from relet.app import App
-from relet.clock import MS, SystemClock, pause, secret
 from relet.errors import StoreError, StoreUnavailable, UsageError
 from relet.records.cluster import ClusterHealth
+from relet.runtime.clock import MS, SystemClock, pause, secret
 from relet.settings import Settings
 from relet.store.cluster.config import NODES, NodeAddress
 from relet.store.cluster.etcd_process import TETHER

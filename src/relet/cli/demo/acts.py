@@ -9,8 +9,8 @@ from pathlib import Path
 from relet.cli.demo.crew import Crew
 from relet.cli.demo.stage import Stage
 from relet.cli.demo.workload import Effect
-from relet.clock import SECOND, SystemClock, pause
 from relet.errors import Contended
+from relet.runtime.clock import SECOND, SystemClock, pause
 from relet.store.open import sqlite_file
 from relet.store.port.records import uuid_of
 from relet.store.port.rows import LeaseRow

@@ -20,10 +20,10 @@ from relet.cli.demo.stage import Stage
 from relet.cli.exits import Exit
 from relet.cli.output import Output
 from relet.cli.target import sqlite_file
-from relet.clock import SECOND, SystemClock, jitter, pause
 from relet.job.duration import to_us
 from relet.job.state import State
 from relet.records.slots import SlotInfo
+from relet.runtime.clock import SECOND, SystemClock, jitter, pause
 from relet.settings import Settings
 from relet.store.open import open_store
 from relet.store.port.store import Store

@@ -10,7 +10,7 @@ from typing import Any
 
 from relet.cli.output import Output
 from relet.cli.safe import safe
-from relet.clock import SECOND, SystemClock
+from relet.runtime.clock import SECOND, SystemClock
 
 WIDTH = 44
 LINE_EVERY_US = 2 * SECOND

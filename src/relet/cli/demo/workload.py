@@ -18,7 +18,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from relet import App, Context, Retry
-from relet.clock import SystemClock
+from relet.runtime.clock import SystemClock
 
 LEDGER = "RELET_DEMO_LEDGER"
 FLAKY_FAILURES = 2

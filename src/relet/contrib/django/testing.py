@@ -14,8 +14,8 @@ from django.db.models.signals import post_migrate
 from relet.app import App
 from relet.app.handles import Job
 from relet.app.task import AnyTask
-from relet.clock import ManualClock
 from relet.job.duration import Duration
+from relet.runtime.clock import ManualClock
 from relet.testing.harness import Harness, When
 from relet.testing.looking import Result
 

@@ -21,7 +21,7 @@ from relet.app.rehearsal import is_running
 from relet.contrib.django.bridge import Bridge, scope_of
 from relet.contrib.django.project import app
 from relet.contrib.django.visitors import visitor_of
-from relet.log import edge
+from relet.runtime.log import edge
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp

@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from shlex import quote
 
-from relet.clock import DAY, HOUR, SECOND
 from relet.job.cause import Cause, grouped
 from relet.job.costs import summed
 from relet.job.duration import format_us
@@ -21,6 +20,7 @@ from relet.operations.doctor.uptime import uptimes
 from relet.records.costs import Cost
 from relet.records.words import plural
 from relet.records.words import uptime as time_up
+from relet.runtime.clock import DAY, HOUR, SECOND
 from relet.store.backup import ACT
 from relet.store.port.cost_rows import CostFilter
 from relet.store.port.rows import QueueRow, SessionRow

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from relet.clock import SECOND
 from relet.job.duration import format_us
 from relet.operations.doctor.findings import Findings, Patient, bad, note, ok, warning
 from relet.records.status import Finding
+from relet.runtime.clock import SECOND
 from relet.store.schema import SchemaState
 
 SKEW_US = SECOND

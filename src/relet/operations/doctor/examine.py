@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from relet.clock import Clock
 from relet.job.duration import format_us
 from relet.operations.doctor.checklists import CHECKLISTS
 from relet.operations.doctor.engine import check_clock, check_engine, check_postgres, check_schema
@@ -20,6 +19,7 @@ from relet.operations.doctor.webhooks import check_webhooks
 from relet.records.queues import QueueInfo
 from relet.records.status import Checkup, Finding
 from relet.records.workers import WorkerInfo
+from relet.runtime.clock import Clock
 from relet.settings import Settings
 from relet.store.port.store import Store
 from relet.store.schema import SchemaState

@@ -8,11 +8,11 @@ import sqlite3
 import sys
 from pathlib import Path
 
-from relet.clock import Clock
 from relet.errors import SettingsError
 from relet.job.duration import format_us
 from relet.operations.doctor.findings import Findings, bad, note, ok, warning
 from relet.records.words import size
+from relet.runtime.clock import Clock
 from relet.settings import Settings
 from relet.store.open import is_cluster, sqlite_file
 from relet.store.sqlite.driver import can_corrupt

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from shlex import quote
 
-from relet.clock import DAY, HOUR, SECOND
 from relet.job import webhook
 from relet.job.duration import format_us
 from relet.operations.doctor.findings import Findings, Patient, bad, note, ok, warning
@@ -14,6 +13,7 @@ from relet.records.remote import RemoteTasks
 from relet.records.status import Finding
 from relet.records.words import ago, at_of, clock, plural
 from relet.records.workers import WorkerInfo
+from relet.runtime.clock import DAY, HOUR, SECOND
 from relet.store.port.rows import JobFilter
 
 STUCK_US = HOUR

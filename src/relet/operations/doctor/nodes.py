@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from relet.clock import SECOND
 from relet.operations.doctor.engine import SKEW_US
 from relet.operations.doctor.findings import Findings, Patient, bad, ok, warning
 from relet.records.cluster import ClusterHealth
+from relet.runtime.clock import SECOND
 from relet.store.survey import survey
 
 _NEXT = "relet cluster health"

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from shlex import quote
 
-from relet.clock import SECOND
 from relet.job.duration import format_us
 from relet.job.health import STALE_TURNS
 from relet.records.breakers import BreakerStatus
@@ -14,6 +13,7 @@ from relet.records.remote import RemoteTasks
 from relet.records.status import ProblemInfo
 from relet.records.words import at_of, plural
 from relet.records.workers import WorkerInfo
+from relet.runtime.clock import SECOND
 from relet.store.port.rows import ScheduleCountsRow
 from relet.store.port.store import Store
 

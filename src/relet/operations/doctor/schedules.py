@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from relet.clock import SECOND
 from relet.errors import UsageError
 from relet.job.duration import format_us
 from relet.job.surroundings import LiveWorker
@@ -13,6 +12,7 @@ from relet.operations.doctor.findings import Findings, Patient, bad, note, ok, w
 from relet.records.status import Finding
 from relet.records.words import plural
 from relet.records.workers import WorkerInfo
+from relet.runtime.clock import SECOND
 from relet.store.port.rows import ScheduleRow
 
 OVERDUE_US = 60 * SECOND

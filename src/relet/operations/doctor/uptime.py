@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from itertools import chain
 
-from relet.clock import DAY
 from relet.job.moment import from_at
 from relet.job.uptime import OBJECTIVE, Outage, uptime_of
 from relet.records.uptime import QueueUptime, Span, Spans, Uptimes
+from relet.runtime.clock import DAY
 from relet.store.port.metrics import WatchedQueue
 from relet.store.port.store import Store
 

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from functools import partial
 from http.client import HTTPException, HTTPResponse, HTTPSConnection
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 from relet.store.cluster.config import NodeAddress
 from relet.store.cluster.folder import NodeFolder
 from relet.store.cluster.log import NoAnswer, NotSent

@@ -15,8 +15,8 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from relet.errors import SettingsError, UsageError
-from relet.settings.cluster_file import TABLE
-from relet.settings.textfile import decoded
+from relet.job.textfile import decoded
+from relet.runtime.cluster_file import TABLE
 from relet.store.cluster.folder import NodeFolder, write_private
 
 NODES: tuple[int, ...] = (1, 2, 3)

@@ -7,7 +7,7 @@ from ssl import SSLContext
 
 import msgspec
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 from relet.store.cluster.channel import Channel
 from relet.store.cluster.config import NodeAddress
 from relet.store.cluster.log import NoAnswer, Trimmed

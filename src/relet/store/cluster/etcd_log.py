@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing, suppress
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 from relet.store.cluster.etcd import Etcd, Pair, Reply, Request, delete, has_version, look, put
 from relet.store.cluster.log import LoggedEntry, NoAnswer, Queued, WriterTicket
 

@@ -12,8 +12,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from relet.clock import MS, pause
 from relet.errors import Refused
+from relet.runtime.clock import MS, pause
 
 _BARRIER, _OBSTACLE, _FORMAT = 8, 2_000, 1
 """Sizes of the fields of the state file. They are overwritten in place, which works on a full disk too."""

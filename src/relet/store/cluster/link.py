@@ -6,8 +6,8 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TypeVar
 
-from relet.clock import SECOND, Clock, Ids
 from relet.errors import Contended, ReletError, StoreError, Unstorable, UsageError
+from relet.runtime.clock import SECOND, Clock, Ids
 from relet.store.cluster.copy import Copy, Damaged, Position
 from relet.store.cluster.folder import NodeState
 from relet.store.cluster.log import FORMAT, Entry, LoggedEntry, NoAnswer, Queued

@@ -15,9 +15,9 @@ from pathlib import Path
 from threading import Thread
 from typing import Self, TypeVar
 
-from relet.clock import MS, SECOND, SystemClock, jitter, pause
 from relet.errors import StoreUnavailable
-from relet.settings.cluster_file import FILE, TABLE
+from relet.runtime.clock import MS, SECOND, SystemClock, jitter, pause
+from relet.runtime.cluster_file import FILE, TABLE
 from relet.store.cluster import members, upkeep
 from relet.store.cluster.certificates import visitor
 from relet.store.cluster.config import NODES, locate

@@ -16,8 +16,8 @@ from typing import TypeVar
 import apsw
 from msgspec.structs import replace
 
-from relet.clock import DAY, MS, SECOND, Ids, SystemClock, pause, secret
 from relet.errors import Refused, SettingsError, StoreUnavailable, UsageError
+from relet.runtime.clock import DAY, MS, SECOND, Ids, SystemClock, pause, secret
 from relet.store.cluster.certificates import issue, new_authority, visitor
 from relet.store.cluster.channel import tls
 from relet.store.cluster.config import NODES, Cluster, Config, NodeAddress

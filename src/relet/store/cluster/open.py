@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
-from relet.clock import Clock, SystemClock
 from relet.errors import StoreUnavailable
+from relet.runtime.clock import Clock, SystemClock
 from relet.store.cluster.channel import tls
 from relet.store.cluster.config import Cluster, locate
 from relet.store.cluster.copy import connect

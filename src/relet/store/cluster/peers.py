@@ -11,7 +11,7 @@ from threading import Thread
 
 import msgspec
 
-from relet.clock import MINUTE, SECOND, SystemClock
+from relet.runtime.clock import MINUTE, SECOND, SystemClock
 from relet.store.cluster.channel import Channel
 from relet.store.cluster.config import NODES, Cluster, NodeAddress
 from relet.store.cluster.log import NoAnswer

@@ -8,9 +8,9 @@ from datetime import date
 
 from msgspec.structs import replace
 
-from relet.clock import MINUTE, SystemClock
 from relet.errors import SettingsError, StoreError
 from relet.job.moment import from_at
+from relet.runtime.clock import MINUTE, SystemClock
 from relet.store.cluster.certificates import visitor
 from relet.store.cluster.config import NODES, Cluster, locate
 from relet.store.cluster.open import open_link

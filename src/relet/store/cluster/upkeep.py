@@ -7,8 +7,8 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from relet.clock import MINUTE, MS, SystemClock, pause
 from relet.errors import Refused, StoreError, StoreUnavailable
+from relet.runtime.clock import MINUTE, MS, SystemClock, pause
 from relet.store.cluster.channel import tls
 from relet.store.cluster.config import Cluster
 from relet.store.cluster.copy import Copy, connect

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Protocol, TypeVar
 
-from relet.clock import MS, SECOND, SystemClock, pause, secret
 from relet.errors import OutcomeUnknown, StoreError, StoreFull, StoreUnavailable
+from relet.runtime.clock import MS, SECOND, SystemClock, pause, secret
 from relet.store.cluster.copy import Position
 from relet.store.cluster.folder import NodeState
 from relet.store.cluster.log import Log, LoggedEntry, NoAnswer, NotSent, Queued, Trimmed, WriterTicket

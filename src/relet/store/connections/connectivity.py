@@ -8,10 +8,10 @@ from __future__ import annotations
 from contextvars import ContextVar
 from threading import Lock
 
-from relet.clock import SECOND, Clock
 from relet.errors import Contended, OutcomeUnknown, StoreUnavailable
-from relet.events import Emitter
 from relet.job.textsafe import describe
+from relet.runtime.clock import SECOND, Clock
+from relet.runtime.events import Emitter
 
 ABSENCE_US = 5 * SECOND
 """How long calls wait for a server that restarts, or hands over to another one."""

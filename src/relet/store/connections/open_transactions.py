@@ -15,7 +15,7 @@ from threading import Lock, get_ident
 from typing import Protocol
 from weakref import WeakSet
 
-from relet.clock import SECOND, SystemClock, pause
+from relet.runtime.clock import SECOND, SystemClock, pause
 from relet.store.connections.asker import is_on_loop
 from relet.store.connections.within import is_within
 from relet.store.engine.link import VainWait, WaitBeside

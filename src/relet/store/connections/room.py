@@ -8,9 +8,9 @@ from contextlib import AbstractContextManager, closing, contextmanager
 from threading import RLock
 from uuid import UUID
 
-from relet.clock import MS, pause
 from relet.errors import Contended, OutcomeUnknown, StoreFull, StoreUnavailable, UsageError
-from relet.events import logger
+from relet.runtime.clock import MS, pause
+from relet.runtime.events import logger
 from relet.store.connections.followers import Followers
 from relet.store.connections.writing import Ticket, write
 from relet.store.engine.link import GaveWay

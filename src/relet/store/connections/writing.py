@@ -7,9 +7,9 @@ from contextlib import suppress
 from threading import Lock
 from uuid import UUID
 
-from relet.clock import pause
 from relet.errors import NotFound, OutcomeUnknown, Refused, ReletError, StoreError, Unconfirmed, UniqueConflict
 from relet.job.job import NewBatch, NewJob
+from relet.runtime.clock import pause
 from relet.store.engine.link import VainWait
 from relet.store.port.records import Enqueued
 from relet.store.port.store import Store

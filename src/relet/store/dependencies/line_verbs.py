@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from relet.clock import Clock
 from relet.job.textsafe import storable
+from relet.runtime.clock import Clock
 from relet.store.dependencies import lines
 from relet.store.dependencies.consequences import consequences, let_go
 from relet.store.engine.contention import repeated

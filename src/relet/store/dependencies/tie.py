@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from relet.clock import jitter, pause
 from relet.job.job import Flag
 from relet.job.state import State
+from relet.runtime.clock import jitter, pause
 from relet.store.dependencies.consequences import (
     FAILED,
     GONE,

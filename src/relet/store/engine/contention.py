@@ -6,8 +6,8 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
-from relet.clock import SECOND, Clock, jitter, pause
 from relet.errors import Contended, StoreUnavailable
+from relet.runtime.clock import SECOND, Clock, jitter, pause
 from relet.store.engine.link import Overtaken
 
 

@@ -11,9 +11,9 @@ from functools import cache
 from pkgutil import resolve_name
 
 from relet.errors import SettingsError
+from relet.job.encryption_keys import PLAIN, listed_keys, names_function
 from relet.job.envelope import envelope, parts_of
 from relet.job.textsafe import describe
-from relet.settings.keys import PLAIN, listed_keys, names_function
 
 try:
     from cryptography.exceptions import InvalidTag

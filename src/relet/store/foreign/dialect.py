@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, cast
 from uuid import UUID
 
-from relet.clock import Clock
 from relet.job.job import NewBatch, NewJob
+from relet.runtime.clock import Clock
 from relet.store.engine.link import Params, Row
 from relet.store.engine.script import Step
 from relet.store.engine.statements import for_postgres, for_sqlite, load, parameters, rename

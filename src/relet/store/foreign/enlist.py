@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from relet.clock import Clock
 from relet.errors import Refused, UsageError
-from relet.forksafe import cached_property
 from relet.job.job import NewBatch, NewJob
+from relet.runtime.clock import Clock
+from relet.runtime.forksafe import cached_property
 from relet.store.engine.link import Params, Row
 from relet.store.engine.script import Step, Steps
 from relet.store.foreign.connection import AsyncForeign, Foreign

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 
-from relet.clock import Clock
 from relet.job.textsafe import storable
+from relet.runtime.clock import Clock
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link, Tx
 from relet.store.port.operating import OPEN, BulkItem, BulkRow

@@ -10,7 +10,6 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from relet.clock import Clock
 from relet.errors import Refused, UniqueConflict
 from relet.job.cause import cause_key
 from relet.job.duration import MAX_US
@@ -18,6 +17,7 @@ from relet.job.job import Flag, Options
 from relet.job.redact import Redactor
 from relet.job.state import State
 from relet.job.textsafe import storable
+from relet.runtime.clock import Clock
 from relet.store.dependencies import lines
 from relet.store.dependencies.consequences import DELETED, Moved, consequences, let_go, tell_children
 from relet.store.dependencies.tie import tell_whole_crowds

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from relet.clock import SECOND, Clock
 from relet.job.customer import HOLD, PARKED_US, CustomerHold, hold_name
 from relet.job.job import encode_options
 from relet.job.limits import parse_rates
 from relet.job.state import State
 from relet.job.textsafe import storable
+from relet.runtime.clock import SECOND, Clock
 from relet.store.engine.contention import repeated
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Tx

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from relet.clock import Clock
 from relet.errors import Refused
 from relet.job.cause import UNREADABLE, Cause, grouped
 from relet.job.textsafe import storable
+from relet.runtime.clock import Clock
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link, Tx
 from relet.store.port.rows import MutedRow

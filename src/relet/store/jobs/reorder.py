@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from relet.clock import Clock
 from relet.errors import Contended
 from relet.job.job import Flag
 from relet.job.state import State
+from relet.runtime.clock import Clock
 from relet.store.dependencies.consequences import Moved, consequences, let_go
 from relet.store.engine.contention import repeated
 from relet.store.engine.drive import drive

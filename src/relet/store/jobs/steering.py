@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from relet.clock import Clock
 from relet.job.figures import Came
 from relet.job.state import State
 from relet.job.textsafe import storable
+from relet.runtime.clock import Clock
 from relet.store.dependencies.consequences import Moved, consequences, leave_uncounted
 from relet.store.engine.contention import repeated
 from relet.store.engine.drive import drive

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-from relet.clock import SECOND
 from relet.job.job import Flag
 from relet.job.state import State
 from relet.job.webhook import QUEUE
+from relet.runtime.clock import SECOND
 from relet.store.dependencies.consequences import Moved, consequences
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Row, Tx

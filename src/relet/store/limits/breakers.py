@@ -11,7 +11,6 @@ from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from relet.clock import SECOND, Clock
 from relet.job.breaker import (
     AUTOMATIC,
     QUEUE,
@@ -31,6 +30,7 @@ from relet.job.breaker import (
 )
 from relet.job.job import Claim
 from relet.job.textsafe import storable
+from relet.runtime.clock import SECOND, Clock
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link, Row, Tx
 from relet.store.port.records import BreakerReport, LimitedQueue, Probed, Turned, Want

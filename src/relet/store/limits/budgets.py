@@ -11,11 +11,11 @@ from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from relet.clock import DAY, Clock
 from relet.job.budget import BudgetRule, Use, by_budget, decode_rule, encode_rule, spend
 from relet.job.costs import ONE, Spent, decimal_of
 from relet.job.money import money_text
 from relet.job.textsafe import storable
+from relet.runtime.clock import DAY, Clock
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link, Row, Tx
 from relet.store.limits.queue_limits import CODE, PERSON

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from relet.clock import Clock
 from relet.errors import Contended
 from relet.job.limits import (
     QUEUE,
@@ -22,6 +21,7 @@ from relet.job.limits import (
     used,
 )
 from relet.job.textsafe import storable
+from relet.runtime.clock import Clock
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link, Row, Tx
 

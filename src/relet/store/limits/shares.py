@@ -16,9 +16,9 @@ from zlib import crc32
 
 from msgspec.structs import replace
 
-from relet.clock import Clock
 from relet.job.job import NewJob
 from relet.job.textsafe import storable
+from relet.runtime.clock import Clock
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link, Tx
 from relet.store.engine.options import options_of

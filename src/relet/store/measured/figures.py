@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
-from relet.clock import DAY, HOUR
 from relet.job.figures import COLUMNS, EXCUSES, MINUTE, Came, Figure, place_of
+from relet.runtime.clock import DAY, HOUR
 from relet.store.engine.link import Link, Tx
 from relet.store.limits.queues import all_queues
 from relet.store.port.metrics import DepthRow, FigureNews, FigurePoint, FigureSum

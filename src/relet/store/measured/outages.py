@@ -13,11 +13,11 @@ from collections.abc import Collection, Mapping, Sequence
 from itertools import takewhile
 from typing import NamedTuple
 
-from relet.clock import DAY, MINUTE, SECOND
-from relet.forksafe import cached_property
 from relet.job.health import STALE_TURNS, HealthPause
 from relet.job.serving import AS_TOLD, NOBODY, SOON_US, UNHEARD, UNSERVED, ServingWorker, change, trouble
 from relet.job.uptime import Outage
+from relet.runtime.clock import DAY, MINUTE, SECOND
+from relet.runtime.forksafe import cached_property
 from relet.store.engine.link import Link, Row, Tx
 from relet.store.limits.queues import oldest_by_queue
 from relet.store.port.metrics import Hindrance, WatchedQueue

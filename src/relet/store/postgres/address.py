@@ -16,8 +16,8 @@ from psycopg import ProgrammingError
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.pq import Conninfo
 
-from relet.clock import jitter
 from relet.errors import SettingsError
+from relet.runtime.clock import jitter
 
 _SCHEMA = re.compile(r"[a-z_][a-z0-9_]{0,50}")
 _OWN = ("schema", "pooler")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 from relet.store.postgres.link import PostgresLink
 
 BUSY_US = SECOND // 20

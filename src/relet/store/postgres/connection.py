@@ -11,8 +11,8 @@ from psycopg import Notify
 from psycopg.abc import PQGen
 from psycopg.errors import Diagnostic
 
-from relet.clock import SECOND, SystemClock
 from relet.errors import SettingsError
+from relet.runtime.clock import SECOND, SystemClock
 from relet.store.postgres.address import Address
 from relet.store.postgres.failures import DeadlinePassed
 

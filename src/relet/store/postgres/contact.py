@@ -8,7 +8,7 @@ import psycopg
 from psycopg import Notify
 from psycopg.errors import Diagnostic
 
-from relet.clock import MS, SECOND, SystemClock, jitter, pause
+from relet.runtime.clock import MS, SECOND, SystemClock, jitter, pause
 from relet.store.connections.connectivity import Absence
 from relet.store.postgres.address import Address
 from relet.store.postgres.connection import Opened, connect, settle_in

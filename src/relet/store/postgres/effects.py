@@ -8,9 +8,9 @@ from contextlib import suppress
 import psycopg
 from psycopg.errors import InFailedSqlTransaction
 
-from relet.clock import SECOND
 from relet.errors import UsageError
 from relet.job.settlement import Settle, SettleAnswer
+from relet.runtime.clock import SECOND
 from relet.store.jobs.effects import RelationalEffects
 from relet.store.port.records import Notes
 from relet.store.port.store import Store

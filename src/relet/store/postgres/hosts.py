@@ -14,7 +14,7 @@ from typing import NoReturn
 
 import psycopg
 
-from relet.clock import MS, SECOND, Clock, SystemClock
+from relet.runtime.clock import MS, SECOND, Clock, SystemClock
 from relet.store.postgres.address import Address
 from relet.store.postgres.connection import probe
 from relet.store.postgres.failures import translate

@@ -12,9 +12,9 @@ from psycopg import Cursor
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
-from relet.clock import MS, SystemClock
 from relet.errors import NotFound, Refused, Unconfirmed, UsageError
 from relet.job.figures import COLUMNS
+from relet.runtime.clock import MS, SystemClock
 from relet.store.connections.connectivity import Absence
 from relet.store.engine.link import ENDED_EARLY, Params, Row
 from relet.store.engine.statements import MadeOnUse, for_postgres, load, parameters, rename

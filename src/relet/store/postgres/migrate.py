@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import psycopg
 
-from relet.clock import SECOND, SystemClock, jitter, pause
 from relet.errors import Contended
+from relet.runtime.clock import SECOND, SystemClock, jitter, pause
 from relet.store.engine.migrate import Report, check, pending
 from relet.store.engine.statements import for_postgres
 from relet.store.postgres.connection import DeadlineConnection

@@ -11,9 +11,9 @@ from concurrent.futures import wait
 
 from msgspec.structs import replace
 
-from relet.clock import SECOND, Clock
 from relet.errors import OutcomeUnknown, StoreError
 from relet.job.settlement import Settle
+from relet.runtime.clock import SECOND, Clock
 from relet.store.connections.apart import apart
 from relet.store.port.records import Want
 from relet.store.postgres.link import PostgresLink

@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 
 import psycopg
 
-from relet.clock import MS, SECOND, SystemClock, pause, secret
+from relet.runtime.clock import MS, SECOND, SystemClock, pause, secret
 from relet.store.postgres.address import Address
 from relet.store.postgres.connection import DeadlineConnection
 

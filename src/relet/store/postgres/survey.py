@@ -11,7 +11,7 @@ from typing import Any
 
 import psycopg
 
-from relet.clock import SystemClock
+from relet.runtime.clock import SystemClock
 from relet.store.port.nodes import NodeRole, NodeRow, Survey
 from relet.store.postgres.address import Address
 from relet.store.postgres.connection import DeadlineConnection, probe

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from relet.clock import SECOND
 from relet.errors import Contended
+from relet.runtime.clock import SECOND
 from relet.store.jobs.tidy import forget_the_rest, forget_undo_jobs
 from relet.store.postgres.arrays import ids
 from relet.store.postgres.link import PostgresLink

@@ -6,8 +6,8 @@ import json
 from collections.abc import Sequence
 from contextlib import suppress
 
-from relet.clock import Clock
 from relet.errors import StoreError
+from relet.runtime.clock import Clock
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link, Row
 from relet.store.port.access import AuditRow, OnceRow, TokenRow, VisitRow

@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
-from relet.clock import DAY, Clock
 from relet.job import webhook
 from relet.job.cause import Cause, CauseHistory, continued, grouped
 from relet.job.envelope import PREFIX
 from relet.job.textsafe import storable
+from relet.runtime.clock import DAY, Clock
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link, Tx
 from relet.store.jobs.listing import find

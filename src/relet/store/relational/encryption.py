@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from relet.clock import Clock
+from relet.runtime.clock import Clock
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link
 from relet.store.port.encryption import Encryption, Scanned

@@ -6,12 +6,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from relet.clock import Clock
 from relet.errors import Refused, StoreError
 from relet.job.ids import id_text
 from relet.job.job import NewBatch, NewJob
 from relet.job.state import State
 from relet.job.textsafe import storable
+from relet.runtime.clock import Clock
 from relet.store.dependencies.consequences import consequences, tell_children
 from relet.store.engine.contention import repeated
 from relet.store.engine.drive import drive

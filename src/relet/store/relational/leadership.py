@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from relet.clock import Clock
+from relet.runtime.clock import Clock
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link
 from relet.store.port.leadership import Seat

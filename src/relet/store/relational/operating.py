@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from relet.clock import DAY
 from relet.job.customer import PARKED_US
 from relet.job.textsafe import storable
+from relet.runtime.clock import DAY
 from relet.store.engine.contention import repeated
 from relet.store.jobs.bulk import BulkReading, BulkVerbs, forget_bulk
 from relet.store.jobs.holds import HoldReading, HoldVerbs

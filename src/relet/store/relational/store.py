@@ -6,11 +6,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from relet.clock import Clock, SystemClock
 from relet.errors import StoreError
 from relet.job.after import marked
 from relet.job.job import Claim, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
+from relet.runtime.clock import Clock, SystemClock
 from relet.store.dependencies.consequences import consequences
 from relet.store.dependencies.line_verbs import OrderVerbs
 from relet.store.dependencies.tie import DependencyVerbs

@@ -9,11 +9,11 @@ from typing import Any
 
 import msgspec
 
-from relet.clock import Clock
 from relet.errors import Refused
 from relet.job.job import NewJob, Options
 from relet.job.textsafe import clip, storable
 from relet.job.webhook import ALL, GIVE_UP_US, LIMIT, QUEUE, TASK, Format, Secret, Webhook, breaker_of, rotated
+from relet.runtime.clock import Clock
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link, Row, Tx
 from relet.store.engine.options import options_of

@@ -14,7 +14,6 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from relet.clock import SECOND, Clock
 from relet.errors import NotFound, Refused, UsageError
 from relet.job.firing import (
     MADE_UP,
@@ -30,6 +29,7 @@ from relet.job.firing import (
 from relet.job.job import NewJob
 from relet.job.schedule import Mode, Schedule, ScheduleKind
 from relet.job.textsafe import storable
+from relet.runtime.clock import SECOND, Clock
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link, Tx
 from relet.store.measured.workers import session_rows

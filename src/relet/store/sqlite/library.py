@@ -20,7 +20,7 @@ from urllib.parse import unquote
 
 import apsw
 
-from relet.clock import MS, pause
+from relet.runtime.clock import MS, pause
 from relet.store.connections.asker import who
 from relet.store.engine.link import VainWait
 from relet.store.sqlite.caller import caller_writes, listen_to_pools

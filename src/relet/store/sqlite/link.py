@@ -8,8 +8,8 @@ from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
-from relet.clock import SECOND, Clock, SystemClock, jitter, pause
 from relet.errors import Contended, StoreError, UsageError
+from relet.runtime.clock import SECOND, Clock, SystemClock, jitter, pause
 from relet.store.connections.open_transactions import WAIT_US, open_transactions
 from relet.store.engine.link import ENDED_EARLY, GaveWay
 from relet.store.sqlite.driver import ERRORS, Driver, busy, constraint, translate

@@ -10,8 +10,8 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
-from relet.clock import MS, SECOND, Clock, SystemClock, pause
 from relet.errors import ReletWarning, SettingsError, StoreUnavailable
+from relet.runtime.clock import MS, SECOND, Clock, SystemClock, pause
 from relet.store.sqlite.bell import name_of
 from relet.store.sqlite.driver import ERRORS, ApswDriver, Driver, SharedDriver, StdlibDriver, busy, can_corrupt
 from relet.store.sqlite.library import LIBRARIES, SEARCH_US, LibraryUser

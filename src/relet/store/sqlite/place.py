@@ -12,8 +12,8 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from relet.clock import MS, SECOND, SystemClock, pause
-from relet.events import logger
+from relet.runtime.clock import MS, SECOND, SystemClock, pause
+from relet.runtime.events import logger
 from relet.store.sqlite.library import LIBRARIES
 
 PATIENCE_US = 2 * SECOND

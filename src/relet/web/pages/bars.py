@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from itertools import accumulate
 from typing import NamedTuple
 
-from relet.clock import SECOND, id_at
 from relet.job.ids import id_text
 from relet.job.moment import time_text
 from relet.records.words import at_of
+from relet.runtime.clock import SECOND, id_at
 from relet.web.pages.charts import Box, height
 
 SKEW_US = 5 * SECOND

@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import NamedTuple
 
-from relet.clock import DAY
 from relet.job.money import is_money, money_text
 from relet.records.costs import BudgetInfo, Cost
 from relet.records.record import Record
 from relet.records.shown import Said
 from relet.records.words import at_of
+from relet.runtime.clock import DAY
 from relet.web.pages.bars import Chart, Series, chart
 from relet.web.pages.charts import nice
 from relet.web.pages.page import Facts, Look, Page

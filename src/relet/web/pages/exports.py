@@ -11,7 +11,6 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from relet.clock import SECOND
 from relet.operations.visitor import Visitor
 from relet.records.access import AuditEntry
 from relet.records.costs import Cost
@@ -20,6 +19,7 @@ from relet.records.jobs import JobInfo
 from relet.records.operating import CustomerInfo, TaskStats
 from relet.records.record import Record
 from relet.records.shown import compact, shown
+from relet.runtime.clock import SECOND
 from relet.store.port.page import LONGEST_PAGE
 from relet.web.pages import access, costs, customers, dead, jobs
 from relet.web.pages.frame import Frame, query_of

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from typing import TypedDict
 from uuid import UUID
 
-from relet.clock import SECOND
 from relet.job.ids import id_text
 from relet.records.jobs import JobInfo
 from relet.records.words import at_of
 from relet.records.workers import LeaseInfo, WorkerInfo
+from relet.runtime.clock import SECOND
 from relet.web.pages.page import Look
 
 MISSED_BELOW = 0.5

@@ -15,11 +15,11 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import compile_path
 
-from relet.clock import MINUTE
 from relet.errors import ReletError
 from relet.operations.every import BY_NAME
 from relet.operations.perform import check
 from relet.operations.visitor import Visitor
+from relet.runtime.clock import MINUTE
 from relet.web.auth import check_site
 from relet.web.pages.frame import Frame
 from relet.web.pages.page import ROOT, Facts, Page

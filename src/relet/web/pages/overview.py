@@ -6,7 +6,6 @@ from collections import defaultdict
 from collections.abc import Sequence
 from decimal import Decimal
 
-from relet.clock import HOUR
 from relet.job.figures import Figure
 from relet.job.money import is_money, money_text
 from relet.job.webhook import QUEUE as MESSAGES
@@ -16,6 +15,7 @@ from relet.records.costs import Cost
 from relet.records.status import Status
 from relet.records.words import ago, at_of, plural
 from relet.records.workers import WorkerInfo
+from relet.runtime.clock import HOUR
 from relet.store.port.store import Store
 from relet.web.pages.charts import spark
 from relet.web.pages.figures import Kpi, charts, depths, failures, last_hour, rate, wait

@@ -6,12 +6,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from relet.clock import MS, SECOND
 from relet.errors import Contended, ReletError
 from relet.job.textsafe import clip
 from relet.operations.every import BY_NAME
 from relet.operations.operation import Invocation
 from relet.operations.perform import check, taken
+from relet.runtime.clock import MS, SECOND
 from relet.web.problem import HttpProblem
 
 T = TypeVar("T")

@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from relet.clock import HOUR
 from relet.errors import StoreError
 from relet.job.breaker import queue_breaker
 from relet.job.figures import Figure
 from relet.records.queues import QueueInfo
 from relet.records.workers import WorkerInfo
+from relet.runtime.clock import HOUR
 from relet.store.port.rows import QueueRow
 from relet.web.pages.asking import PageQuery
 from relet.web.pages.figures import charts

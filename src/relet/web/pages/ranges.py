@@ -7,9 +7,9 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from relet.clock import HOUR, MINUTE
 from relet.job.moment import from_at
 from relet.records.record import Record
+from relet.runtime.clock import HOUR, MINUTE
 from relet.web.pages.page import Look
 
 P = TypeVar("P", bound=Record)

@@ -8,8 +8,8 @@ from uuid import UUID
 
 import msgspec
 
-from relet.clock import SECOND
 from relet.errors import UsageError
+from relet.runtime.clock import SECOND
 from relet.web.remote.protocol import ClaimNumber, TurnAnswer, TurnRequest, WorkAnswer, WorkRequest
 from relet.web.remote.server import RemoteCall
 from relet.web.remote.sessions import close_session, open_session

@@ -11,7 +11,6 @@ from msgspec import Raw
 from msgspec.structs import asdict, replace
 
 from relet.app.task import AnyTask
-from relet.clock import SECOND
 from relet.context import Context
 from relet.context.run_info import ParentResult
 from relet.errors import PayloadError, UsageError
@@ -21,6 +20,7 @@ from relet.job.outcome import Ended, Outcome, RetryLater, Snooze, success
 from relet.job.payload import encode
 from relet.job.settlement import Ran
 from relet.job.textsafe import STACK_CHARS, kept_text
+from relet.runtime.clock import SECOND
 from relet.store.port.records import Note
 from relet.web.remote.protocol import MOST_AMOUNTS, RemoteJob, RemoteParent, RunNote, RunReport
 from relet.work.libraries import RunLibraries

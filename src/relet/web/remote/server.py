@@ -6,11 +6,11 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 
 from relet.app import App
-from relet.clock import jitter
 from relet.errors import StoreUnavailable
-from relet.events import Emitter, tee
 from relet.job.job import Claim, ClaimKey
 from relet.operations.operation import Invocation
+from relet.runtime.clock import jitter
+from relet.runtime.events import Emitter, tee
 from relet.web.remote.run import RemoteTask
 from relet.work.figures import RunFigures
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from uuid import UUID
 
-from relet import __version__
-from relet.clock import SECOND
 from relet.errors import LeaseLost, UsageError
 from relet.job.names import queue_name, worker_name
 from relet.job.nearest import nearest
@@ -16,6 +14,8 @@ from relet.operations.perform import Forbidden
 from relet.operations.visitor import Role, Visitor
 from relet.records.record import words_of
 from relet.records.workers import NO_PID
+from relet.runtime.clock import SECOND
+from relet.runtime.version import __version__
 from relet.store.port.records import SessionInfo
 from relet.store.port.rows import SessionRow
 from relet.web.remote.declaring import declare_as_server

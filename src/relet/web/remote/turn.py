@@ -11,7 +11,6 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from relet.clock import MS, SECOND
 from relet.job.customer import Holds
 from relet.job.envelope import NEED
 from relet.job.job import Claim, ClaimKey
@@ -19,6 +18,7 @@ from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.records.record import words_of
+from relet.runtime.clock import MS, SECOND
 from relet.store.open import is_cluster
 from relet.store.port.records import Beat, Lane, Renewed, Turned, Want
 from relet.store.port.store import Store

@@ -5,12 +5,12 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from relet.clock import DAY, SECOND, Clock, SystemClock, jitter
-from relet.events import Emitter
 from relet.maintain.caretaker import Caretaker
 from relet.maintain.chores import Work, tell
 from relet.maintain.lookout import Lookout
 from relet.maintain.measure import Measure
+from relet.runtime.clock import DAY, SECOND, Clock, SystemClock, jitter
+from relet.runtime.events import Emitter
 from relet.settings import Settings
 from relet.store.connections.connectivity import Reach
 from relet.store.port.store import Store

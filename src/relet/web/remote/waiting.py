@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection, Generator
 from contextlib import closing, contextmanager, suppress
 from threading import Event, Thread
 
-from relet.clock import MS, SECOND
 from relet.errors import StoreError
+from relet.runtime.clock import MS, SECOND
 from relet.store.port.store import Store
 from relet.work.wake import Wake
 

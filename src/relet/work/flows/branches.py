@@ -13,10 +13,10 @@ from typing import Any, TypeVar
 
 from relet.app import App
 from relet.app.awaited import wait_by
-from relet.clock import SECOND
 from relet.errors import StoreError, UsageError
 from relet.job.outcome import Ended, Outcome
 from relet.job.steps import StepKind, StepRow, StepState
+from relet.runtime.clock import SECOND
 from relet.store.connections.within import RUNNING
 from relet.store.port.step_records import Recorded, StepRecord
 from relet.work.flows.journal import Journal

@@ -10,11 +10,11 @@ from relet.app import App
 from relet.app.awaited import whole
 from relet.app.flow import AsyncFlow, Flow, completed
 from relet.app.task import AnyTask
-from relet.clock import MS, Rng, jitter
 from relet.context.context import RunLink
 from relet.job.outcome import Ended, Left, Outcome
 from relet.job.raised import causes
 from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
+from relet.runtime.clock import MS, Rng, jitter
 from relet.store.connections.within import RUNNING
 from relet.work.flows.branches import LoopWaiter
 from relet.work.flows.journal import Journal

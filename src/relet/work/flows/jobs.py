@@ -12,11 +12,11 @@ from msgspec.structs import replace
 from relet.app import App
 from relet.app.new_jobs import jobs_of
 from relet.app.task import Call
-from relet.clock import SECOND
 from relet.errors import Refused, UniqueConflict, UsageError
 from relet.job.job import NewBatch, NewJob
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.job.textsafe import storable
+from relet.runtime.clock import SECOND
 from relet.work.flows.recorder import Recorder
 
 MOST_WAIT_US = 60 * SECOND

@@ -7,10 +7,10 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from relet.app import App
-from relet.clock import SECOND
 from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob, Options, encode_options
 from relet.job.steps import StepKey, StepKind, StepRow, StepState
+from relet.runtime.clock import SECOND
 from relet.store.port.flows import FlowRow
 from relet.store.port.step_records import Recorded, StepRecord, Writing
 from relet.work.run import Run

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from typing import NoReturn
 from uuid import UUID
 
-from relet.clock import SECOND
 from relet.errors import JobCancelled, JobFailed, OutcomeUnknown, ReletError, StepFailed, UsageError
 from relet.job.job import NewBatch, NewJob
 from relet.job.outcome import Cancel, Ended, Outcome
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.job.textsafe import describe
+from relet.runtime.clock import SECOND
 from relet.store.connections.within import RUNNING
 from relet.store.port.step_records import Recorded, StepRecord, Writing
 from relet.work.calls import AWAY

@@ -8,10 +8,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from relet.clock import Rng
 from relet.job.outcome import Ended, Outcome
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState
+from relet.runtime.clock import Rng
 from relet.work.flows.recorder import Recorder
 from relet.work.flows.tries import StepTry
 from relet.work.flows.work import StepWork

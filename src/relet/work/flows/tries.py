@@ -13,7 +13,6 @@ from uuid import UUID, uuid5
 
 from msgspec.structs import replace
 
-from relet.clock import SECOND, Rng
 from relet.context import Context
 from relet.context.run_info import Facts
 from relet.errors import UsageError, Verdict
@@ -21,6 +20,7 @@ from relet.job.job import Counters
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, SettleAnswer
 from relet.job.steps import StepRow, StepState
+from relet.runtime.clock import SECOND, Rng
 from relet.store.connections.apart import ended
 from relet.store.connections.asker import loop_runs_here
 from relet.store.connections.within import RUNNING

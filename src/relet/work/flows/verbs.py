@@ -9,7 +9,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from relet.app.task import AnyTask, Call
-from relet.clock import Rng
 from relet.errors import PayloadError
 from relet.job.codec import STAYS
 from relet.job.duration import Duration
@@ -18,6 +17,7 @@ from relet.job.moment import from_at, span_or_at
 from relet.job.retry import Retry
 from relet.job.steps import StepKind, StepRow, StepState, checked_name
 from relet.job.textsafe import storable
+from relet.runtime.clock import Rng
 from relet.store.port.step_records import Writing
 from relet.work.flows.jobs import run_jobs
 from relet.work.flows.recorder import Recorder

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from relet.clock import SECOND, Clock
+from relet.runtime.clock import SECOND, Clock
 
 MOST_US = 10 * SECOND
 PRECISION_US = 3 * SECOND

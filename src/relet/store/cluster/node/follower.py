@@ -8,8 +8,8 @@ from threading import Thread
 
 import apsw
 
-from relet.clock import MINUTE, SECOND, pause
 from relet.errors import SchemaMismatch, StoreFull
+from relet.runtime.clock import MINUTE, SECOND, pause
 from relet.store.cluster.copy import Copy, Damaged, connect
 from relet.store.cluster.etcd import KeyEvent, under
 from relet.store.cluster.etcd_log import LINE, LOG, logged

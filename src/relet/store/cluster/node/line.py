@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from threading import Lock
 from typing import NamedTuple
 
-from relet.clock import Clock
+from relet.runtime.clock import Clock
 from relet.store.cluster.etcd import KeyEvent, Pair
 from relet.store.cluster.etcd_log import node_of
 

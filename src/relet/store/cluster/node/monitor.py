@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 
 import apsw
 
-from relet.clock import SECOND
+from relet.runtime.clock import SECOND
 from relet.store.cluster.etcd import Request, delete
 from relet.store.cluster.etcd_log import head_of
 from relet.store.cluster.log import NoAnswer

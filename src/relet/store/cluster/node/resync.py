@@ -7,7 +7,7 @@ from pathlib import Path
 
 import apsw
 
-from relet.clock import SECOND, pause
+from relet.runtime.clock import SECOND, pause
 from relet.store.cluster.copy import Copy, Damaged, connect
 from relet.store.cluster.etcd import Etcd, delete
 from relet.store.cluster.folder import move_durably

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import msgspec
 
-from relet.clock import HOUR, MINUTE, SECOND
+from relet.runtime.clock import HOUR, MINUTE, SECOND
 from relet.store.cluster.copy import Copy, connect
 from relet.store.cluster.etcd import has_version, put
 from relet.store.cluster.etcd_log import LOG

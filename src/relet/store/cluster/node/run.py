@@ -8,9 +8,9 @@ from threading import Event, Thread
 
 import apsw
 
-from relet.clock import MS, SECOND, SystemClock
 from relet.errors import StoreError
-from relet.events import Emitter
+from relet.runtime.clock import MS, SECOND, SystemClock
+from relet.runtime.events import Emitter
 from relet.store.cluster.certificates import issue
 from relet.store.cluster.config import Cluster
 from relet.store.cluster.copy import Damaged

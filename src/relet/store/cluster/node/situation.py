@@ -7,8 +7,8 @@ from threading import Event, Lock
 
 from msgspec.structs import replace
 
-from relet.clock import Clock
-from relet.events import Emitter
+from relet.runtime.clock import Clock
+from relet.runtime.events import Emitter
 from relet.store.cluster.channel import tls
 from relet.store.cluster.config import NODES, Cluster
 from relet.store.cluster.etcd import Etcd

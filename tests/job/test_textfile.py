@@ -7,8 +7,8 @@ import pytest
 
 from relet.cli.up_import import _programs
 from relet.errors import UsageError
+from relet.job.textfile import decoded
 from relet.settings import Settings
-from relet.settings.textfile import decoded
 from relet.supervise.envfile import variables
 
 

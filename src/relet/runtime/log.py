@@ -17,8 +17,8 @@ from datetime import UTC, datetime
 from io import TextIOWrapper
 from typing import Any, Generic, Self, TextIO, TypeVar, cast
 
-from relet.clock import SECOND, Clock
-from relet.forksafe import ProcessLock
+from relet.runtime.clock import SECOND, Clock
+from relet.runtime.forksafe import ProcessLock
 
 Clean = Callable[[str], str]
 """Makes text safe for one line of a log: control characters escaped, secrets hidden."""
