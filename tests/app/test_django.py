@@ -2,7 +2,8 @@
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, nullcontext
 from contextvars import Context, copy_context
 from pathlib import Path
 from threading import Barrier, get_ident
@@ -355,3 +356,36 @@ def test_async_code_without_a_transaction_writes_at_once(app: App, add: Task[[in
     asyncio.run(view())
     async_to_sync(leave_behind)().run(asyncio.run, add.aenqueue(3))  # the thread that it came from waits no more
     assert work_off(app) == 3
+
+
+@pytest.mark.parametrize("request_", [ThreadSensitiveContext, nullcontext])
+def test_a_plain_view_may_block_on_async_code_that_enqueues(app: App, add: Task[[int], int], request_: Any) -> None:
+    def view(loop: asyncio.AbstractEventLoop) -> None:
+        for body in (add.aenqueue(1), app.aenqueue_many([add.call(2)]), app.aemit("go")):
+            asyncio.run_coroutine_threadsafe(body, loop).result(60)
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(copy_context().run, asyncio.run, add.aenqueue(3)).result(60)
+
+    async def server() -> None:
+        async with request_():
+            await sync_to_async(view)(asyncio.get_running_loop())
+
+    asyncio.run(server())
+    async_to_sync(server)()  # as below a middleware that is not async
+    assert work_off(app) == 6
+
+
+def test_async_code_joins_although_the_orm_is_busy_with_a_query(app: App, add: Task[[int], int]) -> None:
+    def slow_query() -> None:
+        with default_connection.cursor() as cursor:
+            cursor.execute(
+                "with recursive c(n) as (select 1 union all select n + 1 from c where n < 2e5) select max(n) from c"
+            )
+
+    async def view() -> None:
+        await asyncio.gather(sync_to_async(slow_query)(), *map(add.aenqueue, range(3)))
+
+    with transaction.atomic():
+        async_to_sync(view)()
+        transaction.set_rollback(True)
+    assert work_off(app) == 0

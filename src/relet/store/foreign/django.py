@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
+from threading import Thread, current_thread
 from traceback import walk_stack
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from relet.errors import UsageError
 from relet.store.foreign.place import StorePlace
@@ -18,6 +19,11 @@ T = TypeVar("T")
 _LOG = logging.getLogger("relet.hooks")
 _IDLE = 0
 """The status of libpq while no transaction is open."""
+_LOOK_S = 0.01
+"""How often async code that waits for the ORM's thread looks whether that is blocked."""
+_WAITS = ("Condition.wait", "Thread.join", "Thread._wait_for_tstate_lock")
+"""Where a thread stands that waits for a future, an event, a queue or another thread."""
+_NEVER_WAIT_FOR_US = ("relet", "psycopg_pool")
 
 
 def has_django() -> bool:
@@ -56,13 +62,26 @@ def open_atomic(place: Callable[[], StorePlace], *, in_test: bool = False, manua
 
 
 async def is_open_in_orm(place: StorePlace, *, in_test: bool = False) -> bool:
-    """Whether the thread in which the ORM works for this async code has what `open_atomic` looks for."""
-    if _holds_up_orm() or not any(_is_at(one, place, in_test) for one in sys.modules["django.db"].connections.all()):
+    """Whether the thread in which the ORM works for this async code has what `open_atomic` looks for.
+
+    False also if that thread is blocked, for it may be waiting for this very code.
+    """
+    import asyncio
+
+    if not any(_is_at(one, place, in_test) for one in sys.modules["django.db"].connections.all()):
         return False
+    if _orm_is_blocked(loop := asyncio.get_running_loop()):
+        return False
+    asked = loop.create_task(in_orm(partial(open_atomic, lambda: place, in_test=in_test)))
     try:
-        return await in_orm(partial(open_atomic, lambda: place, in_test=in_test)) is not None
+        while not (await asyncio.wait([asked], timeout=_LOOK_S))[0]:
+            if _orm_is_blocked(loop) and not asked.done():
+                return False
+        return asked.result() is not None
     except RuntimeError:  # this code has outlived its request, and so that thread
         return False
+    finally:
+        asked.cancel()
 
 
 async def in_orm(call: Callable[[], T]) -> T:
@@ -72,10 +91,34 @@ async def in_orm(call: Callable[[], T]) -> T:
     return await sync_to_async(call)()
 
 
-def _holds_up_orm() -> bool:
-    """Whether the event loop runs in that very thread, as after `asyncio.run` in a plain view: to wait for it would never end."""
-    frames = walk_stack(sys._getframe())  # pyright: ignore[reportPrivateUsage]  the one way to see who calls
-    return any(frame.f_code.co_qualname == "SyncToAsync.thread_handler" for frame, _ in frames)
+def _orm_is_blocked(loop: object) -> bool:
+    """Whether the ORM's thread runs this event loop, or the application lets it wait for a future, an event or a thread.
+
+    asgiref has no way to ask: this chooses the executor as `SyncToAsync` does, and reads the stack of its thread.
+    """
+    from asgiref.sync import AsyncToSync, SyncToAsync
+
+    down, up = cast("Any", SyncToAsync), cast("Any", AsyncToSync)
+    request = down.thread_sensitive_context.get(None)
+    executor = getattr(up.executors, "current", None) or (
+        down.context_to_thread_executor.get(request)
+        if request
+        else up.loop_thread_executors.get(loop, down.single_thread_executor)
+    )
+    if caller := getattr(executor, "_work_thread", None):  # in `async_to_sync`, it serves us while it waits
+        return _is_blocked(caller, (*_NEVER_WAIT_FOR_US, "asgiref"))
+    return any(_is_blocked(thread, _NEVER_WAIT_FOR_US) for thread in tuple(getattr(executor, "_threads", ())))
+
+
+def _is_blocked(thread: Thread, harmless: Collection[str]) -> bool:
+    if thread is current_thread():
+        return True
+    top = sys._current_frames().get(thread.ident or 0)  # pyright: ignore[reportPrivateUsage]  the one way to see it
+    if top is None or top.f_code.co_qualname not in _WAITS:
+        return False
+    packages = (frame.f_globals.get("__name__", "").partition(".")[0] for frame, _ in walk_stack(top))
+    waiter = next((package for package in packages if package not in sys.stdlib_module_names), None)
+    return waiter is not None and waiter not in harmless
 
 
 def _is_at(wrapper: Any, place: StorePlace, in_test: bool) -> bool:
