@@ -6,6 +6,8 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
+	"log"
 	"net/http"
 	"time"
 )
@@ -15,10 +17,24 @@ type Job struct {
 	Claim, Args json.RawMessage
 }
 
-// Work runs task for each job until the server says stop. The end of ctx drains it. turn has worker, tasks and slots.
-func Work(ctx context.Context, server, token string, turn map[string]any, task func(context.Context, Job) (any, error)) {
+type answer struct {
+	Cursor, Go string
+	Jobs       []Job
+	Leases     map[string]float64
+}
+
+// Work runs task for each job until the server says stop, or refuses a request, which is an error. The end of ctx
+// drains it. turn has worker, tasks and slots.
+func Work(ctx context.Context, server, token string, turn map[string]any, task func(context.Context, Job) (any, error)) error {
 	leases, ended := map[string]*time.Timer{}, make(chan json.RawMessage, 10_000)
-	for got := post(server, token, turn); got.Go != "stop"; got = post(server, token, turn) {
+	unreported := 0 // runs whose end the server has not confirmed
+	for done := []json.RawMessage{}; ; {
+		turn["done"], turn["drain"] = done, ctx.Err() != nil
+		got, err := post(server, token, turn, func() bool { return ctx.Err() == nil || unreported > 0 })
+		if err != nil || got.Go == "stop" {
+			return err
+		}
+		turn["cursor"], unreported, done = got.Cursor, unreported+len(got.Jobs)-len(done), done[:0]
 		for _, job := range got.Jobs {
 			ctx, abort := context.WithCancel(context.Background())
 			leases[job.Job+"/"+string(job.Claim)] = time.AfterFunc(time.Hour, abort)
@@ -32,11 +48,9 @@ func Work(ctx context.Context, server, token string, turn map[string]any, task f
 		for ms := 0; ms < 250 && len(got.Leases) > 0 && len(ended) == 0; ms++ { // runs that end together share a turn
 			time.Sleep(time.Millisecond)
 		}
-		var done []json.RawMessage
 		for size := 0; len(ended) > 0 && size < 1_200_000; size += len(done[len(done)-1]) { // Django takes 2.5 MiB
 			done = append(done, <-ended)
 		}
-		turn["cursor"], turn["done"], turn["drain"] = got.Cursor, done, ctx.Err() != nil
 	}
 }
 
@@ -50,21 +64,29 @@ func report(ctx context.Context, job Job, task func(context.Context, Job) (any, 
 	return end
 }
 
-func post(server, token string, turn map[string]any) (got struct {
-	Cursor, Go, Detail string
-	Jobs               []Job
-	Leases             map[string]float64
-}) {
+// post repeats a request until it is answered or refused, or until the answer is no longer needed.
+func post(server, token string, turn map[string]any, needed func() bool) (answer, error) {
+	var got answer
 	for body, _ := json.Marshal(turn); ; time.Sleep(time.Second / 2) {
-		request, _ := http.NewRequest("POST", server+"/api/v1/work", bytes.NewReader(body))
+		request, err := http.NewRequest("POST", server+"/api/v1/work", bytes.NewReader(body))
+		if err != nil {
+			return got, err
+		}
 		request.Header.Set("Authorization", "Bearer "+token)
+		var text []byte
 		response, err := (&http.Client{Timeout: 15 * time.Second}).Do(request)
 		if err == nil {
-			err = cmp.Or(json.NewDecoder(response.Body).Decode(&got), response.Body.Close())
+			text, err = io.ReadAll(response.Body)
+			response.Body.Close()
 		}
-		if got.Cursor != "" {
-			return got
+		if err == nil && response.StatusCode < 300 {
+			err = json.Unmarshal(text, &got)
+			return got, err
+		} else if err == nil && response.StatusCode < 500 && response.StatusCode != 429 {
+			return got, fmt.Errorf("the server refused this worker (%d): %s", response.StatusCode, text)
+		} else if !needed() {
+			return answer{Go: "stop"}, nil
 		}
-		fmt.Println("relet: trying again:", cmp.Or[any](err, got.Detail))
+		log.Println("relet: trying again:", cmp.Or[any](err, string(text)))
 	}
 }

@@ -14,7 +14,7 @@ async function post(turn, needed) {
       .then(async (response) => [response.status, await response.text()])
       .catch((error) => [503, String(error.cause ?? error)]);
     if (status < 300) return JSON.parse(text);
-    if (status < 500 && status !== 429) throw new Error(`relet: ${text}`);
+    if (status < 500 && status !== 429) throw new Error(`relet: the server refused this worker (${status}): ${text}`);
     console.error(`relet: trying again: ${text}`);
     await new Promise((resolve) => setTimeout(resolve, 500));
   } while (needed());

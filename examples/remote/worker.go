@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log"
 	"os"
 	"os/signal"
 	"runtime/debug"
@@ -48,5 +49,7 @@ func main() {
 	context.AfterFunc(ctx, restore) // a second signal ends the process
 	server := cmp.Or(os.Getenv("RELET_SERVER"), "http://127.0.0.1:8700")
 	me := map[string]any{"worker": fmt.Sprint("go-", os.Getpid()), "tasks": []string{"text.digest"}, "slots": 100}
-	Work(ctx, server, os.Getenv("RELET_TOKEN"), me, run)
+	if err := Work(ctx, server, os.Getenv("RELET_TOKEN"), me, run); err != nil {
+		log.Fatalln("relet:", err)
+	}
 }

@@ -96,9 +96,9 @@ class Scene:
         self.network.target = int(self._log.read_text().split("serving http://127.0.0.1:")[1].split("/")[0])
         return process
 
-    def worker(self) -> subprocess.Popen[bytes]:
+    def worker(self, token: str = "", **more) -> subprocess.Popen[bytes]:
         api = f"http://127.0.0.1:{self.network.server_port}"
-        return self._start(self._client, {"RELET_SERVER": api, "RELET_TOKEN": self._token})
+        return self._start(self._client, {"RELET_SERVER": api, "RELET_TOKEN": token or self._token}, **more)
 
     def enqueue(self, text: str, seconds: float = 0, **options):
         return self.app.enqueue_by_name("text.digest", {"text": text, "seconds": seconds}, queue="text", **options)
@@ -160,6 +160,20 @@ def test_the_job_of_a_killed_or_frozen_worker_succeeds_once_elsewhere(scene: Sce
     assert set(outcomes[:-1]) <= {"lost", "release"}
     frozen.terminate()
     assert frozen.wait(PATIENCE) == 0
+
+
+def test_a_refused_worker_ends_and_says_why_and_one_without_a_server_can_be_drained(scene: Scene):
+    server = scene.server("5m")
+    refused = scene.worker("wrong", stderr=subprocess.PIPE)
+    assert b"the server refused this worker (401)" in refused.communicate(timeout=PATIENCE)[1]
+    assert refused.returncode == 1
+    idle = scene.worker(stderr=subprocess.PIPE)
+    until(scene.app.workers.list, PATIENCE, 0.05)
+    server.kill()
+    assert idle.stderr
+    assert b"trying again" in idle.stderr.readline()
+    idle.terminate()
+    assert idle.wait(PATIENCE) == 0
 
 
 ODD_WORKER = """
