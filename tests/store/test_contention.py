@@ -8,6 +8,7 @@ import pytest
 from relet.clock import ManualClock
 from relet.errors import Contended
 from relet.store.engine.contention import LONG_US, WAITS_US, repeated
+from relet.store.engine.link import Deadlocked
 from tests.store.beds import memory_bed
 from tests.store.hands import put_new
 
@@ -15,7 +16,8 @@ from tests.store.hands import put_new
 class Verb:
     """A verb that is contended so many times, each after it has waited so long."""
 
-    def __init__(self, times: int, waits_us: int = 0) -> None:
+    def __init__(self, times: int, waits_us: int = 0, error: type[Contended] = Contended) -> None:
+        self._error = error
         self.left = times
         self.calls = 0
         self.real = ManualClock()
@@ -27,7 +29,7 @@ class Verb:
         if self.left:
             self.left -= 1
             self.real.advance(self._waits_us)
-            raise Contended("deadlock detected. Nothing was written.")
+            raise self._error("Nothing was written.")
         return answer
 
 
@@ -54,6 +56,10 @@ def test_a_verb_that_has_waited_for_long_is_not_made_to_wait_again():
         verb.call("done")
 
     assert verb.calls == 1
+
+
+def test_a_verb_is_repeated_after_a_deadlock_however_long_the_server_took_to_find_it():
+    assert Verb(1, LONG_US + 1, Deadlocked).call("done") == "done"
 
 
 def test_a_commit_in_memory_waits_for_who_reads():

@@ -11,6 +11,7 @@ from relet.clock import SECOND
 from relet.errors import Contended, OutcomeUnknown, SchemaMismatch, StoreFull, StoreUnavailable
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
+from relet.store.engine.link import Deadlocked
 from relet.store.port.records import JobProgress, Notes
 from relet.store.postgres.failures import translate
 from relet.store.postgres.open import migrate_postgres, open_postgres
@@ -217,7 +218,7 @@ def test_no_such_database_is_unavailable_and_the_message_has_no_secret(pg: Datab
         (psycopg.errors.TooManyConnections, StoreUnavailable),
         (psycopg.errors.CannotConnectNow, StoreUnavailable),
         (psycopg.errors.ReadOnlySqlTransaction, StoreUnavailable),
-        (psycopg.errors.DeadlockDetected, Contended),
+        (psycopg.errors.DeadlockDetected, Deadlocked),
         (psycopg.errors.SerializationFailure, Contended),
         (psycopg.errors.QueryCanceled, Contended),
         (psycopg.errors.UndefinedTable, SchemaMismatch),
@@ -253,6 +254,7 @@ def test_two_calls_that_deadlock_are_contended_not_broken(open_store: Open):
 
     (failure,) = failures
     assert "deadlock" in str(failure)
+    assert isinstance(failure, Deadlocked)
 
 
 def _noted(worker: Worker, job_id: bytes) -> dict[str, object]:

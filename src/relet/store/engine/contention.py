@@ -8,7 +8,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from relet.errors import Contended, StoreUnavailable
 from relet.runtime.clock import SECOND, Clock, jitter, pause
-from relet.store.engine.link import Overtaken
+from relet.store.engine.link import Deadlocked, Overtaken
 
 
 class PatientStore(Protocol):
@@ -24,7 +24,8 @@ S = TypeVar("S", bound=PatientStore)
 
 WAITS_US = (5_000, 20_000, 80_000, 300_000)
 LONG_US = SECOND
-"""An attempt that took longer than this has waited already, for a lock or for the server: repeating it would only double that."""
+"""An attempt that took longer than this has waited already, for a lock or for the server: repeating it would only double that.
+That does not hold for a deadlock, which is over when it is reported."""
 
 
 def repeated(verb: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], R]:
@@ -45,7 +46,8 @@ def repeated(verb: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P]
                 raise
             except (Contended, StoreUnavailable) as error:
                 gone = isinstance(error, StoreUnavailable)
-                if store.real.steady() - began > LONG_US or (lost and gone):
+                waited = store.real.steady() - began > LONG_US and not isinstance(error, Deadlocked)
+                if waited or (lost and gone):
                     raise
                 lost = lost or gone
             if not gone:

@@ -102,6 +102,10 @@ class Overtaken(Contended):
     at most one such block, and does nothing before it that cannot be repeated."""
 
 
+class Deadlocked(Contended):
+    """The server has ended this transaction so that another one could go on. It looks for deadlocks only after a second."""
+
+
 class VainWait(UsageError):
     """The caller holds the lock that it waits for. Other callers whose jobs it was about to write do not get this error."""
 

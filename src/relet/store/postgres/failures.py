@@ -13,6 +13,7 @@ from relet.errors import (
     StoreUnavailable,
     Unstorable,
 )
+from relet.store.engine.link import Deadlocked
 
 LOST = ("08", "57P")
 """Classes that say that the connection is gone, or going: connection exceptions, a server that shuts down or starts up."""
@@ -39,7 +40,7 @@ as good as before, and is not to be changed for them."""
 _KINDS: dict[str, type[StoreError]] = {
     "23505": AlreadyThere,
     "40001": Contended,  # serialization failure
-    "40P01": Contended,  # deadlock
+    "40P01": Deadlocked,
     "55P03": Contended,  # lock timeout
     "57014": Contended,  # statement timeout
     "25P02": Contended,  # in a failed transaction: a statement before this one said why
@@ -58,6 +59,7 @@ _KINDS: dict[str, type[StoreError]] = {
 }
 _ADVICE: dict[type[StoreError], str] = {
     Contended: "Nothing was written; repeat the call.",
+    Deadlocked: "Nothing was written; repeat the call.",
     StoreFull: "Nothing was written, what was stored before is intact. Make room on the server and repeat the call.",
     StoreUnavailable: "Nothing was written. Check the server and the URL (relet doctor); repeating the call is safe.",
     OutcomeUnknown: "The write may or may not have happened. Repeating the same call is safe.",
