@@ -272,6 +272,10 @@ def test_mistakes_are_named_with_what_to_write(app: App, t: Harness, monkeypatch
         "no transaction of its own": lambda flow: flow.transaction().__enter__(),
         "A step has called a verb": lambda flow: flow.step(flow.now, retry=1),
         "not serialisable": lambda flow: flow.step(object),
+        "None is not a duration": lambda flow: flow.sleep(None),
+        "timeout='7d'": lambda flow: flow.wait_for("go", "7d"),
+        "a number of tries": lambda flow: flow.step(plain.call(1), retry="3"),
+        "comes after this flow": lambda flow: flow.run(plain.options(after=[flow.job_id]).call(1)),
         "another thread": in_thread,
         "enqueue a successor": lambda flow: [flow.now(key=n) for n in range(6)],
     }

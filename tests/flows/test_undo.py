@@ -263,3 +263,45 @@ def test_a_flow_whose_undo_was_cancelled_is_not_charged_again_after_retention(
     assert (store.insights.job(undo.id.bytes), shop.money) == (None, 100)
     with pytest.raises(Refused, match="its undo job was deleted or cancelled"):
         app.dead.retry(job.id)
+
+
+@postgres_in_ci
+@pytest.mark.parametrize("how", ["all at once", "the flow first"])
+def test_a_dead_child_of_an_undone_flow_is_not_retried_beside_the_new_round(app: App, t: Harness, shop: Shop, how: str):
+    def postage_fails(place: str) -> None:
+        if place == "charge" and shop.charges:
+            raise Reject
+
+    shop.at = postage_fails
+    job = shop.order.enqueue()
+    t.run_until_idle()
+    (child,) = app.dead.list(task="charge")
+    shop.breaks()
+    if how == "the flow first":
+        app.dead.retry(job.id)
+        with pytest.raises(Refused, match="was given up"):
+            app.dead.retry(child.id)
+    else:
+        assert app.dead.retry_all() == 1
+    t.run_until_idle(skip_ahead=True)
+    assert (job.state, shop.money) == ("succeeded", 105)
+
+
+@postgres_in_ci
+def test_a_child_whose_result_was_refused_is_not_taken_to_have_done_nothing(app: App, t: Harness):
+    @app.task
+    def reserve() -> str:
+        return "x" * 2_000_000
+
+    @app.task
+    def release(_seat: str) -> None: ...
+
+    @app.task
+    def books(flow: Flow) -> None:
+        flow.run(reserve.call(), undo=release)
+
+    job = books.enqueue()
+    t.run_until_idle()
+    undo_dead(app, job)
+    t.run_until_idle()
+    assert "Not undone: reserve" in app.dead.get(undo_job(app, job).id).error

@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Any
 from uuid import UUID
 
 import psycopg
@@ -235,3 +236,20 @@ def test_a_flow_holds_its_line_while_it_waits_and_cannot_wait_for_that_line(app:
     assert row(app, other).state == "waiting"
     t.play("1m")
     assert "has the order key of this flow" in app.dead.get(job.id).error
+
+
+@pytest.mark.parametrize("conflict", [{"on_conflict": "replace"}, {"debounce": "1s"}], ids=str)
+def test_a_call_with_the_key_of_a_child_job_comes_after_it_and_does_not_change_it(app: App, t: Harness, conflict: Any):
+    @app.task(unique="one", **conflict)
+    def render(n: int) -> int:
+        return n
+
+    @app.task
+    def asks(flow: Flow) -> int:
+        return flow.run(render.call(1))
+
+    job = asks.enqueue()
+    t.run_at_most({render: 0})
+    *_, last = render.enqueue(2), render.enqueue(3)
+    t.play("10s")
+    assert (job.result(0), last.result(0)) == (1, 3)

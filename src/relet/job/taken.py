@@ -62,16 +62,17 @@ class Way(Enum):
 def way_of(job: NewJob, holder: KeyHolder) -> Way:
     """What to do with a call that finds this holder. Parents that it names are another question."""
     begun = holder.runs or holder.flags & Flag.FLOW  # a flow that waits is in the middle of its work
+    awaited = holder.options.flow is not None  # a flow waits for this very job, with these arguments
     if over(job, holder):
-        return Way.FOLLOW if begun else Way.REPLACE
+        return Way.FOLLOW if begun or awaited else Way.REPLACE
     if job.on_conflict == "raise":
         return Way.REFUSE
     if begun:
         return Way.FOLLOW if job.rerun else Way.STANDS
     if job.on_conflict == "replace":
-        return Way.REPLACE
+        return Way.FOLLOW if awaited else Way.REPLACE
     if takes_arguments(job) or job.after:
-        return Way.MERGE
+        return Way.FOLLOW if awaited else Way.MERGE
     held = holder.options
     is_bounded = not (held.expires_us is held.deadline_us is job.expires_us is job.deadline_us is None)
     return Way.MERGE if is_bounded and merged(job, holder)[1] != held else Way.STANDS

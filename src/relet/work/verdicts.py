@@ -13,6 +13,8 @@ from relet.job.retry import Retry
 from relet.job.textsafe import STACK_CHARS, clip, describe, stack_of, storable
 
 REASON_CHARS = 4_000
+UNFIT = "result not serialisable"
+"""How the error of a run begins whose function has returned."""
 
 
 def failure(error: BaseException, *, retryable: bool, spares: tuple[str, ...] = ()) -> Outcome:
@@ -37,7 +39,7 @@ def unfit(error: PayloadError) -> Outcome:
     """A run whose function has returned what cannot be given back. What there is of it goes into the place of the stack."""
     flaw = describe(error).removesuffix(NOTHING_WRITTEN).rstrip()
     kept = "its result is lost" if error.stored is None else "what it returned is kept here as JSON"
-    why = f"result not serialisable: {flaw} The function has run; {kept}, and it is not tried again."
+    why = f"{UNFIT}: {flaw} The function has run; {kept}, and it is not tried again."
     stack = "" if error.stored is None else clip(f"It returned:\n{error.stored}", STACK_CHARS)
     return Outcome(Ended.FAILURE, error=why, stack=storable(stack), retryable=False)
 

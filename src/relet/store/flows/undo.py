@@ -61,6 +61,15 @@ def refuse_retry(flow: FlowRow, *, other_arguments: bool = False) -> None:
         )
 
 
+def refuse_child_retry(tx: Tx, job_id: bytes, flow: str | None) -> None:
+    """Raise Refused if this dead job is the child of a flow, named in its options, that was given up."""
+    if flow is not None and tx.all("flow_gave_up", job_id=(flow_id := bytes.fromhex(flow)), child_id=job_id):
+        raise Refused(
+            f"Job {id_text(job_id)} cannot be retried: its flow {id_text(flow_id)} was given up, so nothing would undo it, "
+            "and a retry of the flow runs a new job in its place. Nothing was changed. Resolve or delete it."
+        )
+
+
 def reopen(tx: Tx, flow: FlowRow) -> list[bytes]:
     """A dead flow is retried: from the start if it was undone, else at what it died of. Returns the child jobs among that."""
     if flow.released:

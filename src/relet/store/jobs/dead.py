@@ -28,7 +28,7 @@ from relet.store.engine.link import Link, Params, Tx
 from relet.store.engine.options import lifted, options_of
 from relet.store.engine.script import Steps
 from relet.store.flows.reading import flows_among
-from relet.store.flows.undo import refuse_delete, refuse_retry, reopen
+from relet.store.flows.undo import refuse_child_retry, refuse_delete, refuse_retry, reopen
 from relet.store.jobs.tidy import erase
 from relet.store.port.page import ANY_TEXT, ANY_TIME, LAST_ID, contains, page_size
 from relet.store.port.rows import DeadFilter, DeadRow
@@ -55,6 +55,8 @@ class DeadVerbs:
             held = _held(tx, [job_id])
             for flow in flows_among(tx, [one.job_id for one in held]):
                 refuse_retry(flow, other_arguments=args is not None)
+            for one in held:
+                refuse_child_retry(tx, one.job_id, options_of(one.options).flow)
             keyed = {one.job_id: _take_unique(tx, *one) for one in held}
             if held and args is not None:
                 stored = args if tx.cipher is None else tx.cipher.arguments(args, options_of(held[0].options))
@@ -105,14 +107,16 @@ def _deleted(job_id: bytes) -> Steps[None]:
     yield from consequences([*skipped, Moved(job_id, Flag.ORDERED, State.CANCELLED)])
 
 
-def _retry_all(tx: Tx, job_ids: Sequence[bytes], by: str) -> list[bytes]:
-    """Retry those that are dead and can be; returns them."""
+def _retry_all(tx: Tx, job_ids: Sequence[bytes], by: str, *, with_flow: bool = False) -> list[bytes]:
+    """Retry those that are dead and can be; returns them. `with_flow`: they are child jobs that a retried job waits for."""
     held, keyed = _held(tx, job_ids), dict[bytes, int]()
     flows = {flow.job_id: flow for flow in flows_among(tx, [one.job_id for one in held])}
     for one in held:
         with suppress(Refused):
             if one.job_id in flows:
                 refuse_retry(flows[one.job_id])
+            if not with_flow:
+                refuse_child_retry(tx, one.job_id, options_of(one.options).flow)
             keyed[one.job_id] = _take_unique(tx, *one)
     _revive(tx, [one for one in held if one.job_id in keyed], keyed, by)
     return list(keyed)
@@ -145,7 +149,7 @@ def _revive(tx: Tx, held: Sequence[_Held], keyed: Mapping[bytes, int], by: str) 
     if waiting or heads:
         drive(tx, consequences([*waiting, *drive(tx, let_go(heads))]))
     if children:  # the dead jobs of which these flows died
-        _retry_all(tx, children, by)
+        _retry_all(tx, children, by, with_flow=True)
 
 
 def _into_lines(tx: Tx, held: Sequence[_Held], moves: Sequence[Moved]) -> tuple[list[Moved], lines.Heads]:

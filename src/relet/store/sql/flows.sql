@@ -99,6 +99,15 @@ update relet.flow set released = 1 where job_id = :job_id;
 
 -- A dead flow is retried.
 
+-- name: flow_gave_up
+-- Whether the flow of this child job is cancelled or undone, or was undone and has begun anew without it.
+select 1 from relet.flow f
+where f.job_id = :job_id and f.undoes is null and (
+    f.released > 0
+    or (select e.outcome from relet.finished e where e.job_id = f.job_id) = 'cancelled'
+    or f.round > 1 and not exists (
+        select 1 from relet.step s where s.job_id = f.job_id and s.round = f.round and s.child_id = :child_id));
+
 -- name: flow_next_round
 update relet.flow set round = round + 1, since_at = relet.now_us(), undo_id = null, released = 0 where job_id = :job_id;
 

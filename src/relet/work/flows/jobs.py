@@ -50,7 +50,7 @@ async def _write(flow: Recorder, app: App, rows: Sequence[StepRow], calls: Seque
     batch = NewBatch(app.ids.job(), f"{flow.run.claim.task}: {rows[0].name}")
     jobs = [_child(job, batch, flow.run.claim.job_id) for job in jobs_of(calls, app.ids.jobs(len(calls)))]
     _refuse_same_key(jobs)
-    _refuse_own_line(jobs, flow.run.options.order)
+    _refuse_deadlock(jobs, flow.run.claim.job_id, flow.run.options.order)
     fresh: dict[str, Any] = {
         "batch_id": batch.id,
         "due_at": None,
@@ -80,9 +80,13 @@ def _refuse_same_key(jobs: Sequence[NewJob]) -> None:
             )
 
 
-def _refuse_own_line(jobs: Sequence[NewJob], order: str | None) -> None:
-    for job in jobs if order is not None else ():
-        if job.options.order == order:
+def _refuse_deadlock(jobs: Sequence[NewJob], flow_id: bytes, order: str | None) -> None:
+    for job in jobs:
+        if any(after.parent_id == flow_id for after in job.after):
+            raise UsageError(
+                f"{job.task} comes after this flow, which would wait for it. Enqueue it in a step instead."
+            )
+        if order is not None and job.options.order == order:
             raise UsageError(
                 f"{job.task} has the order key of this flow, {order!r}: it would wait for the flow, and the flow for it. "
                 "Call it without that key; the flow holds the line meanwhile."

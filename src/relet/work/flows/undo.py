@@ -19,6 +19,7 @@ from relet.work.flows.steps import perform
 from relet.work.flows.tries import idempotency_key
 from relet.work.flows.verbs import StepVerbs
 from relet.work.flows.work import name_of, queue_option
+from relet.work.verdicts import UNFIT
 
 CANCELLED = 500
 """Child jobs that are cancelled in one transaction."""
@@ -97,7 +98,8 @@ class Undo:
         ended = await self._end_of_job(row) if row.child_id is not None else row
         if ended.state is StepState.DONE:
             return readable(ended.value or "null", f"The result of step {row.label}")
-        if not (ended.doubt or ended.under_way) or (task := self._task(row.task)).spec.flow:
+        may_have_acted = ended.doubt or ended.under_way or ended.error.startswith(UNFIT)
+        if not may_have_acted or (task := self._task(row.task)).spec.flow:
             return None
         if task.spec.executor == "remote":  # its function is a stub; a retry of this job retries that one
             self._failed.append(replace(ended, error=f"its remote job may have had its effect: {ended.error}"))

@@ -65,14 +65,15 @@ class StepVerbs:
     async def sleep(self, until: datetime | Duration, key: str) -> None:
         with self.flow.verb():
             row, new = await self._ask(StepKind.SLEEP, "sleep", key)
-            await self._ended(await self._opened(row, until, "sleep") if new else row)
+            await self._ended(await self._opened(row, span_or_at(until, name="sleep")) if new else row)
 
     async def wait_for(self, event: str, hint: Any, timeout: datetime | Duration | None, key: str) -> Any:
         codec, schema = self.workshop.event(hint)
         with self.flow.verb():
             row, new = await self._ask(StepKind.WAIT, checked_name(event, "The name of an event"), key)
             if new:
-                row = await self._opened(replace(row, args=schema), timeout, "timeout")
+                until = (None, None) if timeout is None else span_or_at(timeout, name="timeout")
+                row = await self._opened(replace(row, args=schema), until)
             while (row := await self._ended(row)).value is not None:
                 readable(row.value, f"The value of event {event!r}")  # a missing key is no fault of the sender
                 try:
@@ -98,8 +99,8 @@ class StepVerbs:
         await self.flow.go_on()
         return self.flow.ask(kind, name, key)
 
-    async def _opened(self, row: StepRow, until: datetime | Duration | None, name: str) -> StepRow:
-        delay_us, due_at = (None, None) if until is None else span_or_at(until, name=name)
+    async def _opened(self, row: StepRow, until: tuple[int | None, int | None]) -> StepRow:
+        delay_us, due_at = until
         await self.flow.before([row])
         return await (
             self.flow.save(row, delay_us) if due_at is None else self.flow.save(replace(row, due_at=max(1, due_at)))

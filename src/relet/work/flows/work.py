@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Hashable
 from contextlib import suppress
+from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, cast
 
@@ -72,7 +73,9 @@ class Workshop:
             )
         if retry is None:
             return name, work
-        return name, replace(work, policy=Policy(Retry(retry) if isinstance(retry, int) else retry))
+        if not isinstance(retry, (Retry, int)):  # pyright: ignore[reportUnnecessaryIsInstance]  else only a failure would show it
+            raise UsageError(f"retry is a number of tries or a Retry(…), not {shown(retry)}.")
+        return name, replace(work, policy=Policy(retry if isinstance(retry, Retry) else Retry(retry)))
 
     def call(self, given: object) -> Call[Any]:
         """A call of a task of this app. Raises UsageError."""
@@ -137,7 +140,9 @@ class Workshop:
         return {"task": call.task.name, "undo": undo.name, "args": call.task.codec.encode_args(call.args, call.kwargs)}
 
     def event(self, hint: Any) -> tuple[Codec, str | None]:
-        """Codec and JSON Schema of the value of an event. Raises DefinitionError."""
+        """Codec and JSON Schema of the value of an event. Raises DefinitionError and UsageError."""
+        if isinstance(hint, (str, int, float, timedelta, datetime)):
+            raise UsageError(f"The second argument of wait_for is the type of the value. Write timeout={hint!r}.")
         key = _hashable(hint)
         if key not in self._events:
             codec = self._codec("wait_for", hint)
