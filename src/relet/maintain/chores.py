@@ -216,6 +216,7 @@ class Mend:
 
     name = "mend"
     every_us = 60 * SECOND
+    cue = Cue.WAITING
 
     def __init__(self, work: Work, emit: Emitter) -> None:
         self._work = work
@@ -259,7 +260,7 @@ class Hush:
 
     name = "hush"
     every_us = 2 * SECOND
-    cue = Cue.DEAD
+    cue = Cue.MUTED
 
     def __init__(self) -> None:
         self._since = 0
@@ -276,6 +277,7 @@ class Prune:
 
     name = "prune"
     every_us = 60 * SECOND
+    cue = Cue.ENDS
 
     def __init__(self, keep_finished_us: int, keep_dead_us: int) -> None:
         self._finished_us = keep_finished_us

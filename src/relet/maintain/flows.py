@@ -30,6 +30,7 @@ class SweepFlows:
 
     name = "sweep flows"
     every_us = 60 * SECOND
+    cue = Cue.ENDS
 
     def __init__(self, keep_us: int) -> None:
         self._keep_us = keep_us

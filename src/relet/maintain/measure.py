@@ -77,6 +77,7 @@ class Measure:
         """What the totals were, by time; the first from before the window."""
         self._judged_at = clock.steady() - LOOK_US
         """So it is judged at once: a new worker has nothing to do with how one of its name has ended."""
+        self._judged: HealthTally | None = None
 
     def run(self, store: Store) -> int | None:
         self._tell(store)
@@ -85,7 +86,8 @@ class Measure:
         return None
 
     def _judge(self, store: Store, rules: Rules) -> None:
-        due = (self._lookout is None or Cue.DEPTH in self._lookout.cues) and store.take_depth(DEPTH_US)
+        wanted = self._lookout is None or (Cue.DEPTH in self._lookout.cues and not store.confirm_health(rules))
+        due = wanted and store.take_depth(DEPTH_US)
         self._explain(store)  # before anybody else makes something of it
         if due:
             while store.count_ends(ENDS) == ENDS:
@@ -94,7 +96,12 @@ class Measure:
         now = self._clock.steady()
         if now - self._judged_at >= LOOK_US:
             self._judged_at = now
-            change = store.judge_worker(self._worker, self._tally(now, rules), rules)
+            self._judge_worker(store, self._tally(now, rules), rules)
+
+    def _judge_worker(self, store: Store, tally: HealthTally, rules: Rules) -> None:
+        if tally.errors or tally != self._judged:
+            change = store.judge_worker(self._worker, tally, rules)
+            self._judged = tally
             self._changed([] if change is None else [change])
 
     def _explain(self, store: Store) -> None:

@@ -51,6 +51,7 @@ class PruneDeliveries:
 
     name = "prune deliveries"
     every_us = 60 * SECOND
+    cue = Cue.ENDS
 
     def __init__(self, keep_us: int) -> None:
         self._keep_us = keep_us

@@ -145,7 +145,11 @@ def beside(house: WorkerParts) -> list[Chore]:
 
 
 def _lookout(house: WorkerParts) -> Lookout:
-    return Lookout(house.settings.poll_us, house.clock, house.runner.figures.totals)
+    """It also listens in the keeper's place while there is no run to cancel and no breaker to see closed."""
+    keeper, runner = house.keeper, house.runner
+    lookout = Lookout(house.settings.poll_us, house.clock, runner.figures.totals, lambda: keeper.session_id)
+    keeper.keeper.unasked_until = lambda: -(2**62) if runner.runs or runner.breakers.holding else lookout.unasked_until
+    return lookout
 
 
 def _measure(house: WorkerParts, rules: Rules | None, lookout: Lookout | None = None) -> Measure:

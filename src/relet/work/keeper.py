@@ -64,6 +64,8 @@ class Keeper:
         """True while this worker may trust its lease."""
         self.held_at: Callable[[], int] = lambda: -(2**62)
         """When somebody else has renewed it last, while this worker could not."""
+        self.unasked_until: Callable[[], int] = lambda: -(2**62)
+        """Until when it need not listen, because nothing runs and somebody else has seen that nothing is asked."""
         self.accepted_at = -(2**62)
         """When the last accepted renewal was sent."""
         self.over_because = NOT_RENEWED
@@ -101,9 +103,10 @@ class Keeper:
             return KeeperPlan(KeeperStep.OPEN) if now >= self._open_at else KeeperPlan(KeeperStep.SLEEP, self._open_at)
         if now >= self._renew_at:
             return KeeperPlan(KeeperStep.RENEW)
-        if now >= self._listen_at:
+        listen_at = max(self._listen_at, self.unasked_until())
+        if now >= listen_at:
             return KeeperPlan(KeeperStep.LISTEN)
-        return KeeperPlan(KeeperStep.SLEEP, min(self._renew_at, self._listen_at, self.deadline))
+        return KeeperPlan(KeeperStep.SLEEP, min(self._renew_at, listen_at, self.deadline))
 
     def opened(self, sent_at: int) -> None:
         """A session was opened by a call that was made at `sent_at`."""

@@ -1,13 +1,20 @@
 """Health is judged by what was counted lately, changes are remembered, and who is gone is forgotten."""
 
+from collections.abc import Callable
+
+import pytest
+from msgspec.structs import replace
+
 from relet.clock import DAY, SECOND
 from relet.job import webhook
 from relet.job.figures import COLUMNS, MINUTE, Came
 from relet.job.health import HealthTally, Rules
+from relet.job.outcome import Ended
 from relet.store.port.metrics import ALL, FigureNews
+from relet.store.port.records import Beat
 from relet.store.port.store import Store
 from tests.store.beds import Bed
-from tests.store.hands import Worker
+from tests.store.hands import Worker, decide, put_new
 
 RULES = Rules()
 
@@ -148,3 +155,79 @@ def test_old_changes_are_forgotten_but_for_the_last(store: Store, bed: Bed) -> N
     bed.advance(500 * DAY)
     store.prune(DAY, DAY, 10)
     assert [one.healthy for one in store.insights.health_changes(ALL, 0)] == [False]
+
+
+def look(store: Store) -> None:
+    store.take_depth(0)
+    store.judge_health(RULES)
+
+
+@pytest.fixture
+def idle(store: Store, bed: Bed) -> Worker:
+    """A worker that has been there for a while. The last look was five seconds ago, at the start of a minute."""
+    worker = Worker(store)
+    bed.advance(MINUTE - store.now() % MINUTE + MINUTE)
+    worker.renew()
+    look(store)
+    bed.advance(5 * SECOND)
+    return worker
+
+
+@pytest.mark.usefixtures("idle")
+def test_while_nothing_happens_a_look_is_confirmed_until_the_next_minute(store: Store, bed: Bed) -> None:
+    for _ in range(11):
+        assert store.confirm_health(RULES)
+        assert store.insights.health_report(RULES).looked_at == store.now()
+        assert not store.take_depth(SECOND)
+        bed.advance(5 * SECOND)
+    assert not store.confirm_health(RULES)
+
+
+def end_a_job(store: Store, bed: Bed, worker: Worker) -> None:
+    put_new(store)
+    worker.settle(replace(decide(worker.take(), Ended.SUCCESS), ran=("default", "t", 0, 0)))
+
+
+def hang(store: Store, bed: Bed, worker: Worker) -> None:
+    worker.renew(Beat(turned_at=store.now() - 3 * worker.lease_us))
+
+
+def fail_within_the_window(store: Store, bed: Bed, worker: Worker) -> None:
+    ran(store, 100, 1)
+    bed.advance(2 * MINUTE)
+    worker.renew()
+    look(store)
+
+
+def resume_a_queue(store: Store, bed: Bed, worker: Worker) -> None:
+    store.pause_queue("default", "ann", "a move", None)
+    look(store)
+    store.resume_queue("default")
+
+
+HAPPENS: dict[str, Callable[[Store, Bed, Worker], object]] = {
+    "a job is ready": lambda store, bed, worker: put_new(store),
+    "a job runs": lambda store, bed, worker: (put_new(store), worker.take()),
+    "a job ends": end_a_job,
+    "a job is cancelled": lambda store, bed, worker: store.cancel(put_new(store), "", "ann", 0),
+    "runs are counted": lambda store, bed, worker: ran(store, 1),
+    "a failure is within the window": fail_within_the_window,
+    "a queue is paused": lambda store, bed, worker: store.pause_queue("default", "ann", "", None),
+    "a queue is resumed": resume_a_queue,
+    "a worker falls ill": lambda store, bed, worker: store.judge_worker("w", HealthTally(0, 9), RULES),
+    "a worker comes": lambda store, bed, worker: Worker(store, "other"),
+    "a worker is asked to go": lambda store, bed, worker: store.ask_worker(worker.id, "drain"),
+    "a worker goes": lambda store, bed, worker: worker.leave(),
+    "a lease lapses": lambda store, bed, worker: (store.renew(worker.id, SECOND, Beat()), bed.advance(SECOND)),
+    "a worker hangs": hang,
+    "nobody looks": lambda store, bed, worker: bed.advance(3 * SECOND),
+    "the clock is set": lambda store, bed, worker: bed.jump(-2 * SECOND),
+}
+
+
+@pytest.mark.parametrize("what", HAPPENS)
+def test_a_look_is_not_confirmed_when(store: Store, bed: Bed, idle: Worker, what: str, engine: str) -> None:
+    if (engine, what) == ("cluster", "the clock is set"):
+        pytest.skip("a cluster has no second clock to tell")
+    HAPPENS[what](store, bed, idle)
+    assert not store.confirm_health(RULES)

@@ -3,13 +3,17 @@
 import pytest
 
 from relet.clock import SECOND
+from relet.job.breaker import BreakerRule
 from relet.job.budget import rule_of
+from relet.job.cause import cause_key
 from relet.job.job import After, Options
 from relet.job.recurrence import Recurrence
 from relet.job.schedule import Mode, Schedule, ScheduleKind
 from relet.job.webhook import webhook_of
 from relet.store.port.flows import NewEvent
 from relet.store.port.outlook import Cue
+from tests.store.contract.test_budgets import said
+from tests.store.contract.test_health import ran
 from tests.store.hands import IDS, Worker, new, news, put, put_new
 
 SOON, DEPTH = SECOND, 5 * SECOND
@@ -18,6 +22,19 @@ SECRET = "whsec_" + "A" * 32
 
 def cues(store):
     return store.outlook(SOON, DEPTH) - {Cue.DEPTH}
+
+
+def use_up_a_budget(store):
+    store.set_budget("b", rule_of("b", "5 USD/day", queue="default"), "ann")
+    worker, claim = taken(store)
+    assert cues(store) == set()
+    worker.turn(notes=said(claim, "5"))
+
+
+def bury_a_muted_one(store):
+    bury(store)
+    store.mute(cause_key("t", "broken"), "ann", "")
+    ran(store, failed=1)
 
 
 def taken(store):
@@ -67,7 +84,9 @@ WORK = {
     "a dead letter": (Cue.DEAD, bury),
     "a hold": (Cue.HOLDS, lambda s: s.put_hold("shop", "7", "", None, "ann", "")),
     "a bulk action": (Cue.BULK, lambda s: s.begin_bulk(IDS.job(), "{}", "ann")),
-    "a budget": (Cue.BUDGETS, lambda s: s.set_budget("b", rule_of("b", "5 USD/day", queue="default"), "ann")),
+    "a budget": (Cue.BUDGETS, use_up_a_budget),
+    "a muted cause": (Cue.MUTED, bury_a_muted_one),
+    "a child": (Cue.WAITING, lambda s: put_new(s, after=(After(put_new(s)),))),
     "news for a webhook": (Cue.WEBHOOKS, tell_a_webhook),
 }
 
@@ -107,6 +126,38 @@ def test_plain_work_and_what_is_due_later_show_nothing_until_it_is_soon(store, b
     assert cues(store) == {Cue.DUE}
     bed.advance(store.next_firing() - store.now() - SOON)
     assert cues(store) == {Cue.DUE, Cue.SCHEDULES}
+
+
+def test_an_end_shows_for_some_minutes(store, bed):
+    ran(store, 1)
+
+    bed.advance(110 * SECOND)
+    assert cues(store) == {Cue.ENDS}
+    bed.advance(70 * SECOND)
+    assert cues(store) == set()
+
+
+def open_a_breaker(store, bed, worker):
+    store.declare_breakers({"api": BreakerRule()}, "w")
+    store.open_breaker("api", "ann", "")
+
+
+ASKED = {
+    "to drain": lambda store, bed, worker: store.ask_worker(worker.id, "drain"),
+    "its lease lapses": lambda store, bed, worker: bed.advance(worker.lease_us),
+    "it is reclaimed": lambda store, bed, worker: store.reclaim(worker.id, "killed"),
+    "a breaker opens": open_a_breaker,
+}
+
+
+@pytest.mark.parametrize("news", ASKED)
+def test_what_an_idle_worker_has_to_hear_shows_for_its_session(store, bed, news):
+    worker = Worker(store)
+    assert Cue.ASKED not in store.outlook(SOON, DEPTH, worker.id)
+
+    ASKED[news](store, bed, worker)
+
+    assert Cue.ASKED in store.outlook(SOON, DEPTH, worker.id)
 
 
 def test_the_depth_is_due_until_it_is_taken_and_again_in_its_time(store, bed):

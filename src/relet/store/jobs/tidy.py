@@ -61,9 +61,9 @@ class ChoreVerbs:
             tx.run("promote_clear")
         return promoted
 
-    def outlook(self, soon_us: int, depth_us: int) -> frozenset[Cue]:
+    def outlook(self, soon_us: int, depth_us: int, session_id: bytes | None = None) -> frozenset[Cue]:
         with self._link.glance() as tx:
-            (seen,) = tx.all("outlook", soon_us=soon_us, depth_us=depth_us, webhook_queue=QUEUE)
+            (seen,) = tx.all("outlook", soon_us=soon_us, depth_us=depth_us, session_id=session_id, webhook_queue=QUEUE)
         return frozenset(cue for cue, there in zip(Cue, seen, strict=True) if there)
 
     def next_due(self) -> int | None:

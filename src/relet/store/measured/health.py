@@ -9,13 +9,23 @@ from collections.abc import Iterator, Mapping
 
 from relet.job import webhook
 from relet.job.figures import Came, Figure
-from relet.job.health import HEALTHY, UNSEEN_US, HealthPause, HealthState, HealthTally, Rules, judge
+from relet.job.health import HEALTHY, STALE_TURNS, UNSEEN_US, HealthPause, HealthState, HealthTally, Rules, judge
 from relet.job.serving import NOBODY
 from relet.job.textsafe import storable
+from relet.job.uptime import IDLE
 from relet.store.engine.link import Link, Tx
 from relet.store.limits.queues import all_queues
 from relet.store.measured.figures import by_queue, sums
-from relet.store.measured.outages import Glance, glance, mark_look, outages_by_queue, pauses_of, watch_queues
+from relet.store.measured.outages import (
+    BETWEEN_US,
+    QUIET_US,
+    Glance,
+    glance,
+    mark_look,
+    outages_by_queue,
+    pauses_of,
+    watch_queues,
+)
 from relet.store.measured.workers import session_rows
 from relet.store.port.metrics import ALL, HealthChange, HealthReport, HealthRow, QueueHealthRow, WorkerHealthRow
 from relet.store.port.rows import SessionRow
@@ -51,6 +61,10 @@ class HealthVerbs:
             whole = _write(tx, ALL, before.get(ALL), overall, now, always=True)
             return changes if whole is None else [*changes, whole]
 
+    def confirm_health(self, rules: Rules) -> bool:
+        with self._link.write() as tx:
+            return confirm(tx, rules)
+
     def judge_worker(self, worker: str, tally: HealthTally, rules: Rules) -> HealthChange | None:
         subject = f"{WORKER}{worker}"
         with self._link.glance() as tx:
@@ -60,6 +74,12 @@ class HealthVerbs:
             return None
         with self._link.write() as tx:
             return _write(tx, subject, before, standing, int(tx.all("session_now")[0][0]))
+
+
+def confirm(tx: Tx, rules: Rules) -> bool:
+    """The one statement of `confirm_health`."""
+    spans = {"between_us": BETWEEN_US, "quiet_us": QUIET_US, "window_us": rules.window_us}
+    return bool(tx.all("look_again", n=STALE_TURNS, because=IDLE, **spans))
 
 
 class HealthReading:

@@ -165,6 +165,12 @@ class MetricsPort(Protocol):
         """Judge all queues, and all together, by what was counted lately; what has changed."""
         ...
 
+    def confirm_health(self, rules: Rules) -> bool:
+        """Renew the last `take_depth` and `judge_health` by one statement, if all is well and nothing has happened since.
+
+        False: they have to be called, as at least once a minute."""
+        ...
+
     def explain(self, worker: str, hindrances: Sequence[Hindrance]) -> None:
         """Say why nobody could work for some queues, when this worker was the one who would have, or no other could either."""
         ...

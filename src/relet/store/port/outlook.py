@@ -22,11 +22,20 @@ class Cue(Enum):
     """An order key has a line."""
     FLOWS = auto()
     """An event, or the end of a child, has not reached its flow."""
+    WAITING = auto()
+    """A job waits for others, a slot of a keyed limit is taken, or a batch is open."""
+    ENDS = auto()
+    """A run has ended in the last two or three minutes."""
     DEAD = auto()
+    MUTED = auto()
+    """As `ENDS`, and a cause is muted."""
     HOLDS = auto()
     BULK = auto()
     BUDGETS = auto()
+    """A budget is nearly used up, or is, and nobody has said so yet."""
     WEBHOOKS = auto()
     """Something is to be made a message, or to be sent."""
+    ASKED = auto()
+    """The session is asked to go or is not live, or a breaker is open: `listen` has news for a worker that runs nothing."""
     DEPTH = auto()
     """The depth of the queues is to be taken."""

@@ -262,7 +262,7 @@ class Store(
         At most as many that were put off by breakers which are closed now will be due soon."""
         ...
 
-    def outlook(self, soon_us: int, depth_us: int) -> frozenset[Cue]:
+    def outlook(self, soon_us: int, depth_us: int, session_id: bytes | None = None) -> frozenset[Cue]:
         """What may have to be tidied now or `soon_us` from now, in one statement. The depth is taken every `depth_us`."""
         ...
 

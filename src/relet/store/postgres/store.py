@@ -9,6 +9,7 @@ from typing import cast
 from msgspec.structs import asdict, replace
 
 from relet.errors import Contended, OutcomeUnknown, StoreError
+from relet.job.health import Rules
 from relet.job.job import Claim, Flag, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.store.dependencies.consequences import IN_LINE
@@ -17,6 +18,7 @@ from relet.store.engine.link import Row, Tx
 from relet.store.flows.recording import write_records
 from relet.store.jobs.turn import hold_claims, write_notes
 from relet.store.measured.costs import write_spend
+from relet.store.measured.health import confirm
 from relet.store.measured.ran import count_runs
 from relet.store.port.insights import Insights
 from relet.store.port.records import Beat, Enqueued, Lane, LimitedQueue, Notes, Renewed, Turned, Want
@@ -112,6 +114,10 @@ class PostgresStore(RelationalStore):
             self._link.read() as tx
         ):  # a pooler may have held the question over a failover, before leases were restarted
             return look(tx, session_id, known)
+
+    def confirm_health(self, rules: Rules) -> bool:
+        with self._link.alone() as tx:
+            return confirm(tx, rules)
 
     def _may_be_lost(self, tx: Tx) -> None:
         tx.all("figures_quick")

@@ -75,7 +75,7 @@ class CauseReading:
     _link: Link
 
     def cause_news(self) -> tuple[int, int]:
-        with self._link.read() as tx:
+        with self._link.glance() as tx:
             return tx.all("cause_news", cap=LOOKED_AT)[0]
 
     def cause_histories(self, causes: Sequence[str]) -> dict[str, CauseHistory]:

@@ -21,6 +21,38 @@ on conflict (what) do update set at = excluded.at;
 insert into relet.done_last (what, at) values (:what, :at)
 on conflict (what) do update set at = excluded.at;
 
+-- name: look_again
+-- Moves the marks of the last look to now, if another look would find the same. The first one of a minute is never saved: it
+-- takes that minute's depth.
+with clock as materialized (select relet.now_us() as now, relet.lease_clock() as steady),
+same as materialized (
+    select c.now, c.steady from clock c cross join relet.done_last h
+    where h.what = 'health' and c.now - h.at between 0 and :between_us and c.now / 60000000 = h.at / 60000000
+      -- Nobody has set the clock.
+      and (c.steady = -1 or exists (
+          select 1 from relet.done_last s where s.what = 'steady ' || relet.boot() and abs(c.now - h.at - (c.steady - s.at)) <= 1000000))
+      -- No job moves, and no failure is within the window of health.
+      and not exists (select 1 from relet.ready) and not exists (select 1 from relet.running)
+      and not exists (select 1 from relet.ran) and not exists (select 1 from relet.uncounted)
+      and not exists (
+          select 1 from relet.figure f where f.step_us = 60000000 and f.at > h.at - :window_us - 60000000
+          and (f.at > h.at - 60000000 or f.failed + f.dead > 0))
+      -- Nothing is paused, ill or out.
+      and not exists (select 1 from relet.queue q where q.paused_at is not null)
+      and not exists (select 1 from relet.health l where l.healthy = 0)
+      and not exists (select 1 from relet.outage o where o.ended_at is null and o.because <> :because)
+      -- No worker has come or gone lately, is about to go, has lost its lease, or hangs.
+      and not exists (
+          select 1 from relet.session s
+          where coalesce(s.ended_at, s.started_at) > h.at - :quiet_us or s.ended_at is null and (
+              s.verb <> '' or s.boot <> relet.boot() or s.lease_until <= c.steady
+              or s.turned_at <> 0 and s.renewed_at - s.turned_at > :n * s.lease_us))
+    for update of h) -- before the other marks, as in `look_hold`
+update relet.done_last
+set at = case when what in ('depth', 'health', 'steady') then (select now from same) else (select steady from same) end
+where what in ('depth', 'health', 'steady', 'steady ' || relet.boot()) and exists (select 1 from same)
+returning what;
+
 -- name: look_forget
 -- What was marked by other boots.
 delete from relet.done_last where substr(what, 1, 7) = 'steady ' and what <> 'steady ' || relet.boot();

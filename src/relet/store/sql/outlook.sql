@@ -1,7 +1,9 @@
 -- name: outlook
 -- Which chores may have something to do, now or within `:soon_us`: one column for each `Cue`, in its order. Each is a look into an
 -- index or into a table that is mostly empty. A column may be true for nothing, and must not be false when there is work.
-with soon as (select relet.now_us() + :soon_us as at)
+with soon as (select relet.now_us() + :soon_us as at),
+lately as (
+    select exists (select 1 from relet.figure f where f.step_us = 60000000 and f.at > (select at from soon) - 180000000) as ends)
 select
     -- DUE
     exists (select 1 from relet.scheduled s where s.run_at <= (select at from soon))
@@ -27,16 +29,28 @@ select
     exists (select 1 from relet.order_line),
     -- FLOWS
     exists (select 1 from relet.event e where e.told = 0) or exists (select 1 from relet.step s where s.pending > 0),
+    -- WAITING
+    exists (select 1 from relet.waiting) or exists (select 1 from relet.slot)
+    or exists (select 1 from relet.batch b where b.ended_at is null),
+    -- ENDS
+    (select ends from lately),
     -- DEAD
     exists (select 1 from relet.dead),
+    -- MUTED
+    (select ends from lately) and exists (select 1 from relet.muted),
     -- HOLDS
     exists (select 1 from relet.hold),
     -- BULK
     exists (select 1 from relet.bulk_action a where a.ended_at is null),
     -- BUDGETS
-    exists (select 1 from relet.budget),
+    exists (select 1 from relet.budget_use u where u.untold is not null),
     -- WEBHOOKS
     exists (select 1 from relet.outbox) or exists (select 1 from relet.ready r where r.queue = :webhook_queue),
+    -- ASKED
+    :session_id is not null and (
+        exists (select 1 from relet.breaker b where b.opened_at is not null)
+        or not exists (select 1 from relet.session s where s.id = :session_id and s.ended_at is null and s.verb = ''
+                       and s.boot = relet.boot() and s.lease_until > relet.lease_clock())),
     -- DEPTH
     not exists (select 1 from relet.done_last d where d.what = 'depth'
                 and d.at > (select at from soon) - :soon_us - :depth_us and d.at <= (select at from soon));

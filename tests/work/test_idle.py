@@ -1,0 +1,100 @@
+"""What an idle worker sends to PostgreSQL, and that it still hears in time. The test takes the steps of its threads."""
+
+# pyright: reportPrivateUsage=false
+
+from collections.abc import Iterator
+from pathlib import Path
+from threading import Thread
+
+import pytest
+
+from relet import App
+from relet.job.budget import rule_of
+from relet.maintain.lookout import IDLE_AFTER_US, LATE_US
+from relet.runtime.clock import HOUR, MINUTE, MS, SECOND, ManualClock
+from relet.settings import Settings
+from relet.work.worker import Worker
+from tests.store import hands
+from tests.store.beds import BEGINNING, PostgresBed
+from tests.support.postgres import Databases
+from tests.support.proxy import FRONTEND, PostgresProxy
+
+TICK_US = 100 * MS
+
+
+class Idler:
+    """A worker without threads, on a store that has been in use."""
+
+    def __init__(self, bed: PostgresBed, proxy: PostgresProxy, folder: Path) -> None:
+        self.bed, self.proxy, self.store, self.clock = bed, proxy, bed.open(), ManualClock(BEGINNING)
+        self.events: list[str] = []
+        self._leave_a_history()
+        self.app = App(proxy.url)
+        self.app.task(name="never")(lambda: None)
+        self.app.settings = Settings.load(code={"url": proxy.url, "lock_dir": str(folder)}, env={}, cwd=folder)
+        self.worker = Worker(self.app, self.app.settings, emit=self._heard, clock=self.clock)
+
+    def _heard(self, event: str, /, **_: object) -> None:
+        self.events.append(event)
+
+    def _leave_a_history(self) -> None:
+        former = hands.Worker(self.store)
+        hands.put(self.store, *hands.news(2), hands.new(delay_us=2 * HOUR))
+        former.end(former.take())
+        former.bury(former.take())
+        self.store.count_ends(10)
+        self.store.set_budget("b", rule_of("b", "5 USD/day", queue="default"), "ann")
+        former.leave()
+        self.bed.advance(HOUR)
+
+    def idle(self, us: int) -> None:
+        """Let so much time pass."""
+        keeper, clerk, caretaker = self.worker._keeper, self.worker._clerk, self.worker._caretaker
+        for _ in range(us // TICK_US):
+            self.clock.advance(TICK_US)
+            self.bed.advance(TICK_US)
+            for thread in (keeper, clerk, clerk):
+                thread._wake.set()  # so that it does not sleep
+                thread._step()
+            while min(caretaker._due.values()) <= self.clock.steady():
+                chore = caretaker._chores[caretaker._next() or ""]
+                caretaker._plan(chore, caretaker._run(chore))
+
+    def close(self) -> None:
+        self.worker._keeper._close()
+        self.worker._caretaker._close()
+        self.worker._clerk._finished = self.worker._watch._finished = True
+        self.worker._clerk._serve()
+        self.worker._watch._serve()
+        self.app.close()
+
+
+@pytest.fixture
+def idler(pg: Databases, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Idler]:
+    bed, start = PostgresBed(pg), Thread.start
+    monkeypatch.setattr(Thread, "start", lambda thread: None if thread.name.startswith("relet-") else start(thread))
+    with PostgresProxy(bed.url) as proxy:
+        made = Idler(bed, proxy, tmp_path)
+        made.worker.start()
+        made.idle(IDLE_AFTER_US + 5 * SECOND)
+        yield made
+        made.close()
+    bed.drop()
+
+
+def test_an_idle_worker_sends_under_300_statements_a_minute_and_misses_nothing(idler: Idler):
+    store = idler.store
+    idler.proxy.forget()
+    idler.idle(MINUTE)
+    sent = [kind for kind in idler.proxy.kinds(FRONTEND) if kind in (b"E", b"Q")]
+    assert 100 < len(sent) < 300
+    assert store.now() - (store.insights.health_report(idler.app.settings.health_rules).looked_at or 0) < 7 * SECOND
+
+    job = hands.put_new(store, delay_us=2 * SECOND)
+    idler.idle(2 * SECOND + TICK_US)
+    assert idler.bed.rows("select job_id from relet.ready") == [(job,)]
+
+    store.ask_worker(idler.worker.status().session_id, "drain")
+    idler.idle(SECOND + LATE_US + TICK_US)
+    assert "worker.asked" in idler.events
+    assert not {"worker.defect", "chore.failed"}.intersection(idler.events)
