@@ -160,3 +160,15 @@ def test_retried_jobs_that_hold_up_each_others_lines_go_first_and_take_their_slo
         worker.end(worker.take())
     store.tie(10)
     assert sorted(ids(worker.claim())) == sorted(line[2:])
+
+
+@pytest.mark.parametrize("by_batch", [False, True])
+def test_a_retried_job_goes_first_when_a_child_comes_later(store: Store, by_batch: bool):
+    batch, worker = NewBatch(IDS.job()), Worker(store)
+    parent = new(options=Options(order="k", order_continues=True, batch=batch.id.hex()))
+    store.enqueue([parent, new("p", options=Options(batch=batch.id.hex()))], [batch])
+    head, behind = put(store, ordered(), ordered())
+    worker.bury(worker.take())
+    store.retry_dead(parent.id, None, "ann")
+    put(store, new("p", after=(After(batch.id if by_batch else parent.id),)))
+    assert drained(worker) == [head, parent.id, behind]

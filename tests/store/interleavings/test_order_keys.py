@@ -7,13 +7,13 @@ import pytest
 
 from relet.clock import SystemClock
 from relet.errors import Contended
-from relet.job.job import After
+from relet.job.job import After, NewBatch, NewJob, Options, ParentEnd
 from relet.job.outcome import Ended
 from relet.store.foreign.enlist import Transactions
 from relet.store.port.records import Notes
 from tests.store.beds import Bed
 from tests.store.contract.test_order_keys import drained, ordered
-from tests.store.hands import Worker, decide, put
+from tests.store.hands import IDS, Worker, decide, new, put
 from tests.store.interleavings.stepping import Act, Happening, Stepper, interleave
 
 
@@ -107,6 +107,45 @@ def test_between_any_two_statements_no_job_is_left_behind_or_overtaken(bed: Bed,
         assert not [answer for answer in answers if isinstance(answer, Exception)]
         worker.settle(*settles)
         assert drained(worker) == rest * ("cancel" not in pair) + [late.id] * ("enqueue" in pair)
+        return True
+
+    assert next(place for place in count() if not played(place)) > 2
+
+
+def awaiting(how: str, parent: NewJob, batch: NewBatch) -> list[NewJob]:
+    """Jobs of which the last one is in the line of the parent, and waits for it."""
+    direct = (After(parent.id, hold=True),)
+    between = new(after=direct)
+    return {
+        "directly": [ordered(after=direct)],
+        "through another job": [between, ordered(after=(After(between.id),))],
+        "through its batch": [ordered(after=(After(batch.id, ParentEnd.END),))],
+    }[how]
+
+
+@pytest.mark.parametrize("first", ["retry", pytest.param("enqueue", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("how", ["directly", "through another job", "through its batch"])
+def test_a_child_whose_commit_overlaps_the_retry_of_its_parent_stalls_no_line(bed: Bed, how: str, first: str):
+    store, mine, theirs = bed.open(), bed.open(), bed.open()
+    stepper, worker, other = Stepper(mine), Worker(store), Worker(store, tasks=("p",))
+
+    def played(place: int) -> bool:
+        batch = NewBatch(IDS.job())
+        parent = new(options=Options(order="k", order_continues=True, batch=batch.id.hex()))
+        store.enqueue([parent, new("p", options=Options(batch=batch.id.hex()))], [batch])
+        worker.bury(worker.take())
+        children = awaiting(how, parent, batch)
+        acts: dict[str, Act] = {
+            "retry": lambda on: on.retry_dead(parent.id, None, "ann"),
+            "enqueue": lambda on: on.enqueue(children),
+        }
+        answers = interleave(bed, stepper, mine, acts.pop(first), [Happening(place, theirs, *acts.values())])
+        if answers is None:
+            return False
+        assert not [answer for answer in answers if isinstance(answer, Exception)]
+        other.end(other.take())
+        store.tie(100)
+        assert drained(worker) == [parent.id, *(child.id for child in children)], f"at statement {place}"
         return True
 
     assert next(place for place in count() if not played(place)) > 2

@@ -24,6 +24,7 @@ class Play:
         """Of the jobs that still hold for one."""
         self.claims: list[Claim] = []
         self.dead: list[bytes] = []
+        self.retried: set[bytes] = set()
         self.ran = 0
 
     def enqueue(self) -> None:
@@ -35,6 +36,7 @@ class Play:
 
     def follow(self) -> None:
         """A job that holds for another one, of any line."""
+        self._tie()  # as its enqueue would
         if open_jobs := [*self.dead, *(job_id for line in self.lines.values() for job_id in line)]:
             parent, key = self.rng.choice(open_jobs), self.rng.choice(list(self.lines))
             (child,) = put(self.store, ordered(key, continues=True, after=(After(parent, hold=True),)))
@@ -102,13 +104,25 @@ class Play:
         self._tie()
         assert self.store.retry_dead(job_id, None, "ann")
         self.dead.remove(job_id)
+        self.retried.add(job_id)
         if job_id not in (line := self.lines[self.known[job_id][0]]):
             next_up = 0 if line and line[0] in self.parents else 1
             line.insert(next_up if job_id in self.parents.values() else len(line), job_id)
 
     def _tie(self) -> None:
+        """Retried jobs go first when a head turns out to hold for them."""
         while self.store.tie(100):
             pass
+        awaited = {self.parents[line[0]] for line in self.lines.values() if line and line[0] in self.parents}
+        for line in self.lines.values():
+            next_up = 0 if line and line[0] in self.parents else 1
+            late = sorted(
+                job_id
+                for place, job_id in enumerate(line)
+                if place and job_id in awaited & self.retried and (not next_up or set(line[1:place]) - self.retried)
+            )
+            rest = [job_id for job_id in line if job_id not in late]
+            line[:] = [*rest[:next_up], *late, *rest[next_up:]]
 
     def _give_up(self, job_id: bytes) -> None:
         self._leave(job_id)

@@ -61,6 +61,26 @@ def rejoin(jobs: Mapping[bytes, str], awaited: Collection[bytes]) -> Steps[Heads
     return (yield from _advance(sorted([*opened, *(key for key, *_ in heads)])))
 
 
+def overtaken(parents: Collection[bytes]) -> Steps[dict[bytes, set[bytes]]]:
+    """Retried jobs that went to the end of their lines and are awaited now: as one of these parents, or for being in one.
+
+    A retry does not see a child whose commit overlaps its own, and that child may stand before it."""
+    rows = [{"parent_id": parent} for parent in sorted(parents)]
+    found: dict[bytes, set[bytes]] = {}
+    for parent, job_id in (yield Step("order_rejoined", rows, fetch=True)) if rows else []:
+        if (yield Step("order_overtaken", [{"job_id": job_id}], fetch=True)):
+            found.setdefault(parent, set()).add(job_id)
+    return found
+
+
+def bring_forward(parents: Collection[bytes]) -> Steps[Heads]:
+    """Let the `overtaken` jobs come next, but for those that somebody holds. Raises Contended, as `rejoin`."""
+    late = sorted(set[bytes]().union(*(yield from overtaken(parents)).values()))
+    held = (yield Step("order_hold", [{"job_id": job_id} for job_id in late], fetch=True)) if late else []
+    keys = {row[0]: row[1] for row in held}
+    return (yield from rejoin(keys, keys)) if keys else {}
+
+
 def lock(job_ids: Sequence[bytes]) -> Steps[dict[bytes, str]]:
     """Lock the lines of those of these jobs that are heads; their keys."""
     rows = (yield Step("order_lock", [{"job_id": job_id} for job_id in job_ids], fetch=True)) if job_ids else []

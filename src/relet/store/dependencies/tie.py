@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Any
 
+from relet.errors import Contended
 from relet.job.job import Flag
 from relet.job.state import State
 from relet.runtime.clock import jitter, pause
+from relet.store.dependencies import lines
 from relet.store.dependencies.consequences import (
     FAILED,
     GONE,
@@ -21,7 +24,7 @@ from relet.store.dependencies.consequences import (
     tell_these,
 )
 from relet.store.dependencies.crowds import AT_ONCE
-from relet.store.dependencies.line_verbs import start_arrivals
+from relet.store.dependencies.line_verbs import advance, start_arrivals
 from relet.store.dependencies.next_runs import run_alone
 from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Row, Tx
@@ -58,14 +61,21 @@ class DependencyVerbs:
             keyed = [{"job_id": job_id} for job_id, flags in found if flags & Flag.UNIQUE]
             late = drive(tx, run_alone(tx.each("tie_keys", keyed))) if keyed else set[bytes]()
             untold = [job_id for job_id, _ in found if job_id not in late]
-            busy = bool(untold) and _tie(tx, untold)
+            busy = _tie(tx, untold) if untold else set[bytes]()
             marked = tx.all("slots_marked", limit=limit)
             arrived = len(tx.all("order_arrivals", limit=1))
         if marked:  # of its own: no pointer is held
             self._free_marked(marked)
         if arrived:  # likewise
             arrived = self._start_arrivals(limit)
-        return min(limit, max(len(found), arrived)), busy or bool(late)
+        if busy:  # likewise
+            with suppress(Contended):  # their children are tied again
+                self._bring_forward(busy)
+        return min(limit, max(len(found), arrived)), bool(busy or late)
+
+    def _bring_forward(self, parents: set[bytes]) -> None:
+        with self._link.write() as tx:
+            advance(tx, lines.bring_forward(parents))
 
     def _free_marked(self, marked: Sequence[Row]) -> None:
         with self._link.write() as tx:
@@ -136,10 +146,13 @@ def _told_of(parent: bytes, outcome: str, children: Sequence[bytes]) -> Steps[No
     yield from consequences((yield from resolve(edges, flags)))
 
 
-def _tie(tx: Tx, untold: Sequence[bytes]) -> bool:
-    """Tie these jobs; whether some had to be left for later."""
+def _tie(tx: Tx, untold: Sequence[bytes]) -> set[bytes]:
+    """Tie these jobs; the parents for which some had to be left for later: somebody holds them, or they have to go first in
+    their lines."""
     edges = tx.each("tie_edges", [{"job_id": job_id} for job_id in untold])
-    outcomes, busy = _mark(tx, {parent for _, parent in edges})
+    parents = {parent for _, parent in edges}
+    outcomes, busy = _mark(tx, parents)
+    busy.update(drive(tx, lines.overtaken(parents - outcomes.keys())))
     late = {child for child, parent in edges if parent in busy}
     ended = [
         {"child_id": child, "parent_id": parent, "outcome": outcomes[parent]}
@@ -148,7 +161,7 @@ def _tie(tx: Tx, untold: Sequence[bytes]) -> bool:
     ]
     going = [job_id for job_id in untold if job_id not in late]
     drive(tx, _told(going, sorted(ended, key=lambda row: (row["child_id"], row["parent_id"]))))
-    return bool(late)
+    return busy
 
 
 def _told(untold: Sequence[bytes], ended: Sequence[dict[str, Any]]) -> Steps[None]:

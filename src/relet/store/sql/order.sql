@@ -33,6 +33,28 @@ from relet.order_line l cross join relet.waiting w where l.key = :key and w.job_
 -- Undoes `order_front`.
 update relet.waiting set edges = edges + 1, told = 2 where job_id = :job_id;
 
+-- name: order_rejoined
+-- The retried jobs in lines that are this parent, or of this batch. Those of a batch that had a child before have gone first then.
+select w.job_id, w.job_id from relet.waiting w where w.job_id = :parent_id and w.order_key is not null and w.epoch > 0
+union all
+select m.batch_id, w.job_id from relet.member m cross join relet.waiting w
+where m.batch_id = :parent_id and w.job_id = m.job_id and w.order_key is not null and w.epoch > 0
+  and exists (select 1 from relet.order_line) and not exists (
+      select 1 from relet.edge e cross join relet.waiting c
+      where e.parent_id = :parent_id and e.outcome is null and c.job_id = e.child_id and c.told = 1);
+
+-- name: order_overtaken
+-- The job, if one before it in its line has never run, and so may have to wait for parents.
+select w.job_id from relet.waiting w
+where w.job_id = :job_id and (
+    exists (select 1 from relet.waiting o where o.order_key = w.order_key and o.order_place < w.order_place and o.epoch = 0)
+    or exists (select 1 from relet.order_line l cross join relet.waiting h
+               where l.key = w.order_key and h.job_id = l.job_id and h.edges > 0));
+
+-- name: order_hold
+select w.job_id, w.order_key from relet.waiting w where w.job_id = :job_id and w.order_key is not null
+for update skip locked;
+
 -- name: order_heads
 -- A page of lines: whether the head is dead, and whether it has finished or is gone.
 select l.key, l.job_id,

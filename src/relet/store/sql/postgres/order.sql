@@ -73,6 +73,19 @@ select count(*), json_agg(g.key)::text
 from gone g cross join lateral (select 1 from relet.waiting w where w.order_key = g.key limit 1) w
 having count(*) > 0;
 
+-- name: order_rejoined
+select p.id, w.job_id from unnest(:parent_ids) as p(id)
+cross join lateral (
+    select p.id as job_id
+    union all
+    select m.job_id from relet.member m
+    where m.batch_id = p.id and exists (select 1 from relet.order_line) and not exists (
+        select 1 from relet.edge e
+        cross join lateral (select 1 from relet.waiting c where c.job_id = e.child_id and c.told = 1 limit 1) c
+        where e.parent_id = p.id and e.outcome is null)) j
+cross join lateral (
+    select w.job_id from relet.waiting w where w.job_id = j.job_id and w.order_key is not null and w.epoch > 0 limit 1) w;
+
 -- name: part_ordered
 -- Jobs that wait for nothing but their turn, in an enqueue that commits by itself: they get their places at once, which saves the
 -- trigger's second write of each row. `nth_integers` are their places in the call, in the order of their ids.
