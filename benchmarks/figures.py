@@ -210,6 +210,20 @@ def latency_figures(ground: Ground, scale: int) -> Iterator[Figure]:
     yield Figure(ground.engine, "start with quick claims, p50", found, "ms", found / usual, "durable claims")
 
 
+def idle_figures(ground: Ground, _scale: int) -> Iterator[Figure]:
+    """Statements in the server's log, `begin` and `commit` too, in one minute of a worker that has been idle for 35 s."""
+    if ground.server is None:
+        return
+    process = ground.worker(f"{ground.fresh()}?options=-c%20log_statement%3Dall")
+    time.sleep(35)
+    before = ground.server.log.stat().st_size
+    time.sleep(60)
+    logged = ground.server.log.read_bytes()[before:]
+    ground.end(process)
+    count = logged.count(b"LOG:  statement: ") + logged.count(b"LOG:  execute ")
+    yield Figure(ground.engine, "idle worker's statements", count, "a minute")
+
+
 def starts(ground: Ground, worker: Popen[bytes], count: int) -> list[float]:
     """Milliseconds until the first line of so many jobs, in order; then the worker is ended."""
     seen = ground.home / "latencies"
@@ -344,6 +358,7 @@ FIGURES: dict[str, Measure] = {
     "drain": drain_figures,
     "cost": cost_figures,
     "latency": latency_figures,
+    "idle": idle_figures,
     "backlog": backlog_figures,
     "recovery": recovery_figures,
     "snapshot": snapshot_figures,

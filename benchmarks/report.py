@@ -61,6 +61,7 @@ SHOWN = {
         *HEADLINES[3:],
         Line("idle worker", "idle worker"),
         Line("idle worker's memory", "its memory"),
+        Line("idle worker's statements", "its statements"),
     ),
     "features": (
         Line("turn of 10, concurrency", "queue with `concurrency`", as_ratio=True),
