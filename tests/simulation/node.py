@@ -7,6 +7,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
+from relet.app.task import AnyTask
 from relet.clock import MS, SECOND, Ids
 from relet.job.outcome import Ended, Outcome
 from relet.maintain.chores import Chore, HonourCancels, Promote, Reclaim
@@ -16,7 +17,6 @@ from relet.work.actions import Action, Learn, LookUp, Probe, Reread, Sleep, Tell
 from relet.work.calls import sort
 from relet.work.clerk import Clerk
 from relet.work.keeper import Keeper, KeeperStep
-from relet.work.registry import Runnable
 from relet.work.run import Run, RunStop
 from relet.work.runner import Executors, Runner, SettledElsewhere
 from relet.work.terms import Terms
@@ -51,7 +51,7 @@ class Node:
         self.clerk = self.clerk_type(terms, rng)
         self.keeper = self.keeper_type(terms, rng)
         self.runner = Runner(
-            {SimTask.name: cast("Runnable", SimTask())},
+            {SimTask.name: cast("AnyTask", SimTask())},
             self.clock,
             rng,
             silent,

@@ -4,19 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from relet.app.base import Steered
+from relet.app.base import Subject
 from relet.job.duration import Duration
 from relet.operations import access
 from relet.operations.access import FOREVER, MadeToken
 from relet.operations.python import do
-from relet.records.access import AuditEntry, TokenInfo
+from relet.records.access import TokenInfo
 
 
-class ApiTokens:
+class ApiTokens(Subject):
     """`app.tokens`: the tokens for the HTTP API and for signing in to the dashboard."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def list(self) -> list[TokenInfo]:
         """List the tokens, newest first, without their secret text."""
@@ -39,10 +36,3 @@ class ApiTokens:
     def revoke(self, token_id: str, *, by: str = "") -> None:
         """Revoke a token, and end the sign-ins that were made with it. Raises NotFound."""
         do(self._app, access.revoke, by, id=token_id)
-
-
-def audited(
-    app: Steered, who: str | None, act: str | None, subject: str | None, before: str | None, limit: int
-) -> list[AuditEntry]:
-    """See `App.audit`."""
-    return do(app, access.audit, who=who, act=act, subject=subject, before=before, limit=limit).audit

@@ -310,9 +310,9 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
     ) -> list[AuditEntry]:
         """Return the audit log, newest first, filtered by user (`who`), action (`act="queues.pause"`) or `subject` ("mail"). For
         the next page, pass the last id as `before`."""
-        from relet.app.access import audited
+        from relet.operations import access
 
-        return audited(self, who, act, subject, None if before is None else str(before), limit)
+        return do(self, access.audit, who=who, act=act, subject=subject, before=before, limit=limit).audit
 
     def recover(self) -> list[RecoveredWorker]:
         """End the workers whose lease has lapsed, and requeue their jobs. Running workers also do this automatically."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime
+from typing import ClassVar
 
 from relet.app.handles import Reader
 from relet.app.task import AnyTask, Task
@@ -18,6 +19,26 @@ PAGE = 500
 
 Steered = Reader
 """An app that somebody steers."""
+
+
+class Subject:
+    """An attribute of the app, such as `app.queues`."""
+
+    def __init__(self, app: Steered) -> None:
+        self._app = app
+
+
+class Handle:
+    """One thing by its name, such as `app.queues["mail"]`. Making it reads nothing."""
+
+    _noun: ClassVar[str]
+
+    def __init__(self, app: Steered, name: str) -> None:
+        self._app = app
+        self.name = name
+
+    def __repr__(self) -> str:
+        return f"<{self._noun} {self.name}>"
 
 
 def task_name_of(task: AnyTask | str | None) -> str | None:

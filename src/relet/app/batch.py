@@ -9,6 +9,7 @@ batch.progress().percent
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from types import TracebackType
 from typing import Any, Protocol, Self
 from uuid import UUID
@@ -126,11 +127,8 @@ class Batch:
         """Iterate over the batch's jobs, oldest first; `state` may be "open", "succeeded", "dead" or "cancelled"."""
         if state not in ("", "open", "succeeded", "dead", "cancelled"):
             raise UsageError(f"state={state!r}; use 'open', 'succeeded', 'dead' or 'cancelled'.")
-
-        def page(after: Any, limit: int) -> batches.MemberPage:
-            return do(self._app, batches.members, id=self.id, state=state or None, after=after, limit=limit)
-
-        return (Job(self._app, job_id.bytes, None) for job_id in walked(page, lambda page: page.jobs))
+        ask = partial(do, self._app, batches.members, id=self.id, state=state or None)
+        return (Job(self._app, job_id.bytes, None) for job_id in walked(ask, lambda page: page.jobs, "after"))
 
     def __enter__(self) -> Self:
         return self
@@ -189,4 +187,4 @@ class Batches:
         """A page of batches, newest first. `before` is the id of the last one seen."""
         last = None if before is None else as_uuid(before, "batch")
         wanted = {"label": label or None, "open": only_open}
-        return list(listed(self._app, batches.ls, lambda page: page.batches, last, limit, **wanted))
+        return list(listed(self._app, batches.ls, lambda page: page.batches, before=last, limit=limit, **wanted))

@@ -9,21 +9,20 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+from relet.app.base import Handle, Subject
 from relet.app.options import check_names
 from relet.errors import NotFound
 from relet.job.budget import BudgetOptions
 from relet.operations import budgets
-from relet.operations.python import Steered, changed, do
+from relet.operations.python import changed, do
 from relet.records.costs import BudgetInfo, BudgetUse
 from relet.store.port.page import page_size
 
 
-class Budget:
+class Budget(Handle):
     """A handle to one budget: `app.budgets["claude"]`."""
 
-    def __init__(self, app: Steered, name: str) -> None:
-        self._app = app
-        self.name = name
+    _noun = "Budget"
 
     def set(self, amount: str | None = None, *, by: str = "", **given: Any) -> None:
         """Change or create the budget for all workers, overriding the code: `set("30 USD/day")`. It takes the options of
@@ -64,15 +63,9 @@ class Budget:
         whole = [found.budget] if after is None and found.budget.spent else []
         return [one.use for one in (*whole, *found.keys)][:limit]
 
-    def __repr__(self) -> str:
-        return f"<Budget {self.name}>"
 
-
-class Budgets:
+class Budgets(Subject):
     """`app.budgets`: the spending limits; iterate over them, or get one by name."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def __getitem__(self, name: str) -> Budget:
         """The handle of a budget. Reads nothing yet."""

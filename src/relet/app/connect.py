@@ -44,7 +44,9 @@ class Connects:
             self.ids = ids
         self.shared = self._sharing()
         self.threads = Threads()
-        self._absence = Absence(SystemClock())
+        self.patience: Clock = SystemClock()
+        """What waits are measured by: they take real time, also where the store's clock is a manual one."""
+        self._absence = Absence(self.patience)
         weakref.finalize(self, _let_go, self.shared, self.threads)
 
     @property
@@ -121,15 +123,6 @@ class Connects:
     def ids(self) -> Ids:
         """The generator of job ids."""
         return Ids(self.clock)
-
-    @property
-    def patience(self) -> Clock:
-        """What waits are measured by: they take real time, also where the store's clock is a manual one."""
-        return self._real_clock
-
-    @cached_property
-    def _real_clock(self) -> Clock:
-        return SystemClock()
 
     def who(self, by: str) -> str:
         """The name under which a person acts: the given one, or that of the process's user."""

@@ -11,20 +11,17 @@ from datetime import datetime
 from decimal import Decimal
 from typing import Any
 
-from relet.app.base import task_name_of
+from relet.app.base import Subject, task_name_of
 from relet.app.task import Task
 from relet.job.costs import summed
 from relet.job.duration import Duration
 from relet.operations import costs
-from relet.operations.python import Steered, do
+from relet.operations.python import do
 from relet.records.costs import Cost
 
 
-class Costs:
+class Costs(Subject):
     """`app.costs`: totals of the usage and costs that jobs have reported."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def sum(
         self,

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any, TypedDict, Unpack
 from uuid import UUID
 
-from relet.app.base import Steered, refuse_slips, task_name_of
+from relet.app.base import Subject, refuse_slips, task_name_of
 from relet.app.options import check_names
 from relet.app.task import AnyTask
 from relet.job.duration import Duration
@@ -15,7 +15,7 @@ from relet.job.ids import as_uuid
 from relet.operations import causes, dead
 from relet.operations.bulk import Changes
 from relet.operations.operation import Operation
-from relet.operations.python import changed, do
+from relet.operations.python import changed, do, listed
 from relet.records.dead import CauseInfo, DeadJob, DeadStats, MutedCause
 from relet.store.port.page import LONGEST_PAGE
 
@@ -38,11 +38,8 @@ class DeadConditions(TypedDict, total=False):
     """True selects resolved dead letters, and None both kinds."""
 
 
-class Dead:
+class Dead(Subject):
     """`app.dead`: the dead letters, which are jobs that have failed for good and wait for your decision."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def list(
         self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[DeadConditions]
@@ -59,10 +56,7 @@ class Dead:
 
     def walk(self, **query: Unpack[DeadConditions]) -> Iterator[DeadJob]:
         """Iterate over all matching dead letters, reading them page by page."""
-        before: UUID | None = None
-        while page := self.list(limit=dead.PAGE, before=before, **query):
-            yield from page
-            before = page[-1].id
+        return listed(self._app, dead.ls, lambda page: page.dead, counted=False, **_said(query))
 
     def undo(self, job_id: UUID | str, *, by: str = "") -> UUID:
         """Give up a dead flow, and run the `undo` functions of its steps. Returns the id of the undo job. Raises NotFound, and

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 
 import msgspec
 
-from relet.app.base import Steered, moment_of
+from relet.app.base import Subject, moment_of
 from relet.errors import UsageError
 from relet.job.duration import Duration, to_us
 from relet.job.figures import MINUTE, Came, Figure, Times
@@ -91,11 +91,8 @@ class DepthInfo(msgspec.Struct, frozen=True):
         return cls(from_at(row.at), *row[1:7], timedelta(microseconds=row.oldest_us))
 
 
-class Figures:
+class Figures(Subject):
     """Statistics of finished runs. Workers write them once a second, so a crash loses at most a second of them."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def totals(self, *, since: datetime | Duration | None = None, queue: str = "") -> list[FigureInfo]:
         """Return totals by queue and task, for all time or from `since` on. A duration counts back from now in whole minutes, or

@@ -29,7 +29,7 @@ class Flows:
         """Flows that are under way or dead, newest first; with `finished`, all. `waiting_for` is the name of an event, in which
         `*` stands for any text. `before` is the id of the last one seen."""
         wanted = {"task": getattr(task, "name", task), "waiting_for": waiting_for, "finished": finished}
-        return [*listed(self._app, flows.ls, lambda page: page.flows, before, limit, **wanted)]
+        return [*listed(self._app, flows.ls, lambda page: page.flows, before=before, limit=limit, **wanted)]
 
     def show(self, job_id: UUID | str) -> FlowSteps:
         """A flow with its steps, and those of its undo job. Raises NotFound."""

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Any, TypedDict, TypeVar, Unpack
 from uuid import UUID
 
-from relet.app.base import PAGE, Steered, refuse_slips, task_name_of
+from relet.app.base import PAGE, Subject, refuse_slips, task_name_of
 from relet.app.handles import Job
 from relet.app.options import check_names
 from relet.app.task import AnyTask
@@ -58,11 +58,8 @@ class JobConditions(TypedDict, total=False):
     failed: bool
 
 
-class Jobs:
+class Jobs(Subject):
     """`app.jobs`: find and change jobs, by id or by filter."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def list(
         self, *, limit: int = 50, before: UUID | str | None = None, **query: Unpack[JobConditions]
@@ -81,7 +78,7 @@ class Jobs:
         return self._found(query)
 
     def _found(self, query: JobConditions, before: UUID | None = None, limit: int | None = None) -> Iterator[JobInfo]:
-        return listed(self._app, jobs.ls, lambda page: page.jobs, before, limit, **conditions(query))
+        return listed(self._app, jobs.ls, lambda page: page.jobs, before=before, limit=limit, **conditions(query))
 
     def counts(self) -> dict[State, int]:
         """Return the number of jobs in each state. Counting stops at 100,000: that figure means "or more"."""

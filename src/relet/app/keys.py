@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
+from relet.app.base import Subject
 from relet.job.keys import hashed
 from relet.operations import keys
-from relet.operations.python import Steered, do
+from relet.operations.python import do
 from relet.records.keys import EncryptionKey, KeyReport
 
 
-class EncryptionKeys:
+class EncryptionKeys(Subject):
     """`app.keys`: the keys with which stored values are encrypted."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def list(self) -> list[EncryptionKey]:
         """List the keys that this process has or that stored values use, with the number of values of each. This reads all stored

@@ -5,20 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime
 
+from relet.app.base import Handle, Subject
 from relet.job.duration import Duration
 from relet.operations import limits
 from relet.operations.kept import KEPT, Kept, part
-from relet.operations.python import Steered, changed, do
+from relet.operations.python import changed, do
 from relet.records.limits import KeyInfo, LimitInfo
 from relet.store.port.page import page_size
 
 
-class SharedLimit:
+class SharedLimit(Handle):
     """A handle to one shared limit: `app.limits["stripe"]`."""
 
-    def __init__(self, app: Steered, name: str) -> None:
-        self._app = app
-        self.name = name
+    _noun = "Limit"
 
     def set(self, *, concurrency: int | Kept | None = KEPT, rate: str | Kept | None = KEPT, by: str = "") -> None:
         """Change the limit for all workers, overriding the code. An omitted value stays as it is, and None removes it.
@@ -55,15 +54,9 @@ class SharedLimit:
         """A page of the limit's keys in sorted order, starting after `after`. Raises NotFound."""
         return do(self._app, limits.show, name=self.name, after=after, limit=page_size(limit)).keys
 
-    def __repr__(self) -> str:
-        return f"<Limit {self.name}>"
 
-
-class SharedLimits:
+class SharedLimits(Subject):
     """`app.limits`: the limits that tasks share (`Limit`); iterate over them, or get one by name."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def __getitem__(self, name: str) -> SharedLimit:
         """The handle of a limit. Reads nothing yet."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from uuid import UUID
 
+from relet.app.base import Subject
 from relet.operations import lines
 from relet.operations.python import Steered, do
 from relet.records.jobs import Change, JobInfo
@@ -46,11 +47,8 @@ class OrderLine:
         return f"<Line {self.key}>"
 
 
-class OrderLines:
+class OrderLines(Subject):
     """`app.lines`: the lines of jobs with an order key, by key."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def __getitem__(self, key: str) -> OrderLine:
         """The handle of a line. Reads nothing yet."""

@@ -6,7 +6,7 @@ from datetime import datetime
 from typing import Unpack
 from uuid import UUID
 
-from relet.app.base import Steered, refuse_slips
+from relet.app.base import Subject, refuse_slips
 from relet.app.jobs import JobConditions, conditions
 from relet.job.duration import Duration
 from relet.job.priority import Priority
@@ -16,11 +16,8 @@ from relet.operations.python import do
 from relet.records.operating import BulkAction, BulkJob, BulkPreview, CustomerInfo, HoldInfo, SavedView
 
 
-class BulkActions:
+class BulkActions(Subject):
     """`app.bulk`: apply one change to all matching jobs, with progress and an undo."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def preview(self, verb: VerbName, **query: Unpack[JobConditions]) -> BulkPreview:
         """Count the jobs that `start` would change, with three examples."""
@@ -66,11 +63,8 @@ class BulkActions:
         return do(self._app, bulk_actions.ls, limit=limit).actions
 
 
-class Customers:
+class Customers(Subject):
     """`app.customers`: jobs by customer. `field` is "customer", "tenant", or an argument such as "args.shop.id"."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def hold(
         self,
@@ -100,11 +94,8 @@ class Customers:
         return do(self._app, customers.ls, field=field, since=since, limit=limit).customers
 
 
-class Views:
+class Views(Subject):
     """`app.views`: the saved views of the dashboard."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def save(self, name: str, query: str, *, by: str = "") -> SavedView:
         """Save a query of the search bar under a name, or replace it."""

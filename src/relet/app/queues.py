@@ -5,20 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime
 
+from relet.app.base import Handle, Subject
 from relet.job.duration import Duration
 from relet.job.names import queue_name
 from relet.operations import queues
 from relet.operations.kept import KEPT, Kept, part
-from relet.operations.python import Steered, changed, do
+from relet.operations.python import changed, do
 from relet.records.queues import QueueInfo, ShareInfo
 
 
-class Queue:
+class Queue(Handle):
     """A handle to one queue, which need not have jobs."""
 
-    def __init__(self, app: Steered, name: str) -> None:
-        self._app = app
-        self.name = queue_name(name)
+    _noun = "Queue"
 
     def pause(self, reason: str = "", *, until: datetime | Duration | None = None, by: str = "") -> None:
         """Start no jobs from the queue until `resume`, or until `until`: a moment, or a duration from now.
@@ -82,19 +81,13 @@ class Queue:
         """Return the queue's job counts and settings."""
         return do(self._app, queues.show, name=self.name)
 
-    def __repr__(self) -> str:
-        return f"<Queue {self.name}>"
 
-
-class Queues:
+class Queues(Subject):
     """`app.queues`: get one queue with `app.queues["billing"]`."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def __getitem__(self, name: str) -> Queue:
         """The handle of a queue, which need not have jobs. Reads nothing yet."""
-        return Queue(self._app, name)
+        return Queue(self._app, queue_name(name))
 
     def list(self) -> list[QueueInfo]:
         """Every queue that has jobs or is paused, closed or limited, by name."""

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from datetime import datetime
 from uuid import UUID
 
+from relet.app.base import Subject
 from relet.job.schedule import ScheduleKind
 from relet.operations import schedules
 from relet.operations.python import Steered, changed, do
@@ -89,11 +90,8 @@ class RoutineHandle:
         return f"<{self.kind.value.capitalize()} {self.name}>"
 
 
-class Routines:
+class Routines(Subject):
     """`app.routines`: the periodic tasks that are declared in code; get one with `app.routines["name"]`."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def __getitem__(self, name: str) -> RoutineHandle:
         """The handle of a routine. Reads nothing yet."""

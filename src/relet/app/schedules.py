@@ -11,6 +11,7 @@ from typing import Any, Unpack, cast
 
 from msgspec.structs import replace
 
+from relet.app.base import Subject
 from relet.app.new_jobs import checked, named_job
 from relet.app.options import CallOptions, check_names
 from relet.app.routines import RoutineHandle
@@ -70,12 +71,9 @@ _PUT = replace(schedules.put, run=_put)
 """The same act, with a call of a task instead of the name of one."""
 
 
-class Schedules:
+class Schedules(Subject):
     """`app.schedules`: periodic jobs that are added at run time; get one with `app.schedules["name"]`. Those declared in code are
     in `app.routines`."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def upsert(self, name: str, call: Call[Any], *, by: str = "", **given: Unpack[ScheduleOptions]) -> ScheduleHandle:
         """Create or replace a schedule: `upsert("report-7", report.call(7), cron="0 6 * * *", tz="Europe/Oslo")`.

@@ -13,11 +13,11 @@ from uuid import UUID
 
 import msgspec
 
-from relet.app.base import PAGE
+from relet.app.base import PAGE, Handle, Subject
 from relet.job.duration import Duration
 from relet.job.webhook import ROTATION_US, Format
 from relet.operations import webhooks
-from relet.operations.python import Steered, changed, do, do_once
+from relet.operations.python import changed, do, do_once
 from relet.records.webhooks import Delivery, DeliveryTry, WebhookInfo
 from relet.store.port.page import page_size
 
@@ -31,12 +31,10 @@ class AddedWebhook(msgspec.Struct, frozen=True):
     secret."""
 
 
-class WebhookHandle:
+class WebhookHandle(Handle):
     """A handle to one webhook."""
 
-    def __init__(self, app: Steered, name: str) -> None:
-        self._app = app
-        self.name = name
+    _noun = "Webhook"
 
     def info(self) -> WebhookInfo:
         """Return the webhook's definition and state. Raises NotFound, as do the other methods."""
@@ -62,15 +60,9 @@ class WebhookHandle:
         """Delete the webhook. Sent messages stay in the history, and unsent ones are dropped."""
         do(self._app, webhooks.delete, by, name=self.name)
 
-    def __repr__(self) -> str:
-        return f"<Webhook {self.name}>"
 
-
-class Webhooks:
+class Webhooks(Subject):
     """`app.webhooks`: the outgoing webhooks; get one with `app.webhooks["name"]`."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def __getitem__(self, name: str) -> WebhookHandle:
         """The handle of a webhook. Reads nothing yet."""

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 from uuid import UUID
 
+from relet.app.base import Subject
 from relet.job.duration import Duration, exact_us, to_us
 from relet.operations import workers
-from relet.operations.python import Steered, do
+from relet.operations.python import do
 from relet.records.health import ScaleHint
 from relet.records.workers import LeaseInfo, RecoveredWorker, WorkerInfo
 
 __all__ = ["LeaseInfo", "Leases", "RecoveredWorker", "WorkerInfo", "Workers"]
 
 
-class Workers:
+class Workers(Subject):
     """`app.workers`: the registry of worker processes."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def list(self, *, ended_within: Duration = 0) -> list[WorkerInfo]:
         """List live workers, those whose lease has lapsed, and those that ended within `ended_within`."""
@@ -46,11 +44,8 @@ class Workers:
         return do(self._app, workers.promote, by, worker=worker).sessions[0]
 
 
-class Leases:
+class Leases(Subject):
     """`app.leases`: the running jobs, with the workers that hold them."""
-
-    def __init__(self, app: Steered) -> None:
-        self._app = app
 
     def list(self, limit: int = 1000) -> list[LeaseInfo]:
         """List them, the longest-running first."""

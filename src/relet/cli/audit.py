@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, count
 from relet.cli.table import Column
@@ -21,10 +21,9 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--before", metavar="ID", help="only entries older than this one: the next page")
 
 
-def run(args: Namespace, out: Output) -> None:
+def run(at: CommandHost, args: Namespace, out: Output) -> None:
     asked = {name: getattr(args, name) for name in ("who", "act", "subject", "before", "limit")}
-    with host(args, out) as at:
-        now, found = at.store.now(), at.do(access.audit, **asked)
+    now, found = at.now, at.do(access.audit, **asked)
     out.page("audit", found.audit, _columns(now), "no actions yet", found.next)
 
 

@@ -9,9 +9,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from relet.cli.exits import Exit, Problem
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, count
-from relet.cli.target import opened, resolved
+from relet.cli.target import opened
 from relet.cli.who import operator
 from relet.job.duration import to_us
 from relet.records.words import size
@@ -34,15 +35,14 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--every", metavar="DURATION", help="keep running, and write a backup at this interval")
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(at: CommandHost, args: Namespace, out: Output) -> int:
     every_us = to_us(args.every, name="--every") if args.every else 0
-    settings, folder, clock = resolved(args, out), Path(args.folder), SystemClock()
+    settings, folder, clock = at.settings, Path(args.folder), SystemClock()
     while True:
-        if every_us and (
-            copies := _copies(folder)
-        ):  # one that is started again and again must not push out the old ones
+        # One that is started again and again must not push out the old ones.
+        if every_us and (copies := _copies(folder)):
             pause(max(0, int(copies[-1].stat().st_mtime * SECOND) + every_us - clock.now()))
-        written, is_current = _write(settings, folder, args, out)
+        written, is_current = _write(settings, folder, out)
         removed = _prune(folder, args.keep) if args.keep else []
         out.record(
             {"file": str(written), "bytes": written.stat().st_size, "removed": [str(file) for file in removed]},
@@ -53,12 +53,12 @@ def run(args: Namespace, out: Output) -> int:
             return Exit.OK if is_current else OUT_OF_DATE
 
 
-def _write(settings: Settings, folder: Path, args: Namespace, out: Output) -> tuple[Path, bool]:
+def _write(settings: Settings, folder: Path, out: Output) -> tuple[Path, bool]:
     """It has its name when it is complete. True: it is up to date, and the store knows that there is one."""
     clock = SystemClock()
     name = f"relet-{datetime.fromtimestamp(clock.now() // SECOND, UTC):%Y%m%dT%H%M%SZ}{suffix(settings.url)}"
     file, part = folder / name, folder / f"{name}.part"
-    with opened(args, out, settings=settings) as store:
+    with opened(settings, out) as store:
         try:
             folder.mkdir(parents=True, exist_ok=True)
             part.unlink(missing_ok=True)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
-from typing import Any
+from functools import partial
 from uuid import UUID
 
 from relet.cli.exits import Exit
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.jobs import dependency_lines
 from relet.cli.named import batch_named
 from relet.cli.output import Output
@@ -41,14 +41,12 @@ def configure(parser: Parser) -> None:
     show.add_argument("--jobs", type=int, default=MEMBERS, metavar="N", help=f"at most N of them ({MEMBERS})")
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        before = id_text(batch_named(at.store, args.before).id) if args.before else None
-        wanted = {"label": args.label or None, "open": args.only_open}
-        found = at.listed(batches.ls, lambda page: page.batches, before, args.limit, **wanted)
+def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
+    before = id_text(batch_named(at.store, args.before).id) if args.before else None
+    wanted = {"label": args.label or None, "open": args.only_open}
+    found = at.listed(batches.ls, lambda page: page.batches, before=before, limit=args.limit, **wanted)
     more = found[-1].id if len(found) == args.limit else None
-    out.page("batches", found, columns(now), "no batches match", more)
+    out.page("batches", found, columns(at.now), "no batches match", more)
 
 
 def columns(now: int) -> list[Column]:
@@ -65,15 +63,11 @@ def columns(now: int) -> list[Column]:
     ]
 
 
-def run_show(args: Namespace, out: Output) -> int:
-    with host(args, out) as at:
-        of, now = id_text(batch_named(at.store, args.id).id), at.store.now()
-        found = at.do(batches.show, id=of)
-
-        def members(after: Any, limit: int) -> batches.MemberPage:
-            return at.do(batches.members, id=of, state=args.state, after=after, limit=limit)
-
-        jobs = list(walked(members, lambda page: page.jobs, None, args.jobs))
+def run_show(at: CommandHost, args: Namespace, out: Output) -> int:
+    of, now = id_text(batch_named(at.store, args.id).id), at.now
+    found = at.do(batches.show, id=of)
+    members = partial(at.do, batches.members, id=of, state=args.state)
+    jobs = list(walked(members, lambda page: page.jobs, "after", limit=args.jobs))
     record = {"batch": found.batch, "children": found.callbacks, "state": args.state, "jobs": jobs}
     out.record(record, lambda: _shown(out, found, args.state, jobs, now))
     return Exit.OK
@@ -82,10 +76,8 @@ def run_show(args: Namespace, out: Output) -> int:
 def _shown(out: Output, found: batches.ShownBatch, state: str, jobs: Sequence[UUID], now: int) -> Iterator[str]:
     yield f"{out.style.bold(str(found.batch.id))}  {out.plain(found.batch.label)}"
     yield from out.facts(_facts(found.batch, now))
-    for title, lines in (("then", dependency_lines(found.callbacks)), (state, [str(job) for job in jobs])):
-        if lines:
-            yield out.style.bold(title)
-            yield from (f"  {out.plain(line)}" for line in lines)
+    yield from out.section("then", dependency_lines(found.callbacks))
+    yield from out.section(state, [str(job) for job in jobs])
 
 
 def _facts(batch: BatchInfo, now: int) -> list[tuple[str, object]]:

@@ -6,7 +6,7 @@ from argparse import Namespace
 from collections.abc import Iterator
 from typing import Any
 
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs
 from relet.cli.table import Column
@@ -31,11 +31,9 @@ def configure(parser: Parser) -> None:
         verb.add_argument("names", nargs="+", metavar="NAME", help="name of a breaker")
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        found = at.do(breakers.ls).breakers
-    out.records("breakers", found, columns(now), "no worker has declared a circuit breaker")
+def run_ls(at: CommandHost, _args: Namespace, out: Output) -> None:
+    found = at.do(breakers.ls).breakers
+    out.records("breakers", found, columns(at.now), "no worker has declared a circuit breaker")
 
 
 def columns(now: int) -> list[Column]:
@@ -66,9 +64,8 @@ def _why(breaker: BreakerStatus) -> str:
     return ": ".join(filter(None, (by, breaker.because, breaker.last_error)))
 
 
-def run_show(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        breaker, now = at.do(breakers.show, name=args.name), at.store.now()
+def run_show(at: CommandHost, args: Namespace, out: Output) -> None:
+    breaker, now = at.do(breakers.show, name=args.name), at.now
     out.record(breaker, lambda: _shown(out, breaker, now))
 
 
@@ -88,26 +85,26 @@ def _shown(out: Output, breaker: BreakerStatus, now: int) -> Iterator[str]:
     )
 
 
-def run_open(args: Namespace, out: Output) -> None:
+def run_open(at: CommandHost, args: Namespace, out: Output) -> None:
     if args.duration is not None:
         to_us(args.duration, name="--for")
-    _each(args, out, "opened", breakers.trip, reason=args.reason, until=args.duration)
+    _each(at, args, out, "opened", breakers.trip, reason=args.reason, until=args.duration)
 
 
-def run_close(args: Namespace, out: Output) -> None:
-    _each(args, out, "closed", breakers.close)
+def run_close(at: CommandHost, args: Namespace, out: Output) -> None:
+    _each(at, args, out, "closed", breakers.close)
 
 
-def run_reset(args: Namespace, out: Output) -> None:
-    _each(args, out, "reset", breakers.reset)
+def run_reset(at: CommandHost, args: Namespace, out: Output) -> None:
+    _each(at, args, out, "reset", breakers.reset)
 
 
-def _each(args: Namespace, out: Output, verbed: str, act: Operation[BreakerStatus], **given: Any) -> None:
+def _each(
+    at: CommandHost, args: Namespace, out: Output, verbed: str, act: Operation[BreakerStatus], **given: Any
+) -> None:
     """Do it to each breaker; all of them have to be there, or nothing is done."""
-    with host(args, out) as at:
-        for name in args.names:
-            at.do(breakers.show, name=name)
-        found = [at.do(act, name=name, **given) for name in args.names]
-        now = at.store.now()
-    out.records("breakers", found, columns(now), "")
+    for name in args.names:
+        at.do(breakers.show, name=name)
+    found = [at.do(act, name=name, **given) for name in args.names]
+    out.records("breakers", found, columns(at.now), "")
     out.say(f"{verbed} {plural(len(found), 'breaker')}; workers notice within a second")

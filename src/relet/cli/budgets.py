@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Iterator
 
-from relet.cli.host import CommandHost, host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
@@ -48,11 +48,9 @@ def _configure_set(parser: Parser) -> None:
     parser.add_argument("--on-exceeded", choices=("pause", "reject"), help="pause queues, or refuse new jobs in them")
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        found = at.do(budgets.ls).budgets
-    out.records("budgets", found, _columns(now), "no budgets yet: no worker has declared one, and none was set")
+def run_ls(at: CommandHost, _args: Namespace, out: Output) -> None:
+    found = at.do(budgets.ls).budgets
+    out.records("budgets", found, _columns(at.now), "no budgets yet: no worker has declared one, and none was set")
 
 
 def _columns(now: int) -> list[Column]:
@@ -75,13 +73,12 @@ def _closes(budget: BudgetInfo) -> str:
     return ", ".join([*budget.closes, *words])
 
 
-def run_show(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        _say(out, at, args.name, args.after, page_size(args.keys))
+def run_show(at: CommandHost, args: Namespace, out: Output) -> None:
+    _say(out, at, args.name, args.after, page_size(args.keys))
 
 
 def _say(out: Output, at: CommandHost, name: str, after: str | None = None, keys: int = KEYS) -> None:
-    found, now = at.do(budgets.show, name=name, after=after, limit=keys), at.store.now()
+    found, now = at.do(budgets.show, name=name, after=after, limit=keys), at.now
     out.record({"budget": found.budget, "keys": found.keys}, lambda: _shown(out, found, now))
 
 
@@ -99,27 +96,22 @@ def _shown(out: Output, found: ShownBudget, now: int) -> Iterator[str]:
             ("changed", f"{clock(budget.changed_at)} by {budget.changed_by} ({budget.origin})"),
         ]
     )
-    if found.keys:
-        yield out.style.bold("tenants")
-        yield from (f"  {out.plain(each.key)}  {_spent(each)}, {each.state}" for each in found.keys)
+    yield from out.section("tenants", [f"{each.key}  {_spent(each)}, {each.state}" for each in found.keys])
 
 
-def run_set(args: Namespace, out: Output) -> None:
+def run_set(at: CommandHost, args: Namespace, out: Output) -> None:
     given = {name: getattr(args, name) for name in (*_NAMES, "per", "closes", "on_exceeded")}
-    with host(args, out) as at:
-        at.do(budgets.change, name=args.name, amount=args.amount, **given)
-        _say(out, at, args.name)
+    at.do(budgets.change, name=args.name, amount=args.amount, **given)
+    _say(out, at, args.name)
 
 
-def run_lift(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        lifted = at.traced(budgets.lift, name=args.name, key=args.key)[1].done
-        _say(out, at, args.name)
+def run_lift(at: CommandHost, args: Namespace, out: Output) -> None:
+    lifted = at.traced(budgets.lift, name=args.name, key=args.key)[1].done
+    _say(out, at, args.name)
     what = f"budget {args.name}{f' of {args.key}' if args.key else ''}"
     out.say(f"lifted {what} until its window ends" if lifted else f"{what} has closed nothing")
 
 
-def run_forget(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        at.do(budgets.forget, name=args.name)
+def run_forget(at: CommandHost, args: Namespace, out: Output) -> None:
+    at.do(budgets.forget, name=args.name)
     out.say(f"forgot budget {args.name}")

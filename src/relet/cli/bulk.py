@@ -9,7 +9,7 @@ from relet.cli.acts import nothing_matches
 from relet.cli.confirm import MANY, confirm
 from relet.cli.exits import Exit
 from relet.cli.flags import JOB_FILTERS, add_choice, add_job_filter, said
-from relet.cli.host import CommandHost, host
+from relet.cli.host import CommandHost
 from relet.cli.named import job_named
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
@@ -44,9 +44,8 @@ def configure(parser: Parser) -> None:
         verb.add_argument("id", help="its id in `relet bulk ls`")
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        found, now = at.do(bulk_actions.ls, limit=args.limit).actions, at.store.now()
+def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
+    found, now = at.do(bulk_actions.ls, limit=args.limit).actions, at.now
     columns = [
         Column("id", lambda one: one.id),
         Column("age", lambda one: ago(one.created_at, now), right=True),
@@ -57,35 +56,31 @@ def run_ls(args: Namespace, out: Output) -> None:
     out.records("actions", found, columns, "no bulk actions yet")
 
 
-def run_start(args: Namespace, out: Output) -> int:
-    with host(args, out) as at:
-        ids = [id_text(job_named(at.store, text).id) for text in args.ids] or None
-        given = {"verb": args.action, "ids": ids, **said(args, (*JOB_FILTERS, "all", "due", "priority", "note"))}
-        found = at.do(bulk_actions.preview, **given)
-        if not (found.matched or found.more):
-            raise nothing_matches("job")
-        for job in found.examples:
-            out.say(f"for example {job.id} {job.task} {clip(compact(shown(job)['args']), 120)}")
-        what = f"{'at least ' if found.more else ''}{plural(found.matched, 'job')}"
-        if not confirm(args, out, args.action, what, MANY + 1 if found.more else found.matched):
-            out.record(found, lambda: [what])
-            return Exit.OK
-        return _finish(at, out, at.do(bulk_actions.start, **given, as_of=found.at.isoformat()))
+def run_start(at: CommandHost, args: Namespace, out: Output) -> int:
+    ids = [id_text(job_named(at.store, text).id) for text in args.ids] or None
+    given = {"verb": args.action, "ids": ids, **said(args, (*JOB_FILTERS, "all", "due", "priority", "note"))}
+    found = at.do(bulk_actions.preview, **given)
+    if not (found.matched or found.more):
+        raise nothing_matches("job")
+    for job in found.examples:
+        out.say(f"for example {job.id} {job.task} {clip(compact(shown(job)['args']), 120)}")
+    what = f"{'at least ' if found.more else ''}{plural(found.matched, 'job')}"
+    if not confirm(args, out, args.action, what, MANY + 1 if found.more else found.matched):
+        out.record(found, lambda: [what])
+        return Exit.OK
+    return _finish(at, out, at.do(bulk_actions.start, **given, as_of=found.at.isoformat()))
 
 
-def run_show(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        _tell(at, out, at.do(bulk_actions.show, id=args.id))
+def run_show(at: CommandHost, args: Namespace, out: Output) -> None:
+    _tell(at, out, at.do(bulk_actions.show, id=args.id))
 
 
-def run_stop(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        _tell(at, out, at.do(bulk_actions.stop, id=args.id))
+def run_stop(at: CommandHost, args: Namespace, out: Output) -> None:
+    _tell(at, out, at.do(bulk_actions.stop, id=args.id))
 
 
-def run_undo(args: Namespace, out: Output) -> int:
-    with host(args, out) as at:
-        return _finish(at, out, at.do(bulk_actions.undo, id=args.id))
+def run_undo(at: CommandHost, args: Namespace, out: Output) -> int:
+    return _finish(at, out, at.do(bulk_actions.undo, id=args.id))
 
 
 def _finish(at: CommandHost, out: Output, action: BulkAction) -> int:

@@ -6,11 +6,11 @@ from argparse import Namespace
 from collections.abc import Iterator
 
 from relet.cli.exits import Exit
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.safe import safe
 from relet.cli.table import Column, laid_out
-from relet.cli.target import opened, resolved
 from relet.operations.cluster import health_at
 from relet.records.cluster import ClusterHealth, figures_text, role_text
 from relet.store.survey import has_nodes
@@ -23,12 +23,10 @@ def configure(parser: Parser) -> None:
     parser.uses_store(run)
 
 
-def run(args: Namespace, out: Output) -> int:
-    settings = resolved(args, out)
-    if not has_nodes(settings.url):
-        with opened(args, out, settings=settings) as store:  # a mistyped URL must not look healthy
-            store.now()
-    found = health_at(settings.url)
+def run(at: CommandHost, _args: Namespace, out: Output) -> int:
+    if not has_nodes(at.settings.url):
+        at.store.now()  # a mistyped URL must not look healthy
+    found = health_at(at.settings.url)
     out.record(found, lambda: lines(found, out))
     return Exit.OK if found.is_healthy else CANNOT_WRITE
 

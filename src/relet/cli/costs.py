@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.table import Column
@@ -27,11 +27,10 @@ def configure(parser: Parser) -> None:
         parser.add_argument(f"--{name}", default="", metavar="NAME", help=f"only costs of this {name}")
 
 
-def run(args: Namespace, out: Output) -> None:
+def run(at: CommandHost, args: Namespace, out: Output) -> None:
     by = [name.strip() for name in args.by.split(",") if name.strip()]
     names = {name: getattr(args, name) for name in ("task", "queue", "model", "tenant")}
-    with host(args, out) as at:
-        found = at.do(costs.add_up, by=by, since=args.since, until=args.until, **names).costs
+    found = at.do(costs.add_up, by=by, since=args.since, until=args.until, **names).costs
     out.records("costs", found, _columns(by), "no costs yet: record them with ctx.cost(), ctx.llm() or ctx.usage()")
 
 

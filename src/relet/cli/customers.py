@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Sequence
 
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
@@ -36,9 +36,8 @@ def configure(parser: Parser) -> None:
         )
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        found = at.do(customers.ls, field=args.field, since=args.since, limit=args.limit)
+def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
+    found = at.do(customers.ls, field=args.field, since=args.since, limit=args.limit)
     columns = [
         Column(args.field, lambda one: one.value, flexible=True),
         Column("waiting", lambda one: f"{one.waiting:,}", right=True),
@@ -54,25 +53,19 @@ def run_ls(args: Namespace, out: Output) -> None:
         out.say(f"only the newest {customers.LOOKED_AT:,} were counted of: {', '.join(found.capped)}")
 
 
-def run_holds(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        _tell(out, at.do(customers.holds).holds)
-        return
+def run_holds(at: CommandHost, _args: Namespace, out: Output) -> None:
+    _tell(out, at.do(customers.holds).holds)
 
 
-def run_hold(args: Namespace, out: Output) -> None:
+def run_hold(at: CommandHost, args: Namespace, out: Output) -> None:
     given = {name: getattr(args, name, None) for name in ("value", "field", "rate", "until", "reason")}
-    with host(args, out) as at:
-        _tell(out, [at.do(customers.hold, **given)])
-        return
+    _tell(out, [at.do(customers.hold, **given)])
 
 
-def run_resume(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        at.do(customers.resume, value=args.value, field=args.field)
-        out.say(f"resumed {args.value}")
-        _tell(out, at.do(customers.holds).holds)
-        return
+def run_resume(at: CommandHost, args: Namespace, out: Output) -> None:
+    at.do(customers.resume, value=args.value, field=args.field)
+    out.say(f"resumed {args.value}")
+    _tell(out, at.do(customers.holds).holds)
 
 
 def _tell(out: Output, holds: Sequence[HoldInfo]) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 from relet.cli.acts import Act, change
 from relet.cli.arguments import object_of
 from relet.cli.flags import DEAD_FILTERS, add_choice, add_dead_filter
-from relet.cli.host import CommandHost, host
+from relet.cli.host import CommandHost
 from relet.cli.named import dead_named
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
@@ -37,19 +37,15 @@ def configure(parser: Parser) -> None:
     undo = verbs.add("undo", "give up a dead flow, and undo its steps", run_undo)
     undo.add_argument("id", help="job id, or its first digits")
     _configure_causes(verbs)
-    retry = _changing(verbs.add("retry", "run dead jobs again, with their attempts reset", run_retry))
+    retry = verbs.add("retry", "run dead jobs again, with their attempts reset", run_retry)
+    resolve = verbs.add("resolve", "mark dead letters as dealt with, recording who did it and when", run_resolve)
+    remove = verbs.add("rm", "permanently delete dead letters and their jobs", run_rm)
+    for verb in (retry, resolve, remove):
+        add_choice(verb, add_dead_filter)
     _configure_args(retry)
-    resolve = _changing(
-        verbs.add("resolve", "mark dead letters as dealt with, recording who did it and when", run_resolve)
-    )
     resolve.add_argument("--notes", default="", help="what was done about it")
     resolve.add_argument("--reopen", action="store_true", help="mark them as unresolved instead")
-    remove = _changing(verbs.add("rm", "permanently delete dead letters and their jobs", run_rm))
     remove.add_argument("--resolved", action="store_true", help="with a filter: only resolved ones")
-
-
-def _changing(parser: Parser) -> Parser:
-    return add_choice(parser, add_dead_filter)
 
 
 def _configure_ls(parser: Parser) -> None:
@@ -63,30 +59,19 @@ def _configure_ls(parser: Parser) -> None:
 
 
 # ── reading ───────────────────────────────────────────────────────────────────────────────────────────────────────────
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        resolved = "any" if args.all else args.resolved
-        before = id_text(dead_named(at.store, args.before).job_id) if args.before else None
-        found, total = _page(at, args.limit, before=before, resolved=resolved, **_filter(args))
+def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
+    resolved = "any" if args.all else args.resolved
+    before = id_text(dead_named(at.store, args.before).job_id) if args.before else None
+    asked = {"resolved": resolved, **_filter(args)}
+    found = at.listed(dead.ls, lambda page: page.dead, before=before, limit=args.limit, counted=False, **asked)
+    total = at.do(dead.ls, limit=1, **asked).total or 0
     more = found[-1].id if len(found) == args.limit else None
-    out.records("dead", found, columns(now), "no dead letters match", total=total, next=more)
+    out.records("dead", found, columns(at.now), "no dead letters match", total=total, next=more)
     if found and out.form == "text":
         out.say(
             f"{len(found):,} of {total:,}"
             + (f"; the next page: --before {more}" if more and total > len(found) else "")
         )
-
-
-def _page(at: CommandHost, most: int, **asked: Any) -> tuple[list[DeadJob], int]:
-    """As many as are wanted, and how many match."""
-    page = at.do(dead.ls, **asked, limit=min(most, dead.PAGE))
-    found, total = page.dead, page.total or 0
-    while page.next is not None and len(found) < most:
-        asked["before"] = str(page.next)
-        page = at.do(dead.ls, **asked, limit=min(most - len(found), dead.PAGE), counted=False)
-        found = [*found, *page.dead]
-    return found, total
 
 
 def _filter(args: Namespace) -> dict[str, Any]:
@@ -109,11 +94,9 @@ def columns(now: int) -> list[Column]:
     ]
 
 
-def run_show(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        found = at.do(dead.show, id=id_text(dead_named(at.store, args.id).job_id))
-    out.record(found, lambda: _shown(out, found, now))
+def run_show(at: CommandHost, args: Namespace, out: Output) -> None:
+    found = at.do(dead.show, id=id_text(dead_named(at.store, args.id).job_id))
+    out.record(found, lambda: _shown(out, found, at.now))
 
 
 def _shown(out: Output, one: DeadJob, now: int) -> Iterator[str]:
@@ -134,9 +117,8 @@ def _shown(out: Output, one: DeadJob, now: int) -> Iterator[str]:
     yield from (f"  {out.plain(line)}" for line in one.stack.splitlines())
 
 
-def run_stats(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        found = at.do(dead.stats).queues
+def run_stats(at: CommandHost, _args: Namespace, out: Output) -> None:
+    found = at.do(dead.stats).queues
     columns = [
         Column("queue", lambda row: row.queue, flexible=True),
         Column("open", lambda row: f"{row.open:,}", right=True),
@@ -147,23 +129,23 @@ def run_stats(args: Namespace, out: Output) -> None:
 
 
 # ── changing ──────────────────────────────────────────────────────────────────────────────────────────────────────────
-def run_retry(args: Namespace, out: Output) -> int:
+def run_retry(at: CommandHost, args: Namespace, out: Output) -> int:
     given = new_arguments(args)
     try:
-        return _change(args, out, _act("retry", "retried", dead.retry_many, dead.retry), **given)
+        return change(at, args, out, _act("retry", "retried", dead.retry_many, dead.retry), **given)[0]
     except PayloadError as error:
         raise Refused(str(error)) from None
 
 
-def run_resolve(args: Namespace, out: Output) -> int:
+def run_resolve(at: CommandHost, args: Namespace, out: Output) -> int:
     act = _act("resolve", "resolved", dead.resolve_many, dead.resolve)
     if args.reopen:
         act = replace(act, verb="reopen", verbed="reopened", of_one={"resolved": False}, of_many={"reopen": True})
-    return _change(args, out, act, note=args.notes)
+    return change(at, args, out, act, note=args.notes)[0]
 
 
-def run_rm(args: Namespace, out: Output) -> int:
-    return _change(args, out, _act("remove", "removed", dead.delete_many, dead.delete))
+def run_rm(at: CommandHost, args: Namespace, out: Output) -> int:
+    return change(at, args, out, _act("remove", "removed", dead.delete_many, dead.delete))[0]
 
 
 def _act(verb: str, verbed: str, many: Operation[Changes], one: Operation[Change] | None) -> Act:
@@ -179,14 +161,8 @@ def _asked(args: Namespace) -> Mapping[str, Any]:
     return {**said, "resolved": True} if getattr(args, "resolved", False) else said
 
 
-def _change(args: Namespace, out: Output, act: Act, /, **given: Any) -> int:
-    with host(args, out) as at:
-        return change(at, args, out, act, **given)[0]
-
-
-def run_undo(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        found = at.do(flows.undo, id=id_text(dead_named(at.store, args.id).job_id))
+def run_undo(at: CommandHost, args: Namespace, out: Output) -> None:
+    found = at.do(flows.undo, id=id_text(dead_named(at.store, args.id).job_id))
     out.record(found, lambda: [str(found.undo_id)])
     out.say(f"this job undoes it; follow it: relet flows watch {found.id}")
 
@@ -207,11 +183,10 @@ def _configure_causes(verbs: Verbs) -> None:
     note.add_argument("note", help='the text; "" removes it')
 
 
-def run_causes(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        asked = {"task": args.task or None, "queue": args.queue or None, "limit": causes.MOST_FAILURES}
-        found = at.do(causes.ls, **asked).causes
+def run_causes(at: CommandHost, args: Namespace, out: Output) -> None:
+    now = at.now
+    asked = {"task": args.task or None, "queue": args.queue or None, "limit": causes.MOST_FAILURES}
+    found = at.do(causes.ls, **asked).causes
     columns = [
         *_cause_columns(now),
         Column("came back", lambda cause: ago(cause.returned_at, now), right=True, spare=True),
@@ -220,34 +195,30 @@ def run_causes(args: Namespace, out: Output) -> None:
     out.records("causes", found, columns, "nothing to review")
 
 
-def run_note(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        found = at.do(causes.note, cause=args.cause, note=args.note)
+def run_note(at: CommandHost, args: Namespace, out: Output) -> None:
+    found = at.do(causes.note, cause=args.cause, note=args.note)
     out.record(found, lambda: [f"note of cause {found.cause} {'saved' if found.note else 'removed'}"])
 
 
-def run_muted(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        found, now = at.do(causes.muted).muted, at.store.now()
+def run_muted(at: CommandHost, _args: Namespace, out: Output) -> None:
+    found, now = at.do(causes.muted).muted, at.now
     _tell(out, now, found, "no cause is muted")
 
 
-def run_mute(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        done = at.do(causes.mute, causes=args.causes, note=args.notes).jobs
-        found, now = at.do(causes.muted).muted, at.store.now()
+def run_mute(at: CommandHost, args: Namespace, out: Output) -> None:
+    done = at.do(causes.mute, causes=args.causes, note=args.notes).jobs
+    found, now = at.do(causes.muted).muted, at.now
     _tell(out, now, [one for one in found if one.key in args.causes])
     out.say(f"muted; {plural(done, 'dead letter')} resolved")
 
 
-def run_unmute(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        found, now = {one.key: one for one in at.do(causes.muted).muted}, at.store.now()
-        if strange := [cause for cause in args.causes if cause not in found]:
-            raise NotFound(
-                f"The cause {strange[0]!r} is not muted. Nothing was changed. See those that are: relet dead muted"
-            )
-        at.do(causes.unmute, causes=args.causes)
+def run_unmute(at: CommandHost, args: Namespace, out: Output) -> None:
+    found, now = {one.key: one for one in at.do(causes.muted).muted}, at.now
+    if strange := [cause for cause in args.causes if cause not in found]:
+        raise NotFound(
+            f"The cause {strange[0]!r} is not muted. Nothing was changed. See those that are: relet dead muted"
+        )
+    at.do(causes.unmute, causes=args.causes)
     _tell(out, now, [found[cause] for cause in args.causes])
     out.say("not muted any more; what was resolved stays so")
 

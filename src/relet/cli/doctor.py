@@ -9,6 +9,7 @@ from pathlib import Path
 
 from relet.app.task import AnyTask
 from relet.cli.exits import Exit, Problem, tell
+from relet.cli.host import CommandHost
 from relet.cli.lookup import find_app
 from relet.cli.output import Output
 from relet.cli.parser import Parser
@@ -48,7 +49,7 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--strict", action="store_true", help="exit with status 6 for warnings too")
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(_at: CommandHost, args: Namespace, out: Output) -> int:
     settings, clock = _settings(args, out), SystemClock()
     findings, tasks = list[Finding](), dict[str, AnyTask]()
     if not args.checklist:

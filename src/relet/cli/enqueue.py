@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Generator
-from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from relet.cli.arguments import HELP, read_arguments
@@ -14,7 +12,7 @@ from relet.cli.named import batch_named, job_named
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.safe import safe
-from relet.cli.target import opened, resolved
+from relet.cli.target import resolved
 from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout, UsageError
 from relet.job.ids import id_text
 from relet.job.nearest import find_task
@@ -93,30 +91,19 @@ def _configure_unique(parser: Parser) -> None:
     parser.add_argument("--rerun", action="store_true", help="when the job with this key runs already, run once more")
 
 
-def run(args: Namespace, out: Output) -> None:
-    with _host(args, out) as at:
-        task = None if at.app is None else task_of(at.app, args.task)
-        given = read_arguments(args.arguments, task.codec.signature if task else None, out.stdin)
-        options = {name: getattr(args, name) for name in OPTIONS}
-        options["after"] = [_parent(at.store, text) for text in args.after] or None
-        name = task.name if task else args.task
-        made = at.do(
-            enqueue, task=name, by_name=task is None, args=given, **options, rerun=args.rerun or None, tags=_tags(args)
-        )
-        if args.wait:
-            _wait(at, made.id, args, out)
-            return
+def run(at: CommandHost, args: Namespace, out: Output) -> None:
+    at.makes_store = True
+    at.app, at.settings = code_here(args, out)
+    task = None if at.app is None else task_of(at.app, args.task)
+    given = read_arguments(args.arguments, task.codec.signature if task else None, out.stdin)
+    options = {name: getattr(args, name) for name in OPTIONS} | {"rerun": args.rerun or None, "tags": _tags(args)}
+    options["after"] = [_parent(at.store, text) for text in args.after] or None
+    made = at.do(enqueue, task=task.name if task else args.task, by_name=task is None, args=given, **options)
+    if args.wait:
+        _wait(at, made.id, args, out)
+        return
     out.record(made, lambda: [str(made.id)])
     out.say("enqueued" if made.created else "no new job: this one, which has the unique key, stands for the call")
-
-
-@contextmanager
-def _host(args: Namespace, out: Output) -> Generator[CommandHost]:
-    app, settings = code_here(args, out)
-    with opened(args, out, make=True, settings=settings) as store:
-        at = CommandHost(store, settings, args, out)
-        at.app = app
-        yield at
 
 
 def code_here(args: Namespace, out: Output) -> tuple[App | None, Settings]:
@@ -135,14 +122,6 @@ def code_here(args: Namespace, out: Output) -> tuple[App | None, Settings]:
     if args.url is not None:
         found.app.settings = found.app.settings.override({"url": args.url})
     return found.app, found.app.settings
-
-
-def app_and_task(args: Namespace, out: Output) -> tuple[App, Task[..., Any] | None]:
-    """The App with the task; without its code here, an App that knows the store only."""
-    from relet.app import App
-
-    app, settings = code_here(args, out)
-    return (App(settings=settings), None) if app is None else (app, task_of(app, args.task))
 
 
 def task_of(app: App, name: str) -> Task[..., Any]:
@@ -175,7 +154,6 @@ def _wait(at: CommandHost, of: Any, args: Namespace, out: Output) -> None:
         job = app.job(of)
         _warn_unserved(at, job, out)
         _ended(at, job, args, out)
-        return
 
 
 def _ended(at: CommandHost, job: Job[Any], args: Namespace, out: Output) -> None:

@@ -22,7 +22,7 @@ class Exit(IntEnum):
     REFUSED = 4
     """The present state forbids it: nothing was changed."""
     UNREACHABLE = 5
-    """The store could not be reached or did not do its part."""
+    """The store could not be reached, or failed."""
     UNHEALTHY = 6
     """`doctor` found something wrong, `health` something unhealthy, or `up status --ready` something that does not run."""
     UNFINISHED = 75

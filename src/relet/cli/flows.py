@@ -6,7 +6,7 @@ from argparse import Namespace
 from typing import Any
 
 from relet.cli import flows_check, flows_watch
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.named import job_named
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
@@ -38,12 +38,11 @@ def configure(parser: Parser) -> None:
     check.uses_store(flows_check.run).add_argument("--task", help="only flows of this task")
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        before = id_text(job_named(at.store, args.before).id) if args.before else None
-        wanted = {"task": args.task, "waiting_for": args.waiting_for, "finished": args.all}
-        found = at.listed(flows.ls, lambda page: page.flows, before, args.limit, **wanted)
+def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
+    now = at.now
+    before = id_text(job_named(at.store, args.before).id) if args.before else None
+    wanted = {"task": args.task, "waiting_for": args.waiting_for, "finished": args.all}
+    found = at.listed(flows.ls, lambda page: page.flows, before=before, limit=args.limit, **wanted)
     more = found[-1].id if len(found) == args.limit else None
     columns = [
         Column("id", lambda flow: flow.id),
@@ -61,10 +60,9 @@ def _at(flow: FlowInfo) -> str:
     return "; ".join(f"{step.label} {step.detail}".strip() for step in flow.open_steps)
 
 
-def run_emit(args: Namespace, out: Output) -> None:
+def run_emit(at: CommandHost, args: Namespace, out: Output) -> None:
     value = flows.plain(args.event, _value(args.value, out))
-    with host(args, out) as at:
-        found = at.do(flows.emit, event=args.event, value=value)
+    found = at.do(flows.emit, event=args.event, value=value)
     out.record(found, lambda: [f"answered {plural(found.answered, 'waiting flow')}"])
     if not found.answered:
         out.say("it is kept for flows that exist now and wait for it later; see who waits: relet flows ls")

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from relet.cli.exits import Exit
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.safe import safe
 from relet.cli.target import app_or_store, opened
@@ -27,13 +28,13 @@ _PARTICULARS = re.compile(r"\[.*?\]|:\S+|\d+")
 """Keys, and ids in the names of events."""
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(_at: CommandHost, args: Namespace, out: Output) -> int:
     from relet.work.flows.check import check
 
     app = app_or_store(args, out)
     if not app.tasks:
         raise UsageError("The check runs your code, and there is no App with tasks here. Name it: -A module.")
-    with opened(args, out, settings=app.settings), app:  # a mistyped path must not pass as an empty store
+    with opened(app.settings, out), app:  # a mistyped path must not pass as an empty store
         found = [*_records(check(app, find_task(app.tasks, args.task).name if args.task else ""), out)]
     failed = sum(not one.ok for one in found)
     if out.form == "text":

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from relet.cli.exits import Exit
-from relet.cli.host import CommandHost, host
+from relet.cli.host import CommandHost
 from relet.cli.named import job_named
 from relet.cli.output import Output
 from relet.cli.screen import can_draw, taken
@@ -37,13 +37,13 @@ class _Watched:
         self._at = at
         self.id = job_id
         self.found: FlowSteps = at.do(flows.steps, id=job_id)
-        self.now = at.store.now()
+        self.now = at.now
         self.trouble = ""
 
     def read(self) -> None:
         """While the store is away, what was read before stays."""
         try:
-            self.found, self.now, self.trouble = self._at.do(flows.steps, id=self.id), self._at.store.now(), ""
+            self.found, self.now, self.trouble = self._at.do(flows.steps, id=self.id), self._at.now, ""
         except StoreError as error:
             self.trouble = str(error).partition(". ")[0]
 
@@ -58,16 +58,15 @@ class _Watched:
         return [*self.found.steps, *[replace(step, kind="undo") for step in self.found.undo_steps]]
 
 
-def run(args: Namespace, out: Output) -> int:
+def run(at: CommandHost, args: Namespace, out: Output) -> int:
     once = args.once or out.form == "json"
-    with host(args, out) as at:
-        watched = _Watched(at, id_text(job_named(at.store, args.id).id))
-        if not (once or (out.form == "text" and can_draw(out.stdin, out.stdout))):
-            _stream(watched, out)
-        else:
-            if not once:
-                _draw(watched, out)
-            out.record(watched.found, lambda: _picture(watched, out, out.width))
+    watched = _Watched(at, id_text(job_named(at.store, args.id).id))
+    if not (once or (out.form == "text" and can_draw(out.stdin, out.stdout))):
+        _stream(watched, out)
+    else:
+        if not once:
+            _draw(watched, out)
+        out.record(watched.found, lambda: _picture(watched, out, out.width))
     return Exit.JOB_FAILED if not once and watched.found.state in (State.DEAD, State.CANCELLED) else Exit.OK
 
 

@@ -6,7 +6,7 @@ from argparse import Namespace
 from collections.abc import Iterator
 
 from relet.cli.exits import Exit
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.safe import safe
@@ -20,9 +20,8 @@ def configure(parser: Parser) -> None:
     parser.uses_store(run)
 
 
-def run(args: Namespace, out: Output) -> int:
-    with host(args, out) as at:
-        now, found = at.store.now(), at.do(health.show)
+def run(at: CommandHost, _args: Namespace, out: Output) -> int:
+    now, found = at.now, at.do(health.show)
     out.record(found, lambda: _lines(found, now, out))
     return Exit.OK if found.healthy else Exit.UNHEALTHY
 

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Callable, Container, Generator, Mapping, Sequence
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Callable, Container, Mapping, Sequence
+from contextlib import ExitStack
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from relet.cli.exits import Problem
 from relet.cli.output import Output
 from relet.cli.target import names_store, opened, resolved
 from relet.cli.who import operator
-from relet.operations.operation import Invocation, Operation, Trace
+from relet.operations.operation import Host, Invocation, Operation, Trace
 from relet.operations.pages import ListPage, walked
 from relet.operations.perform import perform, taken
 from relet.operations.visitor import Role, Visitor
@@ -30,19 +31,41 @@ P = TypeVar("P", bound=ListPage)
 T = TypeVar("T")
 
 
-class CommandHost:
-    """A store at which somebody works by commands."""
+class CommandHost(ExitStack):
+    """The store that a command names, and who types. The store is opened at its first use, and closed when the command ends."""
 
-    def __init__(self, store: Store, settings: Settings, args: Namespace, out: Output, app: App | None = None) -> None:
-        self.store = store
-        self._seen = app or self
-        """What operations see as the app."""
-        self.settings = settings
+    makes_store = False
+    """Whether a SQLite file that does not exist is made."""
+
+    def __init__(self, args: Namespace, out: Output) -> None:
+        super().__init__()
+        self._used: App | None = None
+        """What operations see as the app, in the place of this."""
         self._args = args
         self._out = out
-        self.shared = SharedStore(lambda: store, lambda: settings.url)
+        self.shared = SharedStore(lambda: self.store, lambda: self.settings.url)
         self.clock: Clock = SystemClock()
         self.ids = Ids(self.clock)
+
+    @cached_property
+    def settings(self) -> Settings:
+        """From flags, environment and files; those of the App, if only that names a store."""
+        return resolved(self._args, self._out)
+
+    @cached_property
+    def store(self) -> Store:
+        """Raises Problem if its file does not exist, and StoreError."""
+        return self.enter_context(opened(self.settings, self._out, make=self.makes_store))
+
+    @property
+    def now(self) -> int:
+        """The store's time."""
+        return self.store.now()
+
+    def use(self, app: App) -> None:
+        """Work at the store of this app, for operations that need its code."""
+        self.callback(app.close)
+        self._used, self.settings, self.store = app, app.settings, self.enter_context(app.shared.use())
 
     @cached_property
     def app(self) -> App | None:
@@ -59,21 +82,17 @@ class CommandHost:
             found = None
         return None if found is None else found.app
 
-    @property
+    @cached_property
     def tasks(self) -> Mapping[str, Any]:
         """Those of the app; none, if there is none here."""
-        return self._tasks
-
-    @cached_property
-    def _tasks(self) -> Mapping[str, Any]:
         if self.app is None:
             self._out.say("no App here: arguments are not checked against their task")
         return {} if self.app is None else self.app.tasks
 
     def _loaded_tasks(self) -> Mapping[str, Any]:
         """Those of the app, if it was imported anyway to find the store."""
-        if self._seen is not self:
-            return self._seen.tasks
+        if self._used is not None:
+            return self._used.tasks
         args = self._args
         app = None if names_store(args, Settings.load({"url": args.url, "app": args.app})) else self.app
         return {} if app is None else app.tasks
@@ -115,21 +134,9 @@ class CommandHost:
         """Use an operation that tells `progress` of each step."""
         return self._done(operation, given, progress)[0]
 
-    def listed(
-        self,
-        operation: Operation[P],
-        items: Callable[[P], Sequence[T]],
-        before: str | None,
-        limit: int,
-        /,
-        **given: Any,
-    ) -> list[T]:
-        """So many things of a list that comes page by page."""
-
-        def ask(before: Any, limit: int) -> P:
-            return self.do(operation, before=before, limit=limit, **given)
-
-        return list(walked(ask, items, before, limit))
+    def listed(self, operation: Operation[P], items: Callable[[P], Sequence[T]], /, **given: Any) -> list[T]:
+        """The first `limit` items of a list that comes page by page."""
+        return list(walked(partial(self.do, operation), items, **given))
 
     def each(self, operation: Operation[Any], agreed: Container[str] | None = None, /, **given: Any) -> list[Any]:
         """Use an operation on many things; what became of each, or would with `dry_run`. `agreed`: only on these ids."""
@@ -144,23 +151,9 @@ class CommandHost:
         each: Callable[[Any], object] | None = None,
         agreed: Container[str] | None = None,
     ) -> tuple[T, Trace]:
+        seen = self._used or cast("Host", self)  # pyright takes no cached property for a property
         call = Invocation(
-            self._seen, self.store, self.visitor, self.ids.job(), each=each, agreed=agreed, loaded=self._loaded_tasks
+            seen, self.store, self.visitor, self.ids.job(), each=each, agreed=agreed, loaded=self._loaded_tasks
         )
         said = {name: value for name, value in given.items() if value is not None}
         return perform(call, operation, taken(said, operation.takes)), call.trace
-
-
-@contextmanager
-def host(args: Namespace, out: Output, *, make: bool = False) -> Generator[CommandHost]:
-    """The store that a command names, for operations. A SQLite file that does not exist is made only with `make`."""
-    settings = resolved(args, out)
-    with opened(args, out, make=make, settings=settings) as store:
-        yield CommandHost(store, settings, args, out)
-
-
-@contextmanager
-def host_of(app: App, args: Namespace, out: Output) -> Generator[CommandHost]:
-    """The same for operations that need the app's own code."""
-    with app.shared.use() as store:
-        yield CommandHost(store, app.settings, args, out, app)

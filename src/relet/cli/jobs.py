@@ -8,7 +8,7 @@ from datetime import timedelta
 from functools import partial
 
 from relet.cli.flags import JOB_FILTERS, add_choice, add_job_filter, said
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.named import job_named
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
@@ -49,10 +49,10 @@ def _acting(verbs: Verbs, verb: str, sentence: str) -> Parser:
     return add_choice(verbs.add(verb, sentence, partial(_run_act, verb)), add_job_filter)
 
 
-def _run_act(verb: str, args: Namespace, out: Output) -> int:
-    from relet.cli.jobs_acts import ACTS  # which those that only read do without
+def _run_act(verb: str, at: CommandHost, args: Namespace, out: Output) -> int:
+    from relet.cli.jobs_acts import run  # which those that only read do without
 
-    return ACTS[verb](args, out)
+    return run(verb, at, args, out)
 
 
 def _configure_ls(parser: Parser) -> None:
@@ -68,13 +68,11 @@ def _configure_show(parser: Parser) -> None:
     parser.add_argument("--logs", type=count, default=LOG_LINES, metavar="N", help=f"at most N log lines ({LOG_LINES})")
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        before = id_text(job_named(at.store, args.before).id) if args.before else None
-        found = at.listed(jobs.ls, lambda page: page.jobs, before, args.limit, **said(args, JOB_FILTERS))
+def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
+    before = id_text(job_named(at.store, args.before).id) if args.before else None
+    found = at.listed(jobs.ls, lambda page: page.jobs, before=before, limit=args.limit, **said(args, JOB_FILTERS))
     more = found[-1].id if len(found) == args.limit else None
-    out.page("jobs", found, columns(now), "no jobs match", more)
+    out.page("jobs", found, columns(at.now), "no jobs match", more)
 
 
 def columns(now: int) -> list[Column]:
@@ -106,27 +104,20 @@ def note_of(now: int) -> Callable[[JobInfo], str]:
     return note
 
 
-def run_show(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        found = at.do(jobs.show, id=id_text(job_named(at.store, args.id).id), logs=args.logs)
-    out.record(found, lambda: _shown(out, found, now))
+def run_show(at: CommandHost, args: Namespace, out: Output) -> None:
+    found = at.do(jobs.show, id=id_text(job_named(at.store, args.id).id), logs=args.logs)
+    out.record(found, lambda: _shown(out, found, at.now))
 
 
 def _shown(out: Output, found: jobs.ShownJob, now: int) -> Iterator[str]:
     job, usage = found.job, found.usage
     yield f"{out.style.bold(str(job.id))}  {out.style.state(job.state)}"
     yield from out.facts([*_facts(job, now), ("cost", _spent(usage))])
-    for title, lines in (
-        ("after", dependency_lines(found.parents)),
-        ("before", dependency_lines(found.children)),
-        ("attempts", _attempt_lines(found.attempts, usage)),
-        ("log", [f"{line.level:<7} {line.message}" for line in found.logs]),
-        ("usage", [f"{use.kind} {use.amount:f} {use.unit}" for use in usage]),
-    ):
-        if lines:
-            yield out.style.bold(title)
-            yield from (f"  {out.plain(line)}" for line in lines)
+    yield from out.section("after", dependency_lines(found.parents))
+    yield from out.section("before", dependency_lines(found.children))
+    yield from out.section("attempts", _attempt_lines(found.attempts, usage))
+    yield from out.section("log", [f"{line.level:<7} {line.message}" for line in found.logs])
+    yield from out.section("usage", [f"{use.kind} {use.amount:f} {use.unit}" for use in usage])
 
 
 def _facts(job: JobInfo, now: int) -> list[tuple[str, object]]:
@@ -190,10 +181,9 @@ def dependency_lines(dependencies: list[BondInfo]) -> list[str]:
     return [f"{one.id}  {one.state or 'gone'}  {one.name or ''}".rstrip() for one in dependencies]
 
 
-def run_why(args: Namespace, out: Output) -> None:
+def run_why(at: CommandHost, args: Namespace, out: Output) -> None:
     from relet.operations.why import why
 
-    with host(args, out) as at:
-        found = at.do(why, id=id_text(job_named(at.store, args.id).id))
+    found = at.do(why, id=id_text(job_named(at.store, args.id).id))
     out.record(found, lambda: map(out.plain, found.why))
     at.say_store()

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from typing import Any
 
 from relet.cli.acts import Act, One, change
 from relet.cli.flags import JOB_FILTERS, said
-from relet.cli.host import CommandHost, host
+from relet.cli.host import CommandHost
 from relet.cli.named import job_named
 from relet.cli.output import Output
 from relet.job.duration import format_us, to_us
@@ -31,63 +30,28 @@ def _act(verb: str, verbed: str, many: Operation[Changes], one: One | None) -> A
     return Act(verb, verbed, many, one, _id_of, lambda args: said(args, JOB_FILTERS))
 
 
-CANCEL = _act("cancel", "cancelled", jobs.cancel_many, jobs.cancel)
-RETRY = _act("retry", "retried", again.retry_many, None)
-REMOVE = _act("remove", "deleted", jobs.delete_many, jobs.delete)
-AGAIN = _act("enqueue anew", "enqueued anew", again.run_many_again, _again)
-PRIORITIZE = _act("prioritize", "given another priority", reorder.prioritize_many, reorder.prioritize)
-SNOOZE = _act("snooze", "snoozed", reorder.snooze_many, reorder.snooze)
-RELEASE = _act("take back", "taken back", reorder.release_many, reorder.release)
+ACTS = {
+    "cancel": _act("cancel", "cancelled", jobs.cancel_many, jobs.cancel),
+    "retry": _act("retry", "retried", again.retry_many, None),
+    "rm": _act("remove", "deleted", jobs.delete_many, jobs.delete),
+    "again": _act("enqueue anew", "enqueued anew", again.run_many_again, _again),
+    "prioritize": _act("prioritize", "given another priority", reorder.prioritize_many, reorder.prioritize),
+    "snooze": _act("snooze", "snoozed", reorder.snooze_many, reorder.snooze),
+    "release": _act("take back", "taken back", reorder.release_many, reorder.release),
+}
+"""By the word of the command."""
+_FLAGS = {"reason": "reason", "grace": "grace", "to": "priority", "due": "due"}
+"""Flags of single commands, and the fields of their operations."""
 
 
-def _run(args: Namespace, out: Output, act: Act, **given: Any) -> int:
-    with host(args, out) as at:
-        return change(at, args, out, act, **given)[0]
-
-
-def cancel(args: Namespace, out: Output) -> int:
-    with host(args, out) as at:
-        grace_us = at.settings.cancel_grace_us if args.grace is None else to_us(args.grace, name="--grace")
-        status, changes = change(at, args, out, CANCEL, reason=args.reason, grace=args.grace)
+def run(verb: str, at: CommandHost, args: Namespace, out: Output) -> int:
+    given = {field: getattr(args, flag) for flag, field in _FLAGS.items() if flag in args}
+    grace = given.get("grace")
+    grace_us = at.settings.cancel_grace_us if grace is None else to_us(grace, name="--grace")
+    status, changes = change(at, args, out, ACTS[verb], **given)
     if any(one.did == "asked to cancel" for one in changes):
         out.say(
             f"a running job is told within a second, and has {format_us(grace_us)} to end; then a process is killed, "
             "and anything else abandoned: a thread runs on, and what it returns is refused"
         )
     return status
-
-
-def retry(args: Namespace, out: Output) -> int:
-    return _run(args, out, RETRY)
-
-
-def rm(args: Namespace, out: Output) -> int:
-    return _run(args, out, REMOVE)
-
-
-def prioritize(args: Namespace, out: Output) -> int:
-    return _run(args, out, PRIORITIZE, priority=args.to)
-
-
-def snooze(args: Namespace, out: Output) -> int:
-    return _run(args, out, SNOOZE, due=args.due)
-
-
-def release(args: Namespace, out: Output) -> int:
-    return _run(args, out, RELEASE)
-
-
-def run_again(args: Namespace, out: Output) -> int:
-    return _run(args, out, AGAIN)
-
-
-ACTS = {
-    "cancel": cancel,
-    "retry": retry,
-    "rm": rm,
-    "again": run_again,
-    "prioritize": prioritize,
-    "snooze": snooze,
-    "release": release,
-}
-"""By the word of the command."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 
 from relet.cli.exits import Exit
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, add_output_flags
 from relet.operations import keys
@@ -28,15 +28,13 @@ def run_new(_args: Namespace, out: Output) -> None:
     out.record({"key": key}, lambda: [key])
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        _show(out, at.watched(keys.ls, _Progress(out, at.clock)))
+def run_ls(at: CommandHost, _args: Namespace, out: Output) -> None:
+    _show(out, at.watched(keys.ls, _Progress(out, at.clock)))
 
 
-def run_rotate(args: Namespace, out: Output) -> int:
+def run_rotate(at: CommandHost, args: Namespace, out: Output) -> int:
     """Status 6 while values are left under other keys."""
-    with host(args, out) as at:
-        report = at.watched(keys.rotate, _Progress(out, at.clock), force=args.force)
+    report = at.watched(keys.rotate, _Progress(out, at.clock), force=args.force)
     _show(out, report)
     out.say(f"{plural(report.rewritten, 'value')} written anew, {report.left:,} left")
     if report.left:

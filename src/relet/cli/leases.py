@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, count
 from relet.cli.table import Column
@@ -21,9 +21,8 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--expired", action="store_true", help="only those whose lease has lapsed")
 
 
-def run(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now, leases = at.store.now(), at.do(workers.leases, limit=min(args.limit, MOST)).leases
+def run(at: CommandHost, args: Namespace, out: Output) -> None:
+    now, leases = at.now, at.do(workers.leases, limit=min(args.limit, MOST)).leases
     found = [lease for lease in leases if lease.expired or not args.expired]
     out.records("leases", found, columns(now), "no job is running")
     if not args.expired and any(lease.expired for lease in found):

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import Any
 
-from relet.cli.host import CommandHost, host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count, near
 from relet.cli.table import Column
@@ -45,11 +45,9 @@ def configure(parser: Parser) -> None:
         verb.add_argument("names", nargs="+", metavar="NAME", help="name of a limit")
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        found = at.do(limits.ls).limits
-    out.records("limits", found, _columns(now), "no limits yet: no worker has declared one, and none was set")
+def run_ls(at: CommandHost, _args: Namespace, out: Output) -> None:
+    found = at.do(limits.ls).limits
+    out.records("limits", found, _columns(at.now), "no limits yet: no worker has declared one, and none was set")
 
 
 def _columns(now: int) -> list[Column]:
@@ -77,11 +75,9 @@ def _note(limit: LimitInfo | KeyInfo, now: int) -> str:
     return f"paused{until}{f': {limit.pause_reason}' if limit.pause_reason else ''}"
 
 
-def run_show(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        found = at.do(limits.show, name=args.name, after=args.after, limit=page_size(args.limit))
-    out.record({"limit": found.limit, "keys": found.keys}, lambda: _shown(out, found, now))
+def run_show(at: CommandHost, args: Namespace, out: Output) -> None:
+    found = at.do(limits.show, name=args.name, after=args.after, limit=page_size(args.limit))
+    out.record({"limit": found.limit, "keys": found.keys}, lambda: _shown(out, found, at.now))
 
 
 def _shown(out: Output, found: KeyPage, now: int) -> Iterator[str]:
@@ -90,9 +86,7 @@ def _shown(out: Output, found: KeyPage, now: int) -> Iterator[str]:
     facts = [("admitted", _count(limit.passed)), ("waiting", _count(limit.waiting)), ("keys", _count(limit.keys))]
     said = f"{limit.changed_by} ({limit.origin})" if limit.origin else ""
     yield from out.facts([*facts, ("changed by", said)])
-    if found.keys:
-        yield out.style.bold("keys")
-        yield from (f"  {out.plain(_line(key, now))}" for key in found.keys)
+    yield from out.section("keys", [_line(key, now) for key in found.keys])
 
 
 def _line(key: KeyInfo, now: int) -> str:
@@ -102,15 +96,14 @@ def _line(key: KeyInfo, now: int) -> str:
     return f"{key.key or '(all)'}  {key.passed} admitted, {key.waiting} waiting{used}{opens}{note}"
 
 
-def run_set(args: Namespace, out: Output) -> None:
+def run_set(at: CommandHost, args: Namespace, out: Output) -> None:
     """What is not given stays as it is; "none" takes it away."""
-    with host(args, out) as at:
-        for name in args.names:
-            limits.settable(at.store, name)  # one that cannot be, and nothing is done
-        known = {limit.name for limit in at.do(limits.ls).limits}
-        for name in args.names:
-            at.do(limits.change, name=name, concurrency=args.concurrency, rate=args.rate)
-        _said(args, out, at, f"set {plural(len(args.names), 'limit')}")
+    for name in args.names:
+        limits.settable(at.store, name)  # one that cannot be, and nothing is done
+    known = {limit.name for limit in at.do(limits.ls).limits}
+    for name in args.names:
+        at.do(limits.change, name=name, concurrency=args.concurrency, rate=args.rate)
+    _said(args, out, at, f"set {plural(len(args.names), 'limit')}")
     for name in args.names:
         if name not in known:
             out.say(f"limit {name} is new: no worker has declared it{_slip(name, near(name, known))}")
@@ -120,34 +113,40 @@ def _slip(name: str, meant: str | None) -> str:
     return f"; did you mean {meant}? To take it back: relet limits forget {quote(name)}" if meant else ""
 
 
-def run_pause(args: Namespace, out: Output) -> None:
+def run_pause(at: CommandHost, args: Namespace, out: Output) -> None:
     if args.span is not None:
         to_us(args.span, name="--for")
-    _each(args, out, "paused", limits.pause, key=args.key, until=args.span, reason=args.reason)
+    _each(at, args, out, "paused", limits.pause, key=args.key, until=args.span, reason=args.reason)
 
 
-def run_resume(args: Namespace, out: Output) -> None:
-    _each(args, out, "resumed", limits.resume, key=args.key)
+def run_resume(at: CommandHost, args: Namespace, out: Output) -> None:
+    _each(at, args, out, "resumed", limits.resume, key=args.key)
 
 
-def run_forget(args: Namespace, out: Output) -> None:
-    _each(args, out, "forgotten", limits.forget)
+def run_forget(at: CommandHost, args: Namespace, out: Output) -> None:
+    _each(at, args, out, "forgotten", limits.forget)
 
 
-def _each(args: Namespace, out: Output, verbed: str, act: Operation[Any], key: str | None = None, **given: Any) -> None:
+def _each(
+    at: CommandHost,
+    args: Namespace,
+    out: Output,
+    verbed: str,
+    act: Operation[Any],
+    key: str | None = None,
+    **given: Any,
+) -> None:
     """Do it to each of them; all of them have to be there, or nothing is done."""
     of = {} if key is None else {"key": key}
-    with host(args, out) as at:
-        for name in args.names:
-            at.do(limits.show, name=name, limit=1)
-        done = sum(at.traced(act, name=name, **of, **given)[1].done or 0 for name in args.names)
-        what = plural(done, "limit") if key is None else f"key {key} of {plural(done, 'limit')}"
-        _said(args, out, at, f"{verbed} {what}" if done else f"nothing to be {verbed}: it is so already")
+    for name in args.names:
+        at.do(limits.show, name=name, limit=1)
+    done = sum(at.traced(act, name=name, **of, **given)[1].done or 0 for name in args.names)
+    what = plural(done, "limit") if key is None else f"key {key} of {plural(done, 'limit')}"
+    _said(args, out, at, f"{verbed} {what}" if done else f"nothing to be {verbed}: it is so already")
 
 
 def _said(args: Namespace, out: Output, at: CommandHost, said: str) -> None:
     """How those that were named stand now."""
-    now = at.store.now()
     found = {limit.name: limit for limit in at.do(limits.ls).limits}
-    out.records("limits", [found[name] for name in args.names], _columns(now))
+    out.records("limits", [found[name] for name in args.names], _columns(at.now))
     out.say(said)

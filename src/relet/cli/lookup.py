@@ -14,7 +14,7 @@ import msgspec
 
 import relet
 from relet.cli.exits import Exit, Problem
-from relet.cli.parser import near
+from relet.job.nearest import nearest
 from relet.job.textsafe import describe, one_line
 from relet.settings import Settings
 from relet.store.open import is_cluster, place_of, sqlite_file
@@ -105,7 +105,7 @@ def _attribute(module: ModuleType, attribute: str, apps: dict[str, App]) -> App:
     if isinstance(value, App):
         return value
     kind = f"is a {type(value).__name__}, not an App" if hasattr(module, attribute) else "does not exist"
-    hint = near(attribute, apps)
+    hint = nearest(attribute, apps)
     advice = f"Did you mean {module.__name__}:{hint}?" if hint else f"Apps in it: {', '.join(apps) or 'none'}."
     raise Problem(Exit.NOT_FOUND, f"{module.__name__}:{attribute} {kind}", advice)
 

@@ -6,7 +6,7 @@ from argparse import Namespace
 from collections.abc import Iterator
 from functools import partial
 
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
@@ -38,10 +38,9 @@ def configure(parser: Parser) -> None:
         verb.add_argument("--head", metavar="ID", help="do nothing unless this job is still the head")
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        page = at.do(lines.ls, blocked=args.blocked, after=args.after, limit=page_size(args.limit))
+def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
+    now = at.now
+    page = at.do(lines.ls, blocked=args.blocked, after=args.after, limit=page_size(args.limit))
     columns = [
         Column("key", lambda line: line.key),
         Column("head", lambda line: str(line.head.id), spare=True),
@@ -55,11 +54,9 @@ def run_ls(args: Namespace, out: Output) -> None:
         out.say(f"there may be more: --after {page.next}")
 
 
-def run_show(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        found = at.do(lines.show, key=args.key, limit=page_size(args.limit))
-    out.record(found, lambda: _shown(out, found, now))
+def run_show(at: CommandHost, args: Namespace, out: Output) -> None:
+    found = at.do(lines.show, key=args.key, limit=page_size(args.limit))
+    out.record(found, lambda: _shown(out, found, at.now))
 
 
 def _shown(out: Output, found: ShownLine, now: int) -> Iterator[str]:
@@ -69,8 +66,7 @@ def _shown(out: Output, found: ShownLine, now: int) -> Iterator[str]:
         yield f"  {job.id}  {job.state:<9}  {out.plain(job.task)}  {ago(job.created_at, now)}"
 
 
-def run_act(act: Operation[Change], args: Namespace, out: Output) -> None:
+def run_act(act: Operation[Change], at: CommandHost, args: Namespace, out: Output) -> None:
     more = {"reason": args.reason} if act is lines.skip else {}
-    with host(args, out) as at:
-        change = at.do(act, key=args.key, head=args.head, **more)
+    change = at.do(act, key=args.key, head=args.head, **more)
     out.record(change, lambda: [f"{change.did} {change.id}"])

@@ -87,6 +87,10 @@ class Output(msgspec.Struct, frozen=True):
         room = max((len(name) for name, _ in kept), default=0)
         return [f"{self.style.dim(name.ljust(room))}  {safe(value)}" for name, value in kept]
 
+    def section(self, title: str, lines: Sequence[str]) -> list[str]:
+        """Indented lines under a title; nothing if there are none."""
+        return [self.style.bold(title), *(f"  {self.plain(line)}" for line in lines)] if lines else []
+
     def plain(self, text: str) -> str:
         """A line of a text that came from a job, made safe; what is too long for the screen is cut."""
         line = safe(text)

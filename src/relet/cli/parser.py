@@ -11,10 +11,13 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 from relet.cli.width import width_of
 
 if TYPE_CHECKING:
+    from relet.cli.host import CommandHost
     from relet.cli.output import Output
 
 Run = Callable[[argparse.Namespace, "Output"], int | None]
 """A command: from its arguments to its exit status. None: all went well."""
+RunAt = Callable[["CommandHost", argparse.Namespace, "Output"], int | None]
+"""A command that is also given its store."""
 
 _CHOICE = re.compile(r"invalid choice: '?(?P<word>.*?)'? \(choose from (?P<known>.*)\)", re.DOTALL)
 
@@ -37,7 +40,7 @@ class Parser(argparse.ArgumentParser):
             **others,
         )
         self.verbs: list[Parser] = []
-        self._uses_store = False
+        self.has_host = False
 
     names_app = False
     """A word that is too much is probably the App."""
@@ -74,14 +77,15 @@ class Parser(argparse.ArgumentParser):
         self.set_defaults(run=run, leaf=self)
         return self
 
-    def uses_store(self, run: Run) -> Parser:
+    def uses_store(self, run: RunAt) -> Parser:
         """The same for a command that opens the store and prints data: it gets the flags for both, behind its own."""
-        self._uses_store = True
-        return self.runs(run)
+        self.has_host = True
+        self.set_defaults(run=run, leaf=self)
+        return self
 
     def add_shared_flags(self) -> None:
         """Complete it and its verbs, once their own arguments are described."""
-        if self._uses_store:
+        if self.has_host:
             add_store_flags(self)
             add_output_flags(self)
         for verb in self.verbs:
@@ -165,7 +169,7 @@ class Verbs:
             metavar="COMMAND", required=required, parser_class=Parser, title="commands"
         )
 
-    def add(self, name: str, sentence: str, run: Run | None = None) -> Parser:
+    def add(self, name: str, sentence: str, run: RunAt | None = None) -> Parser:
         """One more, with its line of help. `run` is what it does, if it uses the store."""
         aliases = ["list"] if name == "ls" else []
         added = self._action.add_parser(

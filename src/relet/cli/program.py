@@ -9,9 +9,13 @@ import warnings
 from argparse import Namespace
 from collections.abc import Sequence
 from importlib import import_module
+from typing import TYPE_CHECKING
 
 from relet.cli.commands import BY_NAME, COMMANDS, GROUPS, MEANT, CommandEntry
 from relet.cli.parser import Parser, Verbs
+
+if TYPE_CHECKING:
+    from relet.cli.output import Output
 
 _EPILOG = """\
 exit status:
@@ -115,7 +119,7 @@ def _run(args: Namespace) -> int:
         with warnings.catch_warnings():
             # `worker`, `status` and `doctor` say it in a line of their own.
             warnings.filterwarnings("ignore", "SQLite .* can corrupt", ReletWarning)
-            status = args.run(args, out) or Exit.OK
+            status = _call(args, out) or Exit.OK
         out.flush()
     except Problem as problem:
         out.problem(*problem.lines)
@@ -131,6 +135,15 @@ def _run(args: Namespace) -> int:
         out.problem("interrupted")
         return Exit.FORCED
     return status
+
+
+def _call(args: Namespace, out: Output) -> int | None:
+    if not args.leaf.has_host:
+        return args.run(args, out)
+    from relet.cli.host import CommandHost
+
+    with CommandHost(args, out) as at:
+        return args.run(at, args, out)
 
 
 def _forget_stdout() -> None:

@@ -8,7 +8,7 @@ from shlex import quote
 from typing import Any
 
 from relet.cli.confirm import confirm
-from relet.cli.host import CommandHost, host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, add_change_flags, near
 from relet.cli.table import Column
@@ -67,11 +67,10 @@ def configure(parser: Parser) -> None:
     share.add_argument("weight", metavar="WEIGHT", help="1 to 1000; the default weight is 1")
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        found = at.do(queues.ls).queues
-        breakers = open_breakers(at.store, now)
+def run_ls(at: CommandHost, _args: Namespace, out: Output) -> None:
+    now = at.now
+    found = at.do(queues.ls).queues
+    breakers = open_breakers(at.store, now)
     empty = "no queue has live or dead jobs, or a setting"
     out.records("queues", found, columns(now, breakers), empty, capped_at=CAP, breakers=breakers)
     if breakers:
@@ -115,17 +114,16 @@ def _note(now: int, breakers: Mapping[str, str]) -> Callable[[QueueInfo], str]:
     return note
 
 
-def run_pause(args: Namespace, out: Output) -> None:
+def run_pause(at: CommandHost, args: Namespace, out: Output) -> None:
     if args.span is not None:
         to_us(args.span, name="--for")
-    _each(args, out, "paused", queues.pause, reason=args.reason, until=args.span)
+    _each(at, args, out, "paused", queues.pause, reason=args.reason, until=args.span)
 
 
-def run_resume(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        _known(at, args.queues)
-        idle = [queue for queue in args.queues if not at.traced(queues.resume, name=queue)[1].done]
-        found = _states(at, args.queues)
+def run_resume(at: CommandHost, args: Namespace, out: Output) -> None:
+    _known(at, args.queues)
+    idle = [queue for queue in args.queues if not at.traced(queues.resume, name=queue)[1].done]
+    found = _states(at, args.queues)
     out.records("queues", found, _state_columns())
     resumed = len(args.queues) - len(idle)
     out.say(f"resumed {plural(resumed, 'queue')}" if resumed else "nothing to resume")
@@ -133,21 +131,26 @@ def run_resume(args: Namespace, out: Output) -> None:
         out.say(f"queue {queue} was neither paused nor draining")
 
 
-def run_drain(args: Namespace, out: Output) -> None:
-    _each(args, out, "draining", queues.drain, reason=args.reason)
+def run_drain(at: CommandHost, args: Namespace, out: Output) -> None:
+    _each(at, args, out, "draining", queues.drain, reason=args.reason)
 
 
 def _each(
-    args: Namespace, out: Output, verbed: str, act: Operation[Any], back: str | None = "resume", **given: Any
+    at: CommandHost,
+    args: Namespace,
+    out: Output,
+    verbed: str,
+    act: Operation[Any],
+    back: str | None = "resume",
+    **given: Any,
 ) -> None:
     """Do it to each queue. One that nobody has used yet may be paused or closed in advance, but that is said, and which verb
     takes it back."""
     names = [queue_name(queue) for queue in args.queues]
-    with host(args, out) as at:
-        known = _in_use(at.store)
-        for queue in names:
-            at.do(act, name=queue, **given)
-        found = _states(at, names)
+    known = _in_use(at.store)
+    for queue in names:
+        at.do(act, name=queue, **given)
+    found = _states(at, names)
     out.records("queues", found, _state_columns())
     out.say(f"{verbed} {plural(len(names), 'queue')}")
     for queue in names:
@@ -172,50 +175,44 @@ def _in_use(store: Store) -> set[str]:
     return {row.name for row in store.insights.queues(1)} | named - {"*"}
 
 
-def run_limit(args: Namespace, out: Output) -> None:
+def run_limit(at: CommandHost, args: Namespace, out: Output) -> None:
     """What is not given stays as it is; "none" takes it away. With nothing given, it says how things are."""
     given = {"concurrency": args.concurrency, "rate": args.rate, "per_worker": args.per_worker}
     rule_and_kept(**given)
     if any(text is not None for text in given.values()):
-        _each(args, out, "limited", queues.limit, "unlimit", **given)
+        _each(at, args, out, "limited", queues.limit, "unlimit", **given)
         return
-    with host(args, out) as at:
-        found = _states(at, [queue_name(queue) for queue in args.queues])
+    found = _states(at, [queue_name(queue) for queue in args.queues])
     out.records("queues", found, _state_columns())
 
 
-def run_unlimit(args: Namespace, out: Output) -> None:
-    _each(args, out, "forgot the limits of" if args.forget else "unlimited", queues.unlimit, None, forget=args.forget)
+def run_unlimit(at: CommandHost, args: Namespace, out: Output) -> None:
+    _each(
+        at, args, out, "forgot the limits of" if args.forget else "unlimited", queues.unlimit, None, forget=args.forget
+    )
     if args.forget:
         out.say("none holds until a worker starts whose code or settings declare one")
 
 
-def run_shares(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        found = at.do(queues.shares, name=args.queue).shares
-    out.records("shares", found, _share_columns(now), f"queue {args.queue} has no tenants", capped_at=CAP)
+def run_shares(at: CommandHost, args: Namespace, out: Output) -> None:
+    found = at.do(queues.shares, name=args.queue).shares
+    out.records("shares", found, _share_columns(at.now), f"queue {args.queue} has no tenants", capped_at=CAP)
 
 
-def run_share(args: Namespace, out: Output) -> None:
+def run_share(at: CommandHost, args: Namespace, out: Output) -> None:
     queue, tenant = args.queue, args.tenant
     weight = weight_of(int(args.weight) if args.weight.isdecimal() and len(args.weight) < 10 else args.weight)
-    with host(args, out) as at:
-        known = _in_use(at.store)
-        shares = at.do(queues.share, name=queue, tenant=tenant, weight=weight).shares
-        now = at.store.now()
-    out.records("shares", [share for share in shares if share.tenant == tenant], _share_columns(now), capped_at=CAP)
+    known = _in_use(at.store)
+    shares = at.do(queues.share, name=queue, tenant=tenant, weight=weight).shares
+    out.records("shares", [share for share in shares if share.tenant == tenant], _share_columns(at.now), capped_at=CAP)
     out.say(f"{_tenant(tenant)} of queue {queue} has weight {weight}, for jobs that become ready from now on")
     _say_unknown(out, queue, known, f"unshare {quote(queue)} {quote(tenant)}")
 
 
-def run_unshare(args: Namespace, out: Output) -> None:
+def run_unshare(at: CommandHost, args: Namespace, out: Output) -> None:
     queue, tenant = args.queue, args.tenant
-    with host(args, out) as at:
-        if not at.traced(queues.unshare, name=queue, tenant=tenant)[1].done:
-            raise NotFound(
-                f"{_tenant(tenant)} of queue {queue} has no weight of its own: it is 1. Nothing was changed."
-            )
+    if not at.traced(queues.unshare, name=queue, tenant=tenant)[1].done:
+        raise NotFound(f"{_tenant(tenant)} of queue {queue} has no weight of its own: it is 1. Nothing was changed.")
     out.say(f"{_tenant(tenant)} of queue {queue} has weight 1, until a worker whose code declares another starts")
 
 
@@ -232,16 +229,15 @@ def _share_columns(now: int) -> list[Column]:
     ]
 
 
-def run_purge(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        names = [queue.name for queue in _known(at, args.queues)]
-        count = sum(at.do(queues.purge, name=name, dry_run=True).purged for name in names)
-        what = f"{plural(count, 'job')} of {', '.join(names)}"
-        if (count or args.dry_run) and not confirm(args, out, "purge", what, count):
-            out.records("queues", _states(at, names), _state_columns(), purged=0, dry_run=True)
-            return
-        purged = sum(at.do(queues.purge, name=name).purged for name in names)
-        found = _states(at, names)
+def run_purge(at: CommandHost, args: Namespace, out: Output) -> None:
+    names = [queue.name for queue in _known(at, args.queues)]
+    count = sum(at.do(queues.purge, name=name, dry_run=True).purged for name in names)
+    what = f"{plural(count, 'job')} of {', '.join(names)}"
+    if (count or args.dry_run) and not confirm(args, out, "purge", what, count):
+        out.records("queues", _states(at, names), _state_columns(), purged=0, dry_run=True)
+        return
+    purged = sum(at.do(queues.purge, name=name).purged for name in names)
+    found = _states(at, names)
     out.records("queues", found, _state_columns(), purged=purged)
     out.say(f"purged {plural(purged, 'job')}")
 
@@ -263,10 +259,4 @@ def _states(at: CommandHost, names: list[str]) -> list[QueueInfo]:
 
 
 def _state_columns() -> list[Column]:
-    return [
-        Column("queue", lambda queue: queue.name, flexible=True),
-        Column("state", lambda queue: queue.state),
-        Column("ready", lambda queue: capped(queue.ready), right=True),
-        Column("running", lambda queue: capped(queue.running), right=True),
-        Column("limit", lambda queue: queue.limit_use or "", flexible=True, spare=True),
-    ]
+    return [column for column in columns(0) if column.title in ("queue", "state", "ready", "running", "limit")]

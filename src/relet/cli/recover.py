@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.table import Column
@@ -18,13 +18,12 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--dry-run", action="store_true", help="show whose jobs would be requeued, and change nothing")
 
 
-def run(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        if args.dry_run:
-            lapsed = [worker for worker in at.do(workers.ls).workers if worker.state == "lapsed"]
-            out.records("workers", lapsed, worker_columns(at.store.now()), "no lease has lapsed", dry_run=True)
-            return
-        ended = at.do(workers.recover).recovered
+def run(at: CommandHost, args: Namespace, out: Output) -> None:
+    if args.dry_run:
+        lapsed = [worker for worker in at.do(workers.ls).workers if worker.state == "lapsed"]
+        out.records("workers", lapsed, worker_columns(at.now), "no lease has lapsed", dry_run=True)
+        return
+    ended = at.do(workers.recover).recovered
     out.records("reclaimed", ended, _columns(), "no lease had lapsed; nothing to do")
     if ended:
         returned, dead = sum(one.returned for one in ended), sum(one.dead for one in ended)

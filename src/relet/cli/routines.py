@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from shlex import quote
 
 from relet.cli.confirm import confirm
-from relet.cli.host import CommandHost, host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, add_change_flags, count
 from relet.cli.table import Column
@@ -71,10 +71,9 @@ def _changes(verbs: Verbs, noun: str) -> list[Parser]:
     return found
 
 
-def run_ls(args: Namespace, out: Output) -> None:
+def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
     kind: ScheduleKind = args.kind
-    with host(args, out) as at:
-        found, now = _all(at, kind), at.store.now()
+    found, now = _all(at, kind), at.now
     nothing = "no worker has declared a routine" if kind is ScheduleKind.ROUTINE else "no schedules yet"
     out.records(f"{kind}s", found, columns(now, kind.value), nothing)
 
@@ -131,20 +130,17 @@ def _because(reason: str | None) -> str:
     return f": {reason}" if reason else ""
 
 
-def run_show(args: Namespace, out: Output) -> None:
+def run_show(at: CommandHost, args: Namespace, out: Output) -> None:
     kind, of = args.kind, schedules.of(args.kind)
-    with host(args, out) as at:
-        one, now = at.do(of.show, name=args.name), at.store.now()
-        firings = at.do(of.history, name=args.name, limit=min(args.limit, LONGEST_PAGE)).firings
+    one, now = at.do(of.show, name=args.name), at.now
+    firings = at.do(of.history, name=args.name, limit=min(args.limit, LONGEST_PAGE)).firings
     out.record({kind.value: one, "history": firings}, lambda: _shown(out, one, firings, now))
 
 
 def _shown(out: Output, one: RoutineStatus, firings: Sequence[FiringInfo], now: int) -> Iterator[str]:
     yield f"{out.style.bold(out.plain(one.name))}  {one.state}"
     yield from out.facts(_facts(one, now))
-    if firings:
-        yield out.style.bold("due times")
-        yield from (f"  {out.plain(_line(firing))}" for firing in firings)
+    yield from out.section("due times", [_line(firing) for firing in firings])
 
 
 def _facts(one: RoutineStatus, now: int) -> list[tuple[str, object]]:
@@ -177,12 +173,11 @@ def _cause(firing: FiringInfo) -> str:
     return firing.cause.replace(MADE_UP, "backfilled by ", 1)
 
 
-def run_history(args: Namespace, out: Output) -> None:
+def run_history(at: CommandHost, args: Namespace, out: Output) -> None:
     if args.before is not None:
         moment(args.before, name="--before")
-    with host(args, out) as at:
-        limit = min(args.limit, LONGEST_PAGE)
-        found = at.do(schedules.of(args.kind).history, name=args.name, before=args.before, limit=limit)
+    limit = min(args.limit, LONGEST_PAGE)
+    found = at.do(schedules.of(args.kind).history, name=args.name, before=args.before, limit=limit)
     more = shown(found)["next"]
     out.page("history", found.firings, _history_columns(), "it had no due times yet", more)
 
@@ -197,13 +192,12 @@ def _history_columns() -> list[Column]:
     ]
 
 
-def run_trigger(args: Namespace, out: Output) -> None:
+def run_trigger(at: CommandHost, args: Namespace, out: Output) -> None:
     kind, of = args.kind, schedules.of(args.kind)
-    with host(args, out) as at:
-        try:
-            made = at.do(of.trigger, name=args.name, force=args.force)
-        except schedules.NotTriggered as error:
-            raise Refused(f"{error}{_ways(kind, at.do(of.show, name=args.name))}") from None
+    try:
+        made = at.do(of.trigger, name=args.name, force=args.force)
+    except schedules.NotTriggered as error:
+        raise Refused(f"{error}{_ways(kind, at.do(of.show, name=args.name))}") from None
     record = {kind.value: made.name, "job_id": made.job_id}
     out.record(record, lambda: iter([f"{made.job_id}  {out.plain(made.name)}"]))
 
@@ -217,17 +211,16 @@ def _ways(kind: ScheduleKind, one: RoutineStatus) -> str:
     return f"{enable} All the same: {steer} trigger {name} --force"
 
 
-def run_backfill(args: Namespace, out: Output) -> None:
+def run_backfill(at: CommandHost, args: Namespace, out: Output) -> None:
     given = {name: getattr(args, name) for name in ("name", "start", "end", "limit")}
-    with host(args, out) as at:
-        backfill = schedules.of(args.kind).backfill
-        due = at.do(backfill, **given, dry_run=True).due_times
-        runs = len(due)
-        if runs and not confirm(args, out, "make", f"{plural(runs, 'run')} of {args.name}", runs):
-            would = [{"job_id": None, "due_at": at} for at in due]
-            out.records("jobs", would, _backfilled()[1:], "", runs=runs, dry_run=True)
-            return
-        made = at.do(backfill, **given) if runs else None
+    backfill = schedules.of(args.kind).backfill
+    due = at.do(backfill, **given, dry_run=True).due_times
+    runs = len(due)
+    if runs and not confirm(args, out, "make", f"{plural(runs, 'run')} of {args.name}", runs):
+        would = [{"job_id": None, "due_at": at} for at in due]
+        out.records("jobs", would, _backfilled()[1:], "", runs=runs, dry_run=True)
+        return
+    made = at.do(backfill, **given) if runs else None
     jobs = (
         []
         if made is None
@@ -246,45 +239,44 @@ def _backfilled() -> list[Column]:
     ]
 
 
-def run_enable(args: Namespace, out: Output) -> None:
-    _each(args, out, "enabled", schedules.of(args.kind).enable)
+def run_enable(at: CommandHost, args: Namespace, out: Output) -> None:
+    _each(at, args, out, "enabled", schedules.of(args.kind).enable)
 
 
-def run_disable(args: Namespace, out: Output) -> None:
-    _each(args, out, "disabled", schedules.of(args.kind).disable, reason=args.reason)
+def run_disable(at: CommandHost, args: Namespace, out: Output) -> None:
+    _each(at, args, out, "disabled", schedules.of(args.kind).disable, reason=args.reason)
 
 
-def run_pause(args: Namespace, out: Output) -> None:
-    _each(args, out, "paused", schedules.of(args.kind).pause, reason=args.reason)
+def run_pause(at: CommandHost, args: Namespace, out: Output) -> None:
+    _each(at, args, out, "paused", schedules.of(args.kind).pause, reason=args.reason)
 
 
-def run_resume(args: Namespace, out: Output) -> None:
-    _each(args, out, "resumed", schedules.of(args.kind).resume)
+def run_resume(at: CommandHost, args: Namespace, out: Output) -> None:
+    _each(at, args, out, "resumed", schedules.of(args.kind).resume)
 
 
-def run_delete(args: Namespace, out: Output) -> None:
+def run_delete(at: CommandHost, args: Namespace, out: Output) -> None:
     kind, of = args.kind, schedules.of(args.kind)
-    with host(args, out) as at:
-        found, now = [at.do(of.show, name=name) for name in args.names], at.store.now()
-        whose = "its" if len(found) == 1 else "their"
-        what = f"{plural(len(found), kind.value)} with {whose} history: {', '.join(args.names)}"
-        if not confirm(args, out, "delete", what, len(found)):
-            out.records(f"{kind}s", found, columns(now, kind.value), "", dry_run=True)
-            return
-        for name in args.names:
-            at.do(of.delete, name=name)
+    found, now = [at.do(of.show, name=name) for name in args.names], at.now
+    whose = "its" if len(found) == 1 else "their"
+    what = f"{plural(len(found), kind.value)} with {whose} history: {', '.join(args.names)}"
+    if not confirm(args, out, "delete", what, len(found)):
+        out.records(f"{kind}s", found, columns(now, kind.value), "", dry_run=True)
+        return
+    for name in args.names:
+        at.do(of.delete, name=name)
     out.records(f"{kind}s", found, columns(now, kind.value), "")
     out.say(f"deleted {plural(len(found), kind.value)}; their jobs stay")
 
 
-def _each(args: Namespace, out: Output, verbed: str, act: Operation[RoutineStatus], **given: str) -> None:
+def _each(
+    at: CommandHost, args: Namespace, out: Output, verbed: str, act: Operation[RoutineStatus], **given: str
+) -> None:
     """Do it to each of them; all of them have to be there, or nothing is done."""
     kind: ScheduleKind = args.kind
-    with host(args, out) as at:
-        for name in args.names:
-            at.do(schedules.of(kind).show, name=name)
-        made = [at.traced(act, name=name, **given) for name in args.names]
-        now = at.store.now()
+    for name in args.names:
+        at.do(schedules.of(kind).show, name=name)
+    made = [at.traced(act, name=name, **given) for name in args.names]
     done = sum(trace.done or 0 for _, trace in made)
-    out.records(f"{kind}s", [found for found, _ in made], columns(now, kind.value), "")
+    out.records(f"{kind}s", [found for found, _ in made], columns(at.now, kind.value), "")
     out.say(f"{verbed} {plural(done, kind.value)}" if done else f"nothing to be {verbed}: it is so already")

@@ -10,6 +10,7 @@ import msgspec
 
 from relet.cli.arguments import HELP, read_arguments
 from relet.cli.exits import Exit, Problem
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.safe import safe
@@ -37,7 +38,7 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--slots", metavar="NUMBER", help="with --once: jobs at once")
 
 
-def run(args: Namespace, out: Output) -> int | None:
+def run(_at: CommandHost, args: Namespace, out: Output) -> int | None:
     if args.once == (args.task is not None):
         raise UsageError("Give a task to run now, or --once to work off what is ready.")
     if args.once:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from relet.cli.host import CommandHost, host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs
 from relet.cli.table import Column
@@ -21,24 +21,18 @@ def configure(parser: Parser) -> None:
     save.add_argument("query", help='as in the search bar: "state:dead customer:acme"')
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        _tell(at, out)
-        return
+def run_ls(at: CommandHost, _args: Namespace, out: Output) -> None:
+    _tell(at, out)
 
 
-def run_save(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        at.do(views.save, name=args.name, query=args.query)
-        _tell(at, out)
-        return
+def run_save(at: CommandHost, args: Namespace, out: Output) -> None:
+    at.do(views.save, name=args.name, query=args.query)
+    _tell(at, out)
 
 
-def run_rm(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        at.do(views.delete, name=args.name)
-        _tell(at, out)
-        return
+def run_rm(at: CommandHost, args: Namespace, out: Output) -> None:
+    at.do(views.delete, name=args.name)
+    _tell(at, out)
 
 
 def _tell(at: CommandHost, out: Output) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Iterator
 
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, count
 from relet.job.duration import format_us, to_us
@@ -27,12 +27,11 @@ def configure(parser: Parser) -> None:
     )
 
 
-def run(args: Namespace, out: Output) -> None:
+def run(at: CommandHost, args: Namespace, out: Output) -> None:
     from relet.operations import health
 
     to_us(args.within, name="--within")
-    with host(args, out) as at:
-        found = at.do(health.scale, queue=args.queue, within=args.within, slots=args.slots)
+    found = at.do(health.scale, queue=args.queue, within=args.within, slots=args.slots)
     out.record(found, lambda: _lines(found, out))
 
 

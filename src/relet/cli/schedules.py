@@ -5,8 +5,8 @@ from __future__ import annotations
 from argparse import Namespace
 
 from relet.cli.arguments import HELP, read_arguments
-from relet.cli.enqueue import app_and_task
-from relet.cli.host import host_of
+from relet.cli.enqueue import code_here, task_of
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.routines import columns, steering
@@ -15,6 +15,7 @@ from relet.job.schedule import ScheduleKind
 from relet.operations import schedules
 
 RULE = (
+    "name",
     "every",
     "cron",
     "tz",
@@ -61,26 +62,17 @@ def configure(parser: Parser) -> None:
     steering(verbs, ScheduleKind.SCHEDULE)
 
 
-def run_upsert(args: Namespace, out: Output) -> None:
-    app, task = app_and_task(args, out)
-    signature = task.codec.signature if task is not None else None
-    arguments = read_arguments(args.arguments, signature, out.stdin)
+def run_upsert(at: CommandHost, args: Namespace, out: Output) -> None:
+    from relet.app import App
+
+    app, settings = code_here(args, out)
+    task = None if app is None else task_of(app, args.task)
+    arguments = read_arguments(args.arguments, task.codec.signature if task else None, out.stdin)
     given = {name: getattr(args, name) for name in RULE} | {"enabled": False if args.disabled else None}
-    catchup = None if args.catchup is None else _catchup(args.catchup)
-    try:
-        with host_of(app, args, out) as at:
-            found, trace = at.traced(
-                schedules.put,
-                name=args.name,
-                task=task.name if task else args.task,
-                args=arguments,
-                **given,
-                catchup=catchup,
-            )
-            now = at.store.now()
-    finally:
-        app.close()
-    out.records("schedules", [found], columns(now, "schedule"), "", changed=bool(trace.done))
+    given["catchup"] = None if args.catchup is None else _catchup(args.catchup)
+    at.use(app or App(settings=settings))
+    found, trace = at.traced(schedules.put, task=task.name if task else args.task, args=arguments, **given)
+    out.records("schedules", [found], columns(at.now, "schedule"), "", changed=bool(trace.done))
     said = f"{'added' if trace.was is None else 'changed'} {found.name}"
     out.say(said if trace.done else "nothing was changed: it is so already")
 

@@ -6,7 +6,7 @@ from argparse import Namespace
 from collections.abc import Iterator
 
 from relet.cli.breakers import columns as breaker_columns
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.queues import capped
@@ -24,9 +24,8 @@ def configure(parser: Parser) -> None:
     parser.uses_store(run)
 
 
-def run(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        found = at.do(status.show)
+def run(at: CommandHost, _args: Namespace, out: Output) -> None:
+    found = at.do(status.show)
     out.record(found, lambda: lines(found, out))
     warn_of_library(at.settings, out)
 

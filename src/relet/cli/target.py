@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING
 
 from relet.cli.exits import Exit, Problem
@@ -19,24 +19,19 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def opened(args: Namespace, out: Output, *, make: bool = False, settings: Settings | None = None) -> Generator[Store]:
-    """The store that the flags, the environment, the files or the App name; closed at the end.
+def opened(settings: Settings, out: Output, *, make: bool = False) -> Generator[Store]:
+    """The store that these settings name; closed at the end.
 
     A SQLite file that does not exist is made only with `make`: a mistyped path must not look like an empty store.
-    `settings` are those of the command, if it has resolved them already.
     """
     from relet.store.open import open_store
 
-    settings = settings or resolved(args, out)
     if not make:
         _refuse_missing_file(settings)
-    store = open_store(settings.url, keys=settings.keys)
-    try:
+    with closing(open_store(settings.url, keys=settings.keys)) as store:
         if stale := staleness(settings.url):
             out.say(f"warning: this copy may be out of date: {stale}")
         yield store
-    finally:
-        store.close()
 
 
 def resolved(args: Namespace, out: Output) -> Settings:

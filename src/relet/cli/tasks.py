@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.table import Column
@@ -19,9 +19,8 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--queue", default="", help="only runs in this queue")
 
 
-def run(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        found = at.do(task_stats.stats, since=args.since, queue=args.queue).tasks
+def run(at: CommandHost, args: Namespace, out: Output) -> None:
+    found = at.do(task_stats.stats, since=args.since, queue=args.queue).tasks
     columns = [
         Column("task", lambda one: one.task, flexible=True),
         Column("runs", lambda one: f"{one.runs:,}", right=True),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs
 from relet.cli.table import Column
@@ -37,11 +37,9 @@ def configure(parser: Parser) -> None:
     revoke.add_argument("ids", nargs="+", metavar="ID", help="ids, as ls shows them")
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        found = at.do(access.ls).tokens
-    out.records("tokens", found, columns(now), "there are no tokens; make one: relet tokens add NAME")
+def run_ls(at: CommandHost, _args: Namespace, out: Output) -> None:
+    found = at.do(access.ls).tokens
+    out.records("tokens", found, columns(at.now), "there are no tokens; make one: relet tokens add NAME")
 
 
 def columns(now: int) -> list[Column]:
@@ -63,15 +61,14 @@ def columns(now: int) -> list[Column]:
     ]
 
 
-def run_add(args: Namespace, out: Output) -> None:
-    with host(args, out, make=True) as at:
-        made = at.do(access.add, name=args.name, role=args.role, scopes=args.scope, lasts=args.lasts)
+def run_add(at: CommandHost, args: Namespace, out: Output) -> None:
+    at.makes_store = True
+    made = at.do(access.add, name=args.name, role=args.role, scopes=args.scope, lasts=args.lasts)
     out.record(made, lambda: [made.token])
     out.say(f"token {made.id} of {args.name}, {args.role}: keep it now, it is not shown again")
 
 
-def run_revoke(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        for token_id in args.ids:
-            at.do(access.revoke, id=token_id)
-            out.say(f"revoked {token_id}")
+def run_revoke(at: CommandHost, args: Namespace, out: Output) -> None:
+    for token_id in args.ids:
+        at.do(access.revoke, id=token_id)
+        out.say(f"revoked {token_id}")

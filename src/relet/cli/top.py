@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.cli import status
-from relet.cli.host import CommandHost, host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.safe import safe
@@ -19,14 +19,12 @@ from relet.cli.table import laid_out
 from relet.cli.views import BY_LETTER, VIEWS, Row, View
 from relet.errors import ReletError, StoreError
 from relet.job.duration import to_us
-from relet.job.ids import id_text
 from relet.job.moment import time_text
 from relet.operations import dead, jobs
 from relet.operations.status import status_of
 from relet.records.shown import shown
 from relet.records.status import Status
-from relet.runtime.clock import SECOND, Clock, SystemClock, pause
-from relet.store.port.records import uuid_of
+from relet.runtime.clock import SECOND, Clock, pause
 from relet.store.port.store import Store
 
 _HELP = (
@@ -37,6 +35,11 @@ _HELP = (
     "c  cancel the job  r  retry the dead letter  e  resolve it",
     "?  this help       q  quit",
 )
+_ACTS = {
+    "cancel": (jobs.cancel, {"reason": "cancelled in relet top"}),
+    "retry": (dead.retry, dict[str, str]()),
+    "resolve": (dead.resolve, {"note": "resolved in relet top"}),
+}
 
 
 class Picture(msgspec.Struct):
@@ -61,14 +64,14 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--once", action="store_true", help="print once, and exit")
 
 
-def run(args: Namespace, out: Output) -> None:
+def run(at: CommandHost, args: Namespace, out: Output) -> None:
     interval_us = max(to_us(args.interval, name="--interval"), SECOND // 10)
-    with host(args, out) as at:
-        if out.form == "text" and not args.once and can_draw(out.stdin, out.stdout):
-            with taken(out.stdin, out.stdout) as screen:
-                Watch(at, screen, out, interval_us, SystemClock()).run()
-        else:
-            _plain(at.store, out, interval_us, stream=out.form == "jsonl" and not args.once)
+    if out.form == "text" and not args.once and can_draw(out.stdin, out.stdout):
+        at.store.now()  # what is wrong with the store is said on the first screen
+        with taken(out.stdin, out.stdout) as screen:
+            Watch(at, screen, out, interval_us, at.clock).run()
+    else:
+        _plain(at.store, out, interval_us, stream=out.form == "jsonl" and not args.once)
 
 
 def _plain(store: Store, out: Output, interval_us: int, *, stream: bool) -> None:
@@ -147,23 +150,13 @@ class Watch:
         return str(shown(rows[self.picture.chosen]).get("id", "")) if self.picture.chosen < len(rows) else ""
 
     def _act(self, verb: str) -> bool:
-        from uuid import UUID
-
-        job_id = UUID(self._chosen_id()).bytes
+        job_id = self._chosen_id()
+        operation, given = _ACTS[verb]
         try:
-            done = self._do(verb, job_id)
-            self.picture.said = f"{verb} {uuid_of(job_id)}: {'done' if done else 'not possible in its state'}"
+            done = self._at.do(operation, id=job_id, **given).done
+            self.picture.said = f"{verb} {job_id}: {'done' if done else 'not possible in its state'}"
         except ReletError as error:
             self.picture.said = safe(str(error))
-        return True
-
-    def _do(self, verb: str, job_id: bytes) -> bool:
-        if verb == "cancel":
-            return self._at.do(jobs.cancel, id=id_text(job_id), reason="cancelled in relet top").done
-        if verb == "retry":
-            self._at.do(dead.retry, id=id_text(job_id))
-        else:
-            self._at.do(dead.resolve, id=id_text(job_id), note="resolved in relet top")
         return True
 
     # ── the frame ─────────────────────────────────────────────────────────────────────────────────────────────────

@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Iterator
 
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.table import Column, laid_out
@@ -28,9 +28,8 @@ def configure(parser: Parser) -> None:
     )
 
 
-def run(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now, found = at.store.now(), at.do(health.uptime, objective=args.objective)
+def run(at: CommandHost, args: Namespace, out: Output) -> None:
+    now, found = at.now, at.do(health.uptime, objective=args.objective)
     out.record(found, lambda: _lines(found, now, out))
 
 

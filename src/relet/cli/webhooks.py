@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Iterator
 
-from relet.cli.host import host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs
 from relet.cli.table import Column
@@ -65,11 +65,9 @@ def _redeliver(verbs: Verbs) -> None:
     again.add_argument("ids", nargs="+", metavar="ID", help="messages")
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        found = at.do(webhooks.ls).webhooks
-    out.records("webhooks", found, _columns(now), "no webhooks yet; add one: relet webhooks add URL -e EVENT")
+def run_ls(at: CommandHost, _args: Namespace, out: Output) -> None:
+    found = at.do(webhooks.ls).webhooks
+    out.records("webhooks", found, _columns(at.now), "no webhooks yet; add one: relet webhooks add URL -e EVENT")
 
 
 def _columns(now: int) -> list[Column]:
@@ -83,9 +81,8 @@ def _columns(now: int) -> list[Column]:
     ]
 
 
-def run_show(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        hook = at.do(webhooks.show, name=args.name)
+def run_show(at: CommandHost, args: Namespace, out: Output) -> None:
+    hook = at.do(webhooks.show, name=args.name)
     out.record(hook, lambda: _shown(out, hook))
 
 
@@ -114,18 +111,16 @@ def _disabled(hook: WebhookInfo) -> str:
     return f"{clock(hook.disabled_at)} by {hook.disabled_by}: {hook.disable_reason}".removesuffix(": ")
 
 
-def run_add(args: Namespace, out: Output) -> None:
+def run_add(at: CommandHost, args: Namespace, out: Output) -> None:
     of = {"events": args.events, "queues": args.queues, "tasks": args.tasks, "format": args.told}
-    with host(args, out) as at:
-        name = args.name or webhooks.named(at.store, args.address)
-        made = at.do(webhooks.put, name=name, url=args.address, **of)
+    name = args.name or webhooks.named(at.store, args.address)
+    made = at.do(webhooks.put, name=name, url=args.address, **of)
     _told(out, made.webhook, made.secret)
 
 
-def run_rotate(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        made = at.do(webhooks.rotate, name=args.name, keep=args.keep)
-        found = at.do(webhooks.show, name=args.name)
+def run_rotate(at: CommandHost, args: Namespace, out: Output) -> None:
+    made = at.do(webhooks.rotate, name=args.name, keep=args.keep)
+    found = at.do(webhooks.show, name=args.name)
     _told(out, found, made.secret)
 
 
@@ -136,47 +131,42 @@ def _told(out: Output, hook: WebhookInfo, secret: str | None) -> None:
     out.say(f"webhook {hook.name} {done}")
 
 
-def run_test(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        sent = at.do(webhooks.delivery, id=at.do(webhooks.test, name=args.name).delivery).delivery
-        now = at.store.now()
-    out.records("deliveries", [sent], _sent_columns(now), "")
+def run_test(at: CommandHost, args: Namespace, out: Output) -> None:
+    sent = at.do(webhooks.delivery, id=at.do(webhooks.test, name=args.name).delivery).delivery
+    out.records("deliveries", [sent], _sent_columns(at.now), "")
     out.say(f"see how it goes with: relet webhooks deliveries {sent.id}")
 
 
-def run_disable(args: Namespace, out: Output) -> None:
-    _change(args, out, webhooks.disable, "disabled", reason=args.reason)
+def run_disable(at: CommandHost, args: Namespace, out: Output) -> None:
+    _change(at, args, out, webhooks.disable, "disabled", reason=args.reason)
 
 
-def run_enable(args: Namespace, out: Output) -> None:
-    _change(args, out, webhooks.enable, "enabled")
+def run_enable(at: CommandHost, args: Namespace, out: Output) -> None:
+    _change(at, args, out, webhooks.enable, "enabled")
 
 
-def _change(args: Namespace, out: Output, act: Operation[WebhookInfo], done: str, **given: str) -> None:
-    with host(args, out) as at:
-        found, trace = at.traced(act, name=args.name, **given)
-        now = at.store.now()
-    out.records("webhooks", [found], _columns(now), "")
+def _change(
+    at: CommandHost, args: Namespace, out: Output, act: Operation[WebhookInfo], done: str, **given: str
+) -> None:
+    found, trace = at.traced(act, name=args.name, **given)
+    out.records("webhooks", [found], _columns(at.now), "")
     out.say(f"{done} webhook {args.name}" if trace.done else f"webhook {args.name} was {done} already")
 
 
-def run_rm(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        hook, now = at.do(webhooks.delete, name=args.name), at.store.now()
+def run_rm(at: CommandHost, args: Namespace, out: Output) -> None:
+    hook, now = at.do(webhooks.delete, name=args.name), at.now
     out.records("webhooks", [hook], _columns(now), "")
     out.say(f"removed webhook {args.name}")
 
 
-def run_deliveries(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now = at.store.now()
-        if args.id:
-            found = at.do(webhooks.delivery, id=args.id)
-            _one(out, found)
-            return
-        page = {"webhook": args.webhook, "state": args.state, "limit": page_size(args.limit)}
-        sent = at.do(webhooks.deliveries, **page).deliveries
-    out.records("deliveries", sent, _sent_columns(now), "nothing was sent")
+def run_deliveries(at: CommandHost, args: Namespace, out: Output) -> None:
+    if args.id:
+        found = at.do(webhooks.delivery, id=args.id)
+        _one(out, found)
+        return
+    page = {"webhook": args.webhook, "state": args.state, "limit": page_size(args.limit)}
+    sent = at.do(webhooks.deliveries, **page).deliveries
+    out.records("deliveries", sent, _sent_columns(at.now), "nothing was sent")
 
 
 def _sent_columns(now: int) -> list[Column]:
@@ -218,13 +208,11 @@ def _message(out: Output, sent: Delivery) -> Iterator[str]:
     )
 
 
-def run_redeliver(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        for wanted in args.ids:
-            at.do(webhooks.delivery, id=wanted)
-        for wanted in args.ids:
-            at.do(webhooks.redeliver, id=wanted)
-        sent = [at.do(webhooks.delivery, id=wanted).delivery for wanted in args.ids]
-        now = at.store.now()
-    out.records("deliveries", sent, _sent_columns(now), "")
+def run_redeliver(at: CommandHost, args: Namespace, out: Output) -> None:
+    for wanted in args.ids:
+        at.do(webhooks.delivery, id=wanted)
+    for wanted in args.ids:
+        at.do(webhooks.redeliver, id=wanted)
+    sent = [at.do(webhooks.delivery, id=wanted).delivery for wanted in args.ids]
+    out.records("deliveries", sent, _sent_columns(at.now), "")
     out.say(f"{plural(len(sent), 'message')} will be sent again")

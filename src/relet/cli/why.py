@@ -6,7 +6,7 @@ from argparse import Namespace
 from collections.abc import Mapping
 from typing import Any
 
-from relet.cli.host import CommandHost, host
+from relet.cli.host import CommandHost
 from relet.cli.named import batch_named, job_named
 from relet.cli.output import Output
 from relet.cli.parser import Parser, near
@@ -27,12 +27,11 @@ def configure(parser: Parser) -> None:
     )
 
 
-def run(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        found = _of_schedule(at.store, args.id)
-        if found is None and not _may_be_id(args.id):
-            raise NotFound(_unknown(at.store, args.id))
-        said = found or _of_job(at, args.id)
+def run(at: CommandHost, args: Namespace, out: Output) -> None:
+    found = _of_schedule(at.store, args.id)
+    if found is None and not _may_be_id(args.id):
+        raise NotFound(_unknown(at.store, args.id))
+    said = found or _of_job(at, args.id)
     out.record(said, lambda: map(out.plain, said.why if isinstance(said, WhyJob) else said["why"]))
     at.say_store()
 

@@ -6,7 +6,7 @@ from argparse import Namespace
 from collections.abc import Sequence
 from uuid import UUID
 
-from relet.cli.host import CommandHost, host
+from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs
 from relet.cli.table import Column
@@ -33,9 +33,8 @@ def configure(parser: Parser) -> None:
     promote.add_argument("worker", metavar="WORKER", help="name of a worker, or the beginning of its session id")
 
 
-def run_ls(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        now, found = at.store.now(), at.do(workers.ls, ended_within=args.ended or 0).workers
+def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
+    now, found = at.now, at.do(workers.ls, ended_within=args.ended or 0).workers
     out.records("workers", found, columns(now), "no worker is running; start one: relet worker")
 
 
@@ -62,34 +61,32 @@ def _seat(worker: WorkerInfo) -> str:
     return f"{worker.seat} ({worker.seat_holder} has it)" if waits else worker.seat
 
 
-def run_drain(args: Namespace, out: Output) -> None:
-    _ask(args, out, "drain", workers.drain)
+def run_drain(at: CommandHost, args: Namespace, out: Output) -> None:
+    _ask(at, args, out, "drain", workers.drain)
 
 
-def run_stop(args: Namespace, out: Output) -> None:
-    _ask(args, out, "stop", workers.stop)
+def run_stop(at: CommandHost, args: Namespace, out: Output) -> None:
+    _ask(at, args, out, "stop", workers.stop)
 
 
-def run_promote(args: Namespace, out: Output) -> None:
-    with host(args, out) as at:
-        (promised,) = _of(at, at.do(workers.promote, worker=args.worker).sessions)
-        out.records("workers", [promised], columns(at.store.now()))
+def run_promote(at: CommandHost, args: Namespace, out: Output) -> None:
+    (promised,) = _of(at, at.do(workers.promote, worker=args.worker).sessions)
+    out.records("workers", [promised], columns(at.now))
     holder = promised.seat_holder
     before = f"; {holder} finishes what it runs, and starts no more jobs" if holder else ""
     out.say(f"{promised.name} gets the seat {promised.seat} within a second{before}")
 
 
-def _ask(args: Namespace, out: Output, verb: str, act: Operation[Asked]) -> None:
+def _ask(at: CommandHost, args: Namespace, out: Output, verb: str, act: Operation[Asked]) -> None:
     if bool(args.workers) == args.all:
         raise UsageError("Name the workers, or give --all.")
-    with host(args, out) as at:
-        live = [str(worker.id) for worker in at.do(workers.ls).workers if worker.live]
-        if not (named := args.workers or live):
-            out.records("workers", [], columns(at.store.now()))
-            out.say(f"no worker is running, so there is none to {verb}")
-            return
-        asked = [session for name in named for session in at.do(act, worker=name).sessions]
-        found, now = _of(at, asked), at.store.now()
+    live = [str(worker.id) for worker in at.do(workers.ls).workers if worker.live]
+    if not (named := args.workers or live):
+        out.records("workers", [], columns(at.now))
+        out.say(f"no worker is running, so there is none to {verb}")
+        return
+    asked = [session for name in named for session in at.do(act, worker=name).sessions]
+    found, now = _of(at, asked), at.now
     out.records("workers", found, columns(now))
     out.say(f"asked {plural(len(found), 'worker')} to {verb}; each notices within a second or with its next renewal")
 

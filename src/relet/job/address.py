@@ -6,13 +6,12 @@ Addresses that carry another one within (IPv4 in IPv6, in several forms) are jud
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address, ip_network
 
 from relet.errors import UsageError
 from relet.job.textsafe import shown
 
 Address = IPv4Address | IPv6Address
-Network = IPv4Network | IPv6Network
 
 _CARRIERS = (IPv6Network("64:ff9b::/96"), IPv6Network("::/96"))
 """NAT64, and the addresses that were once "IPv4-compatible": the last 32 bits are an IPv4 address."""

@@ -1,4 +1,4 @@
-"""A list that comes page by page, for doors that want more than one of them."""
+"""Reading a list across its pages."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any, Protocol, TypeVar
 from uuid import UUID
 
 PAGE = 500
-"""So many things an operation lists at once."""
+"""The most items that are asked for in one page."""
 
 
 class ListPage(Protocol):
@@ -15,7 +15,7 @@ class ListPage(Protocol):
 
     @property
     def next(self) -> UUID | None:
-        """Behind what the next one begins; None: this is the last one."""
+        """The cursor of the next page; None on the last page."""
         ...
 
 
@@ -24,14 +24,18 @@ T = TypeVar("T")
 
 
 def walked(
-    ask: Callable[[Any, int], P], items: Callable[[P], Sequence[T]], before: Any = None, limit: int | None = None
+    ask: Callable[..., P],
+    items: Callable[[P], Sequence[T]],
+    cursor: str = "before",
+    /,
+    limit: int | None = None,
+    **given: Any,
 ) -> Iterator[T]:
-    """At most so many of them, by default all. `ask` is given behind what a page begins, and how many it may have."""
-    left = limit
-    while left is None or left > 0:
-        page = ask(before, PAGE if left is None else min(left, PAGE))
+    """Yield the first `limit` items of a list, by default all. `ask` takes `given` and returns one page; its argument named
+    `cursor` says where the page begins."""
+    while limit is None or limit > 0:
+        page = ask(**given, limit=PAGE if limit is None else min(limit, PAGE))
         yield from items(page)
-        left = None if left is None else left - len(items(page))
-        before = page.next
-        if before is None:
+        if page.next is None:
             return
+        given[cursor], limit = page.next, None if limit is None else limit - len(items(page))

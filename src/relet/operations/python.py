@@ -1,4 +1,4 @@
-"""Python's door: values of a program as operations take them."""
+"""How the Python API calls operations: it converts Python values to their input."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from datetime import datetime, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 from uuid import UUID
 
@@ -21,7 +22,7 @@ T = TypeVar("T")
 
 
 class Steered(Host, Protocol):
-    """An app that a program steers."""
+    """An app whose API calls operations."""
 
     def who(self, by: str) -> str:
         """The name under which a person acts."""
@@ -29,43 +30,31 @@ class Steered(Host, Protocol):
 
 
 def do(app: Steered, operation: Operation[T], by: str = "", /, **given: Any) -> T:
-    """Use an operation in the name of `by`, by default that of the process's user. What is None is left out. Raises what the
-    operation raises."""
+    """Run an operation as the user `by` (default: the user of this process), and return its answer. Arguments that are None are
+    left out. Raises what the operation raises."""
     return _done(app, operation, by, given)[0]
 
 
 def changed(app: Steered, operation: AnyOperation, by: str = "", /, **given: Any) -> int:
-    """The same; returns how many things were changed."""
+    """Like `do`, but return how many things were changed."""
     return _done(app, operation, by, given)[1].done or 0
 
 
 def do_once(app: Steered, operation: Operation[T], job_id: UUID, /, **given: Any) -> T:
-    """The same under this id for the job that it makes: done again, it is done once."""
+    """Like `do`, with the id of the job that the operation enqueues, so that a repeated call enqueues no second one."""
     return _done(app, operation, "", given, job_id=job_id)[0]
 
 
 def each(app: Steered, operation: AnyOperation, by: str = "", /, **given: Any) -> list[Any]:
-    """Use an operation on many things; what became of each, or would with `dry_run`."""
+    """Run an act on many things, and return the result for each; with `dry_run`, what would happen."""
     found: list[Any] = []
     _done(app, operation, by, given, found.append)
     return found
 
 
-def listed(
-    app: Steered,
-    operation: Operation[P],
-    items: Callable[[P], Sequence[T]],
-    before: Any = None,
-    limit: int | None = None,
-    /,
-    **given: Any,
-) -> Iterator[T]:
-    """At most so many things of a list, by default all of them, page by page."""
-
-    def ask(before: Any, limit: int) -> P:
-        return do(app, operation, before=before, limit=limit, **given)
-
-    return walked(ask, items, before, limit)
+def listed(app: Steered, operation: Operation[P], items: Callable[[P], Sequence[T]], /, **given: Any) -> Iterator[T]:
+    """Yield the first `limit` items of a list that comes page by page, by default all."""
+    return walked(partial(do, app, operation), items, **given)
 
 
 def _done(

@@ -6,7 +6,6 @@ from datetime import datetime
 from typing import ClassVar
 
 from relet.job.breaker import BreakerState
-from relet.job.moment import from_at
 from relet.records.record import Record
 from relet.records.shown import Said
 from relet.store.port.rows import BreakerRow
@@ -41,14 +40,7 @@ class BreakerStatus(Record, frozen=True):
     @classmethod
     def of(cls, row: BreakerRow, now: int) -> BreakerStatus:
         """The record of a row."""
-        status = row.status
+        state = row.status.state(now)
         return cls._from(
-            status,
-            name=row.name,
-            state=status.state(now),
-            rule=str(row.rule),
-            probes_out=row.out,
-            last_error=status.error,
-            changed_by=row.changed_by,
-            changed_at=from_at(row.changed_at),
+            row, row.status, state=state, rule=str(row.rule), probes_out=row.out, last_error=row.status.error
         )

@@ -39,20 +39,9 @@ class NodeInfo(Record, frozen=True):
     @classmethod
     def of(cls, row: NodeRow, head: int | None) -> NodeInfo:
         """The record of a row."""
-        return cls(
-            number=row.number,
-            address=row.address,
-            role=row.role,
-            position=row.position,
-            lag=None if head is None or row.position is None or row.role == "stale" else max(0, head - row.position),
-            timeline=row.timeline,
-            synchronous=row.synchronous,
-            clock_offset_seconds=None if row.clock_offset_us is None else row.clock_offset_us / SECOND,
-            version=row.version,
-            workers=row.workers,
-            jobs_last_minute=row.jobs_last_minute,
-            problem=row.problem,
-        )
+        lag = None if head is None or row.position is None or row.role == "stale" else max(0, head - row.position)
+        offset = None if row.clock_offset_us is None else row.clock_offset_us / SECOND
+        return cls._from(row, lag=lag, clock_offset_seconds=offset)
 
 
 class ClusterHealth(Record, frozen=True):

@@ -129,16 +129,7 @@ class BudgetInfo(Record, frozen=True):
         said = msgspec.structs.asdict(row.rule)
         said["amount"], said["warn"] = Decimal(row.rule.amount), Decimal(row.rule.warn)
         spent = BudgetUse.of(key, use)
-        return cls(
-            name=row.name,
-            rule=str(row.rule),
-            **said,
-            origin=row.origin,
-            changed_by=row.changed_by,
-            changed_at=from_at(row.changed_at),
-            state=spent.state,
-            **msgspec.structs.asdict(spent),
-        )
+        return cls._from(row, rule=str(row.rule), **said, state=spent.state, **msgspec.structs.asdict(spent))
 
     @property
     def use(self) -> BudgetUse:

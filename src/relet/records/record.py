@@ -24,13 +24,14 @@ class Record(msgspec.Struct, frozen=True):
     """Its name in the description of the HTTP API, if that is not the name of its class."""
 
     @classmethod
-    def _from(cls, row: object, /, **given: Any) -> Self:
-        """The record of a row. A field that is not given has the row's value of the same name, with moments and ids converted; if
-        the row has none, its default."""
-        for name, convert in _fields(cls):
-            if name not in given and hasattr(row, name):
-                value = getattr(row, name)
-                given[name] = value if convert is None or value is None else convert(value)
+    def _from(cls, /, *rows: object, **given: Any) -> Self:
+        """Build the record. A field that is not given takes the value of the same name from the first of `rows` that has one,
+        with moments and ids converted; else its default."""
+        for row in rows:
+            for name, convert in _fields(cls):
+                if name not in given and hasattr(row, name):
+                    value = getattr(row, name)
+                    given[name] = value if convert is None or value is None else convert(value)
         return cls(**given)
 
 

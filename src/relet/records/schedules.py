@@ -71,15 +71,13 @@ class RoutineStatus(Record, frozen=True):
         definition = row.definition
         return cls._from(
             row,
+            definition,
             **more,
-            name=definition.name,
             mode=definition.mode.value,
-            task=definition.task,
             enabled=row.disabled_at is None,
             paused=row.paused_at is not None,
             running=tuple(UUID(bytes=job_id) for job_id in row.running),
             queued=tuple(UUID(bytes=job_id) for job_id in row.queued),
-            blocks=definition.blocks,
             waits_for=row.unmet,
             due_since=from_at_or_none(row.progress.pending_at),
             next_due_at=from_at_or_none(row.due_at),
@@ -89,10 +87,7 @@ class RoutineStatus(Record, frozen=True):
             last_success_at=from_at_or_none(row.success_at),
             last_failure_at=from_at_or_none(row.failure_at),
             last_error=row.error,
-            replicas=definition.replicas,
-            standby=definition.standby,
             catchup=None if definition.rule is None else definition.rule.catchup,
-            overlap=definition.overlap,
         )
 
 
@@ -111,7 +106,7 @@ class ScheduleStatus(RoutineStatus, frozen=True, kw_only=True):
     @classmethod
     def of(cls, row: ScheduleRow, **more: Any) -> Self:
         """The record of a row."""
-        return super().of(row, **more, queue=row.definition.queue, args=data_of(row.definition.args))
+        return super().of(row, **more, args=data_of(row.definition.args))
 
 
 class FiringInfo(Record, frozen=True):

@@ -42,17 +42,7 @@ class WebhookInfo(Record, frozen=True):
     @classmethod
     def of(cls, row: WebhookRow) -> WebhookInfo:
         """The record of a row."""
-        hook = row.definition
-        return cls._from(
-            row,
-            name=hook.name,
-            url=hook.url,
-            events=hook.events,
-            queues=hook.queues,
-            tasks=hook.tasks,
-            format=hook.format,
-            last_error=row.error,
-        )
+        return cls._from(row, row.definition, last_error=row.error)
 
 
 class Delivery(Record, frozen=True):

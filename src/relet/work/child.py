@@ -21,6 +21,7 @@ from types import FrameType
 from typing import Any, TypeVar
 
 from relet.app.awaited import wait_by, whole_async
+from relet.app.task import AnyTask
 from relet.context.context import enter
 from relet.job.job import ClaimKey
 from relet.job.outcome import Outcome
@@ -40,7 +41,7 @@ from relet.work.libraries import RunLibraries
 from relet.work.lifespans import Lifespans
 from relet.work.pace import Pace
 from relet.work.passes import passes, passes_on_loop
-from relet.work.registry import Known, Runnable
+from relet.work.registry import Known
 from relet.work.relayed import Relay
 from relet.work.run import Nowhere, Run, RunStop
 from relet.work.verdicts import failure
@@ -181,7 +182,7 @@ class Child:
                 stream.flush()
         self._send(Done.of(outcome, answer, committed, clean=self._clean))
 
-    def _settle_in(self, task: Runnable) -> None:
+    def _settle_in(self, task: AnyTask) -> None:
         """What has to be there before a job. Raises what a hook raises."""
         self._libraries.look()
         if self._lifespans is None:
@@ -294,7 +295,7 @@ def _cancel_soon(loop: asyncio.AbstractEventLoop, task: asyncio.Task[object]) ->
         loop.call_soon_threadsafe(task.cancel)
 
 
-def bound(task: Runnable) -> None:
+def bound(task: AnyTask) -> None:
     """Set the task's limits on memory and CPU time for this process."""
     import resource
 

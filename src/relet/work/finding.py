@@ -10,11 +10,10 @@ from importlib.util import find_spec
 from types import ModuleType
 from typing import Any, NamedTuple, cast
 
-from relet.app.task import Task
+from relet.app.task import AnyTask, Task
 from relet.errors import DefinitionError
 from relet.work.importing import IMPORTING
 from relet.work.project import load
-from relet.work.registry import Runnable
 
 
 class Main(NamedTuple):
@@ -33,7 +32,7 @@ def this_main() -> Main:
     return Main("", str(getattr(main, "__file__", "") or ""))
 
 
-def place_of(task: Runnable) -> tuple[str, str] | None:
+def place_of(task: AnyTask) -> tuple[str, str] | None:
     """Module and name by which a child finds a task; None: it cannot, for the function lives inside of another."""
     module = getattr(task.fn, "__module__", None)
     qualname = getattr(task.fn, "__qualname__", None)
@@ -44,7 +43,7 @@ def place_of(task: Runnable) -> tuple[str, str] | None:
     return module, qualname
 
 
-def check_tasks(tasks: Iterable[Runnable]) -> None:
+def check_tasks(tasks: Iterable[AnyTask]) -> None:
     """Raise DefinitionError for a task that is to run in a process of its own and cannot."""
     for task in tasks:
         if task.spec.executor != "process":
@@ -60,7 +59,7 @@ def check_tasks(tasks: Iterable[Runnable]) -> None:
             )
 
 
-def find_task(main: Main, module: str, qualname: str, name: str) -> Runnable:
+def find_task(main: Main, module: str, qualname: str, name: str) -> AnyTask:
     """The task of that name. Imports its module, and raises whatever that raises; DefinitionError if it is not there."""
     token = IMPORTING.set(True)
     try:
@@ -80,13 +79,13 @@ def find_task(main: Main, module: str, qualname: str, name: str) -> Runnable:
     )
 
 
-def _task_in(value: Any, name: str) -> Runnable | None:
+def _task_in(value: Any, name: str) -> AnyTask | None:
     """`value` if it is the task, or the task in it if it is an app."""
     if getattr(value, "name", None) == name and hasattr(value, "codec") and hasattr(value, "fn"):
-        return cast("Runnable", value)
+        return cast("AnyTask", value)
     is_task = issubclass(type(value), Task)  # a flow leads to its undo task
     tasks = getattr(value.app if is_task else value, "tasks", None)
-    return cast("Mapping[str, Runnable]", tasks).get(name) if isinstance(tasks, Mapping) else None
+    return cast("Mapping[str, AnyTask]", tasks).get(name) if isinstance(tasks, Mapping) else None
 
 
 def _main_again(main: Main) -> ModuleType:

@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from relet.app.task import AnyTask
 from relet.context import Context
 from relet.context.run_info import Facts, ParentResult
 from relet.errors import StoreError, UsageError
@@ -23,7 +24,7 @@ from relet.store.port.step_records import Recorded
 from relet.store.port.store import Effects
 from relet.work.notebook import Line, LineKey, key_of
 from relet.work.pace import Pace
-from relet.work.registry import Known, Runnable
+from relet.work.registry import Known
 from relet.work.run_host import RunHost, RunStop
 
 
@@ -71,7 +72,7 @@ class RunLine(ABC):
     """Jobs and batches whose end its function waits for."""
 
     @property
-    def task(self) -> Runnable:
+    def task(self) -> AnyTask:
         """Its task."""
         return self.known.task
 

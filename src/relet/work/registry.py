@@ -1,81 +1,22 @@
-"""What the runner needs of a task, and what it works out once for all of its runs. Nothing else of the app is known below."""
+"""The tasks of a worker, and what the runner works out once for all runs of each."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any
 
 from relet.app.awaited import whole
-from relet.app.hooks import Around, wrapped
-from relet.app.options import TaskSpec
-from relet.context.prices import Prices
-from relet.context.run_info import ParentResult
-from relet.context.tracing import Tracing
+from relet.app.hooks import wrapped
+from relet.app.task import AnyTask
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy
 from relet.work.libraries import RunLibraries
 
-
-class TaskCodec(Protocol):
-    """How a task's arguments and result travel."""
-
-    def decode_args(self, text: str) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        """What to call the function with. Raises PayloadError."""
-        ...
-
-    def decode_result(self, text: str) -> Any:
-        """What it returned, from JSON. Raises PayloadError."""
-        ...
-
-    def change_without_hint(self, value: Any, text: str) -> str:
-        """What becomes of a result for want of a hint; empty: nothing, or it was said."""
-        ...
-
-    def encode_result(self, value: Any) -> str:
-        """What it returned, as JSON. Raises PayloadError."""
-        ...
+Registry = Mapping[str, AnyTask]
 
 
-class Runnable(Protocol):
-    """A task: a function with a name, a policy and a codec."""
-
-    @property
-    def name(self) -> str: ...
-    @property
-    def fn(self) -> Callable[..., Any]: ...
-    @property
-    def spec(self) -> TaskSpec: ...
-    @property
-    def codec(self) -> TaskCodec: ...
-    @property
-    def takes_context(self) -> bool: ...
-    @property
-    def is_async(self) -> bool: ...
-    @property
-    def prices(self) -> Prices: ...
-    @property
-    def tracing(self) -> Tracing | None: ...
-    @property
-    def around(self) -> Around: ...
-
-    def spares(self, queue: str, error: BaseException) -> tuple[str, ...]:
-        """The breakers, of this task and of the queue, that do not count this error."""
-        ...
-
-    def left_by_parents(self, job_id: bytes) -> list[ParentResult]:
-        """What the jobs that this one came after have left."""
-        ...
-
-    def keep_at(self, url: str) -> None:
-        """In a child process: where its worker keeps jobs, what it enqueues itself is kept, too."""
-        ...
-
-
-Registry = Mapping[str, Runnable]
-
-
-def local(registry: Registry) -> dict[str, Runnable]:
+def local(registry: Registry) -> dict[str, AnyTask]:
     """The tasks that a Python worker claims: of a remote one it has only the declaration."""
     return {name: task for name, task in registry.items() if task.spec.executor != "remote"}
 
@@ -97,7 +38,7 @@ class Known:
         "timed",
     )
 
-    def __init__(self, task: Runnable, libraries: RunLibraries | Callable[..., Any], *, lent: bool = False) -> None:
+    def __init__(self, task: AnyTask, libraries: RunLibraries | Callable[..., Any], *, lent: bool = False) -> None:
         """A step of a flow is within its flow's hooks, and gives its function in the place of `libraries`.
 
         `lent`: it runs in a thread of somebody else. Raises DefinitionError for a hook that cannot go around it."""
@@ -123,7 +64,7 @@ class Known:
             self.nothing = Outcome(Ended.SUCCESS, result=self.codec.encode_result(None))
 
 
-def _surrounded(task: Runnable, libraries: RunLibraries, *, lent: bool) -> Callable[..., Any]:
+def _surrounded(task: AnyTask, libraries: RunLibraries, *, lent: bool) -> Callable[..., Any]:
     if task.spec.executor == "remote":
         return task.fn
     hooks = [*libraries.hooks(is_async=task.is_async, lent=lent), *task.around.of(task)]
@@ -131,7 +72,7 @@ def _surrounded(task: Runnable, libraries: RunLibraries, *, lent: bool) -> Calla
     return fn if task.tracing is None else task.tracing.around(fn, is_async=task.is_async)
 
 
-def _body(task: Runnable, *, lent: bool) -> Callable[..., Any]:
+def _body(task: AnyTask, *, lent: bool) -> Callable[..., Any]:
     if task.spec.flow:
         from relet.work.flows.driver import FlowDriver
 
