@@ -16,6 +16,8 @@ import relet
 import relet.app
 import relet.records
 from docs.made.markdown import cell, page, said
+from relet.app.limit import AskedLimit
+from relet.app.options import CallSpec, TaskSpec
 from relet.records.record import Record
 
 
@@ -105,6 +107,10 @@ PRINTED = (
 )
 
 
+INTERNAL = (AskedLimit, CallSpec, TaskSpec)
+"""Structs of the app that no method answers with."""
+
+
 def kinds() -> dict[str, type[Any]]:
     """All records by the names that the page gives them, those of jobs first."""
     found: dict[str, type[Any]] = {}
@@ -120,7 +126,7 @@ def kinds() -> dict[str, type[Any]]:
 def _is_record(kind: type[Any]) -> bool:
     return (
         issubclass(kind, Struct)
-        and kind is not Record
+        and kind not in (Record, *INTERNAL)
         and not kind.__name__.startswith("_")
         and kind.__name__ not in relet.__all__
     )

@@ -1,21 +1,21 @@
 """Every error that Relet raises.
 
     ReletError
-    ├── UsageError (ValueError)          the caller asked for something that cannot be; nothing was written
+    ├── UsageError (ValueError)          an argument or a call is invalid; nothing was written
     │   ├── PayloadError                 arguments or a result that cannot be encoded or decoded
     │   ├── SettingsError                a setting that is wrong or dangerous
-    │   └── DefinitionError              a task that cannot be declared like this
+    │   └── DefinitionError              the declaration of a task is invalid
     ├── NotFound (LookupError)           no such job, queue, task, worker or dead letter
     ├── Refused                          the state of the thing forbids it; nothing was changed
     │   └── UniqueConflict               another job holds the unique key
-    ├── StoreError                       the store did not do its part
+    ├── StoreError                       the database failed
     │   ├── StoreUnavailable             it could not be reached; nothing was written
     │   ├── StoreFull                    no room on its disk; nothing was written
-    │   ├── Contended                    it asks to repeat (busy, deadlock, lock timeout); nothing was written
+    │   ├── Contended                    it was busy (deadlock, lock timeout), so retry; nothing was written
     │   ├── OutcomeUnknown               the answer to a write was lost: it may or may not have happened
     │   │   └── Unconfirmed              it is written, but a standby has not confirmed it
-    │   ├── Unstorable                   it does not take what was to be written, for what it is; nothing was written
-    │   └── SchemaMismatch               its schema is not one that this version may write to
+    │   ├── Unstorable                   it rejects this data, so a retry cannot help; nothing was written
+    │   └── SchemaMismatch               its schema is too old or too new for this version
     ├── LeaseLost                        this worker no longer holds the job; what it writes is refused
     ├── ModuleFailed                     a WebAssembly module could not be loaded, or exited with an error
     ├── StepFailed                       a step of this flow has failed for good
@@ -81,43 +81,43 @@ class UniqueConflict(Refused):
 
 
 class StoreError(ReletError):
-    """The store did not do its part."""
+    """The database failed. Its subclasses say whether anything was written, and whether a retry can help."""
 
 
 class StoreUnavailable(StoreError):
-    """The store could not be reached, or refused to write. Nothing was written."""
+    """The database could not be reached, or is read-only. Nothing was written; retry when it is back."""
 
 
 class StoreFull(StoreError):
-    """The store has no room left. Nothing was written; make room and repeat."""
+    """The database's disk is full. Nothing was written; free some space, and retry."""
 
 
 class Contended(StoreError):
-    """The engine asks to repeat: busy, deadlock, serialization failure or lock timeout. Nothing was written."""
+    """The database was busy, or reported a deadlock, a serialization failure or a lock timeout. Nothing was written; retry."""
 
 
 class OutcomeUnknown(StoreError):
-    """The answer to a write was lost: it may or may not have happened.
+    """The answer to a commit was lost, so the write may or may not have happened.
 
-    What is written again under the same identity (job id, or job, session and claim number) is written once, and gets the
-    first one's answer. `enqueue` has done so before it raises this. Calling it again makes another job, unless that has a
-    unique key; any other call can be repeated.
+    `enqueue` has already retried under the same job id before it raises this. Calling it again can create a second job, unless
+    the job has a unique key or a fixed `job_id`. Any other call can be repeated.
     """
 
 
 class Unconfirmed(OutcomeUnknown):
-    """The write is committed on this server, but the standby that should confirm it has not: a failover may undo it.
+    """The primary has committed the write, but its synchronous standby has not confirmed it, so a failover may lose it.
 
-    Somebody has ended the wait for the standby, so the call is not repeated by itself. A repetition waits for it again.
+    The wait for the standby was cancelled, so Relet does not retry by itself. If you repeat the call, it waits again.
     """
 
 
 class Unstorable(StoreError):
-    """The engine does not take what was to be written, for what it is: to repeat it helps nobody. Nothing was written."""
+    """The database rejects this data, for example because it is too large. Nothing was written, and a retry would fail too."""
 
 
 class SchemaMismatch(StoreError):
-    """The store's schema is not one that this version may write to. Nothing was written."""
+    """The database's schema is too old or too new for this version of Relet. Nothing was written. See `relet migrate
+    status`."""
 
 
 class LeaseLost(ReletError):

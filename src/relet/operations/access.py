@@ -1,4 +1,4 @@
-"""Who may come in: tokens. And what they did: the audit log."""
+"""API tokens, and the audit log."""
 
 from __future__ import annotations
 
@@ -40,13 +40,13 @@ class NewToken(Input):
     scopes: Annotated[list[str], msgspec.Meta(min_length=1, max_length=50)] = msgspec.field(
         default_factory=lambda: ["*"]
     )
-    """Patterns of operations that it may be used for."""
+    """Patterns of the operations that it allows."""
     lasts: str | float | None = "90d"
     """A duration; null or "forever": it does not expire."""
 
 
 class MadeToken(Record, frozen=True):
-    """A new token. Its text is told this once."""
+    """A new token. Its secret text is shown only this once."""
 
     id: str
     token: str
@@ -54,7 +54,7 @@ class MadeToken(Record, frozen=True):
 
 @act("tokens.add", "/tokens", role=Role.ADMIN, status=201)
 def add(call: Invocation, given: NewToken) -> MadeToken:
-    """Make a token. This answer alone has its text."""
+    """Create a token. Only this answer contains its secret text."""
     if beyond := [scope for scope in given.scopes if not call.visitor.has(scope)]:
         raise Forbidden(f"Your own token is not for {', '.join(beyond)}, so it makes none that is. Nothing was done.")
     lasts_us = None if given.lasts in (None, FOREVER) else to_us(given.lasts, name="lasts")
@@ -73,7 +73,7 @@ class OneToken(Input):
 
 @act("tokens.revoke", "/tokens/{id}", method="DELETE", role=Role.ADMIN)
 def revoke(call: Invocation, given: OneToken) -> Change:
-    """Revoke a token: it is good for nothing from now on, and sign-ins that came from it end."""
+    """Revoke a token, and end the sign-ins that were made with it."""
     if not call.store.revoke_token(given.id, call.by):
         raise Missing("token", given.id, why="that is not revoked")
     call.trace.done = 1
@@ -99,7 +99,7 @@ class AuditPage(Record, frozen=True):
 
 @query("audit.list", "/audit", role=Role.ADMIN)
 def audit(call: Invocation, given: ListAudit) -> AuditPage:
-    """List what people did, the newest first."""
+    """List the audit log, newest first."""
     rows = call.store.audits(
         who=given.who or "",
         act=given.act or "",

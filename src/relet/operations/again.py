@@ -1,4 +1,4 @@
-"""Jobs that have run, once more: each as a new job."""
+"""Running jobs again: as a copy with a new id, or by a retry if they are dead."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class RunAgain(OneJob):
     """A job to be enqueued anew."""
 
     patch: dict[str, Any] = msgspec.field(default_factory=dict[str, Any])
-    """Arguments by name that are different now."""
+    """New values of arguments, by name."""
 
 
 @act("jobs.run-again", "/jobs/{id}/again", status=201, repeatable=True)
@@ -67,7 +67,7 @@ def run_many_again(call: Invocation, given: ManyJobs) -> Changes:
 
 
 def copied(row: JobRow, copy: EnqueuedHandle) -> Change:
-    """What became of a job that was to be enqueued anew."""
+    """The result for a job whose copy was enqueued, or refused by its unique key."""
     if not copy.created:
         return bulk.refused(id_text(row.id), f"job {copy.id}, which has its unique key, stands for it", row.state)
     return bulk.done(id_text(row.id), f"enqueued anew as {copy.id}", row.state)

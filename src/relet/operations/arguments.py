@@ -1,4 +1,4 @@
-"""The arguments of a job that runs again: its own, but for what somebody says otherwise."""
+"""Changing the arguments of a job that is run again."""
 
 from __future__ import annotations
 
@@ -15,29 +15,30 @@ from relet.operations.operation import Invocation, Name
 
 
 class NewArguments(Protocol):
-    """What is different now, as an operation takes it."""
+    """The fields of an input that change arguments."""
 
     patch: dict[str, Any]
-    """By name."""
+    """New values by name."""
     words: dict[str, str]
-    """The same as somebody types them: JSON, where it can be read so, else text; of a `str` parameter always text."""
+    """New values as typed on a command line: read as JSON if possible, but always as text for a `str` parameter."""
     unset: list[Name]
-    """Those that it has no more."""
+    """Names of arguments to remove."""
 
 
 def is_new(given: NewArguments) -> bool:
-    """Whether anything is different."""
+    """Whether any argument is changed."""
     return bool(given.patch or given.words or given.unset)
 
 
 def encoded(call: Invocation, task: str, arguments: Mapping[str, Any]) -> str:
-    """Arguments by name as a job carries them, checked by the task's own types where its code is known. Raises PayloadError."""
+    """Encode arguments by name, checked against the task's type hints if its code is loaded. Raises PayloadError."""
     known = call.app.tasks.get(task)
     return encode_by_name(arguments, task=task) if known is None else known.codec.encode_named(arguments)
 
 
 def changed(call: Invocation, task: str, own: str, new: NewArguments) -> str:
-    """Its own arguments, as they are stored, with the new ones. Raises PayloadError, and Refused if they cannot be changed."""
+    """Apply `new` to the stored arguments `own`. Raises PayloadError, and Refused if they cannot be read or lack a name to
+    remove."""
     kept = _own(readable(own, "The arguments"))
     if missing := [name for name in new.unset if name not in kept]:
         raise Refused(f"It has no argument {missing[0]!r}, but {', '.join(kept) or 'none'}. It was left as it is.")

@@ -44,7 +44,7 @@ def show(call: Invocation, given: OneBreaker) -> BreakerStatus:
 
 
 def _declared(call: Invocation, name: str, now: int) -> BreakerRow | None:
-    """One that code declares, and that nothing has gone through yet."""
+    """The row of a breaker that the code declares, but that is not in the store yet."""
     declared = call.app.breakers_of_code.get(name)
     return None if declared is None else BreakerRow(name, declared.rule, BreakerFacts(), "code", now, 0)
 
@@ -54,19 +54,19 @@ class OpenBreaker(OneBreaker):
 
     reason: Note = ""
     until: str | float | None = None
-    """When it tries by itself: a duration from now on, or a time; null: when somebody closes it."""
+    """Begin trial runs after this duration, or at this time; null: stay open until closed."""
 
 
 @act("breakers.open", "/breakers/{name}/open")
 def trip(call: Invocation, given: OpenBreaker) -> BreakerStatus:
-    """Open a breaker: what it guards is not started until it is closed."""
+    """Open a breaker, so that nothing passes until it is closed."""
     probe_at = None if given.until is None else ends_at(given.until, call.store.now(), name="until")
     return _changed(call, given, lambda: call.store.open_breaker(given.name, call.by, given.reason, probe_at))
 
 
 @act("breakers.close", "/breakers/{name}/close")
 def close(call: Invocation, given: OneBreaker) -> BreakerStatus:
-    """Close a breaker: what it guards starts again."""
+    """Close a breaker, so that everything passes again."""
     return _changed(call, given, lambda: call.store.close_breaker(given.name, call.by))
 
 

@@ -40,7 +40,7 @@ class BudgetKeys(OneBudget):
     after: str | None = None
     limit: PageSize = 50
     key: str = ""
-    """Say of this tenant what the budget's record says."""
+    """Show the spending of this tenant in `budget`."""
 
 
 class ShownBudget(Record, frozen=True):
@@ -64,7 +64,7 @@ def show(call: Invocation, given: BudgetKeys) -> ShownBudget:
 
 
 class SetBudget(OneBudget):
-    """What a budget is. What is left out stays as it is."""
+    """The definition of a budget. Omitted values stay as they are."""
 
     amount: str | None = None
     """ "20 USD/day": for an hour, day, week or month, in UTC."""
@@ -81,7 +81,7 @@ class SetBudget(OneBudget):
 
 @act("budgets.set", "/budgets/{name}", method="PUT")
 def change(call: Invocation, given: SetBudget) -> BudgetInfo:
-    """Say what a budget is, from now on, for all workers. What it has closed is opened, until it is used up."""
+    """Create or change a budget, for all workers. What it had stopped is reopened until it is used up again."""
     rule = _changed_rule(call.store, given)
     return call.change(
         lambda: _info(call.store, _row(call.store, given.name)),
@@ -98,7 +98,7 @@ class LiftBudget(OneBudget):
 
 @act("budgets.lift", "/budgets/{name}/lift")
 def lift(call: Invocation, given: LiftBudget) -> BudgetInfo:
-    """Open what a budget has closed, and let it close nothing more in this window."""
+    """Reopen what a budget has stopped, for the rest of its period."""
     return call.steer(
         lambda: _info(call.store, _row(call.store, given.name), given.key),
         lambda: call.store.lift_budget(given.name, given.key, call.by),
@@ -107,7 +107,7 @@ def lift(call: Invocation, given: LiftBudget) -> BudgetInfo:
 
 @act("budgets.forget", "/budgets/{name}", method="DELETE")
 def forget(call: Invocation, given: OneBudget) -> BudgetInfo:
-    """End a budget, until code declares it again at a worker's start."""
+    """Remove a budget until a worker starts whose code declares it."""
     return call.remove(
         lambda: _info(call.store, _row(call.store, given.name)), lambda: call.store.forget_budget(given.name)
     )
@@ -121,14 +121,14 @@ def _row(store: Store, name: str) -> BudgetRow:
 
 
 def _info(store: Store, row: BudgetRow, key: str = "") -> BudgetInfo:
-    """It, with what this key has used of it in the window that is now."""
+    """The budget's record, with what this key has spent in the current period."""
     began_at, until_at = row.rule.span(store.now())
     use = store.insights.budget_use(row.name, key)
     return BudgetInfo.of(row, key, use if use is not None and use.began_at == began_at else Use(began_at, until_at))
 
 
 def _changed_rule(store: Store, given: SetBudget) -> BudgetRule:
-    """A rule of the store with some of it said anew, or a new one. Raises UsageError."""
+    """The stored rule with the given values applied, or a new rule. Raises UsageError."""
     new: dict[str, Any] = {name: value for name, value in msgspec.structs.asdict(given).items() if value is not None}
     name, amount = new.pop("name"), new.pop("amount", None)
     known = store.insights.budget(name)

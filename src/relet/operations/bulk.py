@@ -1,4 +1,4 @@
-"""One change made to many things: counted first, bounded in time, and each refusal told."""
+"""Applying one change to many things: within a time limit, with a dry run, and with a reason for each refusal."""
 
 from __future__ import annotations
 
@@ -16,27 +16,27 @@ from relet.records.record import Record
 T = TypeVar("T")
 
 AT_ONCE = 200
-"""Things that are changed in one transaction: others that write wait for no more than that."""
+"""Items per transaction, so that other writers never wait long."""
 MOST_TOLD = 100
 
 
 class Changes(Record, frozen=True):
-    """What became of many: with `dry_run`, what would."""
+    """The result of an action on many items; with `dry_run`, what would happen."""
 
     known_as: ClassVar[str] = "BulkOut"
 
     matched: int
-    """How many were found; with `more`, so far."""
+    """How many items matched; with `more`, so far."""
     done: int
     refused: list[Change]
     """The first hundred that were not changed, and why."""
     more: bool = False
-    """There was no time for all: ask again."""
+    """The time limit ended the action early: call it again."""
 
 
 def need_a_choice(given: Input, query: type[Input]) -> None:
-    """Raise UsageError if neither ids, nor `all`, nor a field of the `query` says what is meant: nothing is not everything. Or if
-    both ids and conditions do."""
+    """Raise UsageError unless exactly one of these selects the items: ids, or filters or `all`. An empty selection must never
+    mean everything."""
     conditions = query.__struct_fields__
     if empty := [name for name in ("ids", *conditions) if getattr(given, name) == ""]:
         raise UsageError(
@@ -56,7 +56,7 @@ def need_a_choice(given: Input, query: type[Input]) -> None:
 def each(
     call: Invocation, found: Iterable[T], change: Callable[[T], Change], stands: Callable[[T], Change], *, dry_run: bool
 ) -> Changes:
-    """Change one after the other. What has changed meanwhile is refused, and the others go on."""
+    """Apply `change` to one item at a time. An item that is refused does not stop the others."""
 
     def some(many: Sequence[T]) -> Iterator[Change]:
         return (tried(stands(one).id, partial(change, one)) for one in many)
@@ -73,8 +73,8 @@ def in_sets(
     size: int = AT_ONCE,
     dry_run: bool,
 ) -> Changes:
-    """Change so many at a time; `change` tells of each what became of it, as soon as that is so. `stands` says how it is before
-    that, and why it would not be changed."""
+    """Apply `change` to `size` items at a time; it yields the result for each. `stands` returns an item's result in a dry run:
+    its state, and why it would be refused."""
     agreed, steady = call.agreed, call.app.clock.steady
     until = None if call.patience_us is None else steady() + call.patience_us
     left = iter(found) if agreed is None else (one for one in found if stands(one).id in agreed)
@@ -95,7 +95,7 @@ def in_sets(
 
 
 def tried(of: str, change: Callable[[], Change]) -> Change:
-    """What became of one. A refusal is an answer."""
+    """Run `change`; turn Refused and NotFound into a refusal of the item `of`."""
     try:
         return change()
     except (Refused, NotFound) as error:
@@ -104,8 +104,7 @@ def tried(of: str, change: Callable[[], Change]) -> Change:
 
 @contextmanager
 def counting(call: Invocation) -> Generator[Callable[[int], None]]:
-    """Count what is changed, one transaction after the other. If the store goes away under it, both the audit log and the error
-    say how much was changed before."""
+    """Count changes across transactions. If the store fails midway, the audit log and the error both say how many were made."""
     call.trace.done = changed = 0
 
     def count(more: int) -> None:
@@ -122,10 +121,10 @@ def counting(call: Invocation) -> Generator[Callable[[int], None]]:
 
 
 def done(of: str, did: str, state: str | None = None) -> Change:
-    """It was changed."""
+    """The result for an item that was changed."""
     return Change(id=of, done=True, did=did, state=state, why="")
 
 
 def refused(of: str, why: str, state: str | None = None) -> Change:
-    """It was not. Without a reason: nobody has tried."""
+    """The result for an item that was not changed. An empty `why` means that it was not tried."""
     return Change(id=of, done=False, did="", state=state, why=why)

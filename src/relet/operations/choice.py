@@ -1,4 +1,4 @@
-"""Jobs that something is done to: one, those that are named, or all that match; and what became of each."""
+"""Selecting the jobs of an action (one id, several ids, or a filter), and reporting the result for each."""
 
 from __future__ import annotations
 
@@ -30,42 +30,42 @@ class OneJob(Input):
 
 
 class ManyJobs(JobQuery, kw_only=True):
-    """Jobs that something is to be done to: all that match, or those that are named."""
+    """The jobs of an action: those in `ids`, or all that match the filters."""
 
     ids: Ids | None = None
     all: bool = False
-    """Without it, who asks for nothing gets nothing, not everything."""
+    """Select all jobs. Required when there are neither ids nor filters."""
     dry_run: bool = False
 
 
 class ChosenJob(NamedTuple):
-    """A job that was chosen; without a row, it is not in the store."""
+    """A selected job; `row` is None if there is no job with this id."""
 
     id: bytes
     row: JobRow | None
 
 
 class Fitting(NamedTuple):
-    """The jobs to which something can be done."""
+    """The states in which an action applies to a job."""
 
     states: Sequence[State]
-    """In the order in which all that match are gone through."""
+    """In the order in which matching jobs are visited."""
     otherwise: Callable[[State], str]
-    """Why nothing is done to a job in another state."""
+    """Returns the reason for refusing a job in another state."""
 
     def became(self, job_id: bytes, state: State | None, did: Callable[[State], str]) -> Change:
-        """What became of a job that was met in this state."""
+        """The result for a job that the action found in this state."""
         if state is None or state not in self.states:
             return self.left(job_id, state)
         return bulk.done(id_text(job_id), did(state), state)
 
     def stands(self, found: ChosenJob) -> Change:
-        """How it was found, and why it would be left as it is."""
+        """The result of a dry run for this job."""
         state = found.row and found.row.state
         return bulk.refused(id_text(found.id), "", state) if state in self.states else self.left(found.id, state)
 
     def left(self, job_id: bytes, state: State | None) -> Change:
-        """It was left as it is."""
+        """The refusal of a job in this state."""
         why = "there is no such job" if state is None else self.otherwise(state)
         return bulk.refused(id_text(job_id), why, state and state.value)
 
@@ -73,7 +73,7 @@ class Fitting(NamedTuple):
 def change_one(
     call: Invocation, of: str, fitting: Fitting, change: Callable[[bytes], State | None], did: Callable[[State], str]
 ) -> Change:
-    """Do it to one job. `change` returns in which state it met it. Raises UsageError and NotFound."""
+    """Apply `change` to one job; it returns the state in which it found the job. Raises UsageError and NotFound."""
     row = job_of(call.store, of)
     call.trace.was = _standing(row)
     made = fitting.became(row.id, change(row.id), did)
@@ -93,8 +93,8 @@ def change_many(
     *,
     spare_undo: bool = False,
 ) -> Changes:
-    """Do it to all that are chosen, a few hundred in one transaction. With `spare_undo`, to undo jobs of flows only if their
-    ids or their task are named."""
+    """Apply `change` to the selected jobs, a few hundred per transaction. `spare_undo` skips the undo jobs of flows, unless
+    they are selected by id or task."""
     found = chosen(call, given, fitting)
     if spare_undo and given.ids is None and not given.task:
         found = (one for one in found if not is_undo(call.store, one.row))
@@ -120,7 +120,7 @@ def change_each(
     change: Callable[[bytes], State | None],
     did: Callable[[State], str],
 ) -> Changes:
-    """Do it to all that are chosen, one after the other."""
+    """Apply `change` to the selected jobs, one per transaction."""
 
     def one(found: ChosenJob) -> Change:
         return fitting.became(found.id, change(found.id), did)
@@ -129,7 +129,7 @@ def change_each(
 
 
 def chosen(call: Invocation, given: ManyJobs, fitting: Fitting) -> Iterator[ChosenJob]:
-    """Those that are named, or all that match. Raises UsageError if nothing is asked for."""
+    """Return the selected jobs. Raises UsageError if nothing is selected."""
     bulk.need_a_choice(given, JobQuery)
     if given.ids is None:
         return _walk(call, matcher_of(lambda: call.store, given), fitting.states)
@@ -138,7 +138,7 @@ def chosen(call: Invocation, given: ManyJobs, fitting: Fitting) -> Iterator[Chos
 
 
 def _walk(call: Invocation, matcher: Matcher, fitting: Sequence[State]) -> Iterator[ChosenJob]:
-    """All that match in one of these states, page by page. A job may have moved on to a later one of them."""
+    """Yield the matching jobs, state by state. A job that changes its state meanwhile may come twice."""
     wanted = matcher.wanted
     for state in fitting if wanted.state is None else [wanted.state] if wanted.state in fitting else []:
         before: bytes | None = None

@@ -14,5 +14,5 @@ def health(call: Invocation, _given: Input) -> ClusterHealth:
 
 
 def health_at(url: str) -> ClusterHealth:
-    """The same without an open store, for the doors that have to answer when none can be opened. Raises SettingsError."""
+    """The same without an open store, for callers that must answer when none can be opened. Raises SettingsError."""
     return ClusterHealth.of(survey(url))

@@ -30,7 +30,7 @@ Resolved = bool | Literal["any"] | None
 
 
 class DeadQuery(Input):
-    """Which dead letters: all given conditions hold."""
+    """Filters of dead letters; all that are given must match."""
 
     task: Name | None = None
     queue: Name | None = None
@@ -42,7 +42,8 @@ class DeadQuery(Input):
     """Dead then or later: a time, or how long ago, such as "2h"."""
     until: str | float | None = None
     resolved: Resolved = None
-    """Those that are, or are not, or "any". If it is not said: any, but of causes those that are not."""
+    """Select resolved ones (true), unresolved ones (false) or both ("any"). The default is both, and unresolved ones with
+    `causes`."""
     causes: Annotated[list[Name], msgspec.Meta(max_length=100)] | None = None
     """Keys of causes, see `GET /dead/causes`: those that have one of them."""
 
@@ -53,7 +54,7 @@ class ListDead(DeadQuery):
     before: Id | None = None
     limit: Annotated[int, msgspec.Meta(ge=1, le=LONGEST_PAGE)] = 50
     counted: bool = True
-    """Whether it is to be said how many match. A page is faster without that."""
+    """Also count all matches, which takes longer."""
 
 
 class DeadPage(Record, frozen=True):
@@ -83,13 +84,13 @@ class RetryDead(OneDead):
     """A dead letter to be retried."""
 
     patch: dict[str, Any] = msgspec.field(default_factory=dict[str, Any])
-    """Arguments by name that are different now."""
+    """New values of arguments, by name."""
     words: dict[str, str] = msgspec.field(default_factory=dict[str, str])
-    """The same as somebody types them: JSON, where it can be read so, else text; of a `str` parameter always text."""
+    """New values as typed on a command line: read as JSON if possible, but always as text for a `str` parameter."""
     unset: list[Name] = msgspec.field(default_factory=list[str])
-    """Arguments of its own that it runs without."""
+    """Names of arguments to remove."""
     args: dict[str, Any] | None = None
-    """All its arguments, instead of its own."""
+    """Replaces all arguments."""
 
 
 class ResolveDead(OneDead):
@@ -98,7 +99,7 @@ class ResolveDead(OneDead):
     resolved: bool = True
     note: Note = ""
     by: Name | None = None
-    """Who has dealt with it, if it was not whoever says so. The audit log has them."""
+    """Who dealt with it; by default the caller. The audit log names the caller in any case."""
 
 
 class ManyDead(DeadQuery):
@@ -106,9 +107,9 @@ class ManyDead(DeadQuery):
 
     resolved: Resolved = False
     ids: Ids | None = None
-    """Those that are named, and nothing else is asked."""
+    """Select these dead letters, instead of using filters."""
     all: bool = False
-    """Without it, who asks for nothing gets nothing, not everything."""
+    """Select all dead letters. Required when there are neither ids nor filters."""
     dry_run: bool = False
 
 
@@ -116,13 +117,13 @@ class RetryMany(ManyDead):
     """All that match, to be retried."""
 
     patch: dict[str, Any] = msgspec.field(default_factory=dict[str, Any])
-    """Arguments by name that are different now."""
+    """New values of arguments, by name."""
     words: dict[str, str] = msgspec.field(default_factory=dict[str, str])
-    """The same as somebody types them: JSON, where it can be read so, else text; of a `str` parameter always text."""
+    """New values as typed on a command line: read as JSON if possible, but always as text for a `str` parameter."""
     unset: list[Name] = msgspec.field(default_factory=list[str])
-    """Arguments of its own that it runs without."""
+    """Names of arguments to remove."""
     strict: bool = False
-    """Stop at the first one that the new arguments do not fit. Else that one stays where it is, and the others go on."""
+    """Stop at the first job that the new arguments do not fit, instead of skipping it."""
 
 
 class ResolveMany(ManyDead):
@@ -130,7 +131,7 @@ class ResolveMany(ManyDead):
 
     note: Note = ""
     reopen: bool = False
-    """The other way: those that are resolved are marked as not resolved."""
+    """Mark resolved dead letters as unresolved instead."""
 
 
 @query("dead.list", "/dead")
@@ -217,7 +218,7 @@ def resolve(call: Invocation, given: ResolveDead) -> Change:
 
 # ── what they share ───────────────────────────────────────────────────────────────────────────────────────────────────
 def filter_of(store: Store, given: DeadQuery) -> DeadFilter:
-    """What the store is asked for. Raises UsageError."""
+    """Convert a query to the store's filter. Raises UsageError."""
     now = store.now() if given.since is not None or given.until is not None else 0
     unsaid = None if given.causes is None else False
     return DeadFilter(
@@ -263,7 +264,7 @@ def _many(
     resolved: bool = False,
     oldest_first: bool = False,
 ) -> Changes:
-    """`resolved`: it can be done to those alone. `oldest_first`: as jobs with an order key must rejoin their line."""
+    """`resolved` selects only resolved letters. `oldest_first` is for retries: ordered jobs must rejoin their line in order."""
     bulk.need_a_choice(given, DeadQuery)
     wanted = filter_of(call.store, given)
     wanted = replace(wanted, resolved=True) if resolved else wanted
@@ -292,7 +293,7 @@ def _walk(call: Invocation, wanted: DeadFilter) -> Iterator[bytes]:
 
 
 def _each(job_ids: Iterable[bytes], did: str, change: Callable[[bytes], bool]) -> Iterator[Change]:
-    """One after the other. What is refused is told, and the others go on."""
+    """Change one dead letter at a time. A refusal does not stop the others."""
 
     def one(job_id: bytes) -> Change:
         text = id_text(job_id)
@@ -303,7 +304,7 @@ def _each(job_ids: Iterable[bytes], did: str, change: Callable[[bytes], bool]) -
 
 
 def _retried_anew(call: Invocation, given: RetryMany, job_ids: list[bytes]) -> Iterator[Change]:
-    """With new arguments, which are made for all of them before the first is retried. Raises PayloadError."""
+    """Retry with new arguments, which are encoded for all jobs before the first is retried. Raises PayloadError."""
     found: dict[bytes, str | ReletError] = {}
     for job_id in job_ids:
         try:

@@ -1,4 +1,4 @@
-"""How many workers what waits needs: for `relet up`, for outside autoscalers, and for people."""
+"""How many workers the backlog needs: for `relet up`, outside autoscalers and `relet scale-hint`."""
 
 from __future__ import annotations
 
@@ -19,15 +19,16 @@ from relet.store.port.store import Store
 WITHIN_US = 30 * SECOND
 """How long a ready job should wait at most."""
 MARGIN = 0.1
-"""So much of a process too few is no reason for another one, unless a job waits for too long. With less to spare, none goes."""
+"""Hysteresis, as a fraction of a process: a smaller shortfall adds none, unless a job is late; a smaller surplus removes
+none."""
 LATELY_US = 5 * MINUTE
-"""Runs of this time tell how long one takes."""
+"""The mean run time is taken over this period."""
 SLOTS = 10
-"""Of a worker, where none is there to tell: the default of the setting."""
+"""Slots of a worker when none is running: the default of the setting."""
 
 
 class Load(msgspec.Struct, frozen=True):
-    """What there is to do for a set of workers."""
+    """The work that waits for a set of workers."""
 
     ready: int
     """Jobs that only wait for a free slot."""
@@ -38,8 +39,8 @@ class Load(msgspec.Struct, frozen=True):
     """How long the oldest of the ready ones has been ready."""
 
     def processes(self, slots: int, there: int, within_us: int = WITHIN_US) -> int:
-        """How many, of so many slots each, work off within that time what waits, beside what runs. As many as there are, if that
-        is nearly right."""
+        """How many processes of `slots` slots start all ready jobs within `within_us`. Returns `there`, the current number, if
+        that is within the margin."""
         if not (self.ready or self.running):
             return 0
         share = min(1.0, self.run_us / within_us) if self.run_us and within_us else 1.0
@@ -59,14 +60,15 @@ class Outlook(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, store: Store) -> Outlook:
-        """In three bounded reads."""
+        """Read it, with three bounded queries."""
         insights, now = store.insights, store.now()
         workers = [WorkerInfo.of(row) for row in insights.sessions()]
         live = [worker for worker in workers if worker.state == "live"]
         return cls(now, insights.queues(), insights.figure_sums(now - LATELY_US), live)
 
     def load(self, queues: Collection[str] = ()) -> Load:
-        """Of workers of these queues; none: all. Jobs that a pause or a limit holds back do not count: more would not help."""
+        """The load of these queues, or of all. Jobs held back by a pause or a limit do not count, since more workers would not
+        help."""
         rows = [row for row in self.queues if surroundings.serves(queues, row.name)]
         startable = [(row, count) for row in rows if (count := _startable(row))]
         oldest = min((row.oldest_ready_at or self.now for row, _ in startable), default=self.now)
@@ -75,7 +77,7 @@ class Outlook(msgspec.Struct, frozen=True):
         return Load(ready, running, _mean_us(runs), max(0, self.now - oldest))
 
     def hint(self, queue: str = "", within_us: int = WITHIN_US, slots: int = 0) -> ScaleHint:
-        """How many workers a queue needs, or all together. `slots` of each: as those have that are there."""
+        """How many workers a queue needs, or all queues. `slots` defaults to the mean of the current workers."""
         load = self.load([queue] if queue else ())
         there = [worker for worker in self.workers if not queue or worker.serves(queue)]
         each = slots or (sum(worker.slots for worker in there) // len(there) if there else SLOTS)
@@ -91,7 +93,7 @@ class Outlook(msgspec.Struct, frozen=True):
         )
 
     def hints(self) -> Iterator[ScaleHint]:
-        """The same of each queue, from its own rows alone: many queues take no longer than their number."""
+        """A hint for each queue, in time linear in their number."""
         runs: dict[str, list[FigureSum]] = {}
         for run in self.runs:
             runs.setdefault(run.queue, []).append(run)
@@ -99,7 +101,7 @@ class Outlook(msgspec.Struct, frozen=True):
             yield replace(self, queues=[row], runs=runs.get(row.name, [])).hint(row.name)
 
     def part(self, queues: Collection[str], slots: int, workers: int, within_us: int) -> int:
-        """How many should be in the place of `workers` of these queues and slots: their part of all that serve them."""
+        """How many processes a group of `workers` should have: its share of all workers that these queues need."""
         peers = [worker for worker in self.workers if _meet(queues, worker.queues)]
         wanted = self.load(queues).processes(slots, len(peers), within_us)
         return ceil(wanted * workers / max(workers, len(peers)))

@@ -28,7 +28,7 @@ class AskScale(Input):
     within: str = "30s"
     """How long a job should wait at most."""
     slots: Annotated[int, msgspec.Meta(ge=0, le=100_000)] = 0
-    """Jobs that one worker runs at once; 0: as those do that are there."""
+    """Slots of each worker; 0: as the current workers have."""
 
 
 class AskUptime(Input):
@@ -40,14 +40,13 @@ class AskUptime(Input):
 
 @query("health.show", "/health", shared=True)
 def show(call: Invocation, _given: Input) -> Health:
-    """Say how healthy queues and workers are, why not, and for which part of the time all was."""
+    """Show the health of queues and workers, the reasons, and the recent uptime."""
     return health_of(call.store, call.app.settings.health_rules)
 
 
 @query("health.uptime", "/uptime", shared=True)
 def uptime(call: Invocation, given: AskUptime) -> Uptimes:
-    """Say for how much of the last day, week and month each queue had a worker that could work, and what is left of the
-    error budget."""
+    """Show how much of the last day, week and month each queue had a worker, and its remaining error budget."""
     return uptimes(call.store, given.objective)
 
 
@@ -55,12 +54,12 @@ class AskDoctor(Input):
     """What to look at."""
 
     checklist: Literal["", "daily", "weekly", "monthly"] = ""
-    """What is to be looked at each day, week or month; empty: all that may be wrong now."""
+    """A periodic checklist to run instead of the usual checks."""
 
 
 @query("health.doctor", "/doctor", shared=True)
 def doctor(call: Invocation, given: AskDoctor) -> Checkup:
-    """Look for what is wrong with this server, its store and the jobs, and say what to do about it."""
+    """Check this server, its store and the jobs, and list problems with their remedies."""
     settings, clock = call.app.settings, call.app.clock
     if given.checklist:
         return told([*of_checklist(given.checklist, call.store, settings, clock)], settings)
@@ -68,12 +67,12 @@ def doctor(call: Invocation, given: AskDoctor) -> Checkup:
 
 
 def findings(call: Invocation, queues: list[QueueInfo] | None = None) -> list[Finding]:
-    """Of this server, its tasks and its store. `queues`: they have just been read."""
+    """Check this server, its tasks and its store. Pass `queues` if you have just read them."""
     settings, clock = call.app.settings, call.app.clock
     return [*of_host(settings, clock), *check_timeouts(call.app.tasks), *of_store(call.store, settings, clock, queues)]
 
 
 @query("health.scale", "/scale", shared=True)
 def scale(call: Invocation, given: AskScale) -> ScaleHint:
-    """Say how many workers a queue needs, for whoever starts them: KEDA, or a script."""
+    """Show how many workers a queue needs, for an autoscaler such as KEDA."""
     return Outlook.of(call.store).hint(given.queue, to_us(given.within, name="within"), given.slots)

@@ -60,10 +60,10 @@ class ListJobs(JobQuery):
 
 
 class JobPage(Record, frozen=True):
-    """Jobs, newest first. `next`: what to give as `before` for the next page; null: this is the last one.
+    """Jobs, newest first. Pass `next` as `before` for the next page; it is null on the last page.
 
-    A page may have fewer jobs than asked for, and a `next`: a second was not enough to find more. Then all since `back_to` were
-    looked at."""
+    A search stops after a second, so a page may be short and still have a `next`. Then all jobs since `back_to` were searched.
+    """
 
     jobs: list[JobInfo]
     back_to: datetime | None
@@ -85,7 +85,7 @@ def ls(call: Invocation, given: ListJobs) -> JobPage:
 
 
 def _sifted(call: Invocation, matcher: Matcher, wanted: JobFilter) -> tuple[list[JobRow], bytes | None]:
-    """As `found_within`, where each job has to be looked into."""
+    """Like `found_within`, for filters that are tested on each row here."""
     until, after, found = call.app.clock.steady() + AT_MOST_US, wanted.before, list[JobRow]()
     size = wanted.limit
     while True:
@@ -99,8 +99,8 @@ def _sifted(call: Invocation, matcher: Matcher, wanted: JobFilter) -> tuple[list
 
 
 def found_within(call: Invocation, wanted: JobFilter) -> tuple[list[JobRow], bytes | None]:
-    """A page, and behind which job the next one begins; None: there is nothing behind. Most conditions have no index, so it is
-    looked at in growing windows of jobs, for a second at most."""
+    """Return a page, and the cursor of the next one (None at the end). Most filters have no index, so this searches growing
+    windows of jobs, for a second at most."""
     insights, until = call.store.insights, call.app.clock.steady() + AT_MOST_US
     every = wanted == JobFilter(before=wanted.before, limit=wanted.limit)  # then the next ones by id are the page
     far = wanted.mentions or (not every and wanted.state in (None, State.SUCCEEDED, State.CANCELLED))
@@ -151,9 +151,9 @@ class EnqueueJob(Input):
     """A job to be enqueued, by the name of its task."""
 
     task: Name
-    """Its last part is enough."""
+    """The task's name; the part after the last dot is enough."""
     by_name: bool = False
-    """The task's code is elsewhere: its name is taken as it is. So it is, too, when this server has no app with tasks."""
+    """Take the name as it is, because the task's code is elsewhere. Implied when the server has no tasks."""
     args: dict[str, Any] = msgspec.field(default_factory=dict[str, Any])
     """Arguments by parameter name."""
     queue: Name | None = None
@@ -177,7 +177,7 @@ class EnqueueJob(Input):
     """A template of the order key."""
     order_on_dead: str | None = None
     notify: str | None = None
-    """An address that is told of its end."""
+    """A URL that receives a webhook when the job ends."""
     after: Ids | None = None
     """Jobs and batches that must have ended before."""
     on_dep_failure: str | None = None
@@ -202,7 +202,7 @@ def enqueued(call: Invocation, task: str, args: Mapping[str, Any], options: Mapp
 
 
 def _options(given: EnqueueJob) -> dict[str, Any]:
-    """They are checked where all options are."""
+    """The options that were given; the app checks them."""
     said = msgspec.structs.asdict(given)
     options = {name: said[name] for name in said if name not in ("task", "by_name", "args") and said[name] is not None}
     if given.at is not None:
@@ -217,7 +217,7 @@ class CancelJob(OneJob):
 
     reason: Note = ""
     grace: str | float | None = None
-    """How long a running one has to end by itself."""
+    """How long a running job may take to stop before it is forced."""
 
 
 @act("jobs.cancel", "/jobs/{id}/cancel")

@@ -1,4 +1,4 @@
-"""Changing some parts of a rule, and leaving the others as they are."""
+"""Partial updates of a rule: a part that is left out keeps its value."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from relet.errors import UsageError
 from relet.job.limits import QueueRule, rule_of
 
 NONE = "none"
-"""So a request or a command says that a part is taken away."""
+"""The word with which a request or a command removes a part."""
 
 
 class Kept(Enum):
-    """What a program does not give, and stays as it is."""
+    """The default of an argument that keeps its value when it is left out."""
 
     KEPT = "as it is"
 
@@ -22,12 +22,12 @@ _FIELDS = {"concurrency": "concurrency", "rate": "rates", "per_worker": "per_wor
 
 
 def part(given: int | str | Kept | None) -> int | str | None:
-    """A part as a program gives it, in the words of a request: left out it stays, "none" takes it away."""
+    """Convert a Python argument to a request's value: KEPT becomes None (keep it), and None becomes "none" (remove it)."""
     return None if isinstance(given, Kept) else NONE if given is None else given
 
 
 def rule_and_kept(**given: int | str | None) -> tuple[QueueRule, list[str]]:
-    """The rule of the parts that are given, and the names of its fields that are not, and stay. Raises UsageError."""
+    """Return the rule made of the given parts, and the names of the fields that keep their values. Raises UsageError."""
     said = {name: _part(name, text) for name, text in given.items() if text is not None}
     return rule_of(**said), [_FIELDS[name] for name, text in given.items() if text is None]  # type: ignore[arg-type]  # by name
 

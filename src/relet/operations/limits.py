@@ -17,7 +17,7 @@ from relet.records.shown import Said
 from relet.store.port.store import Store
 
 _OURS = frozenset((ROUTINES, RECEIVERS))
-"""Limits that workers declare when they first need them: a rule may be there before."""
+"""Limits that workers declare at first use; they may be set before that."""
 
 
 class OneLimit(Input):
@@ -63,7 +63,7 @@ def show(call: Invocation, given: LimitKeys) -> KeyPage:
 
 
 class SetLimit(OneLimit):
-    """What a limit is. What is left out stays as it is; "none" takes it away."""
+    """The rule of a limit. An omitted value stays as it is, and "none" removes it."""
 
     concurrency: int | str | None = None
     rate: str | None = None
@@ -71,7 +71,7 @@ class SetLimit(OneLimit):
 
 @act("limits.set", "/limits/{name}", method="PUT")
 def change(call: Invocation, given: SetLimit) -> LimitInfo:
-    """Say what a limit is, from now on, for all workers."""
+    """Create or change a limit, for all workers."""
     if given.concurrency is None and given.rate is None:
         raise UsageError("Nothing was changed: say concurrency, rate, or both.")
     rule, kept = rule_and_kept(concurrency=given.concurrency, rate=given.rate, per_worker=NONE)
@@ -84,7 +84,7 @@ def change(call: Invocation, given: SetLimit) -> LimitInfo:
 
 @act("limits.forget", "/limits/{name}", method="DELETE")
 def forget(call: Invocation, given: OneLimit) -> LimitInfo:
-    """End a limit, until code declares it again at a worker's start."""
+    """Remove a limit until a worker starts whose code declares it."""
     return call.remove(lambda: _found(call.store, given.name), lambda: call.store.forget_limit(given.name, call.by))
 
 
@@ -94,13 +94,13 @@ class PauseLimit(OneLimit):
     key: str | None = None
     """Null: all its keys."""
     until: str | float | None = None
-    """When it resumes by itself: a duration from now on, or a time; null: when somebody resumes it."""
+    """Resume automatically after this duration, or at this time; null: stay paused until resumed."""
     reason: Note = ""
 
 
 @act("limits.pause", "/limits/{name}/pause")
 def pause(call: Invocation, given: PauseLimit) -> LimitInfo:
-    """Let nobody in for a key, or for all, for a while. What has passed goes on."""
+    """Admit no more jobs for one key, or for all keys. Admitted jobs continue."""
     until = None if given.until is None else ends_at(given.until, call.store.now(), name="until")
     return _steered(call, given, lambda store: store.pause_limit(given.name, given.key, until, call.by, given.reason))
 
@@ -113,7 +113,7 @@ class ResumeLimit(OneLimit):
 
 @act("limits.resume", "/limits/{name}/resume")
 def resume(call: Invocation, given: ResumeLimit) -> LimitInfo:
-    """End such a pause."""
+    """End the pause of a limit, or of one key."""
     return _steered(call, given, lambda store: store.resume_limit(given.name, given.key, call.by))
 
 
@@ -129,6 +129,6 @@ def _found(store: Store, name: str) -> LimitInfo:
 
 
 def settable(store: Store, name: str) -> str:
-    """A name of the store, or one that could be. Raises UsageError."""
+    """Return the name if the limit exists or the name is valid for a new one. Raises UsageError."""
     known = name in _OURS or store.insights.limit(name) is not None
     return name if known else limit_name(name)

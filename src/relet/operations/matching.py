@@ -43,7 +43,7 @@ Argument = Annotated[str, msgspec.Meta(min_length=3, max_length=1_000)]
 
 
 class JobQuery(Input):
-    """Which jobs: all given conditions hold."""
+    """Filters of jobs; all that are given must match."""
 
     state: State | None = None
     task: Name | None = None
@@ -85,9 +85,9 @@ class Matcher(NamedTuple):
     """A query, checked and with its times fixed."""
 
     wanted: JobFilter
-    """What the store is asked for."""
+    """The part of the query that the store evaluates."""
     tests: list[Test]
-    """What its rows have to pass besides."""
+    """The rest, which is tested on each row."""
     mentions: str | None
     """A value by which the store can leave out most of the others; see `JobFilter`."""
 
@@ -197,5 +197,5 @@ def _contains(store: Callable[[], Store], part: str, row: JobRow) -> bool:
 
 
 def shows(error: str, part: str) -> bool:
-    """Whether this is in an error as it is shown, in any case."""
+    """Whether the error, with secrets hidden, contains this text, ignoring case."""
     return part.lower() in error.lower() and part.lower() in _REDACTOR.text(error).lower()

@@ -1,4 +1,4 @@
-"""Names that are not there. Every door says so alike; where to look for those that are, each knows itself."""
+"""The error for an unknown name, worded alike for all callers."""
 
 from __future__ import annotations
 
@@ -9,11 +9,10 @@ from relet.job.nearest import nearest
 
 
 class Missing(NotFound):
-    """There is nothing of this name."""
+    """No queue, limit or other thing has this name. `meant` is the closest known name, if there is one."""
 
     def __init__(self, noun: str, name: str, known: Iterable[str] = (), *, why: str = "") -> None:
-        """`known` are the names that there are: the one that was probably meant is said. `why` it does not count, if it may be
-        there."""
+        """`known` are the existing names, from which one is suggested. `why` narrows the noun: "token that is not revoked"."""
         self.noun = noun
         self.meant = _meant(name, list(known))
         advice = f"Did you mean {self.meant!r}?" if self.meant else f"See which {noun}s there are."

@@ -1,7 +1,7 @@
-"""An operation: one thing that can be asked or done, said once. Python, the command line, the HTTP API and pages are doors to it.
+"""An operation: one query or action, defined once. Python, the command line, the HTTP API and the dashboard all call it.
 
-An operation that changes something is an act. Whoever does it, through whichever door, does it by `relet.operations.perform`,
-which refuses who may not, and writes down who did what.
+An operation that changes something is an act. Every caller goes through `relet.operations.perform`, which checks the caller's
+rights and writes acts to the audit log.
 """
 
 from __future__ import annotations
@@ -35,31 +35,31 @@ Id = Annotated[str, msgspec.Meta(max_length=36)]
 Ids = Annotated[list[Id], msgspec.Meta(max_length=500)]
 Name = Annotated[str, msgspec.Meta(min_length=1, max_length=255)]
 Note = Annotated[str, msgspec.Meta(max_length=1_000_000)]
-"""What somebody says about it. A program may hand on the whole text of an error."""
+"""A reason or a comment. It may be long, because a program may pass the whole text of an error."""
 
 _PLACE = re.compile(r"\{(\w+)\}")
 
 
 class Input(msgspec.Struct, forbid_unknown_fields=True):
-    """What an operation takes. Over HTTP it comes from the path, the query and the body together."""
+    """The arguments of an operation. Over HTTP they come from the path, the query string and the body together."""
 
 
 class EnqueuedHandle(Protocol):
-    """What is known of a job that was just enqueued."""
+    """The result of an enqueue."""
 
     @property
     def id(self) -> UUID:
-        """Its id, or that of the job which stands for it."""
+        """The id of the new job, or of the existing job with the same unique key."""
         ...
 
     @property
     def created(self) -> bool:
-        """False: another job stands for it."""
+        """False if a job with the same unique key existed."""
         ...
 
 
 class Host(Protocol):
-    """What operations need of the app, or of what stands for one where no code is loaded."""
+    """What operations need of an app. A command that loads no user code passes a stand-in."""
 
     @property
     def shared(self) -> SharedStore:
@@ -68,17 +68,17 @@ class Host(Protocol):
 
     @property
     def settings(self) -> Settings:
-        """What was set."""
+        """The settings."""
         ...
 
     @property
     def clock(self) -> Clock:
-        """The time of the store."""
+        """The clock."""
         ...
 
     @property
     def ids(self) -> IdSource:
-        """Where ids come from."""
+        """The generator of ids."""
         ...
 
     @property
@@ -98,7 +98,7 @@ class Host(Protocol):
 
 
 class Trace(msgspec.Struct):
-    """What the audit log is told beside who and what."""
+    """What an act reports to the audit log: how many things it changed, and its subject before (`was`) and after (`became`)."""
 
     done: int | None = None
     """How many things were changed."""
@@ -107,24 +107,25 @@ class Trace(msgspec.Struct):
 
 
 class Invocation(msgspec.Struct):
-    """One use of an operation."""
+    """One call of an operation: the app, the connection, and the caller."""
 
     app: Host
     store: Store
     visitor: Visitor
     job_id: bytes
-    """The id for a job that this call makes: the same one, if the request is repeated under its key."""
+    """The id of the job that this call enqueues, if any. A request that is repeated with its idempotency key gets the same
+    id."""
     patience_us: int | None = None
-    """How long an act on many things may take before it says that there are more of them; None: until all is done."""
+    """How long an act on many things may run before it answers `more`; None: until it is done."""
     trace: Trace = msgspec.field(default_factory=Trace)
     held: ExitStack | None = None
-    """What lets go of a connection that other threads wait for."""
+    """Holds the shared connection; closing it lets other threads use that."""
     each: Callable[[Any], object] | None = None
-    """Hears at once what became of each thing, where many are changed; with `dry_run`, of each that would be."""
+    """Called with the result for each item of an act on many things; with `dry_run`, with each item that would change."""
     agreed: Container[str] | None = None
-    """The ids to which somebody has said yes: an act on many things changes no others."""
+    """The ids that the user has confirmed. An act on many things changes no others."""
     loaded: Callable[[], Mapping[str, Any]] | None = None
-    """Given where `app.tasks` may import code."""
+    """Returns the tasks without importing code; set where `app.tasks` may import some."""
 
     @property
     def loaded_tasks(self) -> Mapping[str, Any]:
@@ -133,24 +134,24 @@ class Invocation(msgspec.Struct):
 
     @property
     def by(self) -> str:
-        """In whose name something is changed."""
+        """The caller's name, which is stored with each change."""
         return self.visitor.name
 
     def let_others_in(self) -> None:
-        """Between two transactions of an act on many things: whoever waits for the same connection goes first."""
+        """Release the shared connection and take it again, so that waiting threads go first. Call it between transactions."""
         if self.held is not None:
             self.held.close()
             self.store = self.held.enter_context(self.app.shared.use())
 
     def change(self, found: Callable[[], T], act: Callable[[], object]) -> T:
-        """Do it; returns how its subject is then. The audit log is told that, and how it was, if it was there. An act that says
-        False has changed nothing."""
+        """Run `act`, which creates or changes something, and return `found()` afterwards. The audit log gets the subject before
+        and after. An act that returns False counts as no change."""
         with suppress(NotFound):
             self.trace.was = found()
         return self._done(found, act)
 
     def steer(self, found: Callable[[], T], act: Callable[[], object]) -> T:
-        """The same with what has to be there: if it is not, nothing is done, and NotFound is raised."""
+        """Like `change`, for a subject that must exist. Raises NotFound, without running `act`, if it does not."""
         self.trace.was = found()
         return self._done(found, act)
 
@@ -160,7 +161,7 @@ class Invocation(msgspec.Struct):
         return became
 
     def remove(self, found: Callable[[], T], act: Callable[[], object]) -> T:
-        """Remove something; returns how it was before, which the audit log is told."""
+        """Run `act`, which removes something, and return the subject as it was before. Raises NotFound."""
         was = found()
         self.trace.was = was
         self.trace.done = int(act() is not False)
@@ -168,29 +169,29 @@ class Invocation(msgspec.Struct):
 
 
 class Operation(msgspec.Struct, Generic[R_co], frozen=True):
-    """One thing that can be asked or done. Its first sentence for people is that of its function's docstring."""
+    """One query or act. The docstring of its function is its description in the HTTP API and in MCP."""
 
     name: str
-    """`noun.verb`: what tokens are scoped by, and what the audit log says."""
+    """`noun.verb`: the name that token scopes match, and that the audit log shows."""
     method: str
     path: str
-    """Below the root of the API; `{name}` is a field of what it takes."""
+    """Relative to the root of the API; `{name}` is a field of the input."""
     role: Role
     run: Callable[[Invocation, Any], R_co]
     status: int = 200
     repeatable: bool = False
-    """Done again under the same id for its job, it is done once."""
+    """A second call with the same `job_id` has no further effect."""
     shared: bool = False
-    """Its answer takes some time to make, and is the same for all who may ask: it may be a second old."""
+    """The answer is costly and the same for all callers, so the server may reuse it for a second."""
 
     @property
     def takes(self) -> type[Input]:
-        """The type of what it takes."""
+        """The type of its input."""
         return next(kind for name, kind in _hints(self.run).items() if name not in ("call", "return"))
 
     @property
     def gives(self) -> Any:
-        """The type of what it answers."""
+        """The type of its answer."""
         return _hints(self.run)["return"]
 
     @property
@@ -200,12 +201,12 @@ class Operation(msgspec.Struct, Generic[R_co], frozen=True):
 
     @property
     def noun(self) -> str:
-        """What it is about: jobs, queues, …"""
+        """Its subject: jobs, queues, …"""
         return self.name.partition(".")[0]
 
     @property
     def places(self) -> tuple[str, ...]:
-        """The fields that stand in its path."""
+        """The input fields that are part of its path."""
         return tuple(_PLACE.findall(self.path))
 
     @property
@@ -227,7 +228,7 @@ AnyOperation = Operation[Any]
 def query(
     name: str, path: str, *, role: Role = Role.VIEWER, shared: bool = False
 ) -> Callable[[Callable[[Invocation, Any], T]], Operation[T]]:
-    """Make an operation that only reads of a function: `GET` of this path."""
+    """Decorate a function as a read-only operation, served as `GET path`."""
     return lambda run: Operation(name, "GET", path, role, run, shared=shared)
 
 
@@ -240,11 +241,11 @@ def act(
     status: int = 200,
     repeatable: bool = False,
 ) -> Callable[[Callable[[Invocation, Any], T]], Operation[T]]:
-    """Make an operation that changes something of a function."""
+    """Decorate a function as an operation that changes something, and is audited."""
     return lambda run: Operation(name, method, path, role, run, status, repeatable)
 
 
 @cache
 def _hints(run: Callable[[Invocation, Any], Any]) -> dict[str, Any]:
-    """What a function takes and gives; evaluated once."""
+    """The type hints of a function, evaluated once."""
     return get_type_hints(run)

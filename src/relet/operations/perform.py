@@ -1,4 +1,4 @@
-"""The one way to use an operation, whichever door somebody came through: who may, what is taken, and what is written down."""
+"""The one way to call an operation: check the caller's rights, validate the input, and write the audit log."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ _REDACTOR = Redactor()
 
 
 class Forbidden(ReletError):
-    """Whoever asks may not."""
+    """The caller's role or token does not allow this operation. Nothing was done."""
 
 
 class Unfit(UsageError):
-    """What is given does not fit what an operation takes."""
+    """The input does not match the operation's fields or types. `field` names the wrong one."""
 
     def __init__(self, message: str, field: str, detail: str) -> None:
         super().__init__(message)
@@ -37,7 +37,7 @@ class Unfit(UsageError):
 
 
 def check(operation: AnyOperation, visitor: Visitor) -> None:
-    """Raise Forbidden, if they may not use it."""
+    """Raise Forbidden unless the visitor's role and scopes allow the operation."""
     if visitor.may(operation.name, operation.role):
         return
     if visitor.role < operation.role:
@@ -48,7 +48,7 @@ def check(operation: AnyOperation, visitor: Visitor) -> None:
 
 
 def taken(found: Mapping[str, Any], kind: type[Input]) -> Input:
-    """Values by name as the input that they are to be. Texts may stand for numbers and booleans. Raises Unfit."""
+    """Convert named values to an operation's input. Strings may stand for numbers and booleans. Raises Unfit."""
     if name := next((name for name, value in found.items() if _has_nul(value)), None):
         raise Unfit(f"{name} holds a NUL character. Nothing was done.", name, "a NUL character")
     try:
@@ -65,13 +65,13 @@ def taken(found: Mapping[str, Any], kind: type[Input]) -> Input:
 
 
 def _has_nul(value: Any) -> bool:
-    """PostgreSQL stores none. What arguments hold is checked where all arguments are."""
+    """PostgreSQL cannot store NUL. The arguments of jobs are checked by their codec."""
     many = cast("list[Any]", value) if isinstance(value, list) else [value]
     return any(isinstance(one, str) and "\0" in one for one in many)
 
 
 def perform(call: Invocation, operation: Operation[T], given: Input, reason: str = "") -> T:
-    """Use an operation. An act is written down before and after, but for one that only says what it would do."""
+    """Run an operation. An act gets an audit entry before it runs, and its outcome afterwards; a dry run gets none."""
     if not operation.changes or getattr(given, "dry_run", False):
         return operation.run(call, given)
     visitor, audit_id = call.visitor, call.app.ids.job()
@@ -92,7 +92,7 @@ def perform(call: Invocation, operation: Operation[T], given: Input, reason: str
 
 
 def _written(given: Input) -> str:
-    """What is asked for, as JSON. In a program it may hold any value; whether it can be stored is for the operation to say."""
+    """The input as JSON, for the audit log. Never raises: the operation itself refuses values that it cannot store."""
     try:
         return msgspec.json.encode(given, enc_hook=str).decode()
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
@@ -100,7 +100,7 @@ def _written(given: Input) -> str:
 
 
 def _outcome(error: Exception) -> str | None:
-    """How an act failed, for the audit log. None: nobody knows whether it did."""
+    """The outcome of a failed act, for the audit log; None if it is unknown whether the act took effect."""
     if isinstance(error, OutcomeUnknown):
         return None
     refused = isinstance(error, ReletError) and not isinstance(error, StoreError)

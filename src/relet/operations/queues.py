@@ -47,12 +47,12 @@ class PauseQueue(OneQueue):
 
     reason: Note = ""
     until: str | float | None = None
-    """When it resumes by itself: a duration from now on, or a time; null: when somebody resumes it."""
+    """Resume automatically after this duration, or at this time; null: stay paused until resumed."""
 
 
 @act("queues.pause", "/queues/{name}/pause")
 def pause(call: Invocation, given: PauseQueue) -> QueueInfo:
-    """Let nothing more start from a queue until it is resumed. What runs goes on."""
+    """Start no more jobs from a queue until it is resumed. Running jobs continue."""
     until = None if given.until is None else ends_at(given.until, call.store.now(), name="until")
     return _changed(call, given, lambda store, name: store.pause_queue(name, call.by, given.reason, until))
 
@@ -71,12 +71,12 @@ class DrainQueue(OneQueue):
 
 @act("queues.drain", "/queues/{name}/drain")
 def drain(call: Invocation, given: DrainQueue) -> QueueInfo:
-    """Refuse new jobs for a queue, and work off what is there."""
+    """Refuse new jobs for a queue; those already enqueued still run."""
     return _changed(call, given, lambda store, name: store.close_queue(name, call.by, given.reason))
 
 
 class LimitQueue(OneQueue):
-    """What a queue is held to. What is left out stays as it is; "none" takes it away."""
+    """The limits of a queue. An omitted limit stays as it is, and "none" removes it."""
 
     concurrency: int | str | None = None
     rate: str | None = None
@@ -85,21 +85,21 @@ class LimitQueue(OneQueue):
 
 @act("queues.limit", "/queues/{name}/limit")
 def limit(call: Invocation, given: LimitQueue) -> QueueInfo:
-    """Hold a queue to so many jobs at once, and so many starts in a time."""
+    """Limit how many jobs of a queue run at once, and how fast they start."""
     rule, kept = rule_and_kept(concurrency=given.concurrency, rate=given.rate, per_worker=given.per_worker)
     return _changed(call, given, lambda store, name: store.limit_queue(name, rule, call.by, kept))
 
 
 class UnlimitQueue(OneQueue):
-    """A queue that is to be held to nothing."""
+    """A queue whose limits are to be removed."""
 
     forget: bool = False
-    """Only until a worker starts whose code or settings declare a limit: that counts again."""
+    """Let limits from code or settings apply again when a worker next starts."""
 
 
 @act("queues.unlimit", "/queues/{name}/unlimit")
 def unlimit(call: Invocation, given: UnlimitQueue) -> QueueInfo:
-    """End all limits of a queue, also those that code declares."""
+    """Remove all limits of a queue, including those declared in code."""
     if given.forget:
         return _changed(call, given, lambda store, name: store.forget_queue_limit(name))
     return _changed(call, given, lambda store, name: store.limit_queue(name, QueueRule(), call.by))
@@ -161,7 +161,7 @@ class ShareQueue(OneTenant):
 
 @act("queues.share", "/queues/{name}/share")
 def share(call: Invocation, given: ShareQueue) -> ShareList:
-    """Set how many jobs a tenant may start while one of weight 1 starts one."""
+    """Set a tenant's weight: it starts that many jobs for each job of a tenant of weight 1."""
     call.store.set_weight(queue_name(given.name), tenant_of(given.tenant), weight_of(given.weight), call.by)
     call.trace.done = 1
     return shares.run(call, given)
@@ -169,7 +169,7 @@ def share(call: Invocation, given: ShareQueue) -> ShareList:
 
 @act("queues.unshare", "/queues/{name}/unshare")
 def unshare(call: Invocation, given: OneTenant) -> ShareList:
-    """Forget the weight of a tenant: it is 1, until code declares another when a worker starts."""
+    """Reset a tenant's weight to 1, until a worker starts whose code declares another."""
     call.trace.done = int(call.store.forget_weight(queue_name(given.name), tenant_of(given.tenant)))
     return shares.run(call, given)
 

@@ -1,4 +1,4 @@
-"""Which job goes first, when one runs, and where."""
+"""Changing a job's priority or due time, and taking a job from its worker."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _does_not_run(state: State) -> str:
 
 
 SNOOZED = Fitting([State.SCHEDULED, State.WAITING, State.READY], _waits_no_more)
-"""In this order, none that is put off comes back in a later one. To hurry them, backwards."""
+"""In this order, a job that is postponed is not met again in a later state. To make jobs due, the order is reversed."""
 HURRIED = Fitting(SNOOZED.states[::-1], _waits_no_more)
 RUNNING = Fitting([State.RUNNING], _does_not_run)
 
@@ -44,7 +44,7 @@ class PrioritizeJob(OneJob):
 
 @act("jobs.prioritize", "/jobs/{id}/prioritize")
 def prioritize(call: Invocation, given: PrioritizeJob) -> Change:
-    """Let a job that waits go before others, or behind them."""
+    """Change the priority of a job that waits."""
     return change_one(call, given.id, HURRIED, _prioritizing(call, given.priority), _prioritized)
 
 
@@ -78,7 +78,8 @@ class SnoozeJob(OneJob):
 
 @act("jobs.snooze", "/jobs/{id}/snooze")
 def snooze(call: Invocation, given: SnoozeJob) -> Change:
-    """Let a job that waits run later, or now. An expiry or a deadline that would have passed by then is dropped."""
+    """Reschedule a job that waits, to a later time or to now. An expiry or a deadline that would have passed by then is
+    removed."""
     return change_one(call, given.id, SNOOZED, _snoozing(call, given.due), _snoozed(given.due))
 
 
@@ -90,7 +91,7 @@ class SnoozeJobs(ManyJobs, kw_only=True):
 
 @act("jobs.snooze-matching", "/jobs/snooze")
 def snooze_many(call: Invocation, given: SnoozeJobs) -> Changes:
-    """Let every job that matches and waits run later, or now, or those that are named; with `dry_run`, count them."""
+    """Reschedule the selected jobs that wait; with `dry_run`, count them."""
     waits = HURRIED if given.due == "now" else SNOOZED
     return change_each(call, given, waits, _snoozing(call, given.due), _snoozed(given.due))
 
@@ -106,13 +107,13 @@ def _snoozed(said: str | float) -> Callable[[State], str]:
 
 @act("jobs.release", "/jobs/{id}/release")
 def release(call: Invocation, given: OneJob) -> Change:
-    """Take a job that runs from its worker, which may hang with it, and let it run again, at no cost to it."""
+    """Take a running job from its worker and requeue it, without using an attempt."""
     return change_one(call, given.id, RUNNING, _taking_back(call), _taken_back)
 
 
 @act("jobs.release-matching", "/jobs/release")
 def release_many(call: Invocation, given: ManyJobs) -> Changes:
-    """Take every job that matches and runs from its worker, or those that are named; with `dry_run`, count them."""
+    """Take the selected running jobs from their workers and requeue them; with `dry_run`, count them."""
     return change_each(call, given, RUNNING, _taking_back(call), _taken_back)
 
 
@@ -125,10 +126,10 @@ def _taken_back(_found: State) -> str:
 
 
 def take_back(store: Store, job_id: bytes, by: str) -> State | None:
-    """End the claim that stands, at no cost to the job, which is ready again. Returns the state in which it was found: RUNNING if
-    it was taken back. None: there is no such job.
+    """End the job's current claim and make it ready, without using an attempt. Returns the state in which the job was found
+    (RUNNING if it was taken back), or None if there is no such job.
 
-    The worker hears of it as of any claim that it has lost: it tells the run to end, and what that writes late is refused.
+    The worker notices as for any lost claim: it tells the run to stop, and the store refuses its later writes.
     """
     row = store.insights.job(job_id)
     if row is None or row.state is not State.RUNNING or row.session_id is None:

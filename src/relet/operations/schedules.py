@@ -1,4 +1,4 @@
-"""Routines of code, and schedules that were added at run time: listed, triggered, paused, enabled, made up for."""
+"""Routines (declared in code) and schedules (added at run time): listed, triggered, paused, enabled, backfilled."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ MOST_MADE_UP = 100_000
 
 
 class NotTriggered(Refused):
-    """It may not run now; `force` asks nothing."""
+    """It is disabled, is running, or waits for a dependency; `force` overrides that."""
 
 
 class RoutineList(Record, frozen=True):
@@ -82,7 +82,7 @@ class Hold(OneSchedule):
 
 
 class BackfillOne(OneSchedule):
-    """Due times that passed without a run, to be made up for."""
+    """The period whose missed due times are to be run."""
 
     start: str
     end: str
@@ -105,7 +105,7 @@ class PutSchedule(OneSchedule):
     depends_on: list[Name] | None = None
     """What has to succeed first, by name."""
     enabled: bool | None = None
-    """Whether a new one is."""
+    """Whether a new schedule starts enabled."""
     queue: Name | None = None
     """Instead of the task's own."""
     priority: int | str | None = None
@@ -135,7 +135,7 @@ def put(call: Invocation, given: PutSchedule) -> ScheduleStatus:
 
 
 def written(call: Invocation, definition: Schedule) -> ScheduleStatus:
-    """Add it, or change the one of its name. Raises DefinitionError and Refused."""
+    """Create or replace a schedule. Raises DefinitionError and Refused."""
     _check_known(call.store, definition)
     return call.change(
         lambda: ScheduleStatus.of(SCHEDULES.row(call, definition.name)),
@@ -144,7 +144,7 @@ def written(call: Invocation, definition: Schedule) -> ScheduleStatus:
 
 
 def _check_known(store: Store, definition: Schedule) -> None:
-    """What it depends on has to be there, and must not in the end depend on it. Raises DefinitionError."""
+    """Raise DefinitionError if a dependency does not exist, or the dependencies form a cycle."""
     if not definition.depends_on:
         return
     known = {row.definition.name: row.definition for row in store.insights.schedules()} | {definition.name: definition}
@@ -166,12 +166,12 @@ def _check_known(store: Store, definition: Schedule) -> None:
 
 
 def routine_of(store: Store, row: ScheduleRow) -> RoutineStatus:
-    """The record of a row, with who could take it over."""
+    """The record of a row, with the number of workers that could take over."""
     return RoutineStatus.of(row, standing_by=standing_by(store, row))
 
 
 class Steering:
-    """What can be asked of routines, or of schedules, and done to them."""
+    """The operations that routines and schedules have in common, for one of the two kinds."""
 
     def __init__(self, kind: ScheduleKind) -> None:
         self.kind = kind
@@ -230,7 +230,7 @@ class Steering:
         return FiringPage(found, found[-1].due_at if len(found) == given.limit else None)
 
     def _trigger(self, call: Invocation, given: TriggerOne) -> Triggered:
-        """Run it now; says why, if it may not."""
+        """Run it now, or say why it may not run."""
         self.row(call, given.name)
         job_id = call.job_id if given.job_id is None else as_uuid(given.job_id).bytes
         found = call.store.trigger_schedule(given.name, call.by, job_id, force=given.force)
@@ -241,7 +241,7 @@ class Steering:
         return Triggered(given.name, UUID(bytes=found.job_id))
 
     def _pause(self, call: Invocation, given: Hold) -> RoutineStatus:
-        """Let it make no runs by time until it is resumed."""
+        """Start no scheduled runs until it is resumed; triggers still work."""
         return self._steered(call, given, lambda store: store.pause_schedule(given.name, call.by, given.reason))
 
     def _resume(self, call: Invocation, given: OneSchedule) -> RoutineStatus:
@@ -249,11 +249,11 @@ class Steering:
         return self._steered(call, given, lambda store: store.resume_schedule(given.name))
 
     def _enable(self, call: Invocation, given: OneSchedule) -> RoutineStatus:
-        """Let it run again after it was disabled, with no failures counted."""
+        """Enable it, and reset its count of failures."""
         return self._steered(call, given, lambda store: store.enable_schedule(given.name))
 
     def _disable(self, call: Invocation, given: Hold) -> RoutineStatus:
-        """Let it make no runs, not even triggered ones, until it is enabled."""
+        """Start no runs, not even triggered ones, until it is enabled."""
         return self._steered(call, given, lambda store: store.disable_schedule(given.name, call.by, given.reason))
 
     def _steered(self, call: Invocation, given: OneSchedule, change: Callable[[Store], bool]) -> RoutineStatus:
@@ -264,7 +264,7 @@ class Steering:
         return call.remove(lambda: self._show(call, given), lambda: call.store.delete_schedule(given.name))
 
     def _backfill(self, call: Invocation, given: BackfillOne) -> Backfill:
-        """Make up for due times that passed without a run; with `dry_run`, say which."""
+        """Create runs for past due times that have none; with `dry_run`, list them."""
         start_at, end_at = _at(given.start, "start"), _at(given.end, "end")
         self.row(call, given.name)
         made, begun = Backfill((), (), 0, from_at(start_at), given.name), call.app.clock.steady()
@@ -292,5 +292,5 @@ OPERATIONS = (*ROUTINES.all, *SCHEDULES.all)
 
 
 def of(kind: ScheduleKind) -> Steering:
-    """What there is for this kind."""
+    """The operations of this kind."""
     return ROUTINES if kind is ScheduleKind.ROUTINE else SCHEDULES

@@ -1,4 +1,4 @@
-"""How it stands, and who asks."""
+"""The overall status, the caller's identity, and the app's tasks."""
 
 from __future__ import annotations
 
@@ -26,14 +26,15 @@ from relet.store.port.store import Store
 
 @query("status.show", "/status", shared=True)
 def show(call: Invocation, _given: Input) -> Status:
-    """Say how it stands: jobs by state, queues, workers, and what needs a person."""
+    """Show jobs by state, queues, workers, and what needs attention."""
     return status_of(call.store, declared=call.loaded_tasks)
 
 
 def status_of(
     store: Store, cap: int = CAP, declared: Mapping[str, Any] | None = None, counted: list[QueueInfo] | None = None
 ) -> Status:
-    """The same, in a few bounded reads. Jobs are counted up to `cap`. `counted`: the queues, just read up to `CAP`."""
+    """Read the status with a few bounded queries, counting jobs up to `cap`. Pass `counted` if you have just read the
+    queues."""
     insights, now = store.insights, store.now()
     counts = insights.counts(cap)
     queues = [QueueInfo.of(row) for row in insights.queues(cap)] if counted is None else counted
@@ -59,7 +60,7 @@ def status_of(
 
 @query("status.whoami", "/whoami")
 def whoami(call: Invocation, _given: Input) -> Who:
-    """Say who makes this request, and what for."""
+    """Show the caller's name, role and scopes."""
     visitor = call.visitor
     return Who(visitor.name, visitor.role.word, list(visitor.scopes))
 

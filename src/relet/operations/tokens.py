@@ -19,14 +19,14 @@ VISIT_LASTS_US = 7 * DAY
 
 
 class Made(NamedTuple):
-    """A new token. This is the only time that its text is known."""
+    """A new token. Its secret text is known only now."""
 
     id: str
     text: str
 
 
 def hash_of(text: str) -> str:
-    """What is kept of a token, a link or a cookie."""
+    """The stored form of a token, a link or a cookie."""
     return sha256(text.encode()).hexdigest()
 
 
@@ -43,7 +43,7 @@ def make_token(
 
 
 def make_link(store: Store, role: Role, by: str) -> Made:
-    """What lets one browser in, once, within a quarter of an hour."""
+    """Create a sign-in link that works once, within 15 minutes."""
     return _make(store, by, "link", role, by, EVERYTHING, LINK_LASTS_US)
 
 
@@ -62,14 +62,14 @@ class Visit(NamedTuple):
 
 
 def open_visit(store: Store, token: TokenRow) -> Visit:
-    """Sign a browser in by a token that is good."""
+    """Sign a browser in with a valid token."""
     visit = _new_visit()
     store.open_visit(hash_of(visit.cookie), token.id, visit.csrf, VISIT_LASTS_US)
     return visit
 
 
 def redeem(store: Store, link: str) -> Visit | None:
-    """Sign a browser in by a link. None: it is not good any more."""
+    """Sign a browser in with a link; None if the link is used or expired."""
     visit = _new_visit()
     done = store.redeem_link(hash_of(link), hash_of(visit.cookie), visit.csrf, VISIT_LASTS_US)
     return visit if done else None
@@ -80,5 +80,5 @@ def _new_visit() -> Visit:
 
 
 def visitor_of(token: TokenRow, via: Via, csrf: str = "") -> Visitor:
-    """Who comes with this token."""
+    """The visitor who presents this token."""
     return Visitor(token.name, Role.read(token.role), via, token.scopes, csrf)

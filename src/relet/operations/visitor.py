@@ -1,4 +1,4 @@
-"""Who makes a request, and what for: roles, and scopes of tokens."""
+"""The caller of an operation: name, role and scopes."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ _WILD = frozenset("*?[")
 
 
 class Role(IntEnum):
-    """What somebody may do; each may what those before it may."""
+    """A set of rights; each role includes those before it."""
 
     VIEWER = 1
     """Read."""
     OPERATOR = 2
-    """Change jobs, queues, dead letters and what else runs."""
+    """Also change jobs, queues, dead letters, schedules and limits."""
     ADMIN = 3
-    """Say who may come in, and read what others did."""
+    """Also manage tokens, webhooks and keys, and read the audit log."""
 
     @property
     def word(self) -> str:
@@ -48,7 +48,7 @@ a command, or by a tool of `relet mcp`."""
 
 @dataclass(frozen=True, slots=True)
 class Visitor:
-    """Somebody who makes requests."""
+    """The caller of an operation."""
 
     name: str
     role: Role
@@ -56,14 +56,14 @@ class Visitor:
     scopes: Sequence[str] = EVERYTHING
     """Patterns of the operations that they may use, such as "jobs.*"."""
     csrf: str = ""
-    """What a browser has to say with each change, so that no other site can make it speak."""
+    """The token that a browser must send with each change, against cross-site request forgery."""
 
     def may(self, operation: str, role: Role) -> bool:
         """Whether they may use an operation that is for this role."""
         return self.role >= role and any(fnmatchcase(operation, scope) for scope in self.scopes)
 
     def has(self, scope: str) -> bool:
-        """Whether all that a token of this scope is for is among what they came in for."""
+        """Whether the visitor's own scopes cover everything that `scope` allows."""
         if scope in self.scopes or "*" in self.scopes:
             return True
         return not _WILD.intersection(scope) and any(fnmatchcase(scope, own) for own in self.scopes)

@@ -1,6 +1,6 @@
-"""Webhooks: listed, added, tested, steered; and what was sent.
+"""Outgoing webhooks, and their deliveries.
 
-An address may have a secret in it, so that looking at webhooks takes more than reading; saying where messages go takes an admin.
+A URL may contain a secret, so reading webhooks needs the role operator. Changing where messages go needs the role admin.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class WebhookList(Record, frozen=True):
 
 @query("webhooks.list", "/webhooks", role=Role.OPERATOR)
 def ls(call: Invocation, _given: Input) -> WebhookList:
-    """List webhooks, and how they fare."""
+    """List webhooks with their states."""
     return WebhookList([WebhookInfo.of(row) for row in call.store.insights.webhooks()])
 
 
@@ -52,7 +52,7 @@ def show(call: Invocation, given: OneWebhook) -> WebhookInfo:
 
 
 class PutWebhook(OneWebhook):
-    """A webhook to be added or changed: who hears of what."""
+    """A webhook to add or change."""
 
     url: Annotated[str, msgspec.Meta(min_length=1, max_length=2_000)]
     events: Names
@@ -66,7 +66,7 @@ class PutWebhook(OneWebhook):
 
 
 class PutOut(Record, frozen=True):
-    """A webhook that was added or changed. Its secret is told this once; null: it was there and has the one that it had."""
+    """A webhook that was added or changed. A new secret is shown only this once; null if the webhook kept its secret."""
 
     webhook: WebhookInfo
     secret: str | None
@@ -84,7 +84,7 @@ def put(call: Invocation, given: PutWebhook) -> PutOut:
 
 
 def named(store: Store, url: str) -> str:
-    """What the webhook for an address is called, if nobody says. Raises UsageError."""
+    """The default name of the webhook for a URL. Raises UsageError."""
     known = {row.definition.name: row.definition.url for row in store.insights.webhooks()}
     return name_for(checked_url(url), known)
 
@@ -101,7 +101,7 @@ class RotateWebhook(OneWebhook):
     secret: str | None = None
     """Null: one is made."""
     keep: str | float = "1d"
-    """So long, the former one signs, too."""
+    """How long the old secret also signs."""
 
 
 class Rotated(Record, frozen=True):
@@ -113,7 +113,7 @@ class Rotated(Record, frozen=True):
 
 @act("webhooks.rotate", "/webhooks/{name}/rotate", role=Role.ADMIN)
 def rotate(call: Invocation, given: RotateWebhook) -> Rotated:
-    """Sign by a new secret, which is in this answer alone; for a day, or as long as is said, by the former one, too."""
+    """Replace the signing secret. Only this answer contains the new one; the old one also signs for `keep`."""
     secret, keep_us = _secret(call.app.ids, given.secret), to_us(given.keep, name="keep")
     if not call.store.rotate_webhook(given.name, secret, keep_us, call.by):
         raise _missing(call.store, given.name)
@@ -146,13 +146,13 @@ class DisableWebhook(OneWebhook):
 
 @act("webhooks.disable", "/webhooks/{name}/disable")
 def disable(call: Invocation, given: DisableWebhook) -> WebhookInfo:
-    """Let a webhook hear of nothing from now on; what was not sent is dropped."""
+    """Stop sending to a webhook, and drop its unsent messages."""
     return _steered(call, given, lambda store: store.disable_webhook(given.name, call.by, given.reason))
 
 
 @act("webhooks.enable", "/webhooks/{name}/enable")
 def enable(call: Invocation, given: OneWebhook) -> WebhookInfo:
-    """Let a webhook hear of what happens from now on."""
+    """Send new events to a webhook again."""
     return _steered(call, given, lambda store: store.enable_webhook(given.name, call.by))
 
 
@@ -165,7 +165,7 @@ class ListDeliveries(Input):
     before: Id | None = None
     limit: PageSize = 50
     bodies: bool = False
-    """With what is sent."""
+    """Include the body of each message."""
 
 
 class DeliveryPage(Record, frozen=True):

@@ -1,4 +1,4 @@
-"""Workers and what they hold: listed, drained, stopped; and leases of those that are gone given back."""
+"""Workers and their leases: listed, drained, stopped, promoted, recovered."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from relet.store.port.rows import SessionRow
 from relet.store.port.store import Store
 
 LEAST_DIGITS = 4
-"""So many of a session's id name it, at least."""
+"""The shortest prefix of a session id that names a worker."""
 
 
 class ListWorkers(Input):
@@ -54,19 +54,19 @@ class Asked(Record, frozen=True):
 
 @act("workers.drain", "/workers/{worker}/drain")
 def drain(call: Invocation, given: OneWorker) -> Asked:
-    """Ask a worker to start no more jobs, finish what it runs, and go."""
+    """Ask a worker to take no new jobs, finish its running ones, and exit."""
     return _ask(call, given, lambda store, row: store.ask_worker(row.id, "drain"))
 
 
 @act("workers.stop", "/workers/{worker}/stop")
 def stop(call: Invocation, given: OneWorker) -> Asked:
-    """Ask a worker to go now: what it runs is given back."""
+    """Ask a worker to requeue its running jobs, and exit now."""
     return _ask(call, given, lambda store, row: store.ask_worker(row.id, "stop"))
 
 
 @act("workers.promote", "/workers/{worker}/promote")
 def promote(call: Invocation, given: OneWorker) -> Asked:
-    """Let a worker that stands by have its seat. Who has it now starts no more jobs, and finishes what it runs."""
+    """Make a standby worker the active one of its seat. The previous one finishes its running jobs."""
     meant = _meant(call.store, given.worker)
     for row in meant:
         if row.standby and call.store.promise_seat(row.seat, row.id):
@@ -84,7 +84,7 @@ def _ask(call: Invocation, given: OneWorker, ask: Callable[[Store, SessionRow], 
 
 
 def _meant(store: Store, worker: str) -> Sequence[SessionRow]:
-    """The living ones of this name or id. Raises NotFound."""
+    """The live sessions with this name or id. Raises NotFound."""
     live = [row for row in store.insights.sessions() if row.live]
     digits = worker.replace("-", "").lower()
     meant = [row for row in live if row.worker == worker]
@@ -122,7 +122,7 @@ class Recovered(Record, frozen=True):
 
 @act("leases.recover", "/leases/recover")
 def recover(call: Invocation, _given: Input) -> Recovered:
-    """End every worker whose lease has lapsed, and give back what it held. Workers do that by themselves, too."""
+    """End the workers whose lease has lapsed, and requeue their jobs. Running workers also do this automatically."""
     found = call.store.reclaim_expired(f"recovered by {call.by}")
     call.trace.done = sum(row.returned for row in found)
     return Recovered([RecoveredWorker.of(row) for row in found])
