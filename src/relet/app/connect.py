@@ -28,6 +28,9 @@ T = TypeVar("T")
 class Connects:
     """Settings and store of an app. The store is opened at the first use, in each process anew."""
 
+    patience: Clock
+    """What waits are measured by: they take real time, also where the store's clock is a manual one."""
+
     def __init__(self, url: str | None, settings: Settings | None, clock: Clock | None, ids: Ids | None) -> None:
         open_transactions()  # forks are heard of before any thread uses the app
         self._url = url
@@ -44,8 +47,7 @@ class Connects:
             self.ids = ids
         self.shared = self._sharing()
         self.threads = Threads()
-        self.patience: Clock = SystemClock()
-        """What waits are measured by: they take real time, also where the store's clock is a manual one."""
+        self.patience = SystemClock()
         self._absence = Absence(self.patience)
         weakref.finalize(self, _let_go, self.shared, self.threads)
 
