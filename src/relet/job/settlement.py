@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Sequence
 from enum import StrEnum
 
 import msgspec
@@ -75,27 +76,22 @@ Kind = tuple[str, str, State, Ended]
 """Queue, task, where it went, how it ended."""
 
 
-def alike(settles: Iterable[Settle]) -> Iterator[tuple[Kind, list[Ran]]]:
-    """What is counted of these, neighbours of one kind together, as most of them are."""
-    kind: Kind | None = None
-    found: list[Ran] = []
-    for settle in settles:
-        ran = settle.ran
-        if ran is None:
-            continue
-        if (
-            kind is None
-            or ran[1] != kind[1]
-            or ran[0] != kind[0]
-            or settle.to is not kind[2]
-            or settle.ended is not kind[3]
-        ):
-            if kind is not None:
-                yield kind, found
-            kind, found = (ran[0], ran[1], settle.to, settle.ended), []
-        found.append(ran)
-    if kind is not None:
-        yield kind, found
+Alike = tuple[Kind, Sequence[int], Sequence[int]]
+"""Runs of one kind: how long each has waited, and how long it took."""
+
+
+def alike(settles: Sequence[Settle]) -> list[Alike]:
+    """What is counted of these, by kind. Mostly all are successes of one task, which their columns show at little cost."""
+    won = [one.ran for one in settles if one.to is _SUCCEEDED and one.ran is not None]
+    if won and len(won) == len(settles):
+        queues, tasks, waited, took = zip(*won, strict=True)
+        if queues.count(queues[0]) == tasks.count(tasks[0]) == len(won):
+            return [((queues[0], tasks[0], _SUCCEEDED, _SUCCESS), waited, took)]
+    found: defaultdict[Kind, list[Ran]] = defaultdict(list)
+    for one in settles:
+        if (ran := one.ran) is not None:
+            found[ran[0], ran[1], one.to, one.ended].append(ran)
+    return [(kind, [ran[2] for ran in runs], [ran[3] for ran in runs]) for kind, runs in found.items()]
 
 
 class SettleAnswer(StrEnum):
@@ -110,13 +106,16 @@ class SettleAnswer(StrEnum):
     """The job is gone: retention removed it."""
 
 
+def success(claim: Claim, result: str | None, ran: Ran | None) -> Settle:
+    """The settle of most runs, in which no policy has a say."""
+    job, epoch, flags, task = claim.job_id, claim.epoch, claim.flags, claim.task
+    return Settle(job, epoch, _SUCCESS, _SUCCEEDED, claim.counters, flags, 0, result, "", "", None, None, task, ran)
+
+
 def settle(claim: Claim, outcome: Outcome, policy: Policy, rng: Rng, ran: Ran | None = None) -> Settle:
     """Decide what becomes of the job. The single place where policy meets outcome."""
-    if outcome.ended is _SUCCESS:  # most of them: no policy has a say
-        job, flags, result, task = claim.job_id, claim.flags, outcome.result, claim.task
-        return Settle(
-            job, claim.epoch, _SUCCESS, _SUCCEEDED, claim.counters, flags, 0, result, "", "", None, None, task, ran
-        )
+    if outcome.ended is _SUCCESS:
+        return success(claim, outcome.result, ran)
     counters = _count(claim.counters, outcome.ended)
     to, reason = _destination(counters, outcome, policy)
     return Settle(

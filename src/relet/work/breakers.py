@@ -99,6 +99,8 @@ class WorkerBreakers:
         self.tasks: frozenset[str] = frozenset()
         """Tasks that are not to be claimed."""
         self.queues: frozenset[str] = frozenset()
+        self.holding = False
+        """Whether anything is held."""
         self.events: deque[tuple[str, dict[str, Any]]] = deque()
         """What has happened, for whoever tells people."""
         self.shift = 0
@@ -115,11 +117,6 @@ class WorkerBreakers:
         self._probes: dict[ClaimKey, tuple[str, ...]] = {}
 
     # ── runs ──────────────────────────────────────────────────────────────────────────────────────────────────────
-    @property
-    def holding(self) -> bool:
-        """Whether anything is held."""
-        return bool(self.tasks or self.queues)
-
     def guards(self, claim: Claim) -> bool:
         """Whether a breaker wants to know what this comes to. From any thread."""
         return task_breaker(claim.task) in self.guarded or queue_breaker(claim.queue) in self.guarded
@@ -255,6 +252,7 @@ class WorkerBreakers:
         is_open = [each for each, its in self._status.items() if its.opened_at is not None]
         self.tasks = frozenset(each.removeprefix(TASK) for each in is_open if each.startswith(TASK))
         self.queues = frozenset(each.removeprefix(QUEUE) for each in is_open if each.startswith(QUEUE))
+        self.holding = bool(self.tasks or self.queues)
         self._again.pop(name, None)
 
     # ── probes ────────────────────────────────────────────────────────────────────────────────────────────────────

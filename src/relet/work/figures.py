@@ -61,27 +61,27 @@ class RunFigures:
         if answers.count(_ACCEPTED) < len(answers):
             settles = [one for one, answer in zip(settles, answers, strict=True) if answer in (_ACCEPTED, _REPLAYED)]
         with self._lock:
-            for kind, runs in alike(settles):
-                self._count(kind, runs, written)
+            for kind, waited, took in alike(settles):
+                self._count(kind, waited, took, written)
 
     def settled_elsewhere(self, ran: Ran, ended: Ended, answer: SettleAnswer) -> None:
         """This one was answered, and written, when its run committed its own effects."""
         if ended is Ended.SUCCESS and (answer is _ACCEPTED or answer is _REPLAYED):
             with self._lock:
-                self._count((ran[0], ran[1], _SUCCEEDED, ended), [ran], written=True)
+                self._count((ran[0], ran[1], _SUCCEEDED, ended), [ran[2]], [ran[3]], written=True)
 
-    def _count(self, kind: Kind, runs: Sequence[Ran], written: bool) -> None:
+    def _count(self, kind: Kind, waited: Sequence[int], took: Sequence[int], written: bool) -> None:
         queue, task, to, ended = kind
         row = self._rows.get((queue, task)) or self._rows.setdefault((queue, task), [0] * len(COLUMNS))
         told = self._told.get((queue, task)) or self._told.setdefault((queue, task), [0] * len(COLUMNS))
         came = 0 if to is _SUCCEEDED else place_of(came_to(ended, to))
         for place in (came, EXCUSES) if ended in EXCUSED else (came,):
-            row[place] += len(runs)
-            told[place] += len(runs) if written else 0
-        took = [ran[3] for ran in runs if ran[3] >= 0]
-        if took:
-            _add(row, RUN_US, RUN, RUN_MAX, took)
-            _add(row, WAIT_US, WAIT, WAIT_MAX, [ran[2] for ran in runs if ran[2] >= 0 and ran[3] >= 0])
+            row[place] += len(took)
+            told[place] += len(took) if written else 0
+        if min(took) < 0:  # never begun
+            waited = [wait for wait, run in zip(waited, took, strict=True) if run >= 0]
+        _add(row, RUN_US, RUN, RUN_MAX, sorted(took))
+        _add(row, WAIT_US, WAIT, WAIT_MAX, sorted(waited))
         self._untold.add((queue, task))
 
     def count(self, event: str, times: int = 1) -> None:
@@ -132,14 +132,15 @@ class RunFigures:
 
 
 def _add(row: list[int], total: int, first: int, longest: int, times: list[int]) -> None:
-    """These times to a sum, a maximum and a histogram. Of many, each bound is looked up once, in their order."""
+    """These sorted times to a sum, a maximum and a histogram, but for those that nobody knows. Of many, each bound is looked up
+    once, in their order."""
+    del times[: bisect_right(times, -1)]
     row[total] += sum(times)
-    row[longest] = max(row[longest], max(times, default=0))
+    row[longest] = max([row[longest], *times[-1:]])
     if len(times) <= FEW:
         for us in times:
             row[first + bucket(us)] += 1
         return
-    times.sort()
     before = 0
     for place, bound in enumerate(BOUNDS_US, first):
         if before == len(times):

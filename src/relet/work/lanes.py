@@ -238,7 +238,7 @@ class Lanes:
             self._expensive = took_us > EXPENSIVE_US
         if self._expensive:
             if claims:
-                self._shared = any(claim.flags & _FAIR for claim in claims)
+                self._shared = bool([claim for claim in claims if claim.flags & _FAIR])
             self._pass(look.lanes, claims, reached, ends, cut)
         else:
             self._after.clear()
@@ -279,7 +279,8 @@ class Lanes:
     ) -> None:
         """Remember how far each lane was walked: to its end, but for the lane in which the limit was reached."""
         # They come in order. Jobs of two tenants may stand at the same place, so that it is looked at again.
-        last = {(claim.queue, claim.rank): claim.seq - bool(claim.flags & _FAIR) for claim in claims}
+        one_lane = claims and (claims[0].queue, claims[0].rank) == (claims[-1].queue, claims[-1].rank)
+        last = {(one.queue, one.rank): one.seq - bool(one.flags & _FAIR) for one in claims[-1 if one_lane else 0 :]}
         for place, lane in enumerate(lanes):
             pair = (lane.queue, lane.rank)
             walked = [last[pair]] if pair in last else []

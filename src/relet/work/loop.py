@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections import deque
 from collections.abc import Coroutine, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from contextvars import Context, copy_context
+from sys import getrefcount
 from threading import Thread
 from typing import TYPE_CHECKING, Any
+from weakref import getweakrefcount
 
 from relet.app.awaited import FINISHED, finished
-from relet.context.context import enter
 from relet.job.outcome import Outcome
 from relet.store.connections.apart import apart
+from relet.store.connections.within import RUNNING
 from relet.work.passes import passes_on_loop
 from relet.work.run import Run
 
@@ -35,8 +39,8 @@ class Loop:
         self.pulse_seen = 0
 
     def start(self, runs: Sequence[Run]) -> None:
-        """One wake of the loop, however many runs."""
-        (self._loop or self._open()).call_soon_threadsafe(self._begin, runs)
+        """One wake of the loop, however many runs. They inherit no context variable of the calling thread."""
+        (self._loop or self._open()).call_soon_threadsafe(self._begin, runs, context=Context())
 
     def begin(self, body: Coroutine[Any, Any, None]) -> None:
         """Start something else than a run, which sees to its end itself."""
@@ -53,17 +57,40 @@ class Loop:
         return loop
 
     def _begin(self, runs: Sequence[Run]) -> None:
+        assert self._loop is not None
+        waiting = deque(runs)
+        if len(waiting) > 1:
+            _start(self._carry(waiting), self._loop)
+            self._loop.call_soon(self._start_each, waiting)
+        else:
+            self._start_each(waiting)
+
+    async def _carry(self, waiting: deque[Run]) -> None:
+        """One task for many runs, for a task costs more than all else of a short run. When a run waits, the others get tasks of
+        their own. So they do after a run that has left a trace on this one: no run can tell that its task is not new."""
+        task: Any = asyncio.current_task()
+        name, references, weak = task.get_name(), getrefcount(task), getweakrefcount(task)
+        while waiting:
+            run = waiting.popleft()
+            run.handle = task
+            await self._run(run)
+            kept = getrefcount(task) != references or getweakrefcount(task) != weak or task._callbacks
+            if kept or task.cancelling() or task.get_name() != name or len(copy_context()) > 1:
+                return
+
+    def _start_each(self, waiting: deque[Run]) -> None:
         start, body, loop = _start, self._run, self._loop
-        for run in runs:
+        while waiting:
+            run = waiting.popleft()
             task = start(body(run), loop)
             if not task.done():
                 run.handle = task
 
     async def _run(self, run: Run) -> None:
+        RUNNING.set(run)
         try:
             outcome = self._runner.prepare(run)
             if outcome is None:
-                enter(run)
                 if run.pace is None:
                     value = await run.known.fn(*run.args, **run.kwargs)
                     outcome = run.returned(value if type(value) in FINISHED else await finished(value))

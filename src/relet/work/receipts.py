@@ -24,4 +24,4 @@ def acknowledge(runs: Mapping[ClaimKey, Run], records: Sequence[StepRecord], ans
 
 def may_wake_flows(settles: Iterable[Settle]) -> bool:
     """Whether a flow has left, whose answer may be there already, or a job has ended that one may wait for."""
-    return any(settle.ended is _WAIT or settle.flags & _BATCH for settle in settles)
+    return bool([settle for settle in settles if settle.ended is _WAIT or settle.flags & _BATCH])

@@ -20,7 +20,7 @@ from relet.job.job import Claim, Counters, decode_options
 from relet.job.outcome import Ended, Outcome
 from relet.job.raised import gives_up, leads_to, leaves, verdict_in
 from relet.job.retry import Retry
-from relet.job.settlement import Policy, Ran, Settle, SettleAnswer, is_dead, settle
+from relet.job.settlement import Policy, Ran, Settle, SettleAnswer, is_dead, settle, success
 from relet.job.textsafe import clip, describe, stack_of, storable
 from relet.runtime.clock import SECOND, Rng, ticks
 from relet.store.port.store import Effects
@@ -34,6 +34,7 @@ from relet.work.verdicts import REASON_CHARS, failure, given_up, retries, unfit,
 
 _LOG = getLogger("relet.results")
 _NO_KEYWORDS: Mapping[str, Any] = MappingProxyType({})
+_SUCCESS = Ended.SUCCESS
 
 
 class Executor(Protocol):
@@ -209,6 +210,8 @@ class Run(RunLine):
 
     def settle(self, outcome: Outcome, rng: Rng) -> Settle:
         """What is written about it."""
+        if outcome.ended is _SUCCESS:
+            return success(self.claim, outcome.result, self.ran)
         policy = self.known.policy if self.claim.options is None else self._policy()
         try:
             return settle(self.claim, outcome, policy, rng, self.ran)

@@ -166,8 +166,7 @@ class Runner:
         """The steps before the body: admit, watch the time, decode. Called where the body will run."""
         if self.breakers.holding and self.breakers.holds(run.claim):
             return HELD
-        outcome = run.admit() or run.decode()
-        return self.begin(run) if outcome is None else outcome
+        return run.admit() or run.decode() or self.begin(run)
 
     def begin(self, run: Run) -> Outcome | None:
         """From here on the body may run, and its time is watched. An outcome: it was told to stop before."""

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from relet.job.figures import EXCUSED, came_to
-from relet.job.settlement import Kind, Settle, SettleAnswer, alike
+from relet.job.settlement import Settle, SettleAnswer, alike
 from relet.store.engine.link import Tx
 
 _ACCEPTED = SettleAnswer.ACCEPTED
@@ -27,12 +27,9 @@ class Counted(NamedTuple):
 
 def counted(settles: Sequence[Settle]) -> list[Counted]:
     """By kind."""
-    found: dict[Kind, int] = {}
-    for kind, runs in alike(settles):
-        found[kind] = found.get(kind, 0) + len(runs)
     return [
-        Counted(queue, task, came_to(ended, to).value, int(ended in EXCUSED), n)
-        for (queue, task, to, ended), n in found.items()
+        Counted(queue, task, came_to(ended, to).value, int(ended in EXCUSED), len(took))
+        for (queue, task, to, ended), _, took in alike(settles)
     ]
 
 

@@ -1,0 +1,102 @@
+"""Async runs that never wait share one asyncio task, and none of them can tell."""
+
+import asyncio
+import threading
+import weakref
+from contextvars import ContextVar
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from relet import App
+from relet.job.outcome import Ended
+from relet.runtime.clock import SECOND, ManualClock
+from relet.store.connections.connectivity import Absence, be_prompt
+from relet.work.loop import Loop
+from relet.work.run import Nowhere
+from relet.work.runner import Executors, Runner
+from tests.work.making import claim
+
+SESSION = b"s" * 16
+WHO = ContextVar("who", default="nobody")
+
+
+def ends_of(*bodies):
+    """Start these as the claims of one turn, from a thread that is prompt as the clerk's is. How each has ended."""
+    app = App("sqlite:///:memory:")
+    for n, body in enumerate(bodies):
+        app.task(name=f"t{n}")(body)
+    runner = Runner(app.tasks, ManualClock(), Random(0), lambda *_, **__: None, worker="w", cancel_grace_us=SECOND)
+    loop, over = Loop(runner), threading.Event()
+    runner.executors = Executors(loop, Nowhere(), Nowhere())
+    runner.on_ended = lambda: runner.runs or over.set()
+    runner.open(SESSION)
+
+    def clerk():
+        be_prompt()
+        runner.start(SESSION, [replace(claim(n), task=f"t{n}") for n in range(len(bodies))])
+
+    threading.Thread(target=clerk).start()
+    assert over.wait(45)
+    loop.close()
+    return [(one.ended, one.error) for _, one in sorted(runner.ended, key=lambda pair: pair[1].task)]
+
+
+def test_runs_that_never_wait_cost_one_task():
+    names = set()
+
+    async def quick() -> None:
+        names.add(asyncio.current_task().get_name())
+
+    assert ends_of(quick, quick, quick) == [(Ended.SUCCESS, "")] * 3
+    assert len(names) == 1
+
+
+def test_a_run_that_waits_holds_up_nobody():
+    last = asyncio.Event()
+
+    async def waits() -> None:
+        await last.wait()
+
+    async def sets() -> None:
+        last.set()
+
+    assert ends_of(waits, waits, sets) == [(Ended.SUCCESS, "")] * 3
+
+
+TRACES = {
+    "a context variable": lambda task, kept: WHO.set("first"),
+    "a reference": lambda task, kept: kept.append(task),
+    "a weak reference": lambda task, kept: kept.append(weakref.ref(task)),
+    "a callback": lambda task, kept: task.add_done_callback(id),
+    "a name": lambda task, kept: task.set_name("first"),
+    "a cancel": lambda task, kept: task.cancel(),
+    "a cancel for later": lambda task, kept: task.get_loop().call_soon(task.cancel),
+}
+
+
+@pytest.mark.parametrize("trace", TRACES)
+def test_what_a_run_leaves_on_its_task_never_reaches_the_next(trace):
+    kept, names = [], []
+
+    async def first() -> None:
+        TRACES[trace](asyncio.current_task(), kept)
+        names.append(asyncio.current_task().get_name())
+
+    async def second() -> None:
+        await asyncio.sleep(0)
+        assert WHO.get() == "nobody"
+        assert asyncio.current_task().get_name() not in names
+
+    assert ends_of(first, second) == [(Ended.SUCCESS, "")] * 2
+
+
+def test_an_async_task_waits_for_a_restarting_server_though_the_worker_does_not():
+    absence = Absence(ManualClock())
+    absence.end()
+
+    async def patient() -> None:
+        assert absence.left_us() > 0
+
+    assert ends_of(patient) == [(Ended.SUCCESS, "")]
