@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import cache
 from itertools import chain, starmap
 from operator import attrgetter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from msgspec.structs import replace
@@ -63,7 +63,7 @@ def _statement(schema: str, settles: bool, unique: bool, claims: bool, limited: 
         limits=part["part_limits"] if claims else "null",
         left=part["part_left"] if limited else "null",
         walk=part["part_walk"] if claims else "null",
-        kind="kind.*" if claims else "null",
+        kind="kind.*, jobs.*" if claims else "null",
     )
     text = "with " + ",\n".join([part["part_me"], *middle]) + "\n" + answer + f"\n{part['part_claimed']}" * claims
     return prepare(f"turn_{settles:d}{unique:d}{claims:d}{limited:d}{effect}", text, schema)
@@ -173,7 +173,10 @@ def _claims(rows: list[Row], now: int, want: Want, cipher: Cipher | None) -> tup
     """In the order of the lanes, and of the places in each: jobs come as they lie on disk."""
     lanes: dict[tuple[str, int], list[Claim]] = {(lane.queue, lane.rank): [] for lane in want.lanes}
     for row in rows:
-        epoch, task, queue, rank, flags, *counts, cancel, job_ids, seqs, ready_at, args, options, created_at = row[7:]
+        epoch, task, queue, rank, flags, *counts, cancel, job_ids, seqs, ready_at = row[7:-6]
+        found, args, options, created_at = row[-4:]
+        if found is not None or args is None:
+            args, options, created_at = (_in_order(job_ids, found, column) for column in row[-3:])
         if cipher is not None:
             ((cancel, *args),) = cipher.rows("claim_lane", [(cancel, *args)])
         counters = Counters(*counts) if any(counts) else _FRESH
@@ -184,6 +187,11 @@ def _claims(rows: list[Row], now: int, want: Want, cipher: Cipher | None) -> tup
             )
         ]
     return tuple(chain.from_iterable(sorted(claims, key=_SEQ) for claims in lanes.values() if claims))
+
+
+def _in_order(job_ids: list[bytes], found: list[bytes] | None, column: list[Any] | None) -> list[Any]:
+    """The values of the jobs that were found, for each of `job_ids`: None for a job that somebody has deleted by hand."""
+    return list(map(dict(zip(found or (), column or (), strict=True)).get, job_ids))
 
 
 def settle_in_line(
