@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from itertools import groupby
 from logging import DEBUG, getLogger
 from operator import itemgetter
 from threading import Thread
 from uuid import UUID
 
-from relet.job.duration import format_us
-from relet.job.job import Claim, ClaimKey, Flag
+from relet.job.job import Claim, Flag
 from relet.job.outcome import Ended
-from relet.job.settlement import Ran, Settle, SettleAnswer
+from relet.job.settlement import SettleAnswer
 from relet.job.state import State
 from relet.job.textsafe import describe
 from relet.runtime.clock import SECOND, Clock, pause
@@ -21,16 +20,18 @@ from relet.runtime.events import Emitter
 from relet.store.connections.connectivity import Reach
 from relet.store.port.records import Turned
 from relet.store.port.store import Bell, Store
-from relet.work.actions import Asked, Assist, Failure, Learn, LookUp, Probe, Reread, Sleep, Taken, Tell, Turn
+from relet.work.actions import Asked, Assist, Failure, Learn, LookUp, Probe, Reread, Sleep, Tell, Turn
 from relet.work.calls import CallConnection
 from relet.work.clerk import Clerk
-from relet.work.figures import CLAIMED, DELAYED, DONE, STARTED
+from relet.work.figures import CLAIMED, DELAYED
+from relet.work.narration import tell_done, tell_unusual, tell_usual
 from relet.work.notebook import NOTHING, LineKey
 from relet.work.receipts import acknowledge, may_wake_flows
 from relet.work.runner import Runner, SettledElsewhere
 from relet.work.wake import Wake
 
-_EVENTS = {State.DEAD: "job.dead", State.CANCELLED: "job.cancelled", State.READY: "job.released"}
+MANY = 100
+"""So many claims are started while the server runs the next turn, if one is due: else it would idle while they are."""
 
 
 class ClerkThread:
@@ -53,6 +54,7 @@ class ClerkThread:
         """How long the job that was let to this worker last had been ready; 0 when there was none."""
         self._turned: tuple[int, int] | None = None
         """When the last turn was answered, by the steady clock of the host and by the store's."""
+        self._unstarted: tuple[Turn, Turned, Sequence[Claim]] | None = None
         self._runner = runner
         self._calls = CallConnection(open_store, reach, emit)
         self._clock = clock
@@ -127,13 +129,17 @@ class ClerkThread:
                 self._step()
             except Exception as error:  # noqa: BLE001  a defect here must not end the worker's only way to the store
                 self._emit("worker.defect", error=describe(error))
+                self._start()
                 pause(SECOND)
         self._calls.close()
         self._wake.close()
 
     def _step(self) -> None:
         self._hear(self._clock.steady())
-        match self.clerk.next(self._clock.steady()):
+        action = self.clerk.next(self._clock.steady())
+        if not isinstance(action, Turn) or action.ends_of:
+            self._start()
+        match action:
             case Turn() as turn:
                 self._turn(turn)
             case Sleep() as sleep:
@@ -144,6 +150,7 @@ class ClerkThread:
     def _hear(self, now: int) -> None:
         """Take in everything that was said since."""
         while self._inbox:
+            self._start()  # whoever tells the clerk something may count on the runs that it has taken
             self._inbox.popleft()(self.clerk, now)
         self.clerk.lending.wait(self._runner.waits.copy(), now)
         written = self._take_ended(now)
@@ -171,7 +178,7 @@ class ClerkThread:
         if not ended:
             return written
         batch = [ended.popleft() for _ in range(len(ended))]
-        settles = [one for one in batch if not isinstance(one, SettledElsewhere)]
+        settles = [one for one in batch if type(one) is tuple]
         for session_id, group in groupby(settles, key=_SESSION):
             self.clerk.finish(session_id, map(_SETTLE, group), now)
         if len(settles) < len(batch):
@@ -199,7 +206,7 @@ class ClerkThread:
         if one.flags & _FIRED and one.ended is Ended.SUCCESS:
             self.on_routine()
         if one.ended is Ended.SUCCESS and one.answer is SettleAnswer.ACCEPTED and _LOG.isEnabledFor(DEBUG):
-            self._done(one.key, one.ran)
+            tell_done(one.key, one.ran, self._emit)
         if one.answer is SettleAnswer.FENCED or one.answer is SettleAnswer.EXPIRED:
             self._emit("job.fenced", job=str(UUID(bytes=one.key[0])), epoch=one.key[1])
 
@@ -235,20 +242,23 @@ class ClerkThread:
             store = self._store()
             ends = store.lane_ends(turn.ends_of) if turn.ends_of else None
             started = self._clock.steady()
-            answer = store.turn(turn.session_id, turn.settles, turn.notes, turn.want)
+            meanwhile = None if self._unstarted is None else self._start
+            answer = store.turn(turn.session_id, turn.settles, turn.notes, turn.want, meanwhile)
         except Exception as error:  # noqa: BLE001  sorted: the turn is repeated, or its culprit found
+            self._start()
             self._failed(turn, error)
             return
         took_us = self._clock.steady() - started if answer.walk_us is None else answer.walk_us
         self._answered(turn, answer, took_us, ends)
 
     def _answered(self, turn: Turn, answer: Turned, took_us: int, ends: Sequence[int] | None) -> None:
+        self._start()
         now = self._clock.steady()
         self._take_seen(now)
         taken = self.clerk.turned(turn, answer, now, took_us, ends)
-        self._count(turn, answer)
-        if taken.start:
-            self._runner.start(turn.session_id, taken.start)
+        self._unstarted = turn, answer, taken.start
+        if len(taken.start) < MANY:
+            self._start()
         if turn.notes:
             self._runner.gone(turn.notes.lines)
             acknowledge(self._runner.runs, turn.notes.records, answer.recorded)
@@ -257,15 +267,27 @@ class ClerkThread:
         self._answered_at, self._turned = now, (now, answer.now)
         self._calls.answered()
         if taken.refused or taken.others:
-            self._tell(taken)
+            tell_unusual(taken, self._emit)
         if _LOG.isEnabledFor(DEBUG):
-            self._narrate(taken.start, zip(turn.settles, answer.answers, strict=True))
+            tell_usual(taken.start, zip(turn.settles, answer.answers, strict=True), self._emit)
         if taken.soonest_us is not None:
             self.on_due(taken.soonest_us)
         if [settle for settle in turn.settles if settle.flags & _FIRED and settle.to is _SUCCEEDED]:
             self.on_routine()
         if not taken.live and turn.session_id == self.clerk.session_id:
             self.on_doubt()
+
+    def _start(self) -> None:
+        """Start the claims of the last turn, and count it, unless that is done."""
+        if self._unstarted is None:
+            return
+        (turn, answer, claims), self._unstarted = self._unstarted, None
+        try:
+            self._count(turn, answer)
+            if claims:
+                self._runner.start(turn.session_id, claims)
+        except Exception as error:  # noqa: BLE001  a turn may be on its way, which is not to blame
+            self._emit("worker.defect", error=describe(error))
 
     def _count(self, turn: Turn, answer: Turned) -> None:
         figures = self._runner.figures
@@ -335,36 +357,7 @@ class ClerkThread:
         if claims:
             self._runner.start(session_id, claims)
             if _LOG.isEnabledFor(DEBUG):
-                self._narrate(claims, ())
-
-    # ── events ────────────────────────────────────────────────────────────────────────────────────────────────────
-    def _tell(self, taken: Taken) -> None:
-        """Say what became of the runs: once it is true, and not of each success."""
-        for settle, _ in taken.refused:
-            self._emit(
-                "job.fenced",
-                job=str(UUID(bytes=settle.job_id)),
-                task=settle.task,
-                epoch=settle.epoch,
-                ended=settle.ended.value,
-            )
-        for settle in taken.others:
-            tell_end(settle, self._emit)
-
-    def _narrate(self, claims: Iterable[Claim], settles: Iterable[tuple[Settle, SettleAnswer]]) -> None:
-        """What is usual, too, for whoever wants to see each job: taken, and done."""
-        for claim in claims:
-            self._emit(
-                STARTED, job=str(UUID(bytes=claim.job_id)), task=claim.task, queue=claim.queue, epoch=claim.epoch
-            )
-        for settle, answer in settles:
-            if settle.to is _SUCCEEDED and answer is SettleAnswer.ACCEPTED and settle.ran:
-                self._done((settle.job_id, settle.epoch), settle.ran)
-
-    def _done(self, key: ClaimKey, ran: Ran) -> None:
-        _, task, _, took_us = ran
-        took = format_us(took_us) if took_us >= 0 else ""
-        self._emit(DONE, job=str(UUID(bytes=key[0])), task=task, epoch=key[1], took=took)
+                tell_usual(claims, (), self._emit)
 
 
 _LOG = getLogger("relet")
@@ -373,20 +366,6 @@ _FIRED = int(Flag.FIRED)
 """As a number: an operation on flags makes a member of the enum."""
 _SESSION = itemgetter(0)
 _SETTLE = itemgetter(1)
-
-
-def tell_end(settle: Settle, emit: Emitter) -> None:
-    """Emit the event of an accepted settle that is no success."""
-    emit(
-        _EVENTS.get(settle.to, "job.snoozed" if settle.ended in (Ended.SNOOZE, Ended.WAIT) else "job.failed"),
-        job=str(UUID(bytes=settle.job_id)),
-        task=settle.task,
-        attempt=settle.counters.attempt,
-        epoch=settle.epoch,
-        ended=settle.ended.value,
-        error=settle.error,
-        reason=settle.error if settle.to is State.CANCELLED else "",
-    )
 
 
 def _nothing() -> None:

@@ -8,8 +8,10 @@ from relet.clock import SECOND, ManualClock
 from relet.errors import OutcomeUnknown
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
+from relet.store.port.records import Notes
 from relet.store.postgres.overlap import LARGE, REST_US, Overlap
 from tests.store.hands import Worker, decide, ids, news, put
+from tests.support.waiting import until
 
 OTHERS = "select count(*) from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()"
 REFUSE = """
@@ -94,3 +96,27 @@ def test_the_second_connection_is_closed_when_the_backlog_has_been_gone_for_a_wh
     overlap.turn(worker.id, (), worker.want(1))
 
     assert overlap._second.connected is None
+
+
+@pytest.mark.parametrize("size", [1, LARGE])
+def test_the_caller_works_while_the_server_has_the_whole_turn(worker, store, raw, size):
+    settles, seen = successes(worker.claim(size)), []
+
+    def meanwhile():
+        until(lambda: one(raw, "select count(*) from relet.finished") == size)
+        until(lambda: one(raw, "select count(*) from relet.running") == size)
+        seen.append(size)
+
+    turned = store.turn(worker.id, settles, Notes(), worker.want(size), meanwhile)
+
+    assert (seen, turned.answers, len(turned.claims)) == ([size], (SettleAnswer.ACCEPTED,) * size, size)
+
+
+def test_claims_have_their_own_arguments_in_whatever_order_their_jobs_lie(store, raw):
+    jobs = [replace(job, args=f'{{"n":{n}}}') for n, job in enumerate(news(4))]
+    put(store, *reversed(jobs))
+    raw.execute("delete from relet.job where id = %s", (jobs[2].id.hex(),))
+
+    claims = Worker(store).claim(4)
+
+    assert [(c.job_id, c.args) for c in claims] == [(j.id, None if j is jobs[2] else j.args) for j in reversed(jobs)]

@@ -1,6 +1,6 @@
 """What the store's verbs take and give. The port says what becomes of it."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 from uuid import UUID
 
@@ -170,6 +170,11 @@ class LimitedQueue(NamedTuple):
     """How many more this worker could start now."""
     next_at: int | None = None
     """If a rate is used up: when it lets the next one start."""
+
+
+Meanwhile = Callable[[], None] | None
+"""The caller's work for the time that a turn waits. It uses no store and raises nothing. It may be called twice, or not at all
+if the turn fails."""
 
 
 class Turned(msgspec.Struct, frozen=True):

@@ -30,6 +30,7 @@ from relet.store.port.records import (
     Beat,
     Enqueued,
     Lane,
+    Meanwhile,
     Notes,
     ReadyPlace,
     Reclaimed,
@@ -179,10 +180,12 @@ class Store(
         """Register the process under a lease; returns the store's now."""
         ...
 
-    def turn(self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None) -> Turned:
+    def turn(
+        self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None, meanwhile: Meanwhile = None
+    ) -> Turned:
         """Write what has been said and what has ended, and claim what fits: one transaction, one commit. What runs came to (those
         with `Settle.ran`) is counted by it. An engine may commit hundreds of settles apart from the claim beside them: after
-        OutcomeUnknown either may be written, or both."""
+        OutcomeUnknown either may be written, or both. `meanwhile` is called before the turn, or while a server runs it."""
         ...
 
     def claims(self, session_id: bytes, job_ids: Sequence[bytes]) -> tuple[Claim, ...]:

@@ -7,15 +7,14 @@ touch different rows, and neither needs the other, unless a queue is limited.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from concurrent.futures import wait
+from concurrent.futures import Future
 
 from msgspec.structs import replace
 
 from relet.errors import OutcomeUnknown, StoreError
 from relet.job.settlement import Settle
 from relet.runtime.clock import SECOND, Clock
-from relet.store.connections.apart import apart
-from relet.store.port.records import Want
+from relet.store.port.records import Meanwhile, Want
 from relet.store.postgres.link import PostgresLink
 from relet.store.postgres.turn import Fused, fused
 
@@ -35,21 +34,28 @@ class Overlap:
         self._clock = clock
         self._used_at = self._failed_at = -(2**62)
 
-    def turn(self, session_id: bytes, settles: Sequence[Settle], want: Want | None) -> Fused:
+    def turn(
+        self, session_id: bytes, settles: Sequence[Settle], want: Want | None, meanwhile: Meanwhile = None
+    ) -> Fused:
         """Raises StoreError. After OutcomeUnknown either half may be written, or both."""
         large = want is not None and min(len(settles), want.limit) >= LARGE and not want.limited
         if not (large and self._connected()):
             if self._clock.steady() - self._used_at > REST_US:
                 self.close()
-            return _alone(self._first, session_id, settles, want)
-        settling = apart(lambda: _alone(self._second, session_id, settles, None))
+            return _alone(self._first, session_id, settles, want, meanwhile)
+        settled: Future[Fused] = Future()
+
+        def settle() -> None:
+            try:
+                settled.set_result(_alone(self._second, session_id, settles, None, meanwhile))
+            except Exception as error:  # noqa: BLE001  raised below, when the claim has been answered
+                settled.set_exception(error)
+
         try:
-            return replace(_alone(self._first, session_id, (), want), missing=settling.result().missing)
+            return replace(_alone(self._first, session_id, (), want, settle), missing=settled.result(0).missing)
         except Exception as error:
             self._failed_at = self._clock.steady()  # the repeat is one statement, whose error says what was written
             raise OutcomeUnknown(f"A part of the turn may have been written. {error}") from error
-        finally:
-            wait([settling])
 
     def _connected(self) -> bool:
         """Whether the second connection can be used now. A server that has none to spare costs speed only."""
@@ -69,6 +75,12 @@ class Overlap:
         self._second.close()
 
 
-def _alone(link: PostgresLink, session_id: bytes, settles: Sequence[Settle], want: Want | None) -> Fused:
+def _alone(
+    link: PostgresLink, session_id: bytes, settles: Sequence[Settle], want: Want | None, meanwhile: Meanwhile = None
+) -> Fused:
     with link.alone() as tx:
-        return fused(tx, link.address.schema, session_id, settles, want)
+        tx.wire.meanwhile = meanwhile
+        try:
+            return fused(tx, link.address.schema, session_id, settles, want)
+        finally:
+            tx.wire.meanwhile = None

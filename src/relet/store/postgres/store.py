@@ -21,7 +21,7 @@ from relet.store.measured.costs import write_spend
 from relet.store.measured.health import confirm
 from relet.store.measured.ran import count_runs
 from relet.store.port.insights import Insights
-from relet.store.port.records import Beat, Enqueued, Lane, LimitedQueue, Notes, Renewed, Turned, Want
+from relet.store.port.records import Beat, Enqueued, Lane, LimitedQueue, Meanwhile, Notes, Renewed, Turned, Want
 from relet.store.port.store import Bell, Effects, Known, StoreTransaction
 from relet.store.postgres.arrays import integers, texts
 from relet.store.postgres.bell import Doze, PostgresBell
@@ -175,9 +175,16 @@ class PostgresStore(RelationalStore):
                 answers = flagged(tx, self._schema, jobs, batches, repeatable=repeatable)
         return [answers.get(job.id) or Enqueued(job.id, True) for job in jobs]
 
-    def turn(self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None) -> Turned:
+    def turn(
+        self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None, meanwhile: Meanwhile = None
+    ) -> Turned:
         self._link.listener = session_id
-        turned = self._turn(session_id, settles, notes, want)
+        if not notes and all_plain(settles):  # one statement, which is its own transaction; two at once if large
+            turned = self._ended(session_id, settles, self._overlap.turn(session_id, settles, want, meanwhile))
+        else:
+            if meanwhile is not None:
+                meanwhile()
+            turned = self._turn(session_id, settles, notes, want)
         if self._bell is not None and want is not None and turned.live:
             self._tell(session_id, self._doze.turned(session_id, len(turned.claims), self.real.steady()))
         return turned
@@ -191,8 +198,6 @@ class PostgresStore(RelationalStore):
         self._link.notified = self._link.notified or asleep
 
     def _turn(self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None) -> Turned:
-        if not notes and all_plain(settles):
-            return self._turn_alone(session_id, settles, want)
         if fit_one_statement(notes, want) and all_plain(settles):
             with self._link.alone() as tx:
                 done, recorded = fused_with_steps(tx, self._schema, session_id, settles, notes, want)
@@ -219,11 +224,6 @@ class PostgresStore(RelationalStore):
                 count_runs(tx, settles, answers)
                 done = fused(tx, self._schema, session_id, (), want)
             return replace(self._turned(tx, done, answers), recorded=recorded)
-
-    def _turn_alone(self, session_id: bytes, settles: Sequence[Settle], want: Want | None) -> Turned:
-        """Successes and a claim: one statement, which is its own transaction; two at once if both are large."""
-        done = self._overlap.turn(session_id, settles, want)
-        return self._ended(session_id, settles, done)
 
     def _ended(self, session_id: bytes, settles: Sequence[Settle], done: Fused) -> Turned:
         """The turn, when its one statement has committed."""

@@ -23,6 +23,7 @@ from psycopg.pq.abc import PGresult
 from psycopg.types.string import ByteaBinaryLoader
 
 from relet.store.engine.link import Row
+from relet.store.port.records import Meanwhile
 from relet.store.postgres.connection import LIMITS, PLAN, STRICT, DeadlineConnection
 
 Encode = Callable[[Any], bytes]
@@ -92,6 +93,8 @@ class Wire:
         self._keep = keep
         self._kept: set[bytes] = set()
         self._decode = Transformer(_Context(connection))
+        self.meanwhile: Meanwhile = None
+        """Called once, when the next statement is on its way to the server."""
         self.refused = False
         """It has refused a write, because it only reads."""
 
@@ -100,6 +103,7 @@ class Wire:
         if self._keep and statement.name not in self._kept:
             self._prepare(statement)
         self._send(statement, values)
+        self._use_wait()
         return self._only_result()
 
     def each(self, statement: Prepared, rows: Sequence[Sequence[bytes | None]]) -> list[StatementResult]:
@@ -180,12 +184,18 @@ class Wire:
             answers: list[PGresult] = []
             for group in self.connection.wait(generators.pipeline_communicate(self._pg, commands)):
                 answers += group
+            self._use_wait()
             while not answers or answers[-1].status != ExecStatus.PIPELINE_SYNC:
                 answers += self.connection.wait(generators.fetch_many(self._pg))
         finally:
             if not self.connection.closed:
                 self._pg.exit_pipeline_mode()
         return answers[:-1]
+
+    def _use_wait(self) -> None:
+        work, self.meanwhile = self.meanwhile, None
+        if work is not None:
+            work()
 
     def _prepare(self, statement: Prepared) -> None:
         self._pg.send_prepare(statement.name, statement.sql)

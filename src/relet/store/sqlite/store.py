@@ -18,7 +18,7 @@ from relet.store.jobs.enqueue import refuse_closed, write_batches
 from relet.store.jobs.turn import end_each, fence_of, write_settles
 from relet.store.limits.shares import shared
 from relet.store.port.insights import Insights
-from relet.store.port.records import Enqueued, LimitedQueue, Notes, SessionInfo, Turned, Want
+from relet.store.port.records import Enqueued, LimitedQueue, Meanwhile, Notes, SessionInfo, Turned, Want
 from relet.store.port.store import Bell
 from relet.store.relational.store import RelationalStore
 from relet.store.sqlite.bell import SqliteBell, ring
@@ -119,11 +119,13 @@ class SqliteStore(RelationalStore):
         for name in _TELLING:
             tx.all(f"{'tell' if active else 'still'}_{name}")
 
-    def turn(self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None) -> Turned:
+    def turn(
+        self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None, meanwhile: Meanwhile = None
+    ) -> Turned:
         if want is None or want.durable or settles or notes or self._link.lasts:
-            return super().turn(session_id, settles, notes, want)
+            return super().turn(session_id, settles, notes, want, meanwhile)
         with self._link.unsynced():
-            return super().turn(session_id, settles, notes, want)
+            return super().turn(session_id, settles, notes, want, meanwhile)
 
     def _settle(self, tx: Tx, session_id: bytes, settles: Sequence[Settle]) -> tuple[SettleAnswer, ...]:
         assert isinstance(tx, SqliteTx)

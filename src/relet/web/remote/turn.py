@@ -28,9 +28,9 @@ from relet.web.remote.run import RemoteRun, TurnHost
 from relet.web.remote.server import RemoteCall
 from relet.web.remote.sessions import lease_lost, session_of
 from relet.work.breakers import FAILED
-from relet.work.clerk_thread import tell_end
 from relet.work.figures import CLAIMED
 from relet.work.lanes import LOWEST_FIRST_EVERY, MOST_LANES
+from relet.work.narration import tell_end
 from relet.work.notebook import NOTHING, to_notes
 
 LOOK_US = SECOND

@@ -1,0 +1,62 @@
+"""A worker in a backlog: its turns are large, and it starts what one has claimed while the next is on its way."""
+
+import psycopg
+import pytest
+
+from relet.job.state import State
+from tests.support.waiting import until
+from tests.work import tasks
+
+JOBS = 3000
+LARGE = {"slots": 400, "turn_size": 200, "lease": "60s"}
+CUT = """
+select pg_terminate_backend(pid) from pg_stat_activity
+where datname = current_database() and pid <> pg_backend_pid() and query like 'with me as%'
+"""
+
+
+def backlog():
+    return tasks.app.enqueue_many([tasks.add.call(n, 1) for n in range(JOBS)])
+
+
+def count(shop, state):
+    return shop.store.insights.counts().get(state, 0)
+
+
+def assert_all_succeed(shop, jobs):
+    until(lambda: count(shop, State.SUCCEEDED) == JOBS)
+    assert [shop.row(job).result for job in jobs[::37]] == [str(n + 1) for n in range(0, JOBS, 37)]
+    assert shop.told("worker.defect") == shop.told("job.fenced") == []
+
+
+def test_a_worker_that_drains_in_the_middle_leaves_no_claim_behind(any_shop):
+    jobs = backlog()
+    worker = any_shop.worker(**LARGE)
+    until(lambda: count(any_shop, State.SUCCEEDED) >= 400)
+
+    worker.drain()
+
+    assert worker.wait(45)
+    assert count(any_shop, State.RUNNING) == 0
+    assert count(any_shop, State.SUCCEEDED) + count(any_shop, State.READY) == len(jobs)
+
+
+def test_each_job_of_a_backlog_runs_once(any_shop):
+    jobs = backlog()
+
+    any_shop.worker(**LARGE)
+
+    assert_all_succeed(any_shop, jobs)
+    assert {any_shop.row(job).epoch for job in jobs[::37]} == {1}
+
+
+@pytest.mark.parametrize("any_shop", ["postgres"], indirect=True)
+def test_connections_that_are_cut_in_a_backlog_cost_no_job(any_shop):
+    jobs = backlog()
+    any_shop.worker(**LARGE)
+    until(lambda: count(any_shop, State.SUCCEEDED) >= 400)
+
+    with psycopg.connect(any_shop.url, autocommit=True) as admin:
+        admin.execute(CUT)
+
+    assert_all_succeed(any_shop, jobs)
