@@ -15,6 +15,7 @@ from itertools import cycle
 from typing import NamedTuple
 
 import psutil
+import psycopg
 
 from benchmarks import raw
 from benchmarks.figures import Figure
@@ -46,6 +47,9 @@ def dashboard_figures(ground: Ground, scale: int) -> Iterator[Figure]:
     url = ground.filled[scale] = _filled(ground, scale)
     with ground.opened(url) as store:
         paths = pages(store)
+    if ground.server is not None:  # or autovacuum tidies up after the filling, and the first page is charged for it
+        with psycopg.connect(url, autocommit=True) as connection:
+            connection.execute("vacuum analyze")
     with served(ground, url) as (server, port):
         yield from page_figures(ground, server, port, paths, f"a page over {(ENDED + READY) * scale:,} jobs")
         yield Figure(ground.engine, "web server's memory", psutil.Process(server).memory_info().rss / 2**20, "MB RSS")
