@@ -1,12 +1,13 @@
 """A bulk action changes what its query lists, goes on without whoever started it, and is undone."""
 
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from relet import App
-from relet.clock import SECOND
+from relet.clock import HOUR, SECOND, ManualClock, SystemClock
 from relet.errors import Refused, UsageError
 from relet.job.job import NewJob
 from relet.maintain.operating import AdvanceBulk
@@ -59,6 +60,8 @@ def test_lists_previews_and_actions_agree_on_every_condition(app: App):
         ({"text": "declined 1"}, 1),
         ({"causes": [app.dead.causes()[0].key]}, 2),
         ({"ended_since": "1h", "failed": True}, 4),
+        ({"failed_since": "1h"}, 4),
+        ({"pending": True}, 0),
         ({"ended_until": "1h"}, 0),
         ({"slower": "1h"}, 0),
         ({"waited": "1h"}, 0),
@@ -69,6 +72,35 @@ def test_lists_previews_and_actions_agree_on_every_condition(app: App):
     for query, count in queries:
         listed, counted = len(app.jobs.list(**query)), app.bulk.preview("retry", **query).matched
         assert (listed, counted, app.jobs.retry_all(dry_run=True, **query)) == (count,) * 3, query
+
+
+def test_pending_jobs_of_all_states_are_listed_in_order_page_by_page(app: App):
+    charges(app, "acme")
+    work_off(app)
+    made = [
+        app.enqueue_by_name("charge", {"customer": "acme"}, delay=delay).id for delay in ("1h", "1h", None, None, "1h")
+    ]
+    made.append(app.enqueue_by_name("charge", {"customer": "acme"}, after=[made[0]]).id)
+    charges(app, "other")
+    first = app.jobs.list(customer="acme", pending=True, limit=4)
+    rest = app.jobs.list(customer="acme", pending=True, limit=4, before=first[-1].id)
+    assert [job.id for job in (*first, *rest)] == made[::-1]
+    assert app.bulk.preview("cancel", customer="acme", pending=True).matched == len(made)
+
+
+def test_a_failure_is_found_by_its_own_time_whatever_has_become_of_its_job(tmp_path: Path):
+    clock = ManualClock(SystemClock().now())
+    with make_shop(f"sqlite:///{tmp_path / 'jobs.db'}", clock) as app:
+        for customer in ("early", "late"):
+            charges(app, customer, fails="declined")
+        work_off(app)
+        clock.advance(2 * HOUR)
+        app.jobs.retry_all(customer="late")
+        charges(app, "good")
+        work_off(app)
+        app.jobs.retry_all(task="charge")
+        found = {since: [job.args["customer"] for job in app.jobs.list(failed_since=since)] for since in ("1h", "3h")}
+        assert found == {"1h": ["late"], "3h": ["late", "early"]}
 
 
 def test_a_value_is_found_however_json_spells_it_and_beyond_one_read(app: App, monkeypatch: pytest.MonkeyPatch):

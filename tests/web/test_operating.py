@@ -11,7 +11,7 @@ from starlette.testclient import TestClient
 
 from relet import App
 from relet.operations import bulk_actions
-from relet.web.pages import overview
+from relet.web.pages import bulk, health, overview
 from relet.web.pages.asking import hints
 from tests.app.work import work_off
 from tests.store.hands import Worker
@@ -104,6 +104,23 @@ def test_a_filtered_cause_is_resolved_and_undone(open_site: TestClient, app: App
     assert app.dead.count() == 2
 
 
+def test_the_waiting_jobs_of_a_customer_are_those_that_its_figure_counts(open_site: TestClient, app: App):
+    app.enqueue_by_name("mail.send", {"to": "ann"}, fair_by="gold")
+    work_off(app)
+    for delay in (None, "1h"):
+        app.enqueue_by_name("mail.send", {"to": "ann"}, fair_by="gold", delay=delay)
+    ((link, count),) = re.findall(r'"Waiting"><a [^>]*href="([^"]+)">(\d+)', open_site.get(f"{BASE}/customers").text)
+    assert open_site.get(unescape(link)).text.count("<tr data-k") == int(count) == 2
+
+
+def test_older_bulk_actions_can_be_reached(open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(bulk, "NEWEST", 1)
+    first, _ = (str(app.bulk.start("cancel", queue="email").id) for _ in range(2))
+    page = open_site.get(f"{BASE}/bulk").text
+    (link,) = re.findall(r'href="([^"]+)">Show older', page)
+    assert (first in page, first in open_site.get(link).text) == (False, True)
+
+
 def test_a_confirmation_says_what_is_meant_and_what_can_be_undone(open_site: TestClient, app: App):
     app.enqueue_by_name("mail.send", {"to": "ann"})
     assert "and have not finished. You can undo" in do(open_site, "bulk.start", verb="cancel", queue="email").text
@@ -142,10 +159,11 @@ def test_a_count_that_has_reached_the_cap_is_told_as_a_lower_bound(
     open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(overview, "CAP", 2)
+    monkeypatch.setattr(health, "CAP", 2)
     for to in ("ann", "bob", "eve"):
         app.enqueue_by_name("mail.send", {"to": to})
     assert "(at least 2 jobs wait)" in open_site.get(BASE).text
-    assert "(3 jobs wait)" in open_site.get(f"{BASE}/health").text
+    assert open_site.get(f"{BASE}/health").text.count("(at least 2 jobs wait)") == 2
 
 
 def test_a_value_is_found_whole_whatever_its_type(app: App):

@@ -56,6 +56,9 @@ class JobConditions(TypedDict, total=False):
     slower: Duration
     waited: Duration
     failed: bool
+    failed_since: datetime | Duration
+    pending: bool
+    """Yet to start: waiting, scheduled or ready."""
 
 
 class Jobs(Subject):

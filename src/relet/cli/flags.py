@@ -11,7 +11,7 @@ from relet.job.state import State
 
 JOB_FILTERS = (
     *("state", "task", "queue", "worker", "since", "until", "stuck", "tenant", "customer", "args", "text", "causes"),
-    *("error", "resolved", "ended_since", "ended_until", "slower", "waited", "failed"),
+    *("error", "resolved", "ended_since", "ended_until", "slower", "waited", "failed", "failed_since", "pending"),
 )
 """The flags that choose jobs. They are named like the fields that operations take."""
 
@@ -46,6 +46,8 @@ def add_job_filter(group: FlagGroup) -> None:
     group.add_argument("--slower", metavar="DURATION", help="only jobs whose last attempt took at least this long")
     group.add_argument("--waited", metavar="DURATION", help="only jobs that waited at least this long to start")
     group.add_argument("--failed", action="store_true", help="only jobs that are dead or have a failed attempt")
+    group.add_argument("--failed-since", metavar="WHEN", help="only jobs with an attempt that failed since then")
+    group.add_argument("--pending", action="store_true", help="only jobs that are waiting, scheduled or ready")
 
 
 def add_dead_filter(group: FlagGroup) -> None:

@@ -16,7 +16,7 @@ from relet.job.priority import to_priority
 from relet.operations import bulk
 from relet.operations.bulk_steps import SelectionCursor, backup_of, request_of, select, sighted, step, was_of
 from relet.operations.bulk_verbs import BulkRequest, VerbName, verb_of
-from relet.operations.matching import JobQuery, matcher_of
+from relet.operations.matching import TIMES, JobQuery, matcher_of
 from relet.operations.operation import Id, Ids, Input, Invocation, PageSize, act, query
 from relet.operations.perform import Forbidden
 from relet.operations.visitor import Role
@@ -35,7 +35,6 @@ WAIT_US = 20 * MS
 """While somebody else does a step."""
 COUNTING_US = 3 * SECOND
 EXAMPLES = 3
-_TIMES = ("since", "until", "ended_since", "ended_until")
 
 
 class StartBulk(JobQuery, kw_only=True):
@@ -200,7 +199,7 @@ def _request(call: Invocation, given: StartBulk, now: int) -> BulkRequest:
         if given.verb == verb and getattr(given, needed) is None:
             raise UsageError(f"To {verb} jobs, give {needed}. Nothing was done.")
     as_of = when(given.as_of, now, name="as_of")
-    times = {name: when(getattr(given, name), as_of or now, name=name) for name in _TIMES}
+    times = {name: when(getattr(given, name), as_of or now, name=name) for name in TIMES}
     if as_of is not None:
         times["until"] = as_of + 1 if times["until"] is None else min(as_of + 1, times["until"])
     said = {name: getattr(given, name) for name in JobQuery.__struct_fields__}

@@ -13,7 +13,7 @@ from relet.job.envelope import key_of, readable
 from relet.job.ids import id_text
 from relet.job.job import NewJob
 from relet.job.state import State
-from relet.operations.matching import JobQuery
+from relet.operations.matching import WAITS, JobQuery
 from relet.records.record import words_of
 from relet.runtime.clock import Ids
 from relet.store.engine.options import options_of
@@ -22,7 +22,6 @@ from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
 VerbName = Literal["cancel", "snooze", "prioritize", "retry", "resolve", "reopen", "again", "delete"]
-WAITS = (State.WAITING, State.SCHEDULED, State.READY)
 FINISHED = (State.SUCCEEDED, State.CANCELLED)
 MOST_CHARS = 2_000_000
 """Of the copies or the backup that one transaction writes: a cluster takes no more than 8 MB."""

@@ -15,7 +15,7 @@ from relet.operations.doctor.tasks import check_timeouts
 from relet.operations.doctor.uptime import uptimes
 from relet.operations.operation import Input, Invocation, query
 from relet.records.health import Health, ScaleHint
-from relet.records.queues import QueueInfo
+from relet.records.queues import CAP, QueueInfo
 from relet.records.status import Checkup, Finding
 from relet.records.uptime import Uptimes
 
@@ -66,10 +66,14 @@ def doctor(call: Invocation, given: AskDoctor) -> Checkup:
     return told(findings(call), settings)
 
 
-def findings(call: Invocation, queues: list[QueueInfo] | None = None) -> list[Finding]:
-    """Check this server, its tasks and its store. Pass `queues` if you have just read them."""
+def findings(call: Invocation, queues: list[QueueInfo] | None = None, cap: int = CAP) -> list[Finding]:
+    """Check this server, its tasks and its store. Pass `queues` if you have just read them, up to `cap`."""
     settings, clock = call.app.settings, call.app.clock
-    return [*of_host(settings, clock), *check_timeouts(call.app.tasks), *of_store(call.store, settings, clock, queues)]
+    return [
+        *of_host(settings, clock),
+        *check_timeouts(call.app.tasks),
+        *of_store(call.store, settings, clock, queues, cap),
+    ]
 
 
 @query("health.scale", "/scale", shared=True)

@@ -27,7 +27,7 @@ from relet.operations.choice import (
     change_one,
     job_of,
 )
-from relet.operations.matching import PAGE, WINDOW, JobQuery, Matcher, matcher_of
+from relet.operations.matching import PAGE, WAITS, WINDOW, JobQuery, Matcher, matcher_of
 from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, PageSize, act, query
 from relet.records.jobs import AttemptInfo, BondInfo, Change, EnqueuedJob, JobInfo, LogEntry, UsageEntry
 from relet.records.record import Record
@@ -75,13 +75,24 @@ def ls(call: Invocation, given: ListJobs) -> JobPage:
     """List jobs, newest first."""
     matcher = matcher_of(lambda: call.store, given)
     wanted = replace(matcher.wanted, mentions=matcher.mentions, before=id_or_none(given.before), limit=given.limit)
-    found, after = _sifted(call, matcher, wanted) if matcher.tests else found_within(call, wanted)
+    if given.pending and wanted.state is None:
+        found, after = _merged([_sifted(call, matcher, replace(wanted, state=state)) for state in WAITS], given.limit)
+    else:
+        found, after = _sifted(call, matcher, wanted) if matcher.tests else found_within(call, wanted)
     back_to = None if after is None or len(found) == given.limit else call.store.insights.job(after)
     return JobPage(
         jobs=[JobInfo.of(row) for row in found],
         back_to=None if back_to is None else from_at(back_to.created_at),
         next=None if after is None else UUID(bytes=after),
     )
+
+
+def _merged(pages: list[tuple[list[JobRow], bytes | None]], limit: int) -> tuple[list[JobRow], bytes | None]:
+    """One page of those of several states. It reaches back only as far as all of them were looked through."""
+    reached = max(after or b"" for _, after in pages)
+    rows = {row.id: row for found, _ in pages for row in found if row.id >= reached}
+    found = [rows[job_id] for job_id in sorted(rows, reverse=True)[:limit]]
+    return found, found[-1].id if len(found) == limit else reached or None
 
 
 def _sifted(call: Invocation, matcher: Matcher, wanted: JobFilter) -> tuple[list[JobRow], bytes | None]:

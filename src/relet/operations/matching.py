@@ -20,6 +20,7 @@ from relet.job.cause import cause_key
 from relet.job.customer import CUSTOMER, TENANT, argument, field_value
 from relet.job.duration import to_us
 from relet.job.envelope import key_of
+from relet.job.outcome import Ended
 from relet.job.redact import Redactor
 from relet.job.state import State
 from relet.operations.operation import Input, Name
@@ -32,6 +33,18 @@ from relet.store.port.store import Store
 PAGE = 500
 WINDOW = 20_000
 """Jobs that one read looks through, where its conditions have no index."""
+WAITS = (State.WAITING, State.SCHEDULED, State.READY)
+TIMES = ("since", "until", "ended_since", "ended_until", "failed_since")
+"""The conditions that name a moment."""
+_FAILURES = (
+    Ended.FAILURE,
+    Ended.TIMEOUT,
+    Ended.RETRY_LATER,
+    Ended.REJECT,
+    Ended.DEADLINE,
+    Ended.CHILD_DIED,
+    Ended.CRASH,
+)
 _REDACTOR = Redactor()
 _ABSENT = object()
 _MANY_SPELLINGS = re.compile(r"[\[{]|-?\d+[.e]|.*[^ -~\w]", re.DOTALL)
@@ -77,6 +90,10 @@ class JobQuery(Input):
     """Its last attempt started at least this long after the enqueue."""
     failed: bool | None = None
     """It is dead or has a failed attempt, or neither."""
+    failed_since: str | float | None = None
+    """An attempt failed then or later, whatever has become of the job since."""
+    pending: bool | None = None
+    """It is yet to start (waiting, scheduled or ready), or is not."""
     internal: bool | None = None
     """It is one of Relet's own, which deliver webhooks, or is not."""
 
@@ -106,8 +123,7 @@ class Matcher(NamedTuple):
 def matcher_of(store: Callable[[], Store], given: JobQuery, now: int | None = None) -> Matcher:
     """Read a query; durations count back from `now`. `store` gives the connection that may be used. Raises UsageError."""
     if now is None:
-        times = (given.since, given.until, given.ended_since, given.ended_until)
-        now = store().now() if any(time is not None for time in times) else 0
+        now = store().now() if any(getattr(given, name) is not None for name in TIMES) else 0
     dead = given.causes is not None or given.resolved is not None
     if dead and given.state not in (None, State.DEAD):
         raise UsageError(f"Only dead jobs have a cause or are resolved, and the state is {given.state}. Leave one out.")
@@ -121,7 +137,9 @@ def matcher_of(store: Callable[[], Store], given: JobQuery, now: int | None = No
         stuck_us=None if given.stuck is None else to_us(given.stuck, name="stuck"),
         resolved=bool(given.resolved) if dead else None,
     )
-    return Matcher(wanted, [*_of_times(given, now), *_of_content(store, given)], _mentioned(given))
+    return Matcher(
+        wanted, [*_of_state(given), *_of_times(store, given, now), *_of_content(store, given)], _mentioned(given)
+    )
 
 
 def _mentioned(given: JobQuery) -> str | None:
@@ -132,11 +150,13 @@ def _mentioned(given: JobQuery) -> str | None:
     return found if found is None or _OPEN_ENDED.fullmatch(found) else f'{found}"'
 
 
-def _of_times(given: JobQuery, now: int) -> Iterator[Test]:
+def _of_times(store: Callable[[], Store], given: JobQuery, now: int) -> Iterator[Test]:
     if (first := when(given.ended_since, now, name="ended_since")) is not None:
         yield lambda row: row.ended_at is not None and row.ended_at >= first
     if (last := when(given.ended_until, now, name="ended_until")) is not None:
         yield lambda row: row.ended_at is not None and row.ended_at < last
+    if (lately := when(given.failed_since, now, name="failed_since")) is not None:
+        yield partial(_failed_since, store, lately)
     if given.slower is not None:
         ran_us = to_us(given.slower, name="slower")
         yield lambda row: _apart(row.started_at, row.ended_at, ran_us)
@@ -145,13 +165,26 @@ def _of_times(given: JobQuery, now: int) -> Iterator[Test]:
         yield lambda row: _apart(row.created_at, row.started_at, waited_us)
 
 
+def _failed_since(store: Callable[[], Store], at: int, row: JobRow) -> bool:
+    if row.ended_at is not None and (row.ended_at < at or row.state is State.DEAD):
+        return row.ended_at >= at
+    if row.epoch <= int(row.state in (State.RUNNING, State.SUCCEEDED)):  # no claim has ended in another way
+        return False
+    return any(one.ended_at >= at and one.outcome in _FAILURES for one in store().insights.attempts(row.id))
+
+
 def _apart(start: int | None, end: int | None, us: int) -> bool:
     return start is not None and end is not None and end - start >= us
 
 
-def _of_content(store: Callable[[], Store], given: JobQuery) -> Iterator[Test]:
+def _of_state(given: JobQuery) -> Iterator[Test]:
     if given.failed is not None:
         yield lambda row: (row.attempt > 0 or row.state is State.DEAD) == given.failed
+    if given.pending is not None:
+        yield lambda row: (row.state in WAITS) == given.pending
+
+
+def _of_content(store: Callable[[], Store], given: JobQuery) -> Iterator[Test]:
     if given.internal is not None:
         yield lambda row: (row.task == webhook.TASK) == given.internal
     if (error := given.error) is not None:

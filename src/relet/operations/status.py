@@ -34,9 +34,9 @@ def status_of(
     store: Store, cap: int = CAP, declared: Mapping[str, Any] | None = None, counted: list[QueueInfo] | None = None
 ) -> Status:
     """Read the status with a few bounded queries, counting jobs up to `cap`. Pass `counted` if you have just read the
-    queues."""
+    queues up to `cap`, and need no `counts` by state."""
     insights, now = store.insights, store.now()
-    counts = insights.counts(cap)
+    counts = insights.counts(cap if counted is None else 0)
     queues = [QueueInfo.of(row) for row in insights.queues(cap)] if counted is None else counted
     workers = [WorkerInfo.of(row) for row in insights.sessions()]
     breakers = open_breakers(store, now)
@@ -51,7 +51,7 @@ def status_of(
         schedules=ScheduleCounts(schedules.total, schedules.disabled, schedules.paused, schedules.waiting),
         problems=[
             *problems_of_node(store),
-            *problems(queues, workers, RemoteTasks(insights, declared), now, cap if counted is None else CAP),
+            *problems(queues, workers, RemoteTasks(insights, declared), now, cap),
             *problems_of_breakers(breakers),
             *problems_of_schedules(schedules),
         ],

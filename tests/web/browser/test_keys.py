@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from relet import App
+from tests.app.work import work_off
 from tests.support.waiting import until
 
 NewPage = Callable[..., Any]
@@ -74,7 +75,7 @@ def test_what_can_be_done_with_a_row_is_chosen_from_a_list(new_page: NewPage, se
     page.keyboard.press("j")
     page.keyboard.press(".")
     offered = page.locator("#found li .text").all_inner_texts()
-    assert offered == ["Snooze", "Set priority", "Cancel", "Retry: 1", "Delete"]
+    assert offered == ["Snooze", "Set priority", "Cancel"]
     page.keyboard.type("cancel")
     page.keyboard.press("Enter")
     page.wait_for_selector('button:focus:has-text("Cancel 1 job")')
@@ -82,6 +83,22 @@ def test_what_can_be_done_with_a_row_is_chosen_from_a_list(new_page: NewPage, se
     page.wait_for_selector(".said")
     assert app.job(newest).info().state == "cancelled"
     app.jobs.cancel(queue="dotted")
+
+
+def test_a_mixed_list_offers_the_actions_that_apply_to_the_selected_jobs(new_page: NewPage, served: str, app: App):
+    dead = app.enqueue_by_name("mail.send", {"to": "bad"}, queue="mixed").id
+    work_off(app)
+    (scheduled,) = waiting(app, "mixed", 1)
+    page, plain = new_page(), new_page(java_script_enabled=False)
+    for one in (page, plain):
+        one.goto(f"{served}/jobs?q=queue:mixed")
+    page.check(f"[value='{dead}']")
+    assert page.locator(".bulk button:visible").all_inner_texts() == ["Retry: 1", "Resolve"]
+    page.check(f"[value='{scheduled}']")
+    waits = ["Snooze", "Set priority", "Cancel"]
+    assert page.locator(".bulk button:visible").all_inner_texts() == [*waits, "Retry: 1", "Resolve"]
+    assert plain.locator(".bulk button:visible").all_inner_texts() == [*waits, "Retry", "Resolve"]
+    app.jobs.cancel(queue="mixed")
 
 
 @pytest.mark.parametrize("place", ["", "/jobs", "/dead", "/queues/email"])

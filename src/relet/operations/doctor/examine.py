@@ -16,7 +16,7 @@ from relet.operations.doctor.lines import check_lines
 from relet.operations.doctor.nodes import check_nodes
 from relet.operations.doctor.schedules import check_schedules
 from relet.operations.doctor.webhooks import check_webhooks
-from relet.records.queues import QueueInfo
+from relet.records.queues import CAP, QueueInfo
 from relet.records.status import Checkup, Finding
 from relet.records.workers import WorkerInfo
 from relet.runtime.clock import Clock
@@ -50,9 +50,11 @@ def of_host(settings: Settings, clock: Clock) -> Findings:
     yield from check_disk(settings, clock)
 
 
-def of_store(store: Store, settings: Settings, clock: Clock, queues: list[QueueInfo] | None = None) -> Findings:
-    """The store, and all that is in it. `queues`: they have just been read."""
-    patient = examine(store, settings, clock, queues)
+def of_store(
+    store: Store, settings: Settings, clock: Clock, queues: list[QueueInfo] | None = None, cap: int = CAP
+) -> Findings:
+    """The store, and all that is in it. `queues`: they have just been read, up to `cap`."""
+    patient = examine(store, settings, clock, queues, cap)
     yield ok("store", f"{store.url} answers within {format_us(patient.slack_us)}")
     for check in CHECKS:
         yield from check(patient)
@@ -71,7 +73,9 @@ def told(findings: Sequence[Finding], settings: Settings) -> Checkup:
     return Checkup(findings=list(findings), url=settings.shown_url, healthy=healthy)
 
 
-def examine(store: Store, settings: Settings, clock: Clock, queues: list[QueueInfo] | None = None) -> Patient:
+def examine(
+    store: Store, settings: Settings, clock: Clock, queues: list[QueueInfo] | None = None, cap: int = CAP
+) -> Patient:
     """Read what checks are given."""
     sent, began = clock.now(), clock.steady()
     now = store.now()
@@ -85,6 +89,7 @@ def examine(store: Store, settings: Settings, clock: Clock, queues: list[QueueIn
         now=now,
         skew_us=now - (sent + slack // 2),
         slack_us=slack,
-        queues=[QueueInfo.of(row) for row in insights.queues()] if queues is None else queues,
+        queues=[QueueInfo.of(row) for row in insights.queues(cap)] if queues is None else queues,
         workers=[WorkerInfo.of(row) for row in insights.sessions()],
+        cap=cap,
     )

@@ -38,6 +38,8 @@ class Patient(msgspec.Struct, frozen=True):
     """The round trip: the skew is known no better than this."""
     queues: list[QueueInfo]
     workers: list[WorkerInfo]
+    cap: int
+    """The jobs of `queues` were counted up to this."""
 
     @property
     def insights(self) -> Insights:

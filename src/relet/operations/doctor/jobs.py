@@ -60,10 +60,10 @@ def _lapsed(worker: WorkerInfo, now: int) -> Finding:
 
 def check_queues(patient: Patient) -> Findings:
     """What waits is being served."""
-    found = list(problems_of_queues(patient.queues, patient.workers, RemoteTasks(patient.insights)))
+    found = list(problems_of_queues(patient.queues, patient.workers, RemoteTasks(patient.insights), patient.cap))
     for problem in found:
         yield bad("queues", problem.what, problem.next)
-    yield from (_resuming(queue, patient.now) for queue in patient.queues if _resumes(queue))
+    yield from (_resuming(queue, patient.now, patient.cap) for queue in patient.queues if _resumes(queue))
     served = [queue.oldest_ready_at for queue in patient.queues if queue.oldest_ready_at and queue.state == "open"]
     oldest = patient.now - min(map(at_of, served)) if served else 0
     if oldest > OLD_READY_US:
@@ -78,9 +78,9 @@ def _resumes(queue: QueueInfo) -> bool:
     return queue.state == "paused" and queue.paused_until is not None
 
 
-def _resuming(queue: QueueInfo, now: int) -> Finding:
+def _resuming(queue: QueueInfo, now: int, cap: int) -> Finding:
     until = f"until {clock(queue.paused_until)} ({ago(queue.paused_until, now)})"
-    waiting = f", and {plural(queue.ready, 'job')} {'waits' if queue.ready == 1 else 'wait'}"
+    waiting = f", and {'at least ' * (queue.ready >= cap)}{plural(queue.ready, 'job')} {'waits' if queue.ready == 1 else 'wait'}"
     return note("queues", f"queue {queue.name} is paused by {queue.paused_by} {until}{waiting if queue.ready else ''}")
 
 

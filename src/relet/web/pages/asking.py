@@ -9,7 +9,7 @@ from typing import Any
 
 from relet.job.nearest import nearest
 from relet.job.state import State
-from relet.operations.matching import JobQuery
+from relet.operations.matching import TIMES, JobQuery
 from relet.records.shown import compact
 from relet.web.words import quoted, zoned
 
@@ -19,7 +19,6 @@ FIELDS = (*(name for name in JobQuery.__struct_fields__ if name not in ("args", 
 ARGS = "args."
 """So begins what an argument is asked to be, with the way to it: `args.user.id:42`."""
 
-_TIMES = ("since", "until", "ended_since", "ended_until")
 _STATES = {
     **dict.fromkeys(("failed", "failure", "error", "discarded"), "dead"),
     **dict.fromkeys(("queued", "pending", "available", "enqueued"), "ready"),
@@ -69,7 +68,7 @@ class PageQuery:
     def conditions(self, zone: str) -> dict[str, Any]:
         """As operations take it. Times without an offset are of this zone."""
         found: dict[str, Any] = {
-            name: zoned(said, zone) if name in _TIMES else said for name, said in self.fields.items()
+            name: zoned(said, zone) if name in TIMES else said for name, said in self.fields.items()
         }
         if "cause" in found:
             found["causes"] = found.pop("cause").split(",")

@@ -5,9 +5,12 @@ from __future__ import annotations
 from relet.operations.bulk_actions import BulkJobPage
 from relet.records.operating import BulkAction
 from relet.records.shown import shown
+from relet.store.port.page import LONGEST_PAGE
 from relet.web.pages.asking import PageQuery
 from relet.web.pages.page import Facts, Look, Page
 from relet.web.pages.results import past
+
+NEWEST = 20
 
 
 def _told(action: BulkAction) -> Facts:
@@ -19,7 +22,9 @@ def _told(action: BulkAction) -> Facts:
 
 
 def _list(look: Look) -> Facts:
-    return {"actions": [_told(one) for one in look.read("bulk.list").actions]}
+    limit = LONGEST_PAGE if look.asked("older") else NEWEST
+    actions = look.read("bulk.list", limit=limit).actions
+    return {"actions": list(map(_told, actions)), "older": len(actions) == limit == NEWEST}
 
 
 def gather_one(look: Look) -> Facts:

@@ -31,12 +31,8 @@ def spark(values: Sequence[float], box: Box = SPARK, top: float | None = None) -
     if len(values) < 2:
         return None
     top = top or max(values) or 1.0
-    return Spark(_path(values, box, top), _area(values, [0.0] * len(values), box, top))
-
-
-def _area(upper: Sequence[float], lower: Sequence[float], box: Box, top: float) -> str:
-    back = " ".join(f"L{x:.1f} {y:.1f}" for x, y in reversed(_points(lower, box, top)))
-    return f"{_path(upper, box, top)} {back} Z"
+    line = _path(values, box, top)
+    return Spark(line, f"{line} L{box.right:.1f} {box.bottom:.1f} L{box.left:.1f} {box.bottom:.1f} Z")
 
 
 def ladder(most: float, rungs: Sequence[float], steps: int = 4) -> list[float]:

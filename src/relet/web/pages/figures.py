@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
@@ -55,12 +56,13 @@ def last_hour(store: Store, now: int) -> list[Figure]:
     return minutes[:-1] if any(minute.processed for minute in minutes[:-1]) else minutes
 
 
-def depths(store: Store, now: int, of: str) -> Spark | None:
-    """How many jobs of one state there were in the last hour, over all queues."""
-    by_minute: dict[int, int] = {}
+def depths(store: Store, now: int) -> dict[str, Spark | None]:
+    """How many running, ready and dead jobs there were in the last hour, over all queues."""
+    found = {state: Counter[int]() for state in ("running", "ready", "dead")}
     for row in store.insights.depths(now - MINUTES * MINUTE):
-        by_minute[row.at] = by_minute.get(row.at, 0) + getattr(row, of)
-    return spark([by_minute[at] for at in sorted(by_minute)])
+        for state, by_minute in found.items():
+            by_minute[row.at] += getattr(row, state)
+    return {state: spark([by_minute[at] for at in sorted(by_minute)]) for state, by_minute in found.items()}
 
 
 def rate(minutes: Sequence[Figure]) -> Kpi:
@@ -87,7 +89,7 @@ def failures(minutes: Sequence[Figure]) -> Kpi:
     value = f"{100 * hour.failure_rate:.1f} %" if hour.processed else NOT_KNOWN
     note = f"{hour.errors:,} of {hour.processed:,} in 1 h"
     drawn = spark([minute.errors for minute in minutes])
-    return Kpi("Failed", value, note, "/jobs?q=failed:true+ended_since:1h", "retrying", drawn)
+    return Kpi("Failed", value, note, "/jobs?q=failed_since:1h", "retrying", drawn)
 
 
 def charts(store: Store, period: Range, *, queue: str = "", task: str = "", durations: bool = False) -> list[Chart]:

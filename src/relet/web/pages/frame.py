@@ -219,11 +219,16 @@ def may(visitor: Visitor, name: str) -> bool:
     return visitor.may(name, BY_NAME[name].role)
 
 
+def unresolved(look: Look) -> int:
+    """How many dead letters there are to review."""
+    return look.call.store.insights.dead_count(DeadFilter(resolved=False), CAP)
+
+
 def badges(look: Look) -> Facts:
     """The numbers beside the navigation: what needs a person."""
     insights, found = look.call.store.insights, Facts()
     if look.may("dead.list"):
-        found["dead"] = insights.dead_count(DeadFilter(resolved=False), CAP)
+        found["dead"] = look.once(unresolved)
     if look.may("breakers.list"):
         found["limits"] = sum(row.status.opened_at is not None for row in insights.breakers())
     return found

@@ -9,6 +9,7 @@ from relet.records.queues import QueueInfo
 from relet.web.pages.page import Facts, Look, Page
 from relet.web.pages.problems import problems
 from relet.web.pages.queues import slots_for
+from relet.web.words import CAP
 
 LEVELS = {"bad": "dead", "warning": "retrying", "note": "waiting", "ok": "succeeded"}
 """What is worst comes first. How each looks: as jobs that stand so."""
@@ -16,12 +17,10 @@ LEVELS = {"bad": "dead", "warning": "retrying", "note": "waiting", "ok": "succee
 
 def gather(look: Look) -> Facts:
     """All of it."""
-    queues = [
-        QueueInfo.of(row) for row in look.call.store.insights.queues()
-    ]  # the dearest read, so nothing else counts jobs
-    found = findings(look.call, queues) if look.may("health.doctor") else []
+    queues = [QueueInfo.of(row) for row in look.call.store.insights.queues(CAP)]  # nothing else counts jobs
+    found = findings(look.call, queues, CAP) if look.may("health.doctor") else []
     worst_first = [finding for level in LEVELS for finding in found if finding.level == level]
-    status = status_of(look.call.store, 0, look.call.loaded_tasks, queues)
+    status = status_of(look.call.store, CAP, look.call.loaded_tasks, queues)
     health = health_of(look.call.store, look.call.app.settings.health_rules, cap=0)
     return {
         "health": health,

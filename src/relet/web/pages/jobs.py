@@ -10,24 +10,19 @@ from typing import Any, TypedDict
 from msgspec.structs import asdict
 
 from relet.errors import UsageError
-from relet.job.state import State
-from relet.operations.bulk_verbs import VERBS
+from relet.job.state import ENDED, State
+from relet.operations.bulk_verbs import BulkRequest, verb_of
+from relet.operations.matching import WAITS, JobQuery
 from relet.operations.perform import Unfit
-from relet.store.port.rows import DeadFilter
 from relet.web.pages.asking import FIELDS, PageQuery, hints
+from relet.web.pages.frame import unresolved
 from relet.web.pages.page import Facts, Look, Page
 from relet.web.words import CAP
 
 PAGE = 50
 
-_WAITING = ("snooze", "prioritize", "cancel")
-_VERBS = {
-    "": (*_WAITING, "retry", "delete"),
-    "running": ("cancel",),
-    "dead": ("retry", "resolve", "delete"),
-    **dict.fromkeys(("succeeded", "cancelled"), ("again", "delete")),
-}
-"""The bulk actions that are offered for the jobs of a state."""
+_VERBS = ("snooze", "prioritize", "cancel", "reopen", "retry", "resolve", "again", "delete")
+"""The bulk actions, in the order of their buttons."""
 ENDED_NOTE = f"of the newest {CAP:,} that ended"
 
 
@@ -60,21 +55,30 @@ def gather(look: Look) -> Facts:
     """Its facts."""
     asked, found = PageQuery.read(typed(look)), _listed(look)
     state = "dead" if asked.fields.keys() & {"cause", "resolved"} else asked.fields.get("state", "")
-    verbs = ("reopen", "retry", "delete") if asked.fields.get("resolved") == "true" else _VERBS.get(state, _WAITING)
-    timed = "ended_since" if state in ("dead", "succeeded", "cancelled") or "ended_since" in asked.fields else "since"
+    timed = next((name for name in ("failed_since", "ended_since") if name in asked.fields), None)
     return {
         **found,
         "q": str(asked),
         "asked": asked,
         "state": state,
-        "timed": timed,
+        "timed": timed or ("ended_since" if state in ENDED else "since"),
         "matching": conditions(look),
         "hints": list(hints(typed(look), {} if found["jobs"] else _names(look))),
-        "verbs": [verb for verb in verbs if look.may("bulk.start") and look.may(VERBS[verb].scope)],
+        "verbs": _verbs(look, asked, state) if look.may("bulk.start") else {},
         "again": look.asked("before") is not None,
         "views": look.read("views.list").views if look.may("views.list") else [],
         "tasks": _tasks(look) if look.may("jobs.enqueue") and look.may("tasks.list") else [],
     }
+
+
+def _verbs(look: Look, asked: PageQuery, state: str) -> dict[str, list[State]]:
+    """The bulk actions that can change a job of this query, each with the states that it applies to."""
+    possible = WAITS if asked.fields.get("pending") == "true" else [one for one in State if state in ("", one)]
+    query = JobQuery(state=State.DEAD if state == "dead" else None)
+    left_out = "resolve" if asked.fields.get("resolved") == "true" else "reopen"
+    verbs = {name: verb_of(BulkRequest(name, query)) for name in _VERBS if name != left_out}
+    found = {name: [one for one in verb.states if one in possible] for name, verb in verbs.items()}
+    return {name: states for name, states in found.items() if states and look.may(verbs[name].scope)}
 
 
 def _listed(look: Look) -> Facts:
@@ -115,7 +119,7 @@ def _chips(look: Look, asked: PageQuery) -> list[Chip]:
     counts: Mapping[State, int] = {}
     asked, insights = asked.with_field("resolved", None), look.call.store.insights
     if not str(asked.with_field("state", None)):
-        counts = insights.counts(CAP) | {State.DEAD: insights.dead_count(DeadFilter(resolved=False), CAP)}
+        counts = insights.counts(CAP) | {State.DEAD: look.once(unresolved)}
     ended = counts.get(State.SUCCEEDED, 0) + counts.get(State.CANCELLED, 0)
     chosen = asked.fields.get("state", "")
     every = Chip(state="", count=None, note="", q=str(asked.with_field("state", None)), chosen=not chosen)

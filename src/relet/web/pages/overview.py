@@ -12,6 +12,7 @@ from relet.job.webhook import QUEUE as MESSAGES
 from relet.operations.doctor.health import health_of
 from relet.operations.status import status_of
 from relet.records.costs import Cost
+from relet.records.queues import QueueInfo
 from relet.records.status import Status
 from relet.records.words import ago, at_of, plural
 from relet.records.workers import WorkerInfo
@@ -32,8 +33,14 @@ LEASES = 8
 
 
 def status(look: Look) -> Status:
-    """Counts, queues, workers and problems."""
-    return status_of(look.call.store, CAP, look.call.loaded_tasks)
+    """Queues, workers and problems. Jobs are counted once, by queue."""
+    queues = [QueueInfo.of(row) for row in look.call.store.insights.queues(CAP)]
+    return status_of(look.call.store, CAP, look.call.loaded_tasks, queues)
+
+
+def _counts(status: Status) -> dict[str, int]:
+    states = ("ready", "running", "scheduled", "waiting", "dead")
+    return {state: sum(getattr(queue, state) for queue in status.queues) for state in states}
 
 
 def workers(look: Look) -> list[WorkerInfo]:
@@ -81,7 +88,7 @@ def _queues(look: Look) -> Facts:
 
 def sentence(status: Status) -> str:
     """How it stands, in one sentence."""
-    live, counts = _live(status), status.counts
+    live, counts = _live(status), _counts(status)
     slots = sum(worker.slots for worker in live)
     if not live:
         return "No worker is running."
@@ -97,12 +104,11 @@ def _live(status: Status) -> list[WorkerInfo]:
 
 def kpis(store: Store, status: Status, minutes: Sequence[Figure], spent: Kpi | None = None) -> list[Kpi]:
     """What is counted now, and what was in the last hour."""
-    counts, now = status.counts, at_of(status.now)
+    counts, now = _counts(status), at_of(status.now)
     slots = sum(worker.slots for worker in _live(status))
     oldest = min((queue.oldest_ready_at for queue in status.queues if queue.oldest_ready_at), default=None)
     waits = f"oldest {ago(oldest, now)}" if oldest else "nothing waits"
-    dead = sum(queue.dead for queue in status.queues)
-    of = {name: depths(store, now, name) for name in ("running", "ready", "dead")}
+    dead, of = counts["dead"], depths(store, now)
     return [
         rate(minutes),
         Kpi("Running", capped(counts["running"]), f"of {plural(slots, 'slot')}", "/workers", "running", of["running"]),

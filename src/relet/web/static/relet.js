@@ -211,21 +211,25 @@
   // ── selecting rows, or all that match ──
   const boxes = () => all("[data-pick] tbody input[type=checkbox]");
   const everything = () => one("[data-all]");
+  const jobsOf = (some) => some.reduce((sum, box) => sum + Number(box.dataset.count || 1), 0);
+  const fitting = (action, some) => some.filter((box) => action.closest(".verb")?.dataset.states.includes(box.closest("tr").dataset.state) ?? true);
   function picked() {
     const words = one("[data-picked]");
     if (!words) return;
     const chosen = boxes().filter((box) => box.checked);
-    const jobs = chosen.reduce((sum, box) => sum + Number(box.dataset.count || 1), 0);
+    const jobs = jobsOf(chosen);
     const causes = chosen.some((box) => box.name === "causes") ? `${chosen.length} ${chosen.length === 1 ? "cause" : "causes"}, ` : "";
     const whole = everything()?.checked ?? false;
     words.textContent = whole ? "All that match" : chosen.length ? `${causes}${jobs.toLocaleString("en")} ${jobs === 1 ? "job" : "jobs"}` : "Nothing selected";
     one("[data-pick]").classList.toggle("whole", whole);
     one("[data-pick] .bulk").hidden = !chosen.length && !whole;
     all("[data-pick] .bulk button").forEach((button) => (button.disabled = whole ? "named" in button.dataset : !chosen.length));
-    const retry = one('[data-pick] .bulk [data-act="r"]');
-    if (retry) {
+    // An action is offered if it applies to a selected job. Other pages of the list may hold jobs of any state.
+    const unseen = whole && "partial" in one("[data-pick]").dataset;
+    for (const verb of all(".verb")) verb.hidden = !unseen && !fitting(verb, whole ? boxes() : chosen).length;
+    for (const retry of all('[data-pick] .bulk [data-act="r"]')) {
       const word = (retry.dataset.word ??= retry.textContent);
-      retry.textContent = whole ? `${word}: all…` : chosen.length ? `${word}: ${jobs.toLocaleString("en")}` : word;
+      retry.textContent = whole ? `${word}: all…` : chosen.length ? `${word}: ${jobsOf(fitting(retry, chosen)).toLocaleString("en")}` : word;
     }
   }
   let last = null;
