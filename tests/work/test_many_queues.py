@@ -4,7 +4,7 @@ from collections import Counter, defaultdict, deque
 
 from relet.clock import MS, SECOND
 from relet.store.port.records import Lane
-from relet.work.lanes import MOST_LANES, Lanes
+from relet.work.lanes import MOST_LANES, WIDEST, Lanes
 from tests.work.making import claim
 
 
@@ -38,7 +38,7 @@ class Ready:
             self.asked += 1
             self.lanes.learn(found, self.now, 10 + len(found) // 10)
         look = self.lanes.next(self.now, shut)
-        assert len(look.lanes) <= MOST_LANES
+        assert len(look.lanes) <= (MOST_LANES if self.limit < 16 else WIDEST)
         assert not shut.intersection(lane.queue for lane in look.lanes)
         claims = [claim(n, queue=queue, rank=rank) for queue, rank, n in self._take(look.lanes)]
         self.served += [(one.queue, one.rank) for one in claims]
@@ -72,6 +72,18 @@ def looked_at_for(queues: int) -> float:
 
 def test_job_costs_the_same_among_thousands_of_queues() -> None:
     assert looked_at_for(5_000) < 1.5 * looked_at_for(100) < 10
+
+
+def test_turns_are_full_where_each_queue_has_one_job_and_narrow_again_where_they_have_many() -> None:
+    ready = Ready(Lanes({}, ["default"]), limit=100)
+    for n in range(1000):
+        ready.put(f"tenant-{n}")
+    assert [ready.step() for _ in range(6)] == [16, 32, 64, 100, 100, 100]
+
+    for n in range(1000):
+        ready.put(f"tenant-{n}", times=100)
+    ready.step()
+    assert len(ready.lanes.next(ready.now).lanes) == MOST_LANES
 
 
 def test_job_costs_the_same_among_a_thousand_priorities() -> None:

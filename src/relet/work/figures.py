@@ -48,6 +48,8 @@ class RunFigures:
 
     def __init__(self) -> None:
         self._rows: dict[tuple[str, str], list[int]] = {}
+        self._all = [0] * len(COLUMNS)
+        """What runs came to, over all rows."""
         self._told: dict[tuple[str, str], list[int]] = {}
         self._untold: set[tuple[str, str]] = set()
         """The rows that the store may not know: of thousands of queues, few have news."""
@@ -77,6 +79,7 @@ class RunFigures:
         came = 0 if to is _SUCCEEDED else place_of(came_to(ended, to))
         for place in (came, EXCUSES) if ended in EXCUSED else (came,):
             row[place] += len(took)
+            self._all[place] += len(took)
             told[place] += len(took) if written else 0
         if min(took) < 0:  # never begun
             waited = [wait for wait, run in zip(waited, took, strict=True) if run >= 0]
@@ -122,13 +125,12 @@ class RunFigures:
     @property
     def dead(self) -> int:
         """Jobs that have ended in the dead letters since the start."""
-        return sum(row[_DEAD] for row in tuple(self._rows.values()))
+        return self._all[_DEAD]
 
     def totals(self) -> tuple[int, int]:
         """(succeeded, failed by themselves) of all runs since the start."""
-        rows = tuple(self._rows.values())
-        failed = sum(row[place] for row in rows for place in _ERRORS) - sum(row[EXCUSES] for row in rows)
-        return sum(row[0] for row in rows), failed
+        row = self._all
+        return row[0], sum(row[place] for place in _ERRORS) - row[EXCUSES]
 
 
 def _add(row: list[int], total: int, first: int, longest: int, times: list[int]) -> None:

@@ -4,7 +4,8 @@ A lane is one priority of one queue. Queues share by weight; within a queue the 
 sixteenth claim, which takes the lowest first, so that nothing starves.
 
 Up to 64 lanes are all in each look. Of more, only those are that have jobs: a worker learns ten times a second which these
-are, and at once when it knows of none; what it has emptied it leaves out. So a job costs the same with 10,000 queues as with 10.
+are, and at once when it knows of none; what it has emptied it leaves out. A look grows wider while each queue has too few jobs to
+fill a turn. So a job costs the same with 10,000 queues as with 100.
 
 A worker may have to walk over many jobs that it may not take (a task it does not know, a need it does not offer). When that
 was expensive it remembers how far it got, and starts behind that place next time. Transactions that commit late can put jobs
@@ -28,6 +29,8 @@ RANKS = (-3, -2, -1, 0)
 
 MOST_LANES = 64
 """Lanes in one claim. Where there are more, it takes those of which the store has said that they have jobs."""
+WIDEST = 512
+"""Lanes in one claim, if their queues have few jobs each."""
 
 LOWEST_FIRST_EVERY = 16
 EXPENSIVE_US = 2 * MS
@@ -62,7 +65,9 @@ class Lanes:
     def __init__(self, queues: Mapping[str, int], known: Iterable[str] = ()) -> None:
         self._named = {name: weight for name, weight in queues.items() if name != "*"}
         self._others = queues.get("*", 0 if queues else 1)
-        self._seen: dict[str, int] = dict.fromkeys(known, 2**62) if self._others else {}
+        self._always = frozenset([*self._named, *(known if self._others else ())])
+        self._seen: dict[str, int] = {}
+        """When the store said last that a queue has jobs."""
         self._ranks: dict[str, list[int]] = {}
         """Where the store had jobs in other ranks than the usual ones: all ranks to look at."""
         self._found: Collection[str] = ()
@@ -72,6 +77,7 @@ class Lanes:
         """Queues that had jobs lately, and have none now as far as is known; the last one last."""
         self._all = True
         """All lanes fit into one look, so none is left out."""
+        self._width = MOST_LANES
         self._count = 0
         self._learnt_at = -(2**62)
         self._learning_us = 0
@@ -111,20 +117,18 @@ class Lanes:
     def learn(self, pairs: Iterable[Pair], now: int, took_us: int) -> bool:
         """Take in which (queue, rank) pairs have ready jobs. True when one of them was not to be looked at before."""
         self._learnt_at, self._learning_us, self._unsure = now, took_us, False
-        found: dict[str, list[int]] = {}
-        for queue, rank in pairs:
-            if queue in self._named or self._others:
-                found.setdefault(queue, []).append(rank)
-        new = any(
-            queue not in self._rota or not set(ranks).issubset(self._ranks.get(queue, RANKS))
-            for queue, ranks in found.items()
+        mine = [pair for pair in pairs if self._others or pair[0] in self._named]
+        found = dict.fromkeys([queue for queue, _ in mine], now)
+        unusual: dict[str, set[int]] = {}
+        for queue, rank in mine:
+            if rank not in _USUAL:
+                unusual.setdefault(queue, set()).add(rank)
+        new = not found.keys() <= self._rota.queues or any(
+            not ranks.issubset(self._ranks.get(queue, RANKS)) for queue, ranks in unusual.items()
         )
-        for queue in found:
-            self._seen[queue] = max(now, self._seen.get(queue, 0))
-        self._seen = {queue: at for queue, at in self._seen.items() if at > now - FORGET_US}
-        self._ranks = {
-            queue: sorted({*RANKS, *ranks}) for queue, ranks in found.items() if not _USUAL.issuperset(ranks)
-        }
+        forget_at = now - FORGET_US
+        self._seen = {queue: at for queue, at in self._seen.items() if at > forget_at} | found
+        self._ranks = {queue: sorted(ranks | _USUAL) for queue, ranks in unusual.items()}
         self._found = found.keys()
         self._line_up(found)
         self._informed = new
@@ -136,11 +140,12 @@ class Lanes:
 
     def _line_up(self, found: Collection[str] | None = None) -> None:
         """Give turns to all queues that are known, or, if they are too many, to those where jobs were found. At first: all."""
-        known = self._named.keys() | self._seen.keys()
+        known = self._always | self._seen.keys()
         self._all = len(known) * len(RANKS) + sum(map(len, self._ranks.values())) <= MOST_LANES
         queues = known if self._all or found is None else found
         self._rota.keep(queues)
-        for queue in queues:
+        lined = self._rota.queues
+        for queue in [queue for queue in queues if queue not in lined]:
             self._rota.join(queue, self._weight(queue))
 
     def _weight(self, queue: str) -> int:
@@ -154,7 +159,7 @@ class Lanes:
         full = not self._expensive or now >= self.full_at()
         start = -(2**63)
         after = {} if full else self._after
-        lanes = tuple(Lane(queue, rank, after.get((queue, rank), start)) for queue, rank in pairs)
+        lanes = tuple([Lane(*pair, after.get(pair, start)) for pair in pairs])
         return LanePlan(lanes, full, self._expensive and self._short)
 
     def _pairs(self, shut: Container[str], *, lowest_first: bool) -> list[Pair]:
@@ -164,7 +169,7 @@ class Lanes:
         self._went_round = True
         turns = self._rota.in_turn(shut)
         for queue in turns:
-            ranks, room = self._ranks.get(queue, RANKS), MOST_LANES - len(pairs)
+            ranks, room = self._ranks.get(queue, RANKS), self._width - len(pairs)
             pairs += [(queue, rank) for rank in (ranks[: -room - 1 : -1] if lowest_first else ranks[:room])]
             if len(ranks) > room:
                 self._went_round = False
@@ -230,7 +235,9 @@ class Lanes:
         self._short_of_start = self._short and not look.full
         reached = None if self._short else (claims[-1].queue, claims[-1].rank)
         if not self._all:
-            self._strike_out(look.lanes, reached, {claim.queue for claim in claims}, cut)
+            served = {claim.queue for claim in claims}
+            self._strike_out(look.lanes, reached, served, cut)
+            self._width = max(MOST_LANES, min(len(RANKS) * min(2 * len(served), limit + 1), WIDEST))
             if self._short and self._went_round:
                 self._doubt()
         if look.full:

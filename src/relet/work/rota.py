@@ -7,7 +7,7 @@ thousand queues as with ten.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Generator, Iterator
+from collections.abc import Collection, Container, Generator, Iterator, KeysView
 from heapq import heapify, heappop, heappush
 from itertools import count
 
@@ -36,6 +36,11 @@ class Rota:
 
     def __len__(self) -> int:
         return len(self._places)
+
+    @property
+    def queues(self) -> KeysView[str]:
+        """Those that have turns."""
+        return self._places.keys()
 
     def join(self, queue: str, weight: int) -> None:
         """Let it have its turns, if it has none yet."""

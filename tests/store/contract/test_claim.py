@@ -7,7 +7,9 @@ from msgspec.structs import replace
 
 from relet.clock import SECOND
 from relet.job.job import Counters, Options, decode_options
+from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
+from relet.job.settlement import SettleAnswer
 from relet.store.port.records import Lane
 from relet.store.port.store import Store
 from tests.store.beds import BEGINNING, Bed
@@ -319,3 +321,35 @@ def test_claiming_from_many_lanes_keeps_the_order_of_each(store: Store):
     claims = worker.claim(30)
 
     assert ids(claims) == [job.id for name in ("q2", "q0", "q1") for job in jobs if job.queue == name]
+
+
+def wide(*lanes: Lane) -> tuple[Lane, ...]:
+    """The same lanes among hundreds of empty ones."""
+    return tuple(one for lane in lanes for one in (*(Lane(f"{lane.queue} {n}", lane.rank) for n in range(40)), lane))
+
+
+def test_a_claim_from_hundreds_of_lanes_takes_what_one_from_few_would(store: Store, bed: Bed):
+    queues = ("z", 'é"', "paused", "a")
+    worker = Worker(store, queues=queues, offers=("gpu=a",))
+    passed, *first = put(store, *news(3, queue="z"))
+    put(store, new("unknown", queue='é"'), new(queue='é"', needs=("gpu=b",)), new(queue="paused"))
+    second, third = put(store, new(queue='é"', needs=("gpu=a",))), put(store, *news(4, queue="a"))
+    store.pause_queue("paused", "ann", "", None)
+    ((place,),) = bed.rows(f"select seq from relet.ready where job_id = {bed.literal(passed)}")
+    lanes = wide(Lane("z", -1, place), *(Lane(queue, -1) for queue in queues[1:]))
+
+    assert worker.claim(lanes=lanes, younger_than_us=1) == ()
+    claims = worker.claim(5, lanes=lanes)
+
+    assert ids(claims) == [*first, *second, *third[:2]]
+    assert [(claim.queue, claim.epoch) for claim in claims] == [("z", 1), ("z", 1), ('é"', 1), ("a", 1), ("a", 1)]
+    assert {worker.end(claim) for claim in claims} == {SettleAnswer.ACCEPTED}
+    assert ids(worker.claim(lanes=lanes)) == third[2:]
+
+
+def test_a_claim_from_hundreds_of_lanes_keeps_the_limit_of_a_queue(store: Store):
+    store.limit_queue("a", QueueRule(1), "ann")
+    worker, (first, _) = Worker(store), put(store, *news(2, queue="a"))
+    other = put(store, *news(2, queue="b"))
+
+    assert ids(worker.claim(lanes=wide(Lane("a", -1), Lane("b", -1)), limited=("a",))) == [first, *other]

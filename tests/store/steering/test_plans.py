@@ -40,6 +40,7 @@ WALKED = {
     "uncounted_take": {"u"},
     "ran_take": {"r"},
     "ran_rows": {"r"},
+    "figure_tallies": {"r"},
     "budget_untold": {"relet_budget_use"},
     # Up to a cap.
     "count_pointers": {"relet_waiting", "relet_scheduled", "relet_ready", "relet_running", "relet_dead"},

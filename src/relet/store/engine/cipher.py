@@ -15,7 +15,7 @@ from relet.job.settlement import Settle
 from relet.store.engine.keyring import keyring_of
 from relet.store.engine.secret_columns import READ_MEMBERS, TABLES, SecretColumn
 
-_ALWAYS_DECRYPTED = frozenset(("claim_lane", "session_claim", "once_row", "bulk_rows", "bulk_lease"))
+_ALWAYS_DECRYPTED = frozenset(("claim_lane", "claim_wide", "session_claim", "once_row", "bulk_rows", "bulk_lease"))
 """Whoever may claim a job needs its arguments, and a repeated request gets the answer that it was given. The verb of a bulk
 action is for all to see; its record hides the rest."""
 

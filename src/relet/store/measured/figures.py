@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
 from relet.job.figures import COLUMNS, EXCUSES, MINUTE, Came, Figure, place_of
+from relet.job.health import HealthTally
 from relet.runtime.clock import DAY, HOUR
 from relet.store.engine.link import Link, Tx
 from relet.store.limits.queues import all_queues
@@ -143,17 +144,26 @@ class FigureReading:
 
 def sums(tx: Tx, since_at: int | None, queue: str = "") -> list[FigureSum]:
     """What was counted by queue and task, from minutes where these go back so far, from hours where not."""
-    step_us = 0
-    if since_at is not None:
-        now = int(tx.all("session_now")[0][0])
-        step_us = MINUTE if now - since_at <= KEEP_US[MINUTE] else HOUR
-        since_at = since_at // step_us * step_us
-    wanted = {"since_at": since_at or 0, "queue": queue, "task": ""}
+    step_us, since_at = (0, 0) if since_at is None else _steps(since_at, int(tx.all("session_now")[0][0]))
+    wanted = {"since_at": since_at, "queue": queue, "task": ""}
     rows = tx.all("figure_rows", step_us=step_us, span_us=ALL_TIMES_US, n=1, **wanted)
     found: _Rows = {(queue_of, task): counts for _, queue_of, task, *counts in rows}
     for queue_of, task, came, excused, n in tx.all("ran_rows", queue=queue):
         _add(found, (queue_of, task), _row(came, excused, n))
     return [FigureSum(*key, Figure(tuple(found[key]))) for key in sorted(found)]
+
+
+def tallies(tx: Tx, now: int, window_us: int) -> dict[str, HealthTally]:
+    """What health goes by, of the same steps, by queue."""
+    step_us, since_at = _steps(now - window_us, now)
+    rows = tx.all("figure_tallies", step_us=step_us, since_at=since_at)
+    return {queue: HealthTally(succeeded, faults) for queue, succeeded, faults in rows}
+
+
+def _steps(since_at: int, now: int) -> tuple[int, int]:
+    """How long the steps are that go back so far, and when the first one begins."""
+    step_us = MINUTE if now - since_at <= KEEP_US[MINUTE] else HOUR
+    return step_us, since_at // step_us * step_us
 
 
 def by_queue(found: Iterable[FigureSum]) -> dict[str, Figure]:

@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from relet.job import webhook
-from relet.job.figures import Came, Figure
+from relet.job.figures import Figure
 from relet.job.health import HEALTHY, STALE_TURNS, UNSEEN_US, HealthPause, HealthState, HealthTally, Rules, judge
 from relet.job.serving import NOBODY
 from relet.job.textsafe import storable
 from relet.job.uptime import IDLE
 from relet.store.engine.link import Link, Tx
 from relet.store.limits.queues import all_queues
-from relet.store.measured.figures import by_queue, sums
+from relet.store.measured.figures import by_queue, sums, tallies
 from relet.store.measured.outages import (
     BETWEEN_US,
     QUIET_US,
@@ -47,8 +47,8 @@ class HealthVerbs:
             mark_look(tx, look)
             changes = list[HealthChange]()
             before = _rows(tx)
-            tallies = _tallies(tx, now - rules.window_us)
-            judged = {f"{QUEUE}{queue}": standing for queue, standing in _queues(rules, before, tallies, pauses)}
+            recent = tallies(tx, now, rules.window_us)
+            judged = {f"{QUEUE}{queue}": standing for queue, standing in _queues(rules, before, recent, pauses)}
             gone = _forget(tx, before, judged)
             changes += [
                 change
@@ -92,7 +92,7 @@ class HealthReading:
             now, looked_at, _ = glance(tx)
             sessions = session_rows(tx, 0)
             rows = _rows(tx)
-            recent, ever = _tallies(tx, now - rules.window_us), by_queue(sums(tx, None))
+            recent, ever = tallies(tx, now, rules.window_us), by_queue(sums(tx, None))
             queues = {row.name: row for row in all_queues(tx, cap)}
             names = sorted({*queues, *ever, *(name.removeprefix(QUEUE) for name in rows if name.startswith(QUEUE))})
             return HealthReport(
@@ -145,24 +145,16 @@ def _gap(tx: Tx, look: Glance) -> None:
 
 
 def _queues(
-    rules: Rules, before: Mapping[str, HealthRow], tallies: Mapping[str, HealthTally], pauses: Mapping[str, HealthPause]
+    rules: Rules, before: Mapping[str, HealthRow], recent: Mapping[str, HealthTally], pauses: Mapping[str, HealthPause]
 ) -> Iterator[tuple[str, HealthState]]:
-    """Those that have run something, are paused, or were ill. What receivers of webhooks answer is no fault of the queue's."""
+    """Those in which a run has failed, that are paused, or were ill. What receivers of webhooks answer is no fault of theirs."""
     known = {name.removeprefix(QUEUE): row.standing for name, row in before.items() if name.startswith(QUEUE)}
-    for name in sorted({*tallies, *pauses, *known}):
+    for name in sorted({*(name for name, tally in recent.items() if tally.errors), *pauses, *known}):
         counts = name != webhook.QUEUE
         standing, tally = (
-            (known.get(name, HEALTHY), tallies.get(name, HealthTally())) if counts else (HEALTHY, HealthTally())
+            (known.get(name, HEALTHY), recent.get(name, HealthTally())) if counts else (HEALTHY, HealthTally())
         )
         yield name, judge(rules, standing, tally, pauses.get(name))
-
-
-def _tallies(tx: Tx, since_at: int) -> dict[str, HealthTally]:
-    """What health goes by."""
-    return {
-        queue: HealthTally(figure.of(Came.SUCCEEDED), figure.faults)
-        for queue, figure in by_queue(sums(tx, since_at)).items()
-    }
 
 
 def _forget(tx: Tx, before: Mapping[str, HealthRow], judged: Mapping[str, HealthState]) -> set[str]:

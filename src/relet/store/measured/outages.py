@@ -18,7 +18,7 @@ from relet.job.serving import AS_TOLD, NOBODY, SOON_US, UNHEARD, UNSERVED, Servi
 from relet.job.uptime import Outage
 from relet.runtime.clock import DAY, MINUTE, SECOND
 from relet.runtime.forksafe import cached_property
-from relet.store.engine.link import Link, Row, Tx
+from relet.store.engine.link import Link, Params, Row, Tx
 from relet.store.limits.queues import oldest_by_queue
 from relet.store.port.metrics import Hindrance, WatchedQueue
 
@@ -66,7 +66,7 @@ def mark_look(tx: Tx, look: Glance) -> None:
         marks |= {"quiet from": before, "quiet until": look.now}
     for what, at in marks.items():
         tx.run("look_mark", what=what, at=at)
-    tx.run("look_mark_steady")
+    tx.run("look_mark_steady", at=look.now)
     tx.run("look_forget")
 
 
@@ -216,8 +216,8 @@ def watch_queues(tx: Tx, look: Glance, *, coming: bool = False) -> None:
     watched = {queue for queue, _ in tx.all("watched_all")}
     away = {queue: Outage(*outage) for queue, *outage in tx.all("outages_open")}
     lately = {queue for (queue,) in tx.all("queues_lately", since_at=look.now - LATELY_US)}
-    for queue in sorted(lately - watched):
-        tx.run("watch_begin", queue=queue)
+    tx.many("watch_begin", [{"queue": queue} for queue in sorted(lately - watched)])
+    beginning: list[Params] = []
     for queue in sorted(lately | watched):
         was = away.get(queue)
         ended_at, begun = scene.see(queue, was)
@@ -227,10 +227,11 @@ def watch_queues(tx: Tx, look: Glance, *, coming: bool = False) -> None:
             else:
                 tx.run("outage_drop", queue=queue, at=was.began_at)
         if begun is not None and not (coming and begun.began_at >= look.now):
-            tx.run("outage_begin", queue=queue, at=begun.began_at, because=begun.because)
+            beginning.append({"queue": queue, "at": begun.began_at, "because": begun.because})
         elif was and ended_at is None and queue not in lately and look.now - was.began_at > FORGET_US:
             tx.run("watch_end", queue=queue)
             tx.run("outages_forget", queue=queue)
+    tx.many("outage_begin", beginning)
 
 
 def _follow_clock(tx: Tx, look: Glance) -> None:

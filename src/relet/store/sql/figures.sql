@@ -95,6 +95,17 @@ from relet.figure f
 where f.step_us = :step_us and f.at >= :since_at and (:queue = '' or f.queue = :queue) and (:task = '' or f.task = :task)
 group by 1, 2, 3 order by 1, 2, 3;
 
+-- name: figure_tallies
+-- By queue, from then on and with what nobody has taken yet: runs that have succeeded, and those that have failed by themselves.
+select counted.queue, cast(sum(counted.succeeded) as bigint), cast(sum(counted.faults) as bigint) from (
+    select f.queue, f.succeeded, f.failed + f.dead - f.excused as faults from relet.figure f
+    where f.step_us = :step_us and f.at >= :since_at
+    union all
+    select r.queue, case when r.came = 'succeeded' then r.n else 0 end,
+           case when r.came in ('failed', 'dead') then r.n else 0 end - r.excused * r.n
+    from relet.ran r) counted
+group by counted.queue;
+
 -- name: figure_prune
 -- By primary key.
 delete from relet.figure where step_us = :step_us and at < relet.now_us() - :older_us;

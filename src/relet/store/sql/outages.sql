@@ -14,7 +14,8 @@ where s.what = 'steady ' || relet.boot() and relet.lease_clock() <> -1 -- a clus
 select d.what, d.at from relet.done_last d where d.what in ('health', 'quiet from', 'quiet until');
 
 -- name: look_mark_steady
-insert into relet.done_last (what, at) values ('steady ' || relet.boot(), relet.lease_clock())
+-- As of the start of the look: one that took long must not seem to have seen the clock set.
+insert into relet.done_last (what, at) values ('steady ' || relet.boot(), relet.lease_clock() - (relet.now_us() - :at))
 on conflict (what) do update set at = excluded.at;
 
 -- name: look_mark

@@ -28,6 +28,11 @@ class WantedLimits:
                 self._rules[queue] = rule_of(found[0])
         self._rooms = {queue: self._room(queue, session_id).free for queue in self._rules}
 
+    @property
+    def any(self) -> bool:
+        """Whether one of them is."""
+        return bool(self._rules)
+
     def _room(self, queue: str, session_id: bytes) -> LimitRoom:
         running = dict(self._tx.all("limit_running", queue=queue))
         rule = self._rules[queue]

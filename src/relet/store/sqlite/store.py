@@ -28,6 +28,7 @@ from relet.store.sqlite.limits import WantedLimits, note_freed
 from relet.store.sqlite.link import SqliteLink
 from relet.store.sqlite.turn import USUAL, claims_of, finish, take, takeable
 from relet.store.sqlite.tx import ConstraintViolated, SqliteTx
+from relet.store.sqlite.wide import NARROW, claim_wide
 
 _UNIQUE, _COUNTED = int(Flag.UNIQUE), int(Flag.COUNTED)
 _SPECIAL = ~(USUAL | _COUNTED | IN_LINE)
@@ -146,21 +147,29 @@ class SqliteStore(RelationalStore):
         assert isinstance(tx, SqliteTx)
         if tx.cipher is not None:
             want = replace(want, offers=(*want.offers, *tx.cipher.offers))
-        may, claims = takeable(want, now), list[Claim]()
         limits = WantedLimits(tx, session_id, want, now) if tx.driver.execute(tx.sql("limit_any"), ()) else None
-        for lane in want.lanes:
-            most = want.limit - len(claims)
-            if most <= 0:
-                break
-            if limits is None:
-                claims += claims_of(lane, take(tx, session_id, lane, most, may, now), now)
-            elif (room := limits.room(lane.queue, most)) > 0:
-                claims += limits.counted(
-                    claims_of(lane, take(tx, session_id, lane, room, may, now, limits.mark(lane.queue)), now)
-                )
+        if len(want.lanes) > NARROW and not (limits and limits.any):
+            claims = claim_wide(tx, session_id, want, now)
+        else:
+            claims = _claim_by_lane(tx, session_id, want, now, limits)
         if claims and tx.all("control_any"):
             claims = [replace(claim, cancel=_cancel_reason(tx, claim.job_id)) for claim in claims]
         return tuple(claims), () if limits is None else limits.passed()
+
+
+def _claim_by_lane(tx: SqliteTx, session_id: bytes, want: Want, now: int, limits: WantedLimits | None) -> list[Claim]:
+    may, claims = takeable(want, now), list[Claim]()
+    for lane in want.lanes:
+        most = want.limit - len(claims)
+        if most <= 0:
+            break
+        if limits is None:
+            claims += claims_of(lane, take(tx, session_id, lane, most, may, now), now)
+        elif (room := limits.room(lane.queue, most)) > 0:
+            claims += limits.counted(
+                claims_of(lane, take(tx, session_id, lane, room, may, now, limits.mark(lane.queue)), now)
+            )
+    return claims
 
 
 def _succeed(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle]) -> list[SettleAnswer]:

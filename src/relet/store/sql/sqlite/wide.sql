@@ -1,0 +1,27 @@
+-- The claim of `claim.sql` for hundreds of lanes with a job or two each.
+
+-- name: claim_wide
+-- As `claim_lane`, behind the number of each lane in `lanes`, a JSON array of [queue, rank, after]. The cross join and the primary key
+-- give the order: `order by` would sort whole lanes.
+select l.key, r.job_id, r.epoch + 1, r.task, r.seq, r.flags, r.attempt, r.crashes, r.suspicions, r.releases,
+       j.args, j.options, j.created_at, r.ready_at
+from json_each(:lanes) l cross join relet.ready r left join relet.job j on j.id = r.job_id
+where r.queue = json_extract(l.value, '$[0]') and r.rank = json_extract(l.value, '$[1]') and r.seq > json_extract(l.value, '$[2]')
+  and r.task in (select value from json_each(:tasks))
+  and (r.needs is null or not exists (
+      select 1 from json_each(r.needs) n where n.value not in (select value from json_each(:offers))))
+  and r.ready_at <= :ready_before
+  and json_extract(l.value, '$[0]') not in (
+      select q.name from relet.queue q where q.paused_at is not null and (q.resume_at is null or q.resume_at > relet.now_us()))
+limit :limit;
+
+-- name: wide_running
+-- By place: rows of job_id; then session_id, claimed_at.
+with e(job_id) as (values (?))
+insert into relet.running (job_id, session_id, epoch, queue, rank, flags, attempt, crashes, suspicions, releases, claimed_at)
+select r.job_id, ?, r.epoch + 1, r.queue, r.rank, r.flags, r.attempt, r.crashes, r.suspicions, r.releases, ?
+from e cross join relet.ready r where r.job_id = e.job_id;
+
+-- name: wide_taken
+-- By place: rows of job_id.
+delete from relet.ready where job_id in (values (?));
