@@ -10,6 +10,7 @@ from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
 from relet.store.port.records import Notes
 from relet.store.postgres.overlap import LARGE, REST_US, Overlap
+from relet.store.postgres.turn import MANY
 from tests.store.hands import Worker, decide, ids, news, put
 from tests.support.waiting import until
 
@@ -112,11 +113,12 @@ def test_the_caller_works_while_the_server_has_the_whole_turn(worker, store, raw
     assert (seen, turned.answers, len(turned.claims)) == ([size], (SettleAnswer.ACCEPTED,) * size, size)
 
 
-def test_claims_have_their_own_arguments_in_whatever_order_their_jobs_lie(store, raw):
+@pytest.mark.parametrize("most", [4, MANY])
+def test_claims_have_their_own_arguments_in_whatever_order_their_jobs_lie(store, raw, most):
     jobs = [replace(job, args=f'{{"n":{n}}}') for n, job in enumerate(news(4))]
     put(store, *reversed(jobs))
     raw.execute("delete from relet.job where id = %s", (jobs[2].id.hex(),))
 
-    claims = Worker(store).claim(4)
+    claims = Worker(store).claim(most)
 
     assert [(c.job_id, c.args) for c in claims] == [(j.id, None if j is jobs[2] else j.args) for j in reversed(jobs)]

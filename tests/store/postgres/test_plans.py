@@ -93,6 +93,15 @@ def test_a_turn_reads_claims_by_their_job_and_ready_jobs_in_their_order(statisti
     assert "seq > l" in plan
 
 
+def test_a_large_turn_finds_its_jobs_by_their_ids_and_in_their_days(statistics: str, store: PostgresStore):
+    plan = plan_of(store, composed("relet", b"\0" * 16, [], replace(WANT, limit=500))[0])
+
+    assert_on_indexes(plan)
+    assert re.search(r"using job_other_pkey on .*\s+Index Cond: \(\(id = ANY .* AND \(id >= .* AND \(id <= ", plan), (
+        plan
+    )
+
+
 def test_promotion_and_the_ranks_walk_indexes(statistics: str, store: PostgresStore):
     for name in (
         "promote_due",
@@ -196,7 +205,7 @@ def test_the_plan_is_made_once(store: PostgresStore, raw: Raw):
         "select name, generic_plans, custom_plans from pg_prepared_statements where name like 'relet_turn%%'"
     ).fetchall()
 
-    assert {name: custom for name, _, custom in plans} == {"relet_turn_1000": 0, "relet_turn_0010": 0}
+    assert {name: custom for name, _, custom in plans} == {"relet_turn_100": 0, "relet_turn_00few0": 0}
 
 
 @pytest.mark.parametrize("shunned", [("hashagg", "sort"), ("hashjoin", "mergejoin", "indexscan", "bitmapscan")])

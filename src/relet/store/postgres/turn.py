@@ -29,6 +29,9 @@ from relet.store.postgres.wire import Prepared
 if TYPE_CHECKING:
     from relet.store.engine.cipher import Cipher
 
+MANY = 100
+"""Claims that are wanted, from which one walk finds their jobs sooner than a lookup for each."""
+
 _FRESH = Counters()
 _JOB, _SEQ = attrgetter("job_id"), attrgetter("seq")
 _SUCCEEDED = State.SUCCEEDED
@@ -51,22 +54,24 @@ class Fused(msgspec.Struct, frozen=True):
 
 
 @cache
-def _statement(schema: str, settles: bool, unique: bool, claims: bool, limited: bool, effect: str) -> Prepared:
-    """The statement with the parts that are wanted. `effect` names one that is there for what it does, or is empty."""
+def _statement(schema: str, settles: bool, unique: bool, claims: str, limited: bool, effect: str) -> Prepared:
+    """The statement with the parts that are wanted. `claims` is "few", "many" or empty; `effect` names a part that is there for
+    what it does, or is empty."""
     part = load_parts()
     middle = [part["part_settle"], part["part_ran"]] * settles + [part["part_unique"]] * unique
     middle += [part["part_settle_none"]] * (limited and not settles)
-    middle += [part["part_limited"], part["part_claim_limited" if limited else "part_claim"]] * claims
+    middle += [part["part_limited"], part["part_claim_limited" if limited else "part_claim"]] * bool(claims)
     answer = part["part_answer"].format(
         accepted=part["part_accepted"] if settles else "null",
         effect=part[f"part_{effect}"] if effect else "null",
         limits=part["part_limits"] if claims else "null",
         left=part["part_left"] if limited else "null",
         walk=part["part_walk"] if claims else "null",
-        kind="kind.*, jobs.*" if claims else "null",
+        kind={"": "null", "few": "kind.*", "many": "kind.*, jobs.*"}[claims],
     )
-    text = "with " + ",\n".join([part["part_me"], *middle]) + "\n" + answer + f"\n{part['part_claimed']}" * claims
-    return prepare(f"turn_{settles:d}{unique:d}{claims:d}{limited:d}{effect}", text, schema)
+    text = "with " + ",\n".join([part["part_me"], *middle]) + "\n" + answer
+    text += f"\n{part['part_claimed']}\n{part[f'part_jobs_{claims}']}" if claims else ""
+    return prepare(f"turn_{settles:d}{unique:d}{claims}{limited:d}{effect}", text, schema)
 
 
 @cache
@@ -127,7 +132,8 @@ def composed(
     if any(flags & _COUNTED for flags in kinds):
         effect = "rung_limited" if limited else "rung"
     unique = any(flags & _UNIQUE for flags in kinds)
-    return _statement(schema, bool(settles), unique, want is not None, limited, effect), params
+    claims = "" if want is None else "many" if want.limit >= MANY else "few"
+    return _statement(schema, bool(settles), unique, claims, limited, effect), params
 
 
 def _wanted(want: Want) -> dict[str, object]:
@@ -173,7 +179,7 @@ def _claims(rows: list[Row], now: int, want: Want, cipher: Cipher | None) -> tup
     """In the order of the lanes, and of the places in each: jobs come as they lie on disk."""
     lanes: dict[tuple[str, int], list[Claim]] = {(lane.queue, lane.rank): [] for lane in want.lanes}
     for row in rows:
-        epoch, task, queue, rank, flags, *counts, cancel, job_ids, seqs, ready_at = row[7:-6]
+        epoch, task, queue, rank, flags, *counts, cancel, job_ids, seqs, ready_at = row[7:20]
         found, args, options, created_at = row[-4:]
         if found is not None or args is None:
             args, options, created_at = (_in_order(job_ids, found, column) for column in row[-3:])

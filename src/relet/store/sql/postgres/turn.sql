@@ -183,12 +183,22 @@ left join (
            case when (select exists (select 1 from relet.control)) then (
                select c.reason from relet.control c where c.job_id = t.job_id and c.verb = 'cancel') end as cancel,
            array_agg(t.job_id) as ids, array_agg(t.seq) as seqs, array_agg(t.ready_at) as ready,
+
+-- name: part_jobs_few
+-- It goes on with their jobs, each looked up by itself.
+           null::uuid[] as found, array_agg(j.args) as args, array_agg(j.options) as options, array_agg(j.created_at) as created
+    from taken t
+    left join lateral (select j.args, j.options, j.created_at from relet.job j where j.id = t.job_id limit 1) j on true
+    group by 1, 2, 3, 4, 5, 6, 7, 8, 9, 10) kind on true
+
+-- name: part_jobs_many
+-- Or with all jobs of a kind in one walk of the index, and only of the days between the bounds: that takes longer to begin, and
+-- half as long for each. The ids are said again if they are found in another order.
            (min(array[t.job_id]))[1] as low, (max(array[t.job_id]))[1] as high
     from taken t
     group by 1, 2, 3, 4, 5, 6, 7, 8, 9, 10) kind on true
--- Their jobs, in one walk of the index, and only of the days between the bounds. The ids are said again if they come otherwise.
 cross join lateral (
-    select nullif(array_agg(j.id), kind.ids) as ids,
+    select nullif(array_agg(j.id), kind.ids) as found,
            array_agg(j.args) as args, array_agg(j.options) as options, array_agg(j.created_at) as created
     from relet.job j where j.id = any(kind.ids) and j.id between kind.low and kind.high) jobs
 
