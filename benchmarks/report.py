@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 import platform
+import re
 import statistics
 import tempfile
 import time
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import NamedTuple
 
 from benchmarks.aims import AIMS, Aim
@@ -108,13 +110,20 @@ SHOWN = {
 """What the reference says, by the marks there."""
 
 
+def machine() -> str:
+    """System, cores and, where Linux says it, the processor."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    info = Path("/proc/cpuinfo")
+    model = re.search(r"model name\s*: (.+)", info.read_text()) if info.exists() else None
+    processor = " of an " + re.sub(r"\((R|TM)\)| Processor| CPU", "", model[1]) if model else ""
+    return f"{platform.system()} {platform.machine()}, {cores} cores{processor}"
+
+
 def conditions() -> str:
     """Where and when, and what a commit costs here at least: the disk decides most of the figures of single jobs."""
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
-    machine = f"{platform.system()} {platform.machine()}, {cores} cores"
     waits = f"an fsync takes {fsync_ms():.2f} ms"
     load = f"load average before {os.getloadavg()[0]:.1f}"
-    return f"{time.strftime('%Y-%m-%d')}, {machine}, Python {platform.python_version()}, full sync, {waits}, {load}"
+    return f"{time.strftime('%Y-%m-%d')}, {machine()}, Python {platform.python_version()}, full sync, {waits}, {load}"
 
 
 def fsync_ms() -> float:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from benchmarks.peers import __doc__ as about
 from benchmarks.peers.environment import CACHE, Environment, prepare
-from benchmarks.peers.measure import Bench
+from benchmarks.peers.measure import Bench, drain_1
 from benchmarks.peers.report import conditions, markdown, publish, record, write
 from benchmarks.peers.sides import PEERS, Side, chosen
 from tests.support.postgres import PostgresServer, PostgresUnavailable
@@ -91,6 +91,7 @@ def _measure(bench: Bench, rounds: int) -> int:
     """Warm up, take turns, kill workers; how many rounds there was time for."""
     _note("warming up, and finding out how many jobs last long enough")
     bench.round()
+    bench.round({"drain 1": drain_1})  # the first was too short to show the pace of a fast side
     for findings in bench.found.values():
         findings.shed()
     began = longest = 0.0

@@ -15,6 +15,7 @@ from benchmarks.peers import guarantees
 from benchmarks.peers.environment import Environment
 from benchmarks.peers.measure import RECOVERY_SECONDS, Bench, Findings
 from benchmarks.peers.sides import Side
+from benchmarks.report import machine
 from tests.support.pages import FIGURES, ROOT, between_marks
 from tests.support.postgres import PostgresServer
 
@@ -32,7 +33,7 @@ def conditions(server: PostgresServer | None, environment: Environment) -> dict[
     """Where, when and on what."""
     said = {
         "date": time.strftime("%Y-%m-%d"),
-        "machine": f"{platform.system()} {platform.machine()}, {os.cpu_count()} cores",
+        "machine": machine(),
         "load average before": ", ".join(f"{load:.1f}" for load in os.getloadavg()),
         "Python": platform.python_version(),
     }
