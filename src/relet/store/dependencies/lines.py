@@ -13,6 +13,7 @@ from relet.errors import Contended
 from relet.job.job import NewJob
 from relet.store.engine.options import options_of
 from relet.store.engine.script import Step, Steps
+from relet.store.limits.ready import make_ready
 
 JOINED = 1_000
 """Jobs in one arrival: no more than a step of the sequence `order_seq`."""
@@ -112,10 +113,7 @@ def _advance(keys: Sequence[str]) -> Steps[Heads]:
     if empty := [key for key, head, _, _ in found if head is None]:
         yield Step("order_close", [{"keys": _json(empty)}])
     if free := [head for _, head, is_plain, is_ready in found if is_plain and not is_ready]:
-        ((last,),) = yield Step("seq_reserve", [{"count": len(free)}], fetch=True)
-        placed = [{"job_id": head, "seq": seq} for seq, head in enumerate(free, last - len(free) + 1)]
-        yield Step("order_ready", placed)
-        yield Step("free_waiting", placed)
+        yield from make_ready(free)
     others = sorted(head for _, head, is_plain, _ in found if head is not None and not is_plain)
     rows = (yield Step("order_front", [{"job_id": head} for head in others], fetch=True)) if others else []
     return {head: flags for head, flags, edges in rows if edges <= 0}

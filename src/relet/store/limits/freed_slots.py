@@ -8,7 +8,9 @@ from typing import NamedTuple
 
 from relet.job.keyed_limits import GateKey, weight
 from relet.job.limits import STEPS, Rate, decode_rates
+from relet.store.engine.link import Row
 from relet.store.engine.script import Step, Steps
+from relet.store.limits.ready import make_ready
 
 
 class FreedSlot(NamedTuple):
@@ -40,14 +42,14 @@ def hand_over(left: Sequence[bytes]) -> Steps[tuple[set[bytes], dict[GateKey, in
         for name, key, job_id, epoch, _ in first
         if (name, key) not in unfilled
     ]:
-        for name in ("slot_take", "free_ready", "free_waiting"):
-            yield Step(name, taken)
+        yield Step("slot_take", taken)
+        yield from make_ready([job_id for name, key, job_id, *_ in first if (name, key) not in unfilled])
     return {row[2] for row in rows}, unfilled
 
 
 def keep_tallies(slots: Sequence[FreedSlot], rates: Mapping[str, Sequence[Rate]], now: int) -> Steps[None]:
     """What has started counts on in its windows when its slot is gone."""
-    units: Counter[tuple[str, str, int, int]] = Counter()
+    units: Counter[Row] = Counter()
     for (name, key), weighs, started_at in slots:
         for rate in rates[name]:
             if started_at is not None and now - started_at <= 2 * rate.window_us:
@@ -55,13 +57,14 @@ def keep_tallies(slots: Sequence[FreedSlot], rates: Mapping[str, Sequence[Rate]]
     if not units:
         return
     names = ("limit_name", "key", "window_us", "step")
-    yield Step("tally_keep", [dict(zip(names, of, strict=True)) | {"units": units[of]} for of in sorted(units)])
-    windows = sorted({of[:3] for of in units})
-    spans = [(now * STEPS // window_us) for _, _, window_us in windows]
-    yield Step(
-        "tally_old",
-        [
-            dict(zip(names, of, strict=False)) | {"first_step": step - STEPS, "last_step": step + STEPS}
-            for of, step in zip(windows, spans, strict=True)
-        ],
-    )
+    rows = [dict(zip(names, of, strict=True)) | {"units": units[of]} for of in sorted(units)]
+    kept = yield Step("tally_keep", rows, fetch=True)
+    if windows := sorted({row[:3] for row in kept if row[4] == units[row[:4]]}):  # a new step pushes old ones out
+        spans = [(now * STEPS // window_us) for _, _, window_us in windows]
+        yield Step(
+            "tally_old",
+            [
+                dict(zip(names, of, strict=False)) | {"first_step": step - STEPS, "last_step": step + STEPS}
+                for of, step in zip(windows, spans, strict=True)
+            ],
+        )

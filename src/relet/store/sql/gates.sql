@@ -119,7 +119,8 @@ on conflict (limit_name, key, job_id) do update set units = excluded.units, epoc
 
 -- name: tally_keep
 insert into relet.tally (limit_name, key, window_us, step, units) values (:limit_name, :key, :window_us, :step, :units)
-on conflict (limit_name, key, window_us, step) do update set units = relet.tally.units + excluded.units;
+on conflict (limit_name, key, window_us, step) do update set units = relet.tally.units + excluded.units
+returning limit_name, key, window_us, step, units;
 
 -- name: tally_old
 delete from relet.tally

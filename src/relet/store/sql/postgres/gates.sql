@@ -145,7 +145,8 @@ insert into relet.tally (limit_name, key, window_us, step, units)
 select c.name, c.key, c.window_us, c.step, c.units
 from unnest(:limit_name_texts, :key_texts, :window_us_integers, :step_integers, :units_integers)
     as c(name, key, window_us, step, units)
-on conflict (limit_name, key, window_us, step) do update set units = tally.units + excluded.units;
+on conflict (limit_name, key, window_us, step) do update set units = tally.units + excluded.units
+returning limit_name, key, window_us, step, units;
 
 -- name: tally_old
 delete from relet.tally t

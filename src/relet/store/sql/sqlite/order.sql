@@ -39,7 +39,7 @@ returning key, job_id, (
     from relet.waiting w where w.job_id = relet.order_line.job_id), false;
 
 -- name: order_ready
--- waiting -> ready, for heads that nothing can hold back, at places that were reserved.
+-- waiting -> ready, for jobs that nothing can hold back, at places that were reserved.
 insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
 select w.queue, w.rank, e.column2, w.job_id, w.task, w.needs, w.flags, w.epoch,
        w.attempt, w.crashes, w.suspicions, w.releases, relet.now_us()

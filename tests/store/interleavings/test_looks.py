@@ -1,0 +1,24 @@
+"""A look at health that takes its time, as with thousands of queues. On PostgreSQL, whose clocks go on within a transaction."""
+
+import pytest
+
+from relet.job.health import Rules
+from relet.runtime.clock import SECOND
+from relet.store.port.store import Store
+from tests.store.beds import Bed
+from tests.store.interleavings.stepping import Stepper
+
+
+@pytest.fixture
+def engine() -> str:
+    return "postgres"
+
+
+def test_a_slow_look_is_not_taken_for_a_clock_that_was_set(bed: Bed, store: Store, other: Store):
+    began = other.now()
+    Stepper(store).at(3, lambda: bed.advance(3 * SECOND))
+
+    store.judge_health(Rules())
+
+    assert other.now() == began + 3 * SECOND
+    assert other.insights.health_report(Rules()).looked_at == began
