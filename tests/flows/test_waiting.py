@@ -13,6 +13,7 @@ from relet.clock import DAY
 from relet.testing import Harness
 from tests.flows.looking import row, steps
 from tests.store.beds import Bed
+from tests.store.hands import Worker
 
 
 @dataclass
@@ -134,6 +135,23 @@ def test_many_jobs_wake_their_flow_once_and_their_results_outlast_them(app: App,
     assert bed.rows("select task from relet.job where task like '%.undo'") == []
 
 
+def test_the_result_of_a_child_outlasts_it_although_no_worker_for_flows_has_seen_it(app: App, t: Harness, bed: Bed):
+    @app.task(name="child")
+    def child() -> int:
+        return 0
+
+    @app.task
+    def parent(flow: Flow) -> int:
+        return flow.run(child.call())
+
+    job, other = parent.enqueue(), Worker(bed.open(), tasks=["child"])
+    t.run_at_most({child: 0})
+    other.end(claim := other.take(), result="7")
+    assert other.store.delete_job(claim.job_id) == "succeeded"
+    t.run_until_idle()
+    assert job.result(0) == 7
+
+
 def test_a_retry_of_the_flow_runs_only_the_jobs_that_it_died_of(app: App, t: Harness):
     ran: list[int] = []
 
@@ -191,7 +209,7 @@ def test_the_sweep_makes_up_for_older_workers(app: App, t: Harness, bed: Bed):
     job, store = parent.enqueue(), bed.open()
     t.run_at_most({child: 0})
     t.crash(child, at="after_commit")
-    bed.rows("update relet.step set pending = 0")
+    bed.rows("update relet.step set state = 'open', value = null, ended_at = null, pending = 0")
     assert t.run_until_idle() == 0
     store.sweep_flows(bytes(16), 10)
     assert (t.run_until_idle(), job.result(0)) == (1, 7)

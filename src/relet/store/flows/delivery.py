@@ -4,8 +4,10 @@ Each side leaves a mark in the transaction in which it writes, and a mark is see
 same time, the one who commits last finds the other; nobody waits for an open transaction; and a crash loses nothing.
 
     event.told = 0       a new event                             `tell`: answer the waits for it
-    step.pending = 1     a new wait, or a child that has ended   `check`: look for its answer
+    step.pending = 1     a new wait, also for an existing job    `check`: look for its answer
     step.pending = 2     an answer                               `wake`: make its flow due, once that does not run
+
+The end of a child job answers its row in the same transaction: the job may be deleted before any chore runs.
 
 Open rows have several writers, so each transaction locks them in one order: waits by their primary key, then the rows of child
 jobs by the ids of those. `check` and `wake` pass by rows that are locked, and wait for none.
@@ -66,7 +68,7 @@ def check(tx: Tx, limit: int) -> int:
     if found:
         tx.many("step_unmark", [address(row) for row in found])
     _answer(tx, [row for row in found if row[4] == StepKind.WAIT])
-    if children := [address(row) | {"child_id": row[5]} for row in found if row[5] is not None]:
+    if children := [{"job_id": row[0], "child_id": row[5]} for row in found if row[5] is not None]:
         tx.many("step_answer_child", children)
     return len(found)
 

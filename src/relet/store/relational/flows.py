@@ -113,10 +113,10 @@ class FlowVerbs(ABC):
             ended = tx.all("step_overlooked", past=after, least=page[-1][0]) if page else []
         gone = [{"job_id": job_id} for job_id, there, _ in page if not there]
         cancelled = [{"job_id": undo} for _, _, undo in page if undo is not None]
-        children = [{"child_id": child} for (child,) in sorted(ended)]
+        children = [{"child_id": child, "job_id": child} for (child,) in sorted(ended)]
         for names, rows in (
             (("erase_steps", "erase_flow"), gone),
-            (("step_child_ended",), children),
+            (("step_answer_child",), children),
             (("undo_abandoned",), cancelled),
         ):
             if rows:

@@ -45,12 +45,9 @@ from (select e.id, e.value, e.said_by, e.said_at
 where job_id = :job_id and round = :round and name = :name and key = :key and state = 'open'
 returning event_id;
 
--- name: step_child_ended
--- Index step_children.
-update relet.step set pending = 1 where child_id = :child_id and state = 'open';
-
 -- name: step_answer_child
--- By how the job has ended, if it has. A run of it that was cut short may have had its effect.
+-- By how the job has ended, if it has. A run of it that was cut short may have had its effect. Index step_children.
+-- The row of one flow; the child's own id stands for every flow.
 update relet.step
 set state = case when a.ended = '' then 'done' else 'failed' end, error_kind = a.ended, value = a.result, error = a.error,
     stack = a.stack, tries = a.attempt, ended_at = a.at, pending = 2,
@@ -66,7 +63,7 @@ from (select case when e.outcome = 'succeeded' then '' else 'JobCancelled' end a
       union all
       select 'JobCancelled', null, 'it was deleted', '', 0, relet.now_us()
       where not exists (select 1 from relet.job j where j.id = :child_id)) a
-where job_id = :job_id and round = :round and name = :name and key = :key and state = 'open';
+where child_id = :child_id and state = 'open' and :job_id in (job_id, child_id);
 
 -- name: step_unchecked
 -- Index step_pending.

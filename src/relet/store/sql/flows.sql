@@ -167,7 +167,7 @@ select f.job_id, (select count(*) from relet.job j where j.id = f.job_id),
 from relet.flow f where f.job_id > :past order by f.job_id limit :limit;
 
 -- name: step_overlooked
--- Child jobs of these flows whose end has marked nothing.
+-- Child jobs of these flows whose end has answered nothing.
 select s.child_id from relet.step s
 where s.job_id > :past and s.job_id <= :least and s.state = 'open' and s.child_id is not null and s.pending = 0
   and (coalesce((select e.job_id from relet.finished e where e.job_id = s.child_id),
