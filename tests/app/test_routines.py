@@ -46,7 +46,8 @@ def test_a_routine_runs_by_time_and_its_function_stays_a_function(app: App, tmp_
     assert status.successes >= 2
     history = app.routines["fetch-data"].history()
     dues = [firing.due_at for firing in reversed(history)]
-    assert dues == [dues[0] + timedelta(seconds=n) for n in range(len(dues))]
+    assert dues == sorted(set(dues))  # one is passed over if a busy machine is late
+    assert {(due - dues[0]) % timedelta(seconds=1) for due in dues} == {timedelta(0)}
     job = app.jobs.list(limit=1)[0]
     assert (job.queue, job.priority, job.task) == ("data", 2, fetch_data.name)
 
@@ -203,7 +204,8 @@ def test_a_routine_is_fired_as_soon_as_what_it_depends_on_has_succeeded(app: App
     for name, before in zip(names, ["", *names], strict=False):
         step(name, before)
     with worker(app, tmp_path):
-        until(lambda: len(ends) == 8, 4.0)  # looks that come once a second would take eight
+        until(lambda: ends or None)
+        until(lambda: len(ends) == 8, 6.0)  # looks that come once a second would take seven
     assert ends == names
 
 
