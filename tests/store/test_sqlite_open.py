@@ -53,3 +53,15 @@ def test_a_network_file_system_is_known_by_whatever_name_its_place_has(
     assert (file_system(tmp_path), file_system(place)) == ("ext4", "fuse.s3fs")
     with pytest.raises(StoreUnavailable, match=r"network file system \(fuse\.s3fs\)"):
         open_store(f"sqlite:///{place}/jobs.db")
+
+
+@pytest.mark.parametrize("driver", [ApswDriver, StdlibDriver])
+@pytest.mark.parametrize("start", ["", "/* why */ ", "with unused as (select 1) "])
+def test_written_rows_are_counted_however_the_statement_begins(driver, start):
+    write = f"{start}insert or ignore into t values (?), (?)"
+    with closing(driver(":memory:")) as db:
+        db.execute("create table t (n primary key)")
+        db.execute(write, (1, 2))
+
+        assert db.changes() == 2
+        assert db.execute_each(write, [(1, 2), (2, 3)]) == [0, 1]

@@ -162,11 +162,15 @@ class StdlibDriver:
         return found
 
     def changes(self) -> int:
-        return max(self._cursor.rowcount, 0)
+        count = self._cursor.rowcount  # -1 also for a write that begins with `with`
+        return count if count >= 0 else self.execute("select changes()")[0][0]
 
     def execute_each(self, sql: str, rows: Sequence[Sequence[Any]]) -> list[int]:
-        cursor = self._cursor
-        return [max(cursor.execute(sql, values).rowcount, 0) for values in rows]
+        counts: list[int] = []
+        for values in rows:
+            self._cursor.execute(sql, values)
+            counts.append(self.changes())
+        return counts
 
     def query_each(self, sql: str, rows: Sequence[Sequence[Any]]) -> list[Row]:
         return [found for values in rows for found in self._cursor.execute(sql, values)]
