@@ -28,14 +28,20 @@ def test_a_near_miss_is_answered_with_the_query_that_was_meant():
         "state:failed": ["state:dead"],
         'shop:"a b"': ['args.shop:"a b"'],
         "task:send": ["task:mail.send"],
-        'tenant:globex "a:b" 10:42 https://example.com': [],
+        "State:Dead": ["state:dead"],
+        "state: dead args.to: ann": ["state:dead args.to:ann"],
+        "customer:Müller & Söhne": ["Müller & Söhne"],
+        "pending:yes": ["pending:true"],
+        "since:1 h": [""],
+        '"a:b" 10:42 https://example.com': [],
     }.items():
         assert [query for _, query in hints(typed, {"task": ["mail.send"]})] == meant
+    assert list(hints("tenant:globex error: x1", {})) == [], "jobs were found"
 
 
 def test_a_wrong_query_stays_on_its_page_and_fields_of_the_address_count(open_site: TestClient, app: App):
     app.enqueue_by_name("mail.send", {"to": "ann"})
-    assert "is not a time" in open_site.get(f"{BASE}/jobs?q=since:lately").text
+    assert "is not a time" in open_site.get(f"{BASE}/jobs?q=customer:acme+since:lately").text
     assert "The states are" in open_site.get(f"{BASE}/jobs?q=state:failed").text
     assert [open_site.get(f"{BASE}/jobs?state={state}").text.count("<tr data-k") for state in ("dead", "ready")] == [
         0,
@@ -70,6 +76,7 @@ def test_the_server_goes_on_with_a_bulk_action_where_there_is_no_worker(
     begun = open_site.post(f"{API}/bulk", json={"verb": "cancel", "args": ["to=ann"]})
     assert (begun.status_code, begun.json()["state"]) == (202, "selecting")
     until(lambda: app.bulk.get(begun.json()["id"]).state == "done")
+    assert app.audit(limit=1)[0].done is None, "its count was not known when it answered"
     assert [job.info().state for job in jobs] == ["cancelled", "ready"]
     assert "1 of 1 job cancelled" in open_site.get(f"{BASE}/bulk/{begun.json()['id']}").text
 
@@ -111,6 +118,28 @@ def test_the_waiting_jobs_of_a_customer_are_those_that_its_figure_counts(open_si
         app.enqueue_by_name("mail.send", {"to": "ann"}, fair_by="gold", delay=delay)
     ((link, count),) = re.findall(r'"Waiting"><a [^>]*href="([^"]+)">(\d+)', open_site.get(f"{BASE}/customers").text)
     assert open_site.get(unescape(link)).text.count("<tr data-k") == int(count) == 2
+
+
+def test_a_limit_is_typed_with_spaces_and_removed_by_emptying_its_field(open_site: TestClient, app: App):
+    def sent(**typed: str) -> str:
+        filled = re.findall(r'name="filled" value="(\w+)"', open_site.get(f"{BASE}/queues/email").text)
+        do(open_site, "queues.limit", name="email", filled=filled, **typed)
+        return app.queues["email"].status().limit or ""
+
+    assert sent(concurrency=" 10 ", rate="5/s ", per_worker=" ") == "10 at once, 5/s"
+    assert sent(concurrency="", rate="5/s", per_worker="") == "5/s"
+    assert sent(concurrency="", rate="None", per_worker="") == ""
+
+
+def test_a_long_error_is_cut_at_its_end_where_a_page_says_why(open_site: TestClient, app: App):
+    job = app.enqueue_by_name("mail.send", {"to": "ann"})
+    job.cancel("long " * 100)
+    assert re.search(r"\(long [long ]+…\)", open_site.get(f"{BASE}/jobs/{job.id}").text)
+
+
+def test_health_calls_a_paused_queue_paused(open_site: TestClient, app: App):
+    app.queues["email"].pause()
+    assert re.findall(r"<b>email</b>.*?</span> (\w+)", open_site.get(f"{BASE}/health").text) == ["paused"]
 
 
 def test_older_bulk_actions_can_be_reached(open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch):

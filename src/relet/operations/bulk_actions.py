@@ -113,7 +113,7 @@ def start(call: Invocation, given: StartBulk) -> BulkAction:
     request = _request(call, given, call.store.now())
     _check(call, request)
     found = begin(call, request)
-    call.trace.done, call.trace.became = found.done, {"bulk_action": found.id}
+    _audit(call, found, found.done)
     return found
 
 
@@ -169,8 +169,13 @@ def undo(call: Invocation, given: OneBulk) -> BulkAction:
     if not call.store.move_bulk(row.id, ("selecting", "running", "done", "stopped"), "undoing"):
         raise Refused(f"Bulk action {given.id} has been undone before. Nothing was changed.")
     found = _worked(call, row.id)
-    call.trace.done, call.trace.became = found.undone, {"bulk_action": found.id}
+    _audit(call, found, found.undone)
     return found
+
+
+def _audit(call: Invocation, action: BulkAction, changed: int) -> None:
+    """The count of an action that goes on in the background is not known yet."""
+    call.trace.done, call.trace.became = changed if action.ended_at else None, {"bulk_action": action.id}
 
 
 def _need_keys(store: Store, action_id: bytes) -> None:

@@ -52,7 +52,7 @@ def make_shop(path: Path, let_go: threading.Event, clock: ManualClock | None = N
     def refund(flow: Flow, customer: str) -> None:
         flow.run(send_receipt.call(customer, 1))
         flow.sleep("1s")
-        flow.run(send_receipt.call(customer, 2))
+        flow.run(send_receipt.call(customer, 2), key="again")
 
     @app.task(name="shop.import_products", queue="imports", fair_by="{tenant}")
     def import_products(ctx: Context, tenant: str, page: int) -> None:

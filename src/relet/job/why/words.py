@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from relet.job.moment import from_at
-from relet.job.textsafe import clip, one_line
+from relet.job.textsafe import one_line
 
 ERROR_CHARS = 200
 NAMED = 3
@@ -20,7 +20,8 @@ def wall(at: int) -> str:
 def because(text: str) -> str:
     """The first line of what was said, in brackets."""
     said = text.strip()
-    return f" ({one_line(clip(said.splitlines()[0], ERROR_CHARS))})" if said else ""
+    line = said.splitlines()[0] if said else ""
+    return f" ({one_line(line[:ERROR_CHARS])}{'…' * (len(line) > ERROR_CHARS)})" if said else ""
 
 
 def listed(words: Sequence[str], most: int = NAMED) -> str:

@@ -27,6 +27,8 @@ _STATES = {
     **dict.fromkeys(("retrying", "delayed"), "scheduled"),
 }
 """What other job systems call our states."""
+_FLAGS = ("resolved", "failed", "pending", "internal")
+_GAP = re.compile(rf"(?<!\S)({'|'.join(FIELDS)}|args\.[\w.]+):\s+(?=\S)")
 _PART = re.compile(r'([\w.]+):(?:"((?:[^"]|"")*)"|(\S+))|"([^"]*)"|(\S+)')
 
 
@@ -90,11 +92,17 @@ class PageQuery:
 
 
 def hints(line: str, names: Mapping[str, Collection[str]]) -> Iterator[tuple[str, str]]:
-    """What looks like a slip in a query, and the query that was probably meant, if any. `names`: the known values of fields."""
+    """What looks like a slip in a query, and the query that was probably meant, if any. `names`: the known values
+    of fields, given only if nothing was found."""
+    if names and (closed := _GAP.sub(r"\1:", line)) != line:
+        yield "No space may follow the colon of a field.", closed
+        return
     for part in _PART.finditer(line):
         name, value = part[1], part[2] or part[3] or ""
         if name and (found := _slip(name, value, names)):
             yield found[0], found[1] and f"{line[: part.start()]}{found[1]}{line[part.end() :]}"
+    if len(text := PageQuery.read(line).text) == 1:
+        yield f"“{text}” is too short to search for. Type two characters or more.", ""
 
 
 def _slip(name: str, value: str, names: Mapping[str, Collection[str]]) -> tuple[str, str] | None:
@@ -104,7 +112,12 @@ def _slip(name: str, value: str, names: Mapping[str, Collection[str]]) -> tuple[
     if name in names and value not in names[name]:
         meant = next((one for one in names[name] if one.endswith(f".{value}")), None) or nearest(value, names[name])
         return (f"No {name} “{value}” is known.", f"{name}:{quoted(meant)}") if meant else None
+    if name in _FLAGS and value.lower() not in ("true", "false", "1", "0"):
+        return f"“{name}” is true or false.", f"{name}:{'false' if value.lower() == 'no' else 'true'}"
+    if names and (name in ("customer", "tenant") or name.startswith(ARGS)) and len(value) > 1:
+        return f"“{name}” has to match exactly, and in quotes if it has spaces. Text matches in any case.", value
     if name in FIELDS or name.startswith(ARGS) or name[0].isdigit() or value.startswith("//"):
         return None
     meant = "state" if name == "status" else nearest(name, FIELDS, 1) or ARGS + name.removeprefix("arg.")
+    value = value.lower() if meant == "state" else value
     return f"There is no field “{name}”, so this was searched for as text.", f"{meant}:{quoted(value)}"

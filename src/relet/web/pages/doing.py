@@ -20,6 +20,7 @@ from starlette.responses import Response
 from relet.errors import ReletError
 from relet.operations import bulk_actions
 from relet.operations.every import BY_NAME
+from relet.operations.kept import NONE
 from relet.operations.operation import AnyOperation, Input
 from relet.operations.perform import check, taken
 from relet.operations.visitor import Visitor
@@ -64,6 +65,11 @@ TYPED_ABOVE = 1_000
 
 CHOSEN = frozenset(("ids", "causes"))
 """Fields that name what somebody has selected. A form for selected things that selects none is not one for all things."""
+
+_TRIMMED = ("concurrency", "per_worker", "rate", "weight", "amount", "due", "until", "delay", "lasts", "url")
+"""Fields in which a space before or after the value means nothing: phones and pasting add one."""
+_LIMITS = ("concurrency", "per_worker", "rate")
+"""A limit is removed by "none", or by emptying its field if the form names it in `filled`."""
 
 _OURS = frozenset((CSRF_FIELD, "back", "sure", "typed", "chosen", "note_for_audit", "edited", "shown", "everything"))
 """Fields of the form itself, not of the operation."""
@@ -193,6 +199,15 @@ def _tell_of_bulk(request: Request, form: Form, action: Mapping[str, Any]) -> Re
     return back_to(request, form.back, f"{plural(action['done'], 'job')} {past(action['verb'])}.", undo, place)
 
 
+def _as_meant(fields: Mapping[str, Any], data: FormData) -> dict[str, Any]:
+    found = {name: value.strip() if name in _TRIMMED else value for name, value in fields.items()}
+    for name in _LIMITS:
+        said = found.get(name, "").lower()
+        if said == NONE or (not said and name in data.getlist("filled")):
+            found[name] = NONE
+    return {name: value for name, value in found.items() if value != ""}
+
+
 def _form(name: str, data: FormData, zone: str) -> Form:
     operation = BY_NAME.get(name)
     if operation is None or not operation.changes:
@@ -208,6 +223,7 @@ def _form(name: str, data: FormData, zone: str) -> Form:
         for field in (name.removeprefix(MATCHING) for name in data if name.startswith(MATCHING)):
             said = data.getlist(MATCHING + field)
             fields[field] = said if field in many else str(said[0])
+    fields = _as_meant(fields, data)
     for field in ("args", "patch"):
         if field in fields and field not in many:
             fields[field] = json_object(fields[field], field)

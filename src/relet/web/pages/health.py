@@ -26,6 +26,7 @@ def gather(look: Look) -> Facts:
         "health": health,
         "problems": problems(look, status, health),
         "unserved": {one.name for one in status.queues if one.ready and not slots_for(status.workers, one.name)},
+        "paused": {one.name for one in queues if one.state == "paused"},
         "uptime": look.read("health.uptime"),
         "findings": worst_first,
         "looks": LEVELS,

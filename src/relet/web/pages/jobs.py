@@ -63,7 +63,7 @@ def gather(look: Look) -> Facts:
         "state": state,
         "timed": timed or ("ended_since" if state in ENDED else "since"),
         "matching": conditions(look),
-        "hints": list(hints(typed(look), {} if found["jobs"] else _names(look))),
+        "hints": list(hints(typed(look), {} if found["jobs"] or found["wrong"] else _names(look))),
         "verbs": _verbs(look, asked, state) if look.may("bulk.start") else {},
         "again": look.asked("before") is not None,
         "views": look.read("views.list").views if look.may("views.list") else [],
