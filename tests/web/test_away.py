@@ -27,7 +27,7 @@ def test_only_those_who_are_known_are_told_where_it_is(site: tuple[TestClient, b
         assert answer.status_code == 503, path
         assert ("internal" in answer.text) is known, answer.text
         assert "geheim" not in answer.text
-        assert known or "The store could not be reached" in answer.text
+        assert known or "The database could not be reached" in answer.text
 
 
 def test_it_is_alive_and_neither_ready_nor_healthy(site: tuple[TestClient, bool]):
