@@ -84,10 +84,11 @@ def page_figures(ground: Ground, server: int, port: int, paths: Sequence[str], w
         before = cpu(ground, server)
         took[path] = _timed(port, f"/admin/workers{path}", LOOKS)
         used[path] = (cpu(ground, server) - before) / LOOKS
-    slowest, dearest = max(took, key=lambda path: _p95(took[path])), max(used, key=lambda path: used[path])
+    slowest = sorted(((_p95(times) * 1000, path or "/") for path, times in took.items()), reverse=True)[:6]
+    dearest, note = max(used, key=lambda path: used[path]), ", ".join(f"{path} {ms:.0f}" for ms, path in slowest)
     every = [one for times in took.values() for one in times]
     yield Figure(ground.engine, f"{words}, p95 of all", _p95(every) * 1000, "ms")
-    yield Figure(ground.engine, f"{words}, p95 of the slowest", _p95(took[slowest]) * 1000, "ms", note=slowest or "/")
+    yield Figure(ground.engine, f"{words}, p95 of the slowest", slowest[0][0], "ms", note=note)
     yield Figure(ground.engine, f"{words}, CPU of the dearest", used[dearest] * 1000, "ms", note=dearest or "/")
 
 
