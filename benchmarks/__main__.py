@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import signal
 import sys
 from dataclasses import asdict
 from pathlib import Path
@@ -50,6 +51,7 @@ def main() -> int:
         help="put them into the pages: README.md, docs/reference/figures.md",
     )
     args = parser.parse_args()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # workers and server are ended on the way out
     found: dict[str, list[Figure]] = {table: [] for table in TABLES}
     said = conditions()
     print(said, flush=True)
