@@ -97,7 +97,7 @@ def _with_sleepers(ground: Ground, count: int) -> str:
         import psycopg
 
         with psycopg.connect(url, autocommit=True) as db:
-            _copy(db, "relet.", "(left({}::text, 30) || lpad(to_hex(n.n), 6, '0'))::uuid", count)
+            _copy(db, "relet.", "(left({}::text, 19) || lpad(to_hex(n.n), 16, '0'))::uuid", count)
             db.execute("vacuum analyze")  # else the server does both while plain jobs are measured
             db.execute("checkpoint")
     return url
