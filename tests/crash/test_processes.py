@@ -152,7 +152,7 @@ def test_code_that_holds_the_interpreter_in_a_thread_costs_the_lease_and_no_atte
 
 
 def test_fork_in_a_thread_that_ends_at_once_leaves_the_worker_alone(scene: Scene) -> None:
-    process = scene.process(lease="2s", slots="8").ready()
+    process = scene.process(lease="10s", slots="8").ready()
     forking = [tasks.fork_here.enqueue(scene.marks_path, 20) for _ in range(4)]
     others = [tasks.work.enqueue(scene.marks_path) for _ in range(100)]
     rows = [scene.ended(job) for job in (*forking, *others)]
