@@ -10,6 +10,7 @@ from typing import NoReturn
 import hypothesis
 import pytest
 
+from relet.store.connections import connectivity
 from relet.store.postgres.open import migrate_postgres
 from tests.support.postgres import Databases, PostgresServer, PostgresUnavailable
 from tests.support.postgres_session import Session, session_databases
@@ -59,6 +60,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         left_out = set(items) - set(resting(items))
     config.hook.pytest_deselected(items=list(left_out))
     items[:] = [item for item in items if item not in left_out]
+
+
+def pytest_runtest_teardown() -> None:
+    """A test that drives the parts of a worker by hand has made this thread a worker's, which waits for no server."""
+    connectivity._PROMPT.set(False)
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:

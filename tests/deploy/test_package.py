@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import shutil
 import subprocess
-import tarfile
 import zipfile
 from pathlib import Path
 
@@ -43,8 +42,7 @@ def test_a_wheel_from_the_sdist_has_every_file_and_the_links(tmp_path: Path, mon
     monkeypatch.setenv("PROJECT_URL", HOME)
     (sdist,) = SdistBuilder(str(ROOT)).build(directory=str(tmp_path))
     monkeypatch.delenv("PROJECT_URL")
-    with tarfile.open(sdist) as packed:
-        packed.extractall(tmp_path, filter="data")
+    subprocess.run(["tar", "-xzf", sdist], cwd=tmp_path, check=True)
     (wheel,) = WheelBuilder(sdist.removesuffix(".tar.gz")).build(directory=str(tmp_path), versions=["standard"])
     sources = [path for path in (ROOT / "src/relet").rglob("*.*") if "__pycache__" not in path.parts]
     with zipfile.ZipFile(wheel) as built:

@@ -1,8 +1,6 @@
 """The sources of earlier versions, from the history."""
 
-import io
 import subprocess
-import tarfile
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -13,6 +11,5 @@ def sources_of(commit: str, place: Path) -> Path | None:
     archive = subprocess.run(["git", "archive", commit, "src/relet"], cwd=ROOT, check=False, capture_output=True)
     if archive.returncode:
         return None
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(place, filter="data")
+    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=place, check=True)
     return place / "src"
