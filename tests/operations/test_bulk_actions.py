@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from relet import App
+from relet import App, Context, RetryLater
 from relet.clock import HOUR, SECOND, ManualClock, SystemClock
 from relet.errors import Refused, UsageError
 from relet.job.job import NewJob
@@ -210,3 +210,28 @@ def test_nothing_is_not_everything_and_a_bad_query_starts_nothing(app: App):
     with pytest.raises(UsageError, match="give due"):
         app.bulk.start("snooze", customer="acme")
     assert app.bulk.list() == []
+
+
+def test_jobs_are_found_by_the_wait_and_the_duration_of_any_attempt(tmp_path: Path):
+    clock = ManualClock(SystemClock().now())
+    with make_shop(f"sqlite:///{tmp_path}/jobs.db", clock) as app:
+
+        @app.task(name="flaky", retry=2)
+        def flaky(ctx: Context) -> None:
+            if ctx.attempt == 1:
+                clock.advance(20 * SECOND)
+                raise RetryLater("10m")
+
+        delayed = app.enqueue_by_name("charge", {"customer": "acme"}, delay="1h")
+        retried = flaky.enqueue()
+        clock.advance(30 * SECOND)
+        work_off(app)
+        clock.advance(2 * HOUR)
+        with app.shared.use() as store:
+            store.promote(10)
+        work_off(app)
+        assert (delayed.state, retried.state) == ("succeeded", "succeeded")
+        assert [job.id for job in app.jobs.list(waited="30s")] == [retried.id]
+        assert app.jobs.list(waited="31s") == []
+        assert [job.id for job in app.jobs.list(slower="20s")] == [retried.id]
+        assert [one.wait_seconds for one in retried.attempts] == [30, 0]

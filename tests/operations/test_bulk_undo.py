@@ -1,5 +1,6 @@
 """A bulk action and its undo neither lose nor double a job: after a crash, beside another action, and among flows."""
 
+import json
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -210,3 +211,15 @@ def test_a_line_keeps_its_order_however_often_it_is_copied(app: App, monkeypatch
     app.bulk.undo(app.bulk.start("cancel", task="change").id)
     work_off(app)
     assert seen == [*range(5)] * 2
+
+
+def test_a_backup_that_lacks_the_newer_columns_is_restored(app: App):
+    charges(app, "acme")
+    work_off(app)
+    (job,) = app.jobs.list()
+    with app.shared.use() as store:
+        backup = json.loads(store.back_up(job.id.bytes))
+        backup["finished"] = [row[:9] for row in backup["finished"]]
+        store.delete_job(job.id.bytes)
+        assert store.restore(job.id.bytes, json.dumps(backup))
+    assert app.jobs.list() == [job]

@@ -16,7 +16,7 @@ from relet.web.pages.asking import hints
 from tests.app.work import work_off
 from tests.store.hands import Worker
 from tests.support.waiting import until
-from tests.web.test_pages import API, BASE, do, taken_back
+from tests.web.test_pages import API, BASE, do, signed_in, taken_back
 
 pytestmark = pytest.mark.by_turns(2)
 SECRET = "ghp_" + "a" * 36
@@ -200,3 +200,40 @@ def test_a_value_is_found_whole_whatever_its_type(app: App):
     jobs = {value: app.enqueue_by_name("other", {"v": value}).id for value in values}
     for value, job in jobs.items():
         assert [one.id for one in app.jobs.list(args={"v": value})] == [job], value
+
+
+def test_muting_is_undone_with_what_it_has_resolved(open_site: TestClient, app: App):
+    for to in ("bad", "bad"):
+        app.enqueue_by_name("mail.send", {"to": to})
+    work_off(app)
+    page = do(open_site, "dead.mute", causes=[app.dead.causes()[0].key]).text
+    assert (app.dead.count(), len(app.dead.muted())) == (0, 1)
+    taken_back(open_site, page)
+    assert (app.dead.count(), app.dead.muted()) == (2, [])
+
+
+def purge_form(site: TestClient) -> tuple[str, dict[str, str]]:
+    """The operation and the fields of the button on the page of a queue."""
+    (form,) = (one for one in site.get(f"{BASE}/queues/email").text.split("<form") if ">Purge<" in one)
+    fields = dict(re.findall(r'name="(\w+)" value="([^"]*)"', form.partition("</form>")[0]))
+    return re.findall(r'/do/([\w.]+)"', form)[0], fields
+
+
+def test_a_purge_shows_examples_and_is_undone(open_site: TestClient, app: App):
+    for queue, delay in (("email", None), ("email", "1h"), ("other", None)):
+        app.enqueue_by_name("mail.send", {"to": "ann"}, queue=queue, delay=delay)
+    name, fields = purge_form(open_site)
+    asked = do(open_site, name, **fields).text
+    assert ("Cancel 2 jobs?" in asked, "For example" in asked) == (True, True)
+    page = do(open_site, name, **fields, sure="yes").text
+    assert [job.queue for job in app.jobs.list(pending=True)] == ["other"]
+    taken_back(open_site, page)
+    assert sorted(job.state for job in app.jobs.list(queue="email", pending=True)) == ["ready", "scheduled"]
+
+
+def test_a_token_for_queues_alone_still_purges(closed_site: TestClient, app: App, token):
+    app.enqueue_by_name("mail.send", {"to": "ann"})
+    site = signed_in(app, closed_site, token, "admin", scopes=["queues.*", "jobs.list"])
+    name, fields = purge_form(site)
+    assert "You cannot undo this" in do(site, name, **fields).text
+    assert "1 job of email cancelled" in do(site, name, **fields | {"back": f"{BASE}/queues"}, sure="yes").text

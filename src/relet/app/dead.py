@@ -140,9 +140,9 @@ class Dead(Subject):
         """Attach a note to a cause; it is shown with the cause, even if that returns later. Raises NotFound."""
         do(self._app, causes.note, by, cause=cause, note=note)
 
-    def unmute(self, cause: str, *, by: str = "") -> bool:
-        """Stop resolving new dead letters of a cause. Returns False if it was not muted."""
-        return bool(changed(self._app, causes.unmute, by, causes=[cause]))
+    def unmute(self, cause: str, *, reopen: bool = False, by: str = "") -> bool:
+        """Stop resolving new dead letters of a cause; `reopen` those that muting resolved. Returns False if it was not muted."""
+        return bool(changed(self._app, causes.unmute, by, causes=[cause], reopen=reopen))
 
     def _all(self, act: Operation[Changes], by: str, query: DeadConditions, dry_run: bool, **given: Any) -> int:
         refuse_slips("app.dead", {name: value for name, value in query.items() if name != "resolved"})

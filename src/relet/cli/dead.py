@@ -176,6 +176,7 @@ def _configure_causes(verbs: Verbs) -> None:
     mute = verbs.add("mute", "resolve all present and future dead letters of a cause", run_mute)
     mute.add_argument("--notes", default="", help="why they need no review")
     unmute = verbs.add("unmute", "stop resolving new dead letters of a cause", run_unmute)
+    unmute.add_argument("--reopen", action="store_true", help="also reopen the dead letters that muting has resolved")
     for verb in (mute, unmute):
         verb.add_argument("causes", nargs="+", metavar="CAUSE", help="its name in `relet dead causes`")
     note = verbs.add("note", "attach a note to a cause; it is kept if the cause returns", run_note)
@@ -218,9 +219,10 @@ def run_unmute(at: CommandHost, args: Namespace, out: Output) -> None:
         raise NotFound(
             f"The cause {strange[0]!r} is not muted. Nothing was changed. See those that are: relet dead muted"
         )
-    at.do(causes.unmute, causes=args.causes)
+    reopened = at.do(causes.unmute, causes=args.causes, reopen=args.reopen).jobs
     _tell(out, now, [found[cause] for cause in args.causes])
-    out.say("not muted any more; what was resolved stays so")
+    rest = f"{plural(reopened, 'dead letter')} reopened" if args.reopen else "what was resolved stays so"
+    out.say(f"not muted any more; {rest}")
 
 
 def _tell(out: Output, now: int, found: Sequence[MutedCause], empty: str = "") -> None:

@@ -63,12 +63,19 @@ class MuteCauses(SomeCauses):
     note: Note = ""
 
 
+class UnmuteCauses(SomeCauses):
+    """Causes to be unmuted."""
+
+    reopen: bool = False
+    """Also reopen the dead letters that muting has resolved."""
+
+
 class MuteOut(Record, frozen=True):
     """What became of it."""
 
     causes: int
     jobs: int
-    """Dead letters that were resolved with it."""
+    """Dead letters that were resolved, or reopened, with it."""
 
 
 @query("dead.causes", "/dead/causes")
@@ -137,7 +144,8 @@ def mute(call: Invocation, given: MuteCauses) -> MuteOut:
 
 
 @act("dead.unmute", "/dead/unmute")
-def unmute(call: Invocation, given: SomeCauses) -> MuteOut:
-    """Let dead letters of these causes wait for somebody again, from now on. Those that were resolved stay so."""
-    call.trace.done = sum(call.store.unmute(cause) for cause in dict.fromkeys(given.causes))
-    return MuteOut(call.trace.done, 0)
+def unmute(call: Invocation, given: UnmuteCauses) -> MuteOut:
+    """Let dead letters of these causes wait for somebody again, from now on; with `reopen`, also those that muting resolved."""
+    found = [call.store.unmute(cause, reopen=given.reopen) for cause in dict.fromkeys(given.causes)]
+    call.trace.done = len(found) - found.count(None)
+    return MuteOut(call.trace.done, sum(filter(None, found)))

@@ -27,7 +27,7 @@ from relet.operations.operation import Input, Name
 from relet.records.record import data_of
 from relet.records.shown import compact
 from relet.records.words import when
-from relet.store.port.rows import JobFilter, JobRow
+from relet.store.port.rows import AttemptRow, JobFilter, JobRow
 from relet.store.port.store import Store
 
 PAGE = 500
@@ -85,9 +85,9 @@ class JobQuery(Input):
     """Ended then or later."""
     ended_until: str | float | None = None
     slower: str | float | None = None
-    """Ended after a last attempt of at least this duration."""
+    """An attempt that has ended took at least this long."""
     waited: str | float | None = None
-    """Its last attempt started at least this long after the enqueue."""
+    """An attempt was ready for at least this long before it started. Delays and back-offs do not count."""
     failed: bool | None = None
     """It is dead or has a failed attempt, or neither."""
     failed_since: str | float | None = None
@@ -158,11 +158,9 @@ def _of_times(store: Callable[[], Store], given: JobQuery, now: int) -> Iterator
     if (lately := when(given.failed_since, now, name="failed_since")) is not None:
         yield partial(_failed_since, store, lately)
     if given.slower is not None:
-        ran_us = to_us(given.slower, name="slower")
-        yield lambda row: _apart(row.started_at, row.ended_at, ran_us)
+        yield partial(_slower, store, to_us(given.slower, name="slower"))
     if given.waited is not None:
-        waited_us = to_us(given.waited, name="waited")
-        yield lambda row: _apart(row.created_at, row.started_at, waited_us)
+        yield partial(_waited, store, to_us(given.waited, name="waited"))
 
 
 def _failed_since(store: Callable[[], Store], at: int, row: JobRow) -> bool:
@@ -173,8 +171,25 @@ def _failed_since(store: Callable[[], Store], at: int, row: JobRow) -> bool:
     return any(one.ended_at >= at and one.outcome in _FAILURES for one in store().insights.attempts(row.id))
 
 
-def _apart(start: int | None, end: int | None, us: int) -> bool:
-    return start is not None and end is not None and end - start >= us
+def _slower(store: Callable[[], Store], us: int, row: JobRow) -> bool:
+    if row.started_at is not None and row.ended_at is not None and row.ended_at - row.started_at >= us:
+        return True
+    return any(one.took_us >= us for one in _earlier(store, row))
+
+
+def _waited(store: Callable[[], Store], us: int, row: JobRow) -> bool:
+    """Where older code has not stored the wait, it counts from the enqueue."""
+    if (
+        row.started_at is not None
+        and (row.started_at - row.created_at if row.waited_us is None else row.waited_us) >= us
+    ):
+        return True
+    return any(one.waited_us is not None and one.waited_us >= us for one in _earlier(store, row))
+
+
+def _earlier(store: Callable[[], Store], row: JobRow) -> list[AttemptRow]:
+    """Its attempts, if it has others than the one that the row shows."""
+    return store().insights.attempts(row.id) if row.epoch > (row.started_at is not None) else []
 
 
 def _of_state(given: JobQuery) -> Iterator[Test]:

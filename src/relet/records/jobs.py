@@ -123,6 +123,8 @@ class AttemptInfo(Record, frozen=True):
     stack: Said
     seconds: float = 0.0
     """The time from the claim to the end of the run; 0 if the clock was set back in between."""
+    wait_seconds: float | None = None
+    """How long the job was ready before the claim; null if an older version of Relet has run it."""
 
     @property
     def took(self) -> timedelta:
@@ -132,7 +134,8 @@ class AttemptInfo(Record, frozen=True):
     @classmethod
     def of(cls, row: AttemptRow) -> AttemptInfo:
         """The record of a row."""
-        return cls._from(row, claim=row.epoch, seconds=row.took_us / SECOND)
+        waited = None if row.waited_us is None else max(0, row.waited_us) / SECOND
+        return cls._from(row, claim=row.epoch, seconds=row.took_us / SECOND, wait_seconds=waited)
 
 
 class LogEntry(Record, frozen=True):

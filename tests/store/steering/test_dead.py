@@ -309,11 +309,25 @@ def test_an_unmuted_cause_waits_for_somebody_again_and_what_was_resolved_stays_s
     assert store.mute(cause, "ann", "") == 1
     assert store.mute(cause, "bob", "still so") == 0
     assert [(row.muted_by, row.notes, row.line) for row in store.insights.muted()] == [("bob", "still so", "broken")]
-    assert store.unmute(cause)
-    assert not store.unmute(cause)
+    assert store.unmute(cause) == 0
+    assert store.unmute(cause) is None
     again = bury(store)
     assert store.resolve_muted(0) == 0
     assert unresolved(store) == {again}
+
+
+def test_unmuting_reopens_what_muting_has_resolved_and_nothing_else(bed: Bed, store: Store) -> None:
+    by_hand = bury(store, error="no disk")
+    assert store.resolve_dead(by_hand, True, "ann", "replaced")
+    bed.advance(SECOND)
+    at_once, other = bury(store, error="no disk"), bury(store, error="no route")
+    for error in ("no disk", "no route"):
+        assert store.mute(cause_key("t", error), "ann", "") == 1
+    later = bury(store, error="no disk")
+    assert store.resolve_muted(0) == 1
+    assert store.unmute(cause_key("t", "no disk"), reopen=True) == 2
+    assert unresolved(store) == {at_once, later}
+    assert store.insights.dead_letter(other).resolved
 
 
 def test_many_are_retried_at_once_but_for_those_whose_key_is_taken(store: Store) -> None:
@@ -350,7 +364,7 @@ def test_of_two_muted_causes_one_is_unmuted_and_the_other_stays_so(store: Store)
     for error in ("no disk", "no route"):
         bury(store, error=error)
         assert store.mute(cause_key("t", error), "ann", "") == 1
-    assert store.unmute(cause_key("t", "no disk"))
+    assert store.unmute(cause_key("t", "no disk")) == 0
     heard, muted = bury(store, error="no disk"), bury(store, error="no route")
     assert store.resolve_muted(0) == 1
     assert (heard in unresolved(store), muted in unresolved(store)) == (True, False)

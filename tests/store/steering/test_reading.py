@@ -4,6 +4,7 @@ import pytest
 
 from relet.clock import SECOND
 from relet.job.job import Options, encode_options
+from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
 from relet.job.state import State
 from relet.store.port.records import Beat, JobProgress, JobUsage, LogLine, Notes
@@ -222,6 +223,25 @@ def test_a_job_of_a_lapsed_session_is_stuck_however_short_it_ran(bed: Bed, store
     assert [job.id for job in store.insights.jobs(JobFilter(stuck_us=1000 * SECOND))] == [job_id]
 
 
+@pytest.mark.parametrize("way", ["plain", "limited", "unique", "many queues"])
+def test_the_wait_of_an_attempt_leaves_out_its_delay_and_its_back_off(bed: Bed, store: Store, way: str) -> None:
+    job = new(delay_us=60 * SECOND, options=Options(unique="k" if way == "unique" else None))
+    put(store, job)
+    if way == "limited":
+        store.limit_queue("default", QueueRule(concurrency=5), "ann")
+    queues = ["default", *(f"q{n}" for n in range(200 if way == "many queues" else 0))]
+    worker = Worker(store, queues=queues, lease_us=1000 * SECOND)
+    for wait, ended in ((3, Ended.FAILURE), (7, Ended.SUCCESS)):
+        bed.advance(60 * SECOND)
+        store.promote(10)
+        bed.advance(wait * SECOND)
+        (claim,) = worker.claim(1, limited=("default",) if way == "limited" else ())
+        assert get(store, job.id).waited_us == wait * SECOND == claim.claimed_at - claim.ready_at
+        worker.end(claim, ended)
+    assert [row.waited_us for row in store.insights.attempts(job.id)] == [3 * SECOND, 7 * SECOND]
+    assert get(store, job.id).waited_us == 7 * SECOND
+
+
 def test_history_has_every_ended_claim_and_the_success(bed: Bed, store: Store) -> None:
     job_id = put_new(store)
     worker = Worker(store, "w1")
@@ -233,8 +253,8 @@ def test_history_has_every_ended_claim_and_the_success(bed: Bed, store: Store) -
     worker.end(claim)
     then = BEGINNING + 10 * SECOND
     assert store.insights.attempts(job_id) == [
-        AttemptRow(job_id, 1, worker.id, "w1", BEGINNING, BEGINNING, "failure", "no", "line 1"),
-        AttemptRow(job_id, 2, worker.id, "w1", then, then, "success", "", ""),
+        AttemptRow(job_id, 1, worker.id, "w1", BEGINNING, BEGINNING, "failure", "no", "line 1", 0),
+        AttemptRow(job_id, 2, worker.id, "w1", then, then, "success", "", "", 0),
     ]
 
 

@@ -251,7 +251,7 @@ SENT: list[tuple[str | Callable[[App], str], str]] = [
     (actions, "bulk:bulk.undo"),
     ("/audit", "audit:tokens.add audit:tokens.revoke"),
     (customer, "customers:bulk.start"),
-    (full_queue, "queue:queues.purge"),
+    (full_queue, "queue:form"),
 ]
 """A page, or what prepares one and says where it is; and its forms, in an order in which each is there."""
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 COLUMNS = {
     "job": "id task queue priority args options needs created_at trace",
-    "finished": "job_id outcome session_id epoch attempt started_at finished_at result error",
+    "finished": "job_id outcome session_id epoch attempt started_at finished_at result error waited_us",
     "dead": "job_id epoch session_id reason error stack attempt crashes failed_at resolved resolved_at resolved_by notes",
-    "attempt": "job_id epoch session_id started_at ended_at outcome error stack",
+    "attempt": "job_id epoch session_id started_at ended_at outcome error stack waited_us",
     "log_line": "job_id epoch n at level message fields",
     "usage": "job_id epoch n at kind amount unit details",
     "edge": "child_id parent_id place need hold outcome",
 }
-"""Of each table; the first is the id of the job."""
+"""Of each table; the first is the id of the job. New columns go last, for the backups of older code lack them."""
 
 
 def backup_statements() -> dict[str, str]:

@@ -35,9 +35,12 @@ class MutingVerbs:
             return _resolve(tx, found, by, notes) if found else 0
 
     @repeated
-    def unmute(self, cause: str) -> bool:
+    def unmute(self, cause: str, *, reopen: bool = False) -> int | None:
         with self._link.write() as tx:
-            return tx.run("muted_drop", cause=cause) > 0
+            row = next((row for row in _muted(tx) if row.cause == cause), None)
+            if row is None or not tx.run("muted_drop", cause=cause):
+                return None
+            return _reopen(tx, row) if reopen else 0
 
     def resolve_muted(self, since: int) -> int:
         with self._link.read() as tx:
@@ -62,6 +65,13 @@ class MutedReading:
 
 def _muted(tx: Tx) -> list[MutedRow]:
     return [MutedRow(*row) for row in tx.all("muted_all")]
+
+
+def _reopen(tx: Tx, muted: MutedRow) -> int:
+    """What muting has resolved; returns how many."""
+    causes = grouped(tx.all("muted_resolved", since_at=muted.muted_at, by=muted.muted_by, cap=LOOKED_AT))
+    jobs = [job_id for cause in causes if cause.key == muted.cause for job_id in cause.jobs]
+    return sum(tx.many("dead_reopen", [{"job_id": job_id, "notes": ""} for job_id in sorted(jobs)])) if jobs else 0
 
 
 def _resolve(tx: Tx, cause: Cause, by: str, notes: str) -> int:

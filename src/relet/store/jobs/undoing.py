@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
+from itertools import chain, repeat
 from typing import Any
 
 import msgspec
@@ -64,7 +65,7 @@ class UndoingVerbs:
 
 
 def _row(table: str, cells: list[Any]) -> dict[str, Any]:
-    named = zip(COLUMNS[table].split(), cells, strict=True)
+    named = zip(COLUMNS[table].split(), chain(cells, repeat(None)), strict=False)
     return {name: msgspec.convert(cell, bytes) if cell and name.endswith("id") else cell for name, cell in named}
 
 

@@ -90,6 +90,8 @@ class JobRow(NamedTuple):
     message: str | None
     cancel_asked: str | None
     """The reason, when someone asked to cancel it and it still runs."""
+    waited_us: int | None = None
+    """How long it was ready before the claim of `started_at`. None: older code has claimed it."""
 
 
 class AttemptRow(msgspec.Struct, frozen=True):
@@ -104,6 +106,8 @@ class AttemptRow(msgspec.Struct, frozen=True):
     outcome: str
     error: str
     stack: str
+    waited_us: int | None = None
+    """How long the job was ready before this claim. None: older code has claimed it."""
 
     @property
     def took_us(self) -> int:

@@ -379,8 +379,9 @@ class Store(
         once, later ones by `resolve_muted`. Returns how many are; None: no unresolved one has this cause, and it is not muted."""
         ...
 
-    def unmute(self, cause: str) -> bool:
-        """Later ones wait for somebody again; what was resolved stays so. False: it was not muted."""
+    def unmute(self, cause: str, *, reopen: bool = False) -> int | None:
+        """Later ones wait for somebody again; with `reopen`, also those that muting has resolved. Returns how many those are;
+        None: it was not muted."""
         ...
 
     def resolve_muted(self, since: int) -> int:

@@ -24,6 +24,14 @@ update relet.dead
 set resolved = 1, resolved_at = relet.now_us(), resolved_by = :by, notes = :notes
 where job_id = :job_id and resolved = 0;
 
+-- name: muted_resolved
+-- Of the newest resolved ones (primary key, backwards), those that muting has resolved since a time.
+select d.job_id, j.task, case when d.error like '{ "$encrypted"%' then d.error else substr(d.error, 1, 400) end, d.failed_at
+from (select job_id, error, failed_at from relet.dead
+      where resolved = 1 and resolved_at >= :since_at and resolved_by = :by order by job_id desc limit :cap) d
+join relet.job j on j.id = d.job_id
+order by d.job_id desc;
+
 -- name: muted_count
 update relet.muted set jobs = jobs + :done, last_at = case when last_at > :at then last_at else :at end
 where cause = :cause;

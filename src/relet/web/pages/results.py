@@ -60,6 +60,6 @@ def _counted(verb: str, answer: Mapping[str, Any]) -> str:
     if "answered" in answer:
         return f"Emitted {answer['event']}: it answered {plural(answer['answered'], 'waiting flow')}."
     if "causes" in answer:
-        resolved = f"; {plural(answer['jobs'], 'dead letter')} resolved" if answer["jobs"] else ""
-        return f"{plural(answer['causes'], 'cause')} {past(verb)}{resolved}."
+        letters = f"; {plural(answer['jobs'], 'dead letter')} {'resolved' if verb == 'mute' else 'reopened'}"
+        return f"{plural(answer['causes'], 'cause')} {past(verb)}{letters if answer['jobs'] else ''}."
     return f"{plural(answer['purged'], 'job')} of {answer['queue']} cancelled." if "purged" in answer else ""

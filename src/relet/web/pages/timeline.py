@@ -11,12 +11,15 @@ from relet.job.state import State
 from relet.job.steps import UNDO_SUFFIX
 from relet.records.jobs import JobInfo
 from relet.records.shown import shown
+from relet.runtime.clock import MS
 from relet.store.port.insights import Insights
 from relet.store.port.rows import JobRow
 from relet.web.words import arguments
 
 MOST = 30
 """Jobs in one picture, and attempts of each."""
+_AT_ONCE_US = 50 * MS
+"""A job that is ready so soon was not held back: the statements that wrote it took that long."""
 _STATES = {
     "success": "succeeded",
     "wait": "succeeded",
@@ -80,16 +83,25 @@ def _spans(insights: Insights, job: JobRow) -> Iterator[TimelineSpan]:
     at = attempts[-MOST - 1].ended_at if len(attempts) > MOST else job.created_at
     for one in attempts[-MOST:]:
         failed = "dead" if job.state is State.DEAD and one.epoch == job.epoch else "retrying"
-        yield TimelineSpan(at, one.started_at, "waiting", "waited")
+        yield from _before(at, one.started_at, one.waited_us)
         yield TimelineSpan(
             one.started_at, one.ended_at, _STATES.get(one.outcome, failed), f"attempt {one.epoch}, {one.outcome}"
         )
         at = one.ended_at
     if job.state is State.RUNNING and job.started_at:
-        yield TimelineSpan(at, job.started_at, "waiting", "waited")
+        yield from _before(at, job.started_at, job.waited_us)
         yield TimelineSpan(job.started_at, None, "running", f"attempt {job.epoch}, running")
     elif job.ended_at is None or job.ended_at > at:
         yield TimelineSpan(at, job.ended_at, "waiting", "waited")
+
+
+def _before(since: int, started_at: int, waited_us: int | None) -> Iterator[TimelineSpan]:
+    """The time before an attempt. Only its last part is the wait time of the figures."""
+    ready_at = since if waited_us is None else started_at - waited_us
+    if ready_at - since > _AT_ONCE_US:
+        yield TimelineSpan(since, ready_at, "scheduled", "delayed or held back")
+        since = ready_at
+    yield TimelineSpan(since, started_at, "waiting", "waited")
 
 
 def lanes_around(insights: Insights, job_id: bytes) -> list[TimelineRow]:

@@ -17,7 +17,7 @@ class UndoForm(NamedTuple):
     """An act, and what its form says."""
 
     name: str
-    fields: dict[str, str]
+    fields: Mapping[str, str | list[str]]
 
 
 Inverse = Callable[[Look, Fields], UndoForm | None]
@@ -85,6 +85,13 @@ def _hold(look: Look, fields: Fields) -> UndoForm | None:
     return UndoForm("customers.resume", whose)
 
 
+def _unmute(look: Look, fields: Fields) -> UndoForm | None:
+    """Those that were not muted before."""
+    known = {one.key for one in look.read("dead.muted").muted}
+    causes = [cause for cause in fields.get("causes", ()) if cause not in known]
+    return UndoForm("dead.unmute", {"causes": causes, "reopen": "true"}) if causes else None
+
+
 _DUE = ("routines", "schedules")
 
 _OPPOSITES: Mapping[str, str] = {
@@ -103,6 +110,7 @@ _INVERSES: Mapping[str, Inverse] = {
     "jobs.prioritize": _priority,
     "jobs.snooze": _due,
     "dead.resolve": _resolved,
+    "dead.mute": _unmute,
     "customers.hold": _hold,
     "customers.resume": _hold,
     **{f"{noun}.resume": _again(noun, "pause", "pause_reason") for noun in _DUE},
@@ -110,4 +118,4 @@ _INVERSES: Mapping[str, Inverse] = {
 }
 """Acts whose undo depends on how things stood."""
 
-_OFFERED = frozenset((*_OPPOSITES, *_OPPOSITES.values(), *_INVERSES, "bulk.undo"))
+_OFFERED = frozenset((*_OPPOSITES, *_OPPOSITES.values(), *_INVERSES, "dead.unmute", "bulk.undo"))
