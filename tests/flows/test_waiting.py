@@ -240,6 +240,17 @@ def test_an_event_answers_a_waiting_flow_although_the_clock_was_set_back(
     assert (t.run_until_idle(), steps(app, job)["approved"].state) == (1, "done")
 
 
+def test_a_clock_that_is_set_back_hides_an_event_from_a_flow_that_does_not_wait_yet(
+    app: App, t: Harness, bed: Bed, asks: Task[[], str]
+):
+    job = asks.enqueue()
+    bed.jump(-DAY)
+    assert app.emit("approved", Approval("ann")) == 0
+    t.run_until_idle()
+    assert steps(app, job)["approved"].state == "open"
+    assert app.emit("approved", Approval("ann")) == 1
+
+
 def test_a_flow_holds_its_line_while_it_waits_and_cannot_wait_for_that_line(app: App, t: Harness):
     @app.task(order="ann")
     def behind() -> None: ...

@@ -70,7 +70,7 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     batch_id: bytes | None = None
     """Shared by the jobs of one `run_all`."""
     value: str | None = None
-    """JSON. None in a wait that is done: it timed out."""
+    """JSON. None in a wait that is done: it timed out. In a failed row: its job was retried, and has succeeded."""
     error_kind: str = ""
     """The class of the last error."""
     error: str = ""
@@ -82,6 +82,11 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     def label(self) -> str:
         """`mail[ann]`, or without a key `mail`."""
         return f"{self.name}[{self.key}]" if self.key else self.name
+
+    @property
+    def has_succeeded(self) -> bool:
+        """Of a step or a child job: it has had its effect, whatever the flow was told."""
+        return self.state is StepState.DONE or self.value is not None
 
     @property
     def under_way(self) -> bool:

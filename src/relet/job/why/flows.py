@@ -53,7 +53,7 @@ def to_undo(rows: Sequence[StepRow]) -> list[StepRow]:
     return [
         row
         for row in rows
-        if row.undo and (row.state is StepState.DONE or row.doubt or (row.state is StepState.OPEN and not row.due_at))
+        if row.undo and (row.has_succeeded or row.doubt or (row.state is StepState.OPEN and not row.due_at))
     ]
 
 

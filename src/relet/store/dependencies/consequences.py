@@ -243,8 +243,12 @@ def _count(ended: Sequence[Moved]) -> Steps[tuple[dict[bytes, str], list[bytes]]
         return {}, []
     found = yield from _fetch("job_options", "job_id", [moved.job_id for moved in ended])
     options = {job_id: options_of(text) for job_id, text in found}
-    if of_flows := [job_id for job_id in sorted(options) if options[job_id].flow is not None]:
-        yield Step("step_answer_child", [{"child_id": job_id, "job_id": job_id} for job_id in of_flows])
+    if flows := {job_id: bytes.fromhex(known.flow) for job_id, known in sorted(options.items()) if known.flow}:
+        answered = set(
+            (yield Step("step_answer_child", [{"child_id": one, "job_id": one} for one in flows], fetch=True))
+        )
+        if again := [{"child_id": one, "job_id": flow} for one, flow in flows.items() if (one,) not in answered]:
+            yield Step("step_answer_again", again)
     batches = {job_id: known.batch for job_id, known in options.items()}
     counts: dict[bytes, Counter[State]] = {}
     for moved in ended:

@@ -151,7 +151,7 @@ def _tie(tx: Tx, untold: Sequence[bytes]) -> set[bytes]:
     their lines."""
     edges = tx.each("tie_edges", [{"job_id": job_id} for job_id in untold])
     parents = {parent for _, parent in edges}
-    outcomes, busy = _mark(tx, parents)
+    outcomes, busy = mark_parents(tx, parents)
     busy.update(drive(tx, lines.overtaken(parents - outcomes.keys())))
     late = {child for child, parent in edges if parent in busy}
     ended = [
@@ -175,7 +175,7 @@ def _told(untold: Sequence[bytes], ended: Sequence[dict[str, Any]]) -> Steps[Non
     yield from consequences(moves)
 
 
-def _mark(tx: Tx, parents: set[bytes]) -> tuple[dict[bytes, str], set[bytes]]:
+def mark_parents(tx: Tx, parents: set[bytes]) -> tuple[dict[bytes, str], set[bytes]]:
     """Mark those of these jobs that have not ended; how the others have ended, and those that somebody else holds.
 
     Batches are waited for, first, when nothing else is held: each of their jobs that ends holds them for a moment. Nobody else

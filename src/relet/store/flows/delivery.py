@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from relet.job.steps import StepKind
+from relet.store.dependencies.tie import mark_parents
 from relet.store.engine.link import Row, Tx
 from relet.store.engine.script import Step, Steps
 from relet.store.flows.reading import address
@@ -63,13 +64,15 @@ def _answer(tx: Tx, waits: Sequence[Row]) -> list[Row]:
 
 
 def check(tx: Tx, limit: int) -> int:
-    """Look for the answers of marked rows. Returns how many there were."""
+    """Look for the answers of marked rows. Returns how many it has seen to."""
     found = tx.all("step_unchecked", limit=limit)
-    if found:
+    # Whoever holds a child job may be ending it, and may have looked before the row was there: that keeps its mark.
+    _, held = mark_parents(tx, {row[5] for row in found if row[5] is not None})
+    if found := [row for row in found if row[5] not in held]:
         tx.many("step_unmark", [address(row) for row in found])
     _answer(tx, [row for row in found if row[4] == StepKind.WAIT])
     if children := [{"job_id": row[0], "child_id": row[5]} for row in found if row[5] is not None]:
-        tx.many("step_answer_child", children)
+        tx.each("step_answer_child", children)
     return len(found)
 
 

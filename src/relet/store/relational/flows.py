@@ -122,5 +122,5 @@ class FlowVerbs(ABC):
             if rows:
                 with self._link.write() as tx:
                     for name in names:
-                        tx.many(name, rows)
+                        tx.each(name, rows)
         return page[-1][0] if len(page) == limit else None

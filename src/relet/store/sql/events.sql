@@ -63,7 +63,15 @@ from (select case when e.outcome = 'succeeded' then '' else 'JobCancelled' end a
       union all
       select 'JobCancelled', null, 'it was deleted', '', 0, relet.now_us()
       where not exists (select 1 from relet.job j where j.id = :child_id)) a
-where child_id = :child_id and state = 'open' and :job_id in (job_id, child_id);
+where child_id = :child_id and state = 'open' and :job_id in (job_id, child_id)
+returning child_id;
+
+-- name: step_answer_again
+-- The job was dead, and somebody has retried it. Its row stays failed, for the flow may have caught that; but it keeps the
+-- result, for a retry or the undo of the flow.
+update relet.step
+set value = (select coalesce(e.result, 'null') from relet.finished e where e.job_id = :child_id and e.outcome = 'succeeded')
+where job_id = :job_id and child_id = :child_id and state = 'failed';
 
 -- name: step_unchecked
 -- Index step_pending.

@@ -87,7 +87,7 @@ select f.job_id from relet.flow f
 where f.job_id = :job_id and exists (
     select 1 from relet.step s
     where s.job_id = f.job_id and s.round = f.round and s.undo is not null
-      and (s.state = 'done' or s.doubt = 1 or s.state = 'open' and s.due_at is null));
+      and (s.state = 'done' or s.value is not null or s.doubt = 1 or s.state = 'open' and s.due_at is null));
 
 -- name: undo_unhold
 update relet.edge set hold = 0
@@ -120,6 +120,11 @@ select s.child_id from relet.step s
 where s.job_id = :job_id and s.state = 'open' and s.child_id is not null order by s.child_id
 for update;
 
+-- name: step_recovered
+-- Child jobs of which it died, and which have succeeded since: see `step_answer_again`.
+update relet.step set state = 'done', fatal = 0, error_kind = '', error = '', stack = ''
+where job_id = :job_id and round = :round and state = 'failed' and fatal = 1 and value is not null;
+
 -- name: step_reopen
 -- What it died of, and child jobs that have failed since, with fresh tries. One that was cancelled, or is gone, is enqueued anew.
 update relet.step
@@ -142,7 +147,7 @@ where d.resolved = 1 and d.resolved_at < relet.now_us() - :older_us and (
     where f.job_id = d.job_id and f.released = 0 and not exists (
         select 1 from relet.step s
         where s.job_id = f.job_id and s.round = f.round and s.undo is not null
-          and (s.state = 'done' or s.doubt = 1 or s.state = 'open' and s.due_at is null))) is not null
+          and (s.state = 'done' or s.value is not null or s.doubt = 1 or s.state = 'open' and s.due_at is null))) is not null
 order by d.job_id limit :limit
 for update skip locked;
 

@@ -96,7 +96,7 @@ class Undo:
     async def _result(self, row: StepRow) -> str | None:
         """What the step or job has returned, as JSON; None: it has had no effect."""
         ended = await self._end_of_job(row) if row.child_id is not None else row
-        if ended.state is StepState.DONE:
+        if ended.has_succeeded:
             return readable(ended.value or "null", f"The result of step {row.label}")
         may_have_acted = ended.doubt or ended.under_way or ended.error.startswith(UNFIT)
         if not may_have_acted or (task := self._task(row.task)).spec.flow:
@@ -114,7 +114,7 @@ class Undo:
 
     async def _end_of_job(self, row: StepRow) -> StepRow:
         """As it stands now: somebody may have retried one that was dead."""
-        if row.state is StepState.DONE and ("await", row.label) not in self._flow.journal.rows:
+        if row.has_succeeded and ("await", row.label) not in self._flow.journal.rows:
             return row
         with self._flow.verb():
             await self._flow.go_on()

@@ -1,0 +1,54 @@
+"""Child jobs that end at an awkward moment, or that people retry by themselves."""
+
+from contextlib import suppress
+
+import pytest
+
+from relet import App, Cancel, Flow, Reject
+from relet.errors import JobFailed
+from relet.testing import Harness
+from tests.flows.looking import row, steps, undo_dead, undo_job
+from tests.flows.shop import Shop
+from tests.store.beds import Bed, PostgresBed
+
+
+@pytest.mark.parametrize("then", ["retry", "undo", "catch"])
+def test_a_child_that_was_retried_alone_and_pruned_has_happened_once(app: App, t: Harness, bed: Bed, then: str):
+    shop = Shop(app)
+
+    @app.task
+    def pays(flow: Flow) -> str:
+        with suppress(JobFailed if then == "catch" else KeyError):
+            return flow.run(shop.charge.call(5), undo=app.tasks["refund"])
+        flow.sleep("1h")
+        raise Cancel
+
+    shop.breaks(charge=Reject())
+    job, store = pays.enqueue(), bed.open()
+    t.run_until_idle()
+    shop.breaks()
+    (child,) = app.dead.list(task="charge")
+    app.dead.retry(child.id)
+    t.run_until_idle()
+    assert (store.delete_job(child.id.bytes), shop.money) == ("succeeded", 5)
+    if then != "catch":
+        app.dead.retry(job.id) if then == "retry" else undo_dead(app, job)
+    t.run_until_idle(skip_ahead=True)
+    assert (len(shop.charges), shop.money) == (1, 5 if then == "retry" else 0)
+    assert then != "retry" or job.result(0) in shop.charges
+
+
+def test_an_undo_hears_at_once_of_a_child_that_ends_as_it_begins_to_wait(app: App, t: Harness, bed: Bed):
+    shop = Shop(app)
+    job = shop.order.enqueue()
+    t.run_at_most({shop.charge: 0})
+    t.crash(shop.charge, at="before_commit")
+    job.cancel()
+    t.run_at_most({shop.charge: 0, app.tasks["order.undo"]: 0})
+    child, ending = steps(app, job)["charge[postage]"].child_id or b"", bed.open().begin()
+    ending.store.cancel(child, "", "ann", 0)
+    if isinstance(bed, PostgresBed):  # SQLite has one writer at a time
+        t.run_until_idle()
+    ending.commit()
+    t.run_until_idle()
+    assert (row(app, undo_job(app, job)).state, shop.money) == ("succeeded", 0)
