@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 
 from relet.cli.table import Style
-from relet.cli.views import BY_LETTER
+from relet.cli.top import BY_LETTER
 from relet.clock import HOUR, SECOND
 from relet.records.schedules import FiringInfo, ScheduleStatus
 from relet.records.status import ScheduleCounts

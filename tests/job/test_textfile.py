@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from relet.cli.up_import import _programs
+from relet.cli.up_files import _programs
 from relet.errors import UsageError
 from relet.job.textfile import decoded
 from relet.settings import Settings

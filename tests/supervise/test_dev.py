@@ -5,9 +5,8 @@ from pathlib import Path
 import pytest
 
 from relet import App
-from relet.cli.up_dev import Variables
+from relet.cli.up_dev import Variables, look
 from relet.errors import UsageError
-from relet.supervise.watching import look
 from tests.support.up import Up
 from tests.support.waiting import until
 

@@ -10,7 +10,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from relet.cli.confirm import confirm
 from relet.cli.exits import Exit, Problem
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
@@ -64,7 +63,7 @@ def change(at: CommandHost, args: Namespace, out: Output, act: Act, /, **given: 
     if args.dry_run or not (ids or args.yes):
         would = _many(at, act, ids, None, {**given, "dry_run": True})
         fitting = [one for one in would if not one.why]
-        if not fitting or not confirm(args, out, act.verb, plural(len(fitting), act.noun), len(fitting)):
+        if not fitting or not out.confirm(args, act.verb, plural(len(fitting), act.noun), len(fitting)):
             _would(out, act, would)
             return Exit.OK, would
         agreed = frozenset(one.id for one in fitting)

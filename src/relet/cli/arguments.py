@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from inspect import Parameter, Signature
 from typing import Any, TextIO, cast
 
+from relet.cli.parser import Parser
 from relet.errors import UsageError
 from relet.job.payload import parse_json, read_word
 from relet.job.textsafe import shown
@@ -19,6 +20,13 @@ arguments of the task:
 """
 
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+
+
+def add_task(parser: Parser, nargs: str | None = None) -> None:
+    """The words that name a task and its arguments."""
+    parser.epilog = HELP
+    parser.add_argument("task", nargs=nargs, help="name of the task; the part after the last dot is enough")
+    parser.add_argument("arguments", nargs="*", metavar="ARG", help="arguments of the task; see below")
 
 
 def read_arguments(words: Sequence[str], signature: Signature | None, stdin: TextIO) -> dict[str, Any]:

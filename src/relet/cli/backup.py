@@ -9,11 +9,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from relet.cli.exits import Exit, Problem
-from relet.cli.host import CommandHost
+from relet.cli.host import CommandHost, operator
 from relet.cli.output import Output
 from relet.cli.parser import Parser, count
 from relet.cli.target import opened
-from relet.cli.who import operator
 from relet.job.duration import to_us
 from relet.records.words import size
 from relet.runtime.clock import SECOND, Ids, SystemClock, pause

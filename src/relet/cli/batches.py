@@ -7,20 +7,19 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from uuid import UUID
 
-from relet.cli.exits import Exit
+from relet.cli.flags import id_of_batch
 from relet.cli.host import CommandHost
 from relet.cli.jobs import dependency_lines
-from relet.cli.named import batch_named
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
-from relet.job.ids import id_text
 from relet.operations import batches
 from relet.operations.pages import walked
 from relet.records.jobs import BatchInfo
 from relet.records.words import ago, clock
 
 MEMBERS = 50
+STATES = ("open", "succeeded", "dead", "cancelled")
 
 
 def configure(parser: Parser) -> None:
@@ -32,17 +31,12 @@ def configure(parser: Parser) -> None:
     ls.add_argument("--before", metavar="ID", help="only batches older than this one: the next page")
     show = verbs.add("show", "show a batch's progress, its jobs, and the jobs that depend on it", run_show)
     show.add_argument("id", help="batch id, or its first digits")
-    show.add_argument(
-        "--state",
-        choices=("open", "succeeded", "dead", "cancelled"),
-        default="dead",
-        help="list its jobs in this state (dead)",
-    )
+    show.add_argument("--state", choices=STATES, default="dead", help="list its jobs in this state (dead)")
     show.add_argument("--jobs", type=int, default=MEMBERS, metavar="N", help=f"at most N of them ({MEMBERS})")
 
 
 def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
-    before = id_text(batch_named(at.store, args.before).id) if args.before else None
+    before = id_of_batch(at.store, args.before) if args.before else None
     wanted = {"label": args.label or None, "open": args.only_open}
     found = at.listed(batches.ls, lambda page: page.batches, before=before, limit=args.limit, **wanted)
     more = found[-1].id if len(found) == args.limit else None
@@ -63,14 +57,13 @@ def columns(now: int) -> list[Column]:
     ]
 
 
-def run_show(at: CommandHost, args: Namespace, out: Output) -> int:
-    of, now = id_text(batch_named(at.store, args.id).id), at.now
+def run_show(at: CommandHost, args: Namespace, out: Output) -> None:
+    of, now = id_of_batch(at.store, args.id), at.now
     found = at.do(batches.show, id=of)
     members = partial(at.do, batches.members, id=of, state=args.state)
     jobs = list(walked(members, lambda page: page.jobs, "after", limit=args.jobs))
     record = {"batch": found.batch, "children": found.callbacks, "state": args.state, "jobs": jobs}
     out.record(record, lambda: _shown(out, found, args.state, jobs, now))
-    return Exit.OK
 
 
 def _shown(out: Output, found: batches.ShownBatch, state: str, jobs: Sequence[UUID], now: int) -> Iterator[str]:
@@ -81,13 +74,7 @@ def _shown(out: Output, found: batches.ShownBatch, state: str, jobs: Sequence[UU
 
 
 def _facts(batch: BatchInfo, now: int) -> list[tuple[str, object]]:
-    counted = (
-        ("open", batch.open),
-        ("succeeded", batch.succeeded),
-        ("dead", batch.dead),
-        ("cancelled", batch.cancelled),
-    )
-    counts = ", ".join(f"{count:,} {name}" for name, count in counted if count)
+    counts = ", ".join(f"{count:,} {state}" for state in STATES if (count := getattr(batch, state)))
     return [
         ("done", f"{batch.percent:.0f} %"),
         ("jobs", f"{batch.total:,}" + (f": {counts}" if counts else "")),

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Iterator
-from typing import Any
+from functools import partial
 
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs
 from relet.cli.table import Column
-from relet.job.duration import to_us
 from relet.operations import breakers
 from relet.operations.operation import Operation
 from relet.records.breakers import BreakerStatus
@@ -22,11 +21,17 @@ def configure(parser: Parser) -> None:
     verbs.add("ls", "list circuit breakers, with their states", run_ls)
     show = verbs.add("show", "one breaker", run_show)
     show.add_argument("name", help="name of a breaker: stripe, task:shop.charge, queue:billing")
-    opens = verbs.add("open", "open breakers, so that nothing passes until they are closed", run_open)
-    opens.add_argument("--for", dest="duration", metavar="DURATION", help="only for this long; then trial runs begin")
+    opens = verbs.add(
+        "open", "open breakers, so that nothing passes until they are closed", partial(run_act, "opened", breakers.trip)
+    )
+    opens.add_argument("--for", dest="span", metavar="DURATION", help="only for this long; then trial runs begin")
     opens.add_argument("--reason", default="", help="a reason, which `relet why` shows")
-    closes = verbs.add("close", "close breakers, so that everything passes again", run_close)
-    reset = verbs.add("reset", "close breakers, and forget how often they have opened", run_reset)
+    closes = verbs.add(
+        "close", "close breakers, so that everything passes again", partial(run_act, "closed", breakers.close)
+    )
+    reset = verbs.add(
+        "reset", "close breakers, and forget how often they have opened", partial(run_act, "reset", breakers.reset)
+    )
     for verb in (opens, closes, reset):
         verb.add_argument("names", nargs="+", metavar="NAME", help="name of a breaker")
 
@@ -85,26 +90,10 @@ def _shown(out: Output, breaker: BreakerStatus, now: int) -> Iterator[str]:
     )
 
 
-def run_open(at: CommandHost, args: Namespace, out: Output) -> None:
-    if args.duration is not None:
-        to_us(args.duration, name="--for")
-    _each(at, args, out, "opened", breakers.trip, reason=args.reason, until=args.duration)
-
-
-def run_close(at: CommandHost, args: Namespace, out: Output) -> None:
-    _each(at, args, out, "closed", breakers.close)
-
-
-def run_reset(at: CommandHost, args: Namespace, out: Output) -> None:
-    _each(at, args, out, "reset", breakers.reset)
-
-
-def _each(
-    at: CommandHost, args: Namespace, out: Output, verbed: str, act: Operation[BreakerStatus], **given: Any
-) -> None:
+def run_act(verbed: str, act: Operation[BreakerStatus], at: CommandHost, args: Namespace, out: Output) -> None:
     """Do it to each breaker; all of them have to be there, or nothing is done."""
     for name in args.names:
         at.do(breakers.show, name=name)
-    found = [at.do(act, name=name, **given) for name in args.names]
+    found = [at.pass_on(act, name=name) for name in args.names]
     out.records("breakers", found, columns(at.now), "")
     out.say(f"{verbed} {plural(len(found), 'breaker')}; workers notice within a second")

@@ -17,7 +17,6 @@ from relet.records.words import ago, clock
 from relet.store.port.page import page_size
 
 KEYS = 20
-_NAMES = ("queue", "task", "model", "tenant", "limit", "warn")
 
 
 def configure(parser: Parser) -> None:
@@ -100,13 +99,12 @@ def _shown(out: Output, found: ShownBudget, now: int) -> Iterator[str]:
 
 
 def run_set(at: CommandHost, args: Namespace, out: Output) -> None:
-    given = {name: getattr(args, name) for name in (*_NAMES, "per", "closes", "on_exceeded")}
-    at.do(budgets.change, name=args.name, amount=args.amount, **given)
+    at.pass_on(budgets.change)
     _say(out, at, args.name)
 
 
 def run_lift(at: CommandHost, args: Namespace, out: Output) -> None:
-    lifted = at.traced(budgets.lift, name=args.name, key=args.key)[1].done
+    lifted = at.traced(budgets.lift)[1].done
     _say(out, at, args.name)
     what = f"budget {args.name}{f' of {args.key}' if args.key else ''}"
     out.say(f"lifted {what} until its window ends" if lifted else f"{what} has closed nothing")

@@ -6,15 +6,12 @@ from argparse import Namespace
 from typing import get_args
 
 from relet.cli.acts import nothing_matches
-from relet.cli.confirm import MANY, confirm
 from relet.cli.exits import Exit
-from relet.cli.flags import JOB_FILTERS, add_choice, add_job_filter, said
+from relet.cli.flags import JOB_FILTERS, add_choice, add_job_filter, id_of_job, said
 from relet.cli.host import CommandHost
-from relet.cli.named import job_named
-from relet.cli.output import Output
+from relet.cli.output import MANY, Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
-from relet.job.ids import id_text
 from relet.job.textsafe import clip
 from relet.operations import bulk_actions
 from relet.operations.bulk_steps import step
@@ -57,7 +54,7 @@ def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
 
 
 def run_start(at: CommandHost, args: Namespace, out: Output) -> int:
-    ids = [id_text(job_named(at.store, text).id) for text in args.ids] or None
+    ids = [id_of_job(at.store, text) for text in args.ids] or None
     given = {"verb": args.action, "ids": ids, **said(args, (*JOB_FILTERS, "all", "due", "priority", "note"))}
     found = at.do(bulk_actions.preview, **given)
     if not (found.matched or found.more):
@@ -65,7 +62,7 @@ def run_start(at: CommandHost, args: Namespace, out: Output) -> int:
     for job in found.examples:
         out.say(f"for example {job.id} {job.task} {clip(compact(shown(job)['args']), 120)}")
     what = f"{'at least ' if found.more else ''}{plural(found.matched, 'job')}"
-    if not confirm(args, out, args.action, what, MANY + 1 if found.more else found.matched):
+    if not out.confirm(args, args.action, what, MANY + 1 if found.more else found.matched):
         out.record(found, lambda: [what])
         return Exit.OK
     return _finish(at, out, at.do(bulk_actions.start, **given, as_of=found.at.isoformat()))

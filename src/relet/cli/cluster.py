@@ -1,15 +1,213 @@
-"""`relet cluster`: a store on several machines. Each verb has a module of its own."""
+"""`relet cluster`: a store on several machines. The verbs on nodes read `cluster.toml`, and never import the project's code."""
 
 from __future__ import annotations
 
-from relet.cli import cluster_demo, cluster_health, cluster_nodes
-from relet.cli.parser import Parser, Verbs
+import os
+import shutil
+import signal
+from argparse import SUPPRESS, Namespace
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from threading import Event, Thread
+from typing import TYPE_CHECKING
+
+from relet.cli import cluster_health
+from relet.cli.exits import Exit, Problem
+from relet.cli.output import Output
+from relet.cli.parser import Parser, Verbs, add_output_flags, add_talk_flags
+from relet.runtime.cluster_file import FILE, TABLE
+from relet.runtime.version import __version__
+from relet.settings import Settings
+from relet.settings.sources import home
+from relet.store.open import is_cluster, sqlite_file
+
+if TYPE_CHECKING:
+    from relet.store.cluster.config import Cluster
+
+_NUMBERS = (1, 2, 3)
 
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    cluster_demo.configure(verbs.add("demo", "run three nodes here, kill the leader, and prove that nothing was lost"))
-    cluster_nodes.add_verbs(verbs)
+    _configure_demo(verbs.add("demo", "run three nodes here, kill the leader, and prove that nothing was lost"))
+    _add_node_verbs(verbs)
     cluster_health.configure(
         verbs.add("health", "show which nodes answer and which leads; exit status 1 if none can write")
     )
+
+
+def _configure_demo(parser: Parser) -> None:
+    parser.add_argument("-A", "--app", metavar="MODULE", help="run your own App; it must not name a URL in its code")
+    parser.add_argument(
+        "fields", nargs="*", metavar="NAME=VALUE", help="with -A: task=NAME, and the arguments of each job"
+    )
+    parser.add_argument(
+        "--stay", action="store_true", help="keep running until Ctrl-C, so that you can look at the dashboards"
+    )
+    parser.add_argument(
+        "--keep", nargs="?", const="cluster-demo", metavar="DIR", help="keep the nodes' files there (cluster-demo)"
+    )
+    add_output_flags(parser)
+    parser.runs(run_demo)
+
+
+def run_demo(args: Namespace, out: Output) -> int:
+    """Status 0 only if the proof holds."""
+    from relet.cli.cluster_demo.director import direct
+
+    return direct(args, out)
+
+
+def _add_node_verbs(verbs: Verbs) -> None:
+    init = verbs.add("init", "create or restore a cluster of three machines; run it on one of them").runs(run_init)
+    init.add_argument(
+        "addresses", nargs="+", metavar="ADDRESS", help="three times HOST or HOST:PORT (8710, and the next two)"
+    )
+    init.add_argument(
+        "--from", dest="source", metavar="FILE", help="begin with a backup, a SQLite store or a node's copy"
+    )
+    init.add_argument("--file", metavar="PATH", help=f"what to write ({FILE} beside the settings)")
+    init.add_argument("--folder", metavar="PATH", help=f"where nodes keep their data ({TABLE} beside that file)")
+    init.add_argument("--yes", action="store_true", help="even though this replaces a cluster")
+    node = verbs.add("node", "run this machine's node: etcd, and its copy of the store").runs(run_node)
+    node.add_argument("--until-eof", action="store_true", help=SUPPRESS)
+    add_talk_flags(node.add_argument_group("output"))
+    replace = verbs.add("replace", "let a node rejoin after it has lost its disk or changed its address").runs(
+        run_replace
+    )
+    replace.add_argument("number", type=int, choices=_NUMBERS, metavar="NODE", help="1, 2 or 3")
+    replace.add_argument("address", nargs="?", metavar="ADDRESS", help="its new address, if that changes")
+    compare = verbs.add("compare", "check that all three copies are equal; exit status 6 if not").runs(run_compare)
+    for verb in (init, node):
+        verb.add_argument(
+            "--node", type=int, choices=_NUMBERS, help="which one this is, if addresses do not tell (RELET_NODE)"
+        )
+    for verb in (node, replace, compare):
+        verb.add_argument("--url", metavar="URL", help=f"cluster:///PATH, if {FILE} is not in this project")
+    for verb in (init, replace, compare):
+        add_output_flags(verb)
+
+
+def run_init(args: Namespace, out: Output) -> None:
+    from relet.store.cluster import config, members
+
+    file, before = Path(args.file) if args.file else home(Path.cwd()) / FILE, sqlite_file(Settings.load().url)
+    old = config.read(file) if file.exists() else None
+    data = args.folder or (old.config.folder if old else TABLE)
+    cluster = members.plan(file, args.addresses, data, args.node or config.named_node())
+    if old is not None and not args.yes:
+        _refuse_replacing(old, args)
+    out.say(f"making the first copy{f' from {args.source}' if args.source else ''}, and beginning the log")
+    with _writing():
+        folder = members.begin(cluster, Path(args.source) if args.source else None)
+        if old is not None:
+            kept = shutil.copy(file, folder.path / f"previous-{FILE}")
+            out.say(f"the data of the old cluster stays where it is, and its file is now {kept}")
+        cluster.write()
+    facts = {"file": str(cluster.file), "id": cluster.config.id, "node": folder.number, "folder": str(folder.path)}
+    out.record(facts, lambda: out.facts(facts.items()))
+    if before is not None and before.exists() and not args.source:
+        out.say(f"warning: the jobs in {before} are not in it; to take them along, repeat this with --from {before}")
+    others = " and ".join(str(address) for number, address in cluster.addresses.items() if number != folder.number)
+    out.say(
+        f"next: copy {file.name} to {others} (it holds a private key, so keep it out of git), then on all three: relet up"
+    )
+
+
+def _refuse_replacing(old: Cluster, args: Namespace) -> None:
+    from relet.store.cluster.certificates import visitor
+    from relet.store.cluster.peers import statuses
+
+    if not args.source:
+        raise Problem(
+            Exit.REFUSED,
+            f"{old.file} describes a cluster already",
+            "Nothing was changed. A cluster is begun once, on one of its machines.",
+            "Next: relet up; or, to begin an empty cluster in its place, the same with --yes",
+        )
+    if running := statuses(old, visitor(old)):
+        raise Problem(
+            Exit.REFUSED,
+            f"the old cluster still runs on node {', '.join(map(str, running))}",
+            "Nothing was changed. What it accepts from now on would not be in the new one.",
+            "Next: stop its nodes; or the same with --yes",
+        )
+
+
+def run_node(args: Namespace, out: Output) -> None:
+    from relet.cli.lines import logging_to
+    from relet.store.cluster.config import read
+    from relet.store.cluster.node import run
+
+    cluster, stop = _cluster(args), Event()
+
+    def on_signal(*_: object) -> None:
+        Thread(target=stop.set).start()  # the interrupted thread may hold the event's lock
+
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, on_signal)
+    if args.until_eof:
+        Thread(target=_await_eof, args=(stop,), daemon=True).start()
+    with _writing(), logging_to(Settings.load({"url": args.url}), out) as emit:
+        run.run_node(read(cluster.file, args.node) if args.node else cluster, __version__, emit, stop)
+
+
+def _await_eof(stop: Event) -> None:
+    """The parent has ended. Its workers get a moment to give back their jobs."""
+    with suppress(OSError):
+        os.read(0, 1)
+    stop.wait(3)
+    stop.set()
+
+
+def run_replace(args: Namespace, out: Output) -> None:
+    from relet.store.cluster.members import make_room
+
+    with _writing():
+        cluster = make_room(_cluster(args), args.number, args.address)
+    address = str(cluster.addresses[args.number])
+    out.record({"node": args.number, "address": address}, lambda: [f"node {args.number} may join anew at {address}"])
+    if args.address:
+        out.say(f"{cluster.file} has changed: copy it to both other machines")
+    out.say("next: relet up on that machine; if its node is waiting already, it joins by itself")
+
+
+def run_compare(args: Namespace, out: Output) -> int:
+    from relet.store.cluster.upkeep import compare
+
+    cluster = _cluster(args)
+    out.say("each node hashes its copy")
+    entry, digests = compare(cluster, lambda node: out.say(f"node {node} is done"))
+    differ = len(set(digests.values())) > 1
+    is_equal = len(digests) == len(_NUMBERS) and not differ
+    verdict = f"{'the copies differ' if differ else f'{len(digests)} of 3 copies are equal'} at entry {entry:,}"
+    out.record(
+        {"is_equal": is_equal, "entry": entry, "nodes": [{"number": n, "digest": digests.get(n)} for n in _NUMBERS]},
+        lambda: [verdict, *out.facts((f"node {n}", digests.get(n, "no answer")) for n in _NUMBERS)],
+    )
+    if differ:
+        out.say("if two agree, the third now replaces its copy; otherwise nothing is touched")
+    return Exit.OK if is_equal else Exit.UNHEALTHY
+
+
+def _cluster(args: Namespace) -> Cluster:
+    from relet.store.cluster.config import locate
+
+    settings = Settings.load({"url": args.url})
+    if not is_cluster(settings.url):
+        raise Problem(
+            Exit.USAGE,
+            f"the store {settings.shown_url} is not a cluster",
+            f"The URL came from: {settings.source('url')}.",
+            f"Next: copy {FILE} here from another node, or begin a cluster: relet cluster init",
+        )
+    return locate(settings.url)
+
+
+@contextmanager
+def _writing() -> Generator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise Problem(Exit.REFUSED, "a file of the cluster cannot be written", str(error)) from error

@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 
 class CommandEntry(NamedTuple):
-    """A command: the module in `relet.cli` whose `configure` describes its arguments."""
+    """A command: the module in `relet.cli` whose `configure` describes its arguments, or `module:function`."""
 
     name: str
     module: str
@@ -23,8 +23,10 @@ COMMANDS: tuple[CommandEntry, ...] = (
     CommandEntry("run", "run", "run one task in this process, or run all ready jobs and exit"),
     CommandEntry("status", "status", "show jobs, queues, workers, and what needs attention"),
     CommandEntry("health", "health", "check the health of queues and workers; exit status 6 if one is unhealthy"),
-    CommandEntry("uptime", "uptime", "show how much of the time each queue had a worker, and its error budget"),
-    CommandEntry("scale-hint", "scale", "print how many workers are needed, for an autoscaler"),
+    CommandEntry(
+        "uptime", "health:configure_uptime", "show how much of the time each queue had a worker, and its error budget"
+    ),
+    CommandEntry("scale-hint", "health:configure_scale", "print how many workers are needed, for an autoscaler"),
     CommandEntry("top", "top", "watch queues, workers and jobs live"),
     CommandEntry("jobs", "jobs", "list, show, explain, cancel, retry and remove jobs"),
     CommandEntry("bulk", "bulk", "change all jobs that match, with a preview, progress and an undo"),
@@ -47,10 +49,10 @@ COMMANDS: tuple[CommandEntry, ...] = (
     CommandEntry("costs", "costs", "show what jobs have consumed, by task, model, tenant and day"),
     CommandEntry("budgets", "budgets", "list, set, lift and remove spending limits"),
     CommandEntry("workers", "workers", "list, drain and stop workers"),
-    CommandEntry("leases", "leases", "list running jobs, with their leases"),
-    CommandEntry("recover", "recover", "requeue the jobs of workers whose lease has lapsed"),
-    CommandEntry("tokens", "tokens", "list, make and revoke tokens of the HTTP API"),
-    CommandEntry("audit", "audit", "show the audit log: who did what, and why"),
+    CommandEntry("leases", "workers:configure_leases", "list running jobs, with their leases"),
+    CommandEntry("recover", "workers:configure_recover", "requeue the jobs of workers whose lease has lapsed"),
+    CommandEntry("tokens", "access", "list, make and revoke tokens of the HTTP API"),
+    CommandEntry("audit", "access:configure_audit", "show the audit log: who did what, and why"),
     CommandEntry("cluster", "cluster", "set up, run and check a store that is replicated on three machines"),
     CommandEntry("migrate", "migrate", "upgrade the store's schema to this version"),
     CommandEntry("keys", "keys", "make an encryption key, see which are in use, and rotate them"),

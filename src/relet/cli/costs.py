@@ -29,8 +29,7 @@ def configure(parser: Parser) -> None:
 
 def run(at: CommandHost, args: Namespace, out: Output) -> None:
     by = [name.strip() for name in args.by.split(",") if name.strip()]
-    names = {name: getattr(args, name) for name in ("task", "queue", "model", "tenant")}
-    found = at.do(costs.add_up, by=by, since=args.since, until=args.until, **names).costs
+    found = at.pass_on(costs.add_up, by=by).costs
     out.records("costs", found, _columns(by), "no costs yet: record them with ctx.cost(), ctx.llm() or ctx.usage()")
 
 

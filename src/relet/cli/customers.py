@@ -57,9 +57,8 @@ def run_holds(at: CommandHost, _args: Namespace, out: Output) -> None:
     _tell(out, at.do(customers.holds).holds)
 
 
-def run_hold(at: CommandHost, args: Namespace, out: Output) -> None:
-    given = {name: getattr(args, name, None) for name in ("value", "field", "rate", "until", "reason")}
-    _tell(out, [at.do(customers.hold, **given)])
+def run_hold(at: CommandHost, _args: Namespace, out: Output) -> None:
+    _tell(out, [at.pass_on(customers.hold)])
 
 
 def run_resume(at: CommandHost, args: Namespace, out: Output) -> None:

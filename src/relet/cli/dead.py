@@ -9,14 +9,12 @@ from typing import Any
 
 from relet.cli.acts import Act, change
 from relet.cli.arguments import object_of
-from relet.cli.flags import DEAD_FILTERS, add_choice, add_dead_filter
+from relet.cli.flags import DEAD_FILTERS, add_choice, add_dead_filter, id_of_dead
 from relet.cli.host import CommandHost
-from relet.cli.named import dead_named
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
 from relet.errors import NotFound, PayloadError, Refused, UsageError
-from relet.job.ids import id_text
 from relet.job.payload import parse_json
 from relet.operations import causes, dead, flows
 from relet.operations.bulk import Changes
@@ -25,7 +23,6 @@ from relet.records.dead import DeadJob, MutedCause
 from relet.records.jobs import Change
 from relet.records.shown import compact, shown
 from relet.records.words import ago, clock, plural
-from relet.store.port.store import Store
 
 
 def configure(parser: Parser) -> None:
@@ -61,7 +58,7 @@ def _configure_ls(parser: Parser) -> None:
 # ── reading ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
     resolved = "any" if args.all else args.resolved
-    before = id_text(dead_named(at.store, args.before).job_id) if args.before else None
+    before = id_of_dead(at.store, args.before) if args.before else None
     asked = {"resolved": resolved, **_filter(args)}
     found = at.listed(dead.ls, lambda page: page.dead, before=before, limit=args.limit, counted=False, **asked)
     total = at.do(dead.ls, limit=1, **asked).total or 0
@@ -95,7 +92,7 @@ def columns(now: int) -> list[Column]:
 
 
 def run_show(at: CommandHost, args: Namespace, out: Output) -> None:
-    found = at.do(dead.show, id=id_text(dead_named(at.store, args.id).job_id))
+    found = at.do(dead.show, id=id_of_dead(at.store, args.id))
     out.record(found, lambda: _shown(out, found, at.now))
 
 
@@ -149,11 +146,7 @@ def run_rm(at: CommandHost, args: Namespace, out: Output) -> int:
 
 
 def _act(verb: str, verbed: str, many: Operation[Changes], one: Operation[Change] | None) -> Act:
-    return Act(verb, verbed, many, one, _id_of, _asked, "dead letter")
-
-
-def _id_of(store: Store, text: str) -> str:
-    return id_text(dead_named(store, text).job_id)
+    return Act(verb, verbed, many, one, id_of_dead, _asked, "dead letter")
 
 
 def _asked(args: Namespace) -> Mapping[str, Any]:
@@ -162,7 +155,7 @@ def _asked(args: Namespace) -> Mapping[str, Any]:
 
 
 def run_undo(at: CommandHost, args: Namespace, out: Output) -> None:
-    found = at.do(flows.undo, id=id_text(dead_named(at.store, args.id).job_id))
+    found = at.do(flows.undo, id=id_of_dead(at.store, args.id))
     out.record(found, lambda: [str(found.undo_id)])
     out.say(f"this job undoes it; follow it: relet flows watch {found.id}")
 

@@ -5,16 +5,15 @@ from __future__ import annotations
 from argparse import Namespace
 from typing import TYPE_CHECKING, Any
 
-from relet.cli.arguments import HELP, read_arguments
+from relet.cli.arguments import add_task, read_arguments
 from relet.cli.exits import Exit, Problem
+from relet.cli.flags import id_of_batch, id_of_job
 from relet.cli.host import CommandHost
-from relet.cli.named import batch_named, job_named
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.safe import safe
 from relet.cli.target import resolved
 from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout, UsageError
-from relet.job.ids import id_text
 from relet.job.nearest import find_task
 from relet.operations.jobs import enqueue, show
 from relet.records.shown import compact, shown
@@ -24,31 +23,14 @@ from relet.store.port.store import Store
 if TYPE_CHECKING:
     from relet.app import App
     from relet.app.handles import Job
-    from relet.app.task import Task
 
-OPTIONS = (
-    "delay",
-    "at",
-    "priority",
-    "queue",
-    "unique",
-    "order",
-    "on_conflict",
-    "debounce",
-    "max_wait",
-    "expires",
-    "deadline",
-    "max_attempts",
-    "notify",
-)
-"""Flags that are handed on as they are."""
+
+BY_NAME = "do not load the task's code; TASK must be its full name"
 
 
 def configure(parser: Parser) -> None:
     parser.uses_store(run)
-    parser.epilog = HELP
-    parser.add_argument("task", help="name of the task; the part after the last dot is enough")
-    parser.add_argument("arguments", nargs="*", metavar="ARG", help="arguments of the task; see below")
+    add_task(parser)
     when = parser.add_mutually_exclusive_group()
     when.add_argument("--delay", metavar="DURATION", help='run it after this time, such as "5m"')
     when.add_argument("--at", metavar="TIME", help="run it at this time (ISO 8601)")
@@ -60,17 +42,20 @@ def configure(parser: Parser) -> None:
         "--deadline", metavar="DURATION", help="make it a dead letter if it has not finished within this time"
     )
     parser.add_argument("--max-attempts", metavar="N", help="total number of attempts, overriding the task's policy")
-    parser.add_argument("--priority", help="low, normal, high, critical or a number; higher goes first")
-    parser.add_argument("--queue", help="instead of the task's own queue")
+    add_placing(parser)
     _configure_unique(parser)
     parser.add_argument("--order", metavar="KEY", help="run after earlier jobs with this key; {name} is an argument")
     parser.add_argument("--tag", metavar="NAME=VALUE", action="append", default=[], help="kept with the job")
     parser.add_argument("--notify", metavar="URL", help="send a webhook to this URL when the job ends")
-    parser.add_argument(
-        "--by-name", action="store_true", help="do not load the task's code; TASK must be its full name"
-    )
+    parser.add_argument("--by-name", action="store_true", help=BY_NAME)
     parser.add_argument("--wait", action="store_true", help="wait for the end, and print the result")
     parser.add_argument("--timeout", metavar="DURATION", help="with --wait: exit with status 124 after this time")
+
+
+def add_placing(parser: Parser) -> None:
+    """The flags that say where a job waits."""
+    parser.add_argument("--priority", help="low, normal, high, critical or a number; higher goes first")
+    parser.add_argument("--queue", help="instead of the task's own queue")
 
 
 def _configure_unique(parser: Parser) -> None:
@@ -94,11 +79,14 @@ def _configure_unique(parser: Parser) -> None:
 def run(at: CommandHost, args: Namespace, out: Output) -> None:
     at.makes_store = True
     at.app, at.settings = code_here(args, out)
-    task = None if at.app is None else task_of(at.app, args.task)
-    given = read_arguments(args.arguments, task.codec.signature if task else None, out.stdin)
-    options = {name: getattr(args, name) for name in OPTIONS} | {"rerun": args.rerun or None, "tags": _tags(args)}
+    call = call_of(at.app, args, out)
+    options: dict[str, Any] = {
+        "rerun": args.rerun or None,
+        "tags": _tags(args),
+        "timeout": None,
+    }  # --timeout is that of --wait
     options["after"] = [_parent(at.store, text) for text in args.after] or None
-    made = at.do(enqueue, task=task.name if task else args.task, by_name=task is None, args=given, **options)
+    made = at.pass_on(enqueue, by_name=at.app is None, **call, **options)
     if args.wait:
         _wait(at, made.id, args, out)
         return
@@ -124,20 +112,22 @@ def code_here(args: Namespace, out: Output) -> tuple[App | None, Settings]:
     return found.app, found.app.settings
 
 
-def task_of(app: App, name: str) -> Task[..., Any]:
-    """A task by its name, or the last part of it. Raises NotFound."""
+def call_of(app: App | None, args: Namespace, out: Output) -> dict[str, Any]:
+    """The task by its whole name, and its arguments, as operations take them. Raises NotFound and UsageError."""
     try:
-        return find_task(app.tasks, name)
+        task = None if app is None else find_task(app.tasks, args.task)
     except NotFound as error:
         raise NotFound(f"{error} If its code is elsewhere: the same with --by-name") from None
+    given = read_arguments(args.arguments, task.codec.signature if task else None, out.stdin)
+    return {"task": task.name if task else args.task, "args": given}
 
 
 def _parent(store: Store, text: str) -> str:
     """The whole id of a job or a batch."""
     try:
-        return id_text(job_named(store, text).id)
+        return id_of_job(store, text)
     except NotFound:
-        return id_text(batch_named(store, text).id)
+        return id_of_batch(store, text)
 
 
 def _tags(args: Namespace) -> dict[str, str] | None:

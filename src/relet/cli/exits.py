@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from enum import IntEnum
 
-import msgspec
-
 from relet import errors
 from relet.operations.missing import Missing
 
@@ -37,17 +35,10 @@ class Exit(IntEnum):
 class Problem(Exception):
     """Ends a command: what happened, why, and what to do next, a line each."""
 
-    def __init__(self, status: Exit, what: str, why: str = "", advice: str = "") -> None:
+    def __init__(self, status: Exit, what: str, *more: str) -> None:
         super().__init__(what)
         self.status = status
-        self.lines = tuple(line for line in (what, why, advice) if line)
-
-
-class Told(msgspec.Struct, frozen=True):
-    """How an error is told."""
-
-    status: Exit
-    lines: tuple[str, ...]
+        self.lines = tuple(line for line in (what, *more) if line)
 
 
 _EXITS: tuple[tuple[type[BaseException], Exit], ...] = (
@@ -70,7 +61,7 @@ _NEXT: tuple[tuple[type[BaseException], str], ...] = (
 _SENTENCE_END = re.compile(r"(?<=[.!?])\s+(?=[A-Z`'\"])")
 
 
-def tell(error: errors.ReletError) -> Told:
+def tell(error: errors.ReletError) -> Problem:
     """Exit status and lines for an error of the library: its first sentence, the others, and the next command."""
     status = next((status for kind, status in _EXITS if isinstance(error, kind)), Exit.JOB_FAILED)
     text = str(error)
@@ -78,7 +69,7 @@ def tell(error: errors.ReletError) -> Told:
     advice = [line for kind, line in _NEXT if isinstance(error, kind)][:1]
     if isinstance(error, Missing) and not error.meant:
         parts, advice = parts[:1], [f"Nothing was changed. List them with: relet {_lists(error.noun)}"]
-    return Told(status, tuple(part.strip() for part in (*parts, *advice) if part.strip()))
+    return Problem(status, *(part.strip() for part in (*parts, *advice)))
 
 
 def _lists(noun: str) -> str:

@@ -1,4 +1,4 @@
-"""Flags that choose things: ids, or a filter. All given conditions hold."""
+"""Arguments that choose things: ids or their first digits, or a filter. All given conditions hold."""
 
 from __future__ import annotations
 
@@ -7,7 +7,12 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from relet.cli.parser import FlagGroup, Parser, add_change_flags
+from relet.errors import NotFound, UsageError
+from relet.job.ids import id_text
 from relet.job.state import State
+from relet.store.port.page import id_behind
+from relet.store.port.rows import DeadFilter, JobFilter
+from relet.store.port.store import Store
 
 JOB_FILTERS = (
     *("state", "task", "queue", "worker", "since", "until", "stuck", "tenant", "customer", "args", "text", "causes"),
@@ -17,6 +22,7 @@ JOB_FILTERS = (
 
 DEAD_FILTERS = ("task", "queue", "reason", "error", "since", "until")
 """The same of dead letters, beside `cause`."""
+LEAST_DIGITS = 4
 
 
 def add_job_filter(group: FlagGroup) -> None:
@@ -75,3 +81,45 @@ def add_choice(parser: Parser, add_filter: Callable[[FlagGroup], None]) -> Parse
     parser.add_argument("--all", action="store_true", help="all of them")
     add_change_flags(parser)
     return parser
+
+
+def id_of_job(store: Store, text: str) -> str:
+    """The whole id of the only job whose id is, or begins with, these digits. Raises UsageError and NotFound."""
+    jobs, one = store.insights.jobs, store.insights.job
+    return _only(text, "job", lambda before: [row.id for row in jobs(JobFilter(before=before, limit=2))], one)
+
+
+def id_of_batch(store: Store, text: str) -> str:
+    """The same of a batch."""
+    batches, one = store.insights.batches, store.insights.batch
+    return _only(text, "batch", lambda before: [row.id for row in batches(before=before, limit=2)], one)
+
+
+def id_of_dead(store: Store, text: str) -> str:
+    """The same of a dead letter, resolved or not."""
+
+    def newest(before: bytes | None) -> list[bytes]:
+        return [row.job_id for row in store.insights.dead(DeadFilter(resolved=None, before=before, limit=2))]
+
+    return _only(text, "dead letter", newest)
+
+
+def _only(
+    text: str, noun: str, newest: Callable[[bytes | None], list[bytes]], one: Callable[[bytes], object] | None = None
+) -> str:
+    """`newest` gives the two ids before an id; `one` finds a whole id more cheaply."""
+    digits = text.strip().replace("-", "").lower()
+    if not LEAST_DIGITS <= len(digits) <= 32 or set(digits) - set("0123456789abcdef"):
+        raise UsageError(f"{text!r} is not a job id. Give the whole id, or at least its first {LEAST_DIGITS} digits.")
+    first, last = (bytes.fromhex(digits.ljust(32, filler)) for filler in "0f")
+    if one is not None and first == last:
+        found, named = [first] if one(first) else [], id_text(first)
+    else:
+        found, named = [each for each in newest(id_behind(last)) if each >= first], repr(text)
+    if not found:
+        raise NotFound(f"There is no {noun} {named}. It may have been removed by retention.")
+    if len(found) > 1:
+        raise NotFound(
+            f"More than one {noun} begins with {named}: {', '.join(map(id_text, found))}, … Give more digits."
+        )
+    return id_text(found[0])

@@ -6,13 +6,12 @@ from argparse import Namespace
 from typing import Any
 
 from relet.cli import flows_check, flows_watch
+from relet.cli.flags import id_of_job
 from relet.cli.host import CommandHost
-from relet.cli.named import job_named
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
 from relet.errors import PayloadError, UsageError
-from relet.job.ids import id_text
 from relet.job.payload import parse_json
 from relet.job.state import State
 from relet.operations import flows
@@ -40,7 +39,7 @@ def configure(parser: Parser) -> None:
 
 def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
     now = at.now
-    before = id_text(job_named(at.store, args.before).id) if args.before else None
+    before = id_of_job(at.store, args.before) if args.before else None
     wanted = {"task": args.task, "waiting_for": args.waiting_for, "finished": args.all}
     found = at.listed(flows.ls, lambda page: page.flows, before=before, limit=args.limit, **wanted)
     more = found[-1].id if len(found) == args.limit else None

@@ -9,14 +9,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from relet.cli.exits import Exit
+from relet.cli.flags import id_of_job
 from relet.cli.host import CommandHost
-from relet.cli.named import job_named
 from relet.cli.output import Output
 from relet.cli.screen import can_draw, taken
 from relet.cli.table import Column, laid_out
 from relet.errors import StoreError
 from relet.job.duration import format_us
-from relet.job.ids import id_text
 from relet.job.moment import from_at
 from relet.job.state import State
 from relet.operations import flows
@@ -60,7 +59,7 @@ class _Watched:
 
 def run(at: CommandHost, args: Namespace, out: Output) -> int:
     once = args.once or out.form == "json"
-    watched = _Watched(at, id_text(job_named(at.store, args.id).id))
+    watched = _Watched(at, id_of_job(at.store, args.id))
     if not (once or (out.form == "text" and can_draw(out.stdin, out.stdout))):
         _stream(watched, out)
     else:

@@ -1,4 +1,4 @@
-"""`relet health`: which queues and workers are healthy, and why not."""
+"""`relet health`, `relet uptime` and `relet scale-hint`: whether queues are served well, were so, and by enough workers."""
 
 from __future__ import annotations
 
@@ -8,12 +8,16 @@ from collections.abc import Iterator
 from relet.cli.exits import Exit
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
-from relet.cli.parser import Parser
+from relet.cli.parser import Parser, count
 from relet.cli.safe import safe
 from relet.cli.table import Column, laid_out
+from relet.job.duration import format_us, to_us
+from relet.job.uptime import OBJECTIVE
 from relet.operations import health
 from relet.records.health import Health, QueueHealth, WorkerHealth
-from relet.records.words import ago, percent, uptime
+from relet.records.uptime import QueueUptime, Uptimes
+from relet.records.words import ago, at_of, percent, plural, since_when, uptime
+from relet.runtime.clock import DAY, MINUTE, SECOND
 
 
 def configure(parser: Parser) -> None:
@@ -69,3 +73,83 @@ def _health(one: QueueHealth | WorkerHealth) -> str:
 
 def _why() -> Column:
     return Column("why", lambda one: one.because, flexible=True)
+
+
+def configure_uptime(parser: Parser) -> None:
+    parser.uses_store(run_uptime)
+    parser.add_argument(
+        "--objective",
+        metavar="PERCENT",
+        type=float,
+        default=OBJECTIVE,
+        help=f"the share of time in which a queue should have a worker ({OBJECTIVE:g})",
+    )
+
+
+def run_uptime(at: CommandHost, args: Namespace, out: Output) -> None:
+    now, found = at.now, at.do(health.uptime, objective=args.objective)
+    out.record(found, lambda: _uptime_lines(found, now, out))
+
+
+def _uptime_lines(found: Uptimes, now: int, out: Output) -> Iterator[str]:
+    if not found.queues:
+        yield "no worker has looked at any queue yet"
+        return
+    yield from laid_out(found.queues, _uptime_columns(now), out.style, out.width)
+    if found.together is not None:
+        day = found.together.day
+        yield out.style.dim(f"all together: {uptime(day.part, day.since, now)}")
+    yield out.style.dim(f"left: of the time without one that {found.objective:g} % allow in 30 days")
+
+
+def _uptime_columns(now: int) -> list[Column]:
+    return [
+        Column("queue", lambda one: one.name, flexible=True),
+        Column("day", lambda one: percent(one.day.part), right=True),
+        Column("week", lambda one: percent(one.week.part), right=True),
+        Column("month", lambda one: percent(one.month.part), right=True),
+        Column("left", lambda one: format_us(round(one.month.left_seconds) * SECOND), right=True),
+        Column("since", lambda one: _since(one, now), right=True, spare=True),
+        Column("last outage", lambda one: _last(one, now), flexible=True),
+    ]
+
+
+def _since(one: QueueUptime, now: int) -> str:
+    """When somebody began to look, if that was within the month."""
+    since = one.month.since
+    return "" if since is None or now - at_of(since) > 30 * DAY - MINUTE else since_when(since, now)
+
+
+def _last(one: QueueUptime, now: int) -> str:
+    if one.down_at is None:
+        return ""
+    when = ago(one.down_at, now)
+    if one.served:
+        return f"{when} ago: {one.because}"
+    return f"{'now' if one.down else 'at rest'}, for {when}: {one.because}"
+
+
+def configure_scale(parser: Parser) -> None:
+    parser.uses_store(run_scale)
+    parser.add_argument("-q", "--queue", metavar="QUEUE", default="", help="only for this queue")
+    parser.add_argument("--within", metavar="DURATION", default="30s", help="how long a job should wait at most (30s)")
+    parser.add_argument(
+        "--slots",
+        metavar="N",
+        type=count,
+        default=0,
+        help="slots of each worker (default: as the current workers have)",
+    )
+
+
+def run_scale(at: CommandHost, args: Namespace, out: Output) -> None:
+    to_us(args.within, name="--within")
+    found = at.pass_on(health.scale)
+    took, waited = round(found.run_seconds * SECOND), round(found.oldest_seconds * SECOND)
+    facts = [
+        ("wanted", f"{plural(found.wanted, 'worker')} of {plural(found.slots, 'slot')}"),
+        ("there", found.workers),
+        ("ready", f"{found.ready:,}" + (f", the oldest for {format_us(waited)}" if found.ready else "")),
+        ("running", f"{found.running:,}" + (f"; a run takes {format_us(took)}" if took else "")),
+    ]
+    out.record(found, lambda: out.facts(facts))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import getpass
+import os
 from argparse import Namespace
 from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import ExitStack
@@ -11,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from relet.cli.exits import Problem
 from relet.cli.output import Output
 from relet.cli.target import names_store, opened, resolved
-from relet.cli.who import operator
+from relet.job.duration import to_us
 from relet.operations.operation import Host, Invocation, Operation, Trace
 from relet.operations.pages import ListPage, walked
 from relet.operations.perform import perform, taken
@@ -124,11 +126,19 @@ class CommandHost(ExitStack):
 
     def do(self, operation: Operation[T], /, **given: Any) -> T:
         """Use an operation. What is None is left out. Raises what the operation raises."""
+        return self._done(operation, given)[0]
+
+    def pass_on(self, operation: Operation[T], /, **given: Any) -> T:
+        """The same with the command's arguments that are named like fields of the operation, unless those are given here."""
         return self.traced(operation, **given)[0]
 
     def traced(self, operation: Operation[T], /, **given: Any) -> tuple[T, Trace]:
-        """The same, with what the audit log is told."""
-        return self._done(operation, given)
+        """Like `pass_on`, with what the audit log is told."""
+        fields, said = operation.takes.__struct_fields__, vars(self._args)
+        if said.get("span") is not None:  # `until` would take a moment, too
+            to_us(said["span"], name="--for")
+            given["until"] = said["span"]
+        return self._done(operation, {name: said[name] for name in fields if name in said} | given)
 
     def watched(self, operation: Operation[T], progress: Callable[[Any], object], /, **given: Any) -> T:
         """Use an operation that tells `progress` of each step."""
@@ -157,3 +167,13 @@ class CommandHost(ExitStack):
         )
         said = {name: value for name, value in given.items() if value is not None}
         return perform(call, operation, taken(said, operation.takes)), call.trace
+
+
+def operator() -> str:
+    """Who asks, for the record: user and host."""
+    try:
+        user = getpass.getuser()
+    except (KeyError, OSError, ImportError):
+        user = "unknown"
+    host = os.uname().nodename if hasattr(os, "uname") else os.environ.get("COMPUTERNAME", "")
+    return f"{user}@{host}".encode("ascii", "replace").decode()

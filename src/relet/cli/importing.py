@@ -1,19 +1,35 @@
-"""`relet import`: definitions of other job queues, printed as Python."""
+"""`relet import`: Celery's `beat_schedule` as Python source that makes the same schedules. What would not be the same is
+refused, or noted."""
 
 from __future__ import annotations
 
+import inspect
 import sys
 from argparse import Namespace
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import redirect_stdout
+from datetime import timedelta
+from importlib import import_module
 from importlib.util import find_spec
-from typing import Any
+from itertools import groupby
+from typing import Any, NamedTuple
 
-from relet.cli.celery_beat import entries, load
+import msgspec
+
 from relet.cli.exits import Exit, Problem
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, add_talk_flags
 from relet.cli.safe import safe
+from relet.errors import UsageError
+from relet.job.by_name import encode_by_name
+from relet.job.names import queue_name, task_name
+from relet.job.recurrence import Recurrence
 from relet.job.textsafe import describe
+
+_WEEKS = {n: set(range(7 * n - 6, min(7 * n, 31) + 1)) for n in range(1, 6)}
+"""The days of a month on which a weekday comes for the n-th time."""
+
+_CARRIED = ("queue", "expires", "time_limit")
 
 
 def configure(parser: Parser) -> None:
@@ -50,3 +66,113 @@ def _loaded(name: str) -> Any:
             f"the Celery app {name!r} cannot be loaded: {describe(error, 500)}",
             "Next: run this where you run celery, with the same -A and environment.",
         ) from error
+
+
+class BeatEntry(NamedTuple):
+    """What became of one entry."""
+
+    name: str
+    source: str
+    """One statement. Empty: it cannot be translated, and the note says why."""
+    note: str
+
+
+def load(name: str) -> Any:
+    """The app that `celery -A name` finds, with its tasks and periodic tasks. Raises what its code raises."""
+    celery = import_module("celery.app.utils").find_app(name)
+    if not isinstance(celery, import_module("celery").Celery):
+        raise TypeError(f"found {type(celery).__module__}.{type(celery).__name__}, not celery.Celery")
+    celery.loader.import_default_modules()
+    celery.finalize()
+    return celery
+
+
+def entries(celery: Any) -> Iterator[BeatEntry]:
+    """Each entry of its `beat_schedule`. Connects to no broker."""
+    for name, entry in celery.conf.beat_schedule.items():
+        try:
+            yield _entry(celery, name, entry)
+        except UsageError as flaw:
+            yield BeatEntry(name, "", str(flaw))
+        except (KeyError, TypeError, ValueError, AttributeError) as error:
+            yield BeatEntry(name, "", describe(error))
+
+
+def _entry(celery: Any, name: str, entry: Mapping[str, Any]) -> BeatEntry:
+    when = _when(celery, entry["schedule"], relative=entry.get("relative", False))
+    Recurrence.of(**when)
+    options = _options(celery, entry)
+    parts = [*map(repr, (task_name(name), task_name(entry["task"]), _arguments(celery, entry)))]
+    parts += [f"{key}={value!r}" for key, value in {**when, "overlap": "allow", "options": options}.items() if value]
+    dropped = sorted(set(entry.get("options") or ()).difference(_CARRIED))
+    note = f"options that were left out: {', '.join(dropped)}" if dropped else ""
+    return BeatEntry(name, f"app.schedules.upsert_by_name({', '.join(parts)})", note)
+
+
+def _when(celery: Any, given: Any, *, relative: bool) -> dict[str, Any]:
+    schedules = import_module("celery.schedules")
+    schedule: Any = schedules.maybe_schedule(given, relative, celery)
+    if schedule.__class__ is schedules.crontab:
+        if schedule.nowfun is not None:
+            raise UsageError("its crontab has a clock of its own (nowfun); write it with cron= and tz=")
+        if not (celery.conf.timezone or celery.conf.enable_utc):
+            raise UsageError("it goes by the local time of beat's host; set Celery's timezone, and import again")
+        return {"cron": cron_of(schedule), "tz": str(celery.conf.timezone or "UTC")}
+    if schedule.__class__ is not schedules.schedule:
+        raise UsageError(f"a {schedule.__class__.__name__} schedule is neither an interval nor a crontab")
+    if schedule.relative:
+        raise UsageError("relative=True rounds its interval to the clock; write it with cron=")
+    return {"every": _seconds(schedule.run_every)}
+
+
+def cron_of(crontab: Any) -> str:
+    """The cron expression for the same minutes. In Celery a day has to fit both day fields, in cron one. Raises UsageError."""
+    days, weekdays = _field(crontab.day_of_month, 1, 31), _field(crontab.day_of_week, 0, 6)
+    if days != "*" and weekdays != "*":
+        weeks = [n for n, week in _WEEKS.items() if week <= crontab.day_of_month]
+        if sum(len(_WEEKS[n]) for n in weeks) != len(crontab.day_of_month):
+            raise UsageError(
+                "it needs both day_of_month and day_of_week to fit, and cron runs when either does; schedule it by one of "
+                "them, and check the other in the task"
+            )
+        days, weekdays = "*", ",".join(f"{day}#{n}" for day in sorted(crontab.day_of_week) for n in weeks)
+    months = _field(crontab.month_of_year, 1, 12)
+    return f"{_field(crontab.minute, 0, 59)} {_field(crontab.hour, 0, 23)} {days} {months} {weekdays}"
+
+
+def _field(values: Collection[int], first: int, last: int) -> str:
+    ordered = sorted(values)
+    if len(ordered) > 2 and ordered == list(range(first, last + 1, step := ordered[1] - ordered[0])):
+        return "*" if step == 1 else f"*/{step}"
+    runs = [[value for _, value in run] for _, run in groupby(enumerate(ordered), lambda pair: pair[1] - pair[0])]
+    return ",".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs)
+
+
+def _arguments(celery: Any, entry: Mapping[str, Any]) -> Any:
+    """By name, and in JSON's own types."""
+    name, args, named = entry["task"], entry.get("args") or (), dict[str, Any](entry.get("kwargs") or ())
+    if name in celery.tasks:
+        named = inspect.signature(celery.tasks[name].run).bind(*args, **named).arguments
+    elif args:
+        raise UsageError(f"task {name!r} is not registered, so its arguments have no names; give them as kwargs")
+    return msgspec.json.decode(encode_by_name(named, task=name))
+
+
+def _options(celery: Any, entry: Mapping[str, Any]) -> dict[str, Any]:
+    """Those of the entry, over those of its task and of `task_routes`."""
+    task = celery.tasks.get(entry["task"])
+    given = {key: getattr(task, key, None) for key in _CARRIED} | dict[str, Any](entry.get("options") or ())
+    route = {"queue": given["queue"]} if given["queue"] else {}
+    queue = celery.amqp.router.route(route, entry["task"], entry.get("args") or (), entry.get("kwargs") or {})[
+        "queue"
+    ].name
+    options = {} if queue == celery.conf.task_default_queue else {"queue": queue_name(queue)}
+    limits = {"expires": given["expires"], "timeout": given["time_limit"]}
+    return options | {key: _seconds(value) for key, value in limits.items() if value}
+
+
+def _seconds(value: object) -> float:
+    seconds = value.total_seconds() if isinstance(value, timedelta) else value
+    if not isinstance(seconds, int | float):
+        raise UsageError(f"{value!r} is no duration")
+    return int(seconds) if seconds == int(seconds) else seconds

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from functools import partial
 
-from relet.cli.flags import JOB_FILTERS, add_choice, add_job_filter, said
+from relet.cli.flags import JOB_FILTERS, add_choice, add_job_filter, id_of_job, said
 from relet.cli.host import CommandHost
-from relet.cli.named import job_named
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
 from relet.job.costs import summed, unit_of
 from relet.job.duration import format_us
-from relet.job.ids import id_text
 from relet.job.money import spent_text
 from relet.job.state import State
 from relet.operations import jobs
@@ -28,8 +26,13 @@ LOG_LINES = 200
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
-    _configure_ls(verbs.add("ls", "list jobs, newest first"))
-    _configure_show(verbs.add("show", "show one job with its history, log lines and usage"))
+    ls = verbs.add("ls", "list jobs, newest first", run_ls)
+    add_job_filter(ls)
+    ls.add_argument("--limit", type=count, default=50, help="list at most this many (50)")
+    ls.add_argument("--before", metavar="ID", help="only jobs older than this one: the next page")
+    show = verbs.add("show", "show one job with its history, log lines and usage", run_show)
+    show.add_argument("id", help="job id, or its first digits")
+    show.add_argument("--logs", type=count, default=LOG_LINES, metavar="N", help=f"at most N log lines ({LOG_LINES})")
     why = verbs.add("why", "explain why a job is not running, or how it ended", run_why)
     why.add_argument("id", help="job id, or its first digits")
     cancel = _acting(verbs, "cancel", "cancel jobs that wait, and ask running ones to end")
@@ -55,21 +58,8 @@ def _run_act(verb: str, at: CommandHost, args: Namespace, out: Output) -> int:
     return run(verb, at, args, out)
 
 
-def _configure_ls(parser: Parser) -> None:
-    parser.uses_store(run_ls)
-    add_job_filter(parser)
-    parser.add_argument("--limit", type=count, default=50, help="list at most this many (50)")
-    parser.add_argument("--before", metavar="ID", help="only jobs older than this one: the next page")
-
-
-def _configure_show(parser: Parser) -> None:
-    parser.uses_store(run_show)
-    parser.add_argument("id", help="job id, or its first digits")
-    parser.add_argument("--logs", type=count, default=LOG_LINES, metavar="N", help=f"at most N log lines ({LOG_LINES})")
-
-
 def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
-    before = id_text(job_named(at.store, args.before).id) if args.before else None
+    before = id_of_job(at.store, args.before) if args.before else None
     found = at.listed(jobs.ls, lambda page: page.jobs, before=before, limit=args.limit, **said(args, JOB_FILTERS))
     more = found[-1].id if len(found) == args.limit else None
     out.page("jobs", found, columns(at.now), "no jobs match", more)
@@ -85,27 +75,23 @@ def columns(now: int) -> list[Column]:
         Column("age", lambda job: ago(job.created_at, now), right=True),
         Column("failed", lambda job: job.attempts or "", right=True, spare=True),
         Column("worker", lambda job: job.worker, flexible=True, spare=True),
-        Column("note", note_of(now), flexible=True),
+        Column("note", lambda job: _note(job, now), flexible=True),
     ]
 
 
-def note_of(now: int) -> Callable[[JobInfo], str]:
+def _note(job: JobInfo, now: int) -> str:
     """The one thing worth saying about a job beside its state."""
-
-    def note(job: JobInfo) -> str:
-        if job.state is State.WAITING:
-            return "comes after others: relet jobs why"
-        if job.state is State.SCHEDULED:
-            return f"due {ago(job.run_at, now)}" if job.run_at else "a flow that waits: relet jobs why"
-        if job.state is State.RUNNING:
-            return f"{'cancel asked ' if job.cancel_asked is not None else ''}{_progress(job)}".strip()
-        return (job.error or "").partition("\n")[0]
-
-    return note
+    if job.state is State.WAITING:
+        return "comes after others: relet jobs why"
+    if job.state is State.SCHEDULED:
+        return f"due {ago(job.run_at, now)}" if job.run_at else "a flow that waits: relet jobs why"
+    if job.state is State.RUNNING:
+        return f"{'cancel asked ' if job.cancel_asked is not None else ''}{_progress(job)}".strip()
+    return (job.error or "").partition("\n")[0]
 
 
 def run_show(at: CommandHost, args: Namespace, out: Output) -> None:
-    found = at.do(jobs.show, id=id_text(job_named(at.store, args.id).id), logs=args.logs)
+    found = at.do(jobs.show, id=id_of_job(at.store, args.id), logs=args.logs)
     out.record(found, lambda: _shown(out, found, at.now))
 
 
@@ -184,6 +170,6 @@ def dependency_lines(dependencies: list[BondInfo]) -> list[str]:
 def run_why(at: CommandHost, args: Namespace, out: Output) -> None:
     from relet.operations.why import why
 
-    found = at.do(why, id=id_text(job_named(at.store, args.id).id))
+    found = at.do(why, id=id_of_job(at.store, args.id))
     out.record(found, lambda: map(out.plain, found.why))
     at.say_store()

@@ -5,29 +5,23 @@ from __future__ import annotations
 from argparse import Namespace
 
 from relet.cli.acts import Act, One, change
-from relet.cli.flags import JOB_FILTERS, said
+from relet.cli.flags import JOB_FILTERS, id_of_job, said
 from relet.cli.host import CommandHost
-from relet.cli.named import job_named
 from relet.cli.output import Output
 from relet.job.duration import format_us, to_us
-from relet.job.ids import id_text
 from relet.operations import again, jobs, reorder
 from relet.operations.bulk import Changes
+from relet.operations.choice import job_of
 from relet.operations.operation import Operation
 from relet.records.jobs import Change
-from relet.store.port.store import Store
-
-
-def _id_of(store: Store, text: str) -> str:
-    return id_text(job_named(store, text).id)
 
 
 def _again(at: CommandHost, job_id: str) -> Change:
-    return again.copied(job_named(at.store, job_id), at.do(again.run_again, id=job_id))
+    return again.copied(job_of(at.store, job_id), at.do(again.run_again, id=job_id))
 
 
 def _act(verb: str, verbed: str, many: Operation[Changes], one: One | None) -> Act:
-    return Act(verb, verbed, many, one, _id_of, lambda args: said(args, JOB_FILTERS))
+    return Act(verb, verbed, many, one, id_of_job, lambda args: said(args, JOB_FILTERS))
 
 
 ACTS = {

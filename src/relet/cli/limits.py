@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Iterator
+from functools import partial
 from shlex import quote
-from typing import Any
 
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count, near
 from relet.cli.table import Column
-from relet.job.duration import to_us
 from relet.operations import limits
 from relet.operations.limits import KeyPage
 from relet.operations.operation import Operation
@@ -33,13 +32,14 @@ def configure(parser: Parser) -> None:
     change.add_argument(
         "--rate", metavar="RATE", help='units that start in a time: "50/min", "10/s;20000/day"; or "none"'
     )
-    pause = verbs.add("pause", "admit no more jobs; admitted jobs continue", run_pause)
+    pause = verbs.add("pause", "admit no more jobs; admitted jobs continue", partial(run_act, "paused", limits.pause))
     pause.add_argument("--for", dest="span", metavar="DURATION", help="resume automatically after this time")
     pause.add_argument("--reason", default="", help="a reason, which `relet why` shows")
-    resume = verbs.add("resume", "end a pause", run_resume)
+    resume = verbs.add("resume", "end a pause", partial(run_act, "resumed", limits.resume))
     for verb in (pause, resume):
         verb.add_argument("--key", metavar="KEY", help="only this key of the limits")
-    forget = verbs.add("forget", "remove limits until a worker starts whose code declares them", run_forget)
+    forgets = partial(run_act, "forgotten", limits.forget)
+    forget = verbs.add("forget", "remove limits until a worker starts whose code declares them", forgets)
     show.add_argument("name", help="name of a limit")
     for verb in (change, pause, resume, forget):
         verb.add_argument("names", nargs="+", metavar="NAME", help="name of a limit")
@@ -102,7 +102,7 @@ def run_set(at: CommandHost, args: Namespace, out: Output) -> None:
         limits.settable(at.store, name)  # one that cannot be, and nothing is done
     known = {limit.name for limit in at.do(limits.ls).limits}
     for name in args.names:
-        at.do(limits.change, name=name, concurrency=args.concurrency, rate=args.rate)
+        at.pass_on(limits.change, name=name)
     _said(args, out, at, f"set {plural(len(args.names), 'limit')}")
     for name in args.names:
         if name not in known:
@@ -113,34 +113,11 @@ def _slip(name: str, meant: str | None) -> str:
     return f"; did you mean {meant}? To take it back: relet limits forget {quote(name)}" if meant else ""
 
 
-def run_pause(at: CommandHost, args: Namespace, out: Output) -> None:
-    if args.span is not None:
-        to_us(args.span, name="--for")
-    _each(at, args, out, "paused", limits.pause, key=args.key, until=args.span, reason=args.reason)
-
-
-def run_resume(at: CommandHost, args: Namespace, out: Output) -> None:
-    _each(at, args, out, "resumed", limits.resume, key=args.key)
-
-
-def run_forget(at: CommandHost, args: Namespace, out: Output) -> None:
-    _each(at, args, out, "forgotten", limits.forget)
-
-
-def _each(
-    at: CommandHost,
-    args: Namespace,
-    out: Output,
-    verbed: str,
-    act: Operation[Any],
-    key: str | None = None,
-    **given: Any,
-) -> None:
+def run_act(verbed: str, act: Operation[LimitInfo], at: CommandHost, args: Namespace, out: Output) -> None:
     """Do it to each of them; all of them have to be there, or nothing is done."""
-    of = {} if key is None else {"key": key}
     for name in args.names:
         at.do(limits.show, name=name, limit=1)
-    done = sum(at.traced(act, name=name, **of, **given)[1].done or 0 for name in args.names)
+    done, key = sum(at.traced(act, name=name)[1].done or 0 for name in args.names), getattr(args, "key", None)
     what = plural(done, "limit") if key is None else f"key {key} of {plural(done, 'limit')}"
     _said(args, out, at, f"{verbed} {what}" if done else f"nothing to be {verbed}: it is so already")
 

@@ -11,7 +11,6 @@ from importlib.util import find_spec
 from relet.cli.exits import Exit, Problem
 from relet.cli.output import Output
 from relet.cli.parser import Parser, add_store_flags, add_talk_flags
-from relet.cli.who import operator
 from relet.operations.visitor import Role
 
 
@@ -41,6 +40,7 @@ def run(args: Namespace, out: Output) -> None:
     import asyncio
     import signal
 
+    from relet.cli.host import operator
     from relet.cli.mcp_tools import Tools, serve
     from relet.cli.target import app_or_store
 

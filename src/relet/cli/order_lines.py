@@ -66,7 +66,6 @@ def _shown(out: Output, found: ShownLine, now: int) -> Iterator[str]:
         yield f"  {job.id}  {job.state:<9}  {out.plain(job.task)}  {ago(job.created_at, now)}"
 
 
-def run_act(act: Operation[Change], at: CommandHost, args: Namespace, out: Output) -> None:
-    more = {"reason": args.reason} if act is lines.skip else {}
-    change = at.do(act, key=args.key, head=args.head, **more)
+def run_act(act: Operation[Change], at: CommandHost, _args: Namespace, out: Output) -> None:
+    change = at.pass_on(act)
     out.record(change, lambda: [f"{change.did} {change.id}"])

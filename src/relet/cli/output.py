@@ -14,11 +14,14 @@ from typing import Any, Literal, TextIO
 
 import msgspec
 
+from relet.cli.exits import Exit, Problem
 from relet.cli.safe import safe
 from relet.cli.table import PLAIN, Column, Style, laid_out
 from relet.cli.width import width_of
 from relet.records.shown import shown
 
+MANY = 1_000
+"""Above this count, a stray "y" is not enough to confirm."""
 Form = Literal["text", "json", "jsonl"]
 Record = object
 """A record, or what is shown of one."""
@@ -109,10 +112,27 @@ class Output(msgspec.Struct, frozen=True):
         if not self.quiet:
             self._talk(safe(text))
 
-    def ask(self, question: str) -> None:
-        """A question; the answer is read from `stdin`."""
-        self.stderr.write(safe(question))
+    def confirm(self, args: Namespace, verb: str, what: str, count: int) -> bool:
+        """Ask before `count` things are changed. True: go on. False: it is a dry run, and what would happen was said. Raises
+        Problem when the answer is no."""
+        if args.dry_run:
+            self.say(f"dry run: would {verb} {what}; nothing was changed")
+            return False
+        if args.yes:
+            return True
+        if args.no_input or not self.stdin.isatty():
+            raise Problem(
+                Exit.USAGE,
+                f"would {verb} {what}: that needs a yes",
+                "Nothing was changed: nobody can be asked here.",
+                "Next: the same with --yes; or first with --dry-run",
+            )
+        wanted, how = (verb, f"type {verb!r}") if count > MANY else ("y", "y/N")
+        self.stderr.write(safe(f"{verb} {what}? [{how}] "))
         self.stderr.flush()
+        if self.stdin.readline().strip().lower() != wanted:
+            raise Problem(Exit.REFUSED, "not confirmed", "Nothing was changed.")
+        return True
 
     def problem(self, what: str, *more: str) -> None:
         """What went wrong, why, and what to do."""

@@ -17,6 +17,7 @@ from relet.cli.parser import Parser, Verbs
 if TYPE_CHECKING:
     from relet.cli.output import Output
 
+_SENTENCE = "Background jobs under a lease: a crash, a hang or a failover loses nothing."
 _EPILOG = """\
 exit status:
   0 ok   1 the job failed   2 usage   3 not found   4 refused   5 store unreachable   6 unhealthy
@@ -29,9 +30,7 @@ def build(wanted: str | None = None) -> Parser:
 
     Without one, or with one that does not exist, it knows all by name and sentence: for help, and for the closest match.
     """
-    parser = Parser(
-        "relet", "Background jobs under a lease: a crash, a hang or a failover loses nothing.", epilog=_EPILOG
-    )
+    parser = Parser("relet", _SENTENCE, epilog=_EPILOG)
     parser.add_argument("--version", action="store_true", help="print the version")
     verbs = Verbs(parser)
     for command in (BY_NAME[wanted],) if wanted in BY_NAME else COMMANDS:
@@ -51,18 +50,15 @@ _OPTIONS = (
 def overview() -> str:
     """What `relet --help` says: the commands in groups."""
     width = max(map(len, BY_NAME))
-    lines = [
-        "usage: relet COMMAND …",
-        "",
-        "Background jobs under a lease: a crash, a hang or a failover loses nothing.",
-    ]
+    lines = ["usage: relet COMMAND …", "", _SENTENCE]
     for title, names in GROUPS:
         lines += ["", f"{title}:", *(f"    {name:{width}}  {BY_NAME[name].sentence}" for name in names)]
     return "\n".join([*lines, "", *_OPTIONS, "", _EPILOG])
 
 
 def _configure(command: CommandEntry, parser: Parser) -> None:
-    import_module(f"relet.cli.{command.module}").configure(parser)
+    module, _, function = command.module.partition(":")
+    getattr(import_module(f"relet.cli.{module}"), function or "configure")(parser)
     parser.add_shared_flags()
 
 
@@ -121,13 +117,10 @@ def _run(args: Namespace) -> int:
             warnings.filterwarnings("ignore", "SQLite .* can corrupt", ReletWarning)
             status = _call(args, out) or Exit.OK
         out.flush()
-    except Problem as problem:
+    except (Problem, ReletError) as error:
+        problem = error if isinstance(error, Problem) else tell(error)
         out.problem(*problem.lines)
         return problem.status
-    except ReletError as error:
-        told = tell(error)
-        out.problem(*told.lines)
-        return told.status
     except BrokenPipeError:
         _forget_stdout()
         return Exit.OK

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
+from functools import partial
 from shlex import quote
 from typing import Any
 
-from relet.cli.confirm import confirm
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, add_change_flags, near
 from relet.cli.table import Column
 from relet.errors import NotFound
 from relet.job.breaker import queue_breaker
-from relet.job.duration import to_us
 from relet.job.names import queue_name
 from relet.job.shares import weight_of
 from relet.operations import queues
@@ -31,10 +30,14 @@ from relet.store.port.store import Store
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     verbs.add("ls", "list queues with their counts", run_ls)
-    pause = verbs.add("pause", "start no more jobs from these queues; running jobs continue", run_pause)
+    pauses, drains = (
+        partial(_each, "paused", queues.pause, "resume"),
+        partial(_each, "draining", queues.drain, "resume"),
+    )
+    pause = verbs.add("pause", "start no more jobs from these queues; running jobs continue", pauses)
     pause.add_argument("--for", dest="span", metavar="DURATION", help="resume automatically after this time")
     resume = verbs.add("resume", "end a pause or a drain", run_resume)
-    drain = verbs.add("drain", "refuse new jobs; those already enqueued still run", run_drain)
+    drain = verbs.add("drain", "refuse new jobs; those already enqueued still run", drains)
     purge = verbs.add("purge", "cancel all jobs that wait in these queues; running ones go on", run_purge)
     for verb in (pause, drain):
         verb.add_argument("--reason", default="", help="a reason, which `relet why` and errors show")
@@ -80,6 +83,7 @@ def run_ls(at: CommandHost, _args: Namespace, out: Output) -> None:
 
 def columns(now: int, breakers: Iterable[BreakerStatus] = ()) -> list[Column]:
     """Columns of a table of queues. `breakers` are those that are not closed."""
+    states = {breaker.name: breaker.state for breaker in breakers}
     return [
         Column("queue", lambda queue: queue.name, flexible=True),
         Column("state", lambda queue: queue.state),
@@ -89,7 +93,7 @@ def columns(now: int, breakers: Iterable[BreakerStatus] = ()) -> list[Column]:
         Column("dead", lambda queue: capped(queue.dead), right=True),
         Column("oldest ready", lambda queue: ago(queue.oldest_ready_at, now), right=True),
         Column("limit", lambda queue: queue.limit_use or "", flexible=True, spare=True),
-        Column("note", _note(now, {breaker.name: breaker.state for breaker in breakers}), flexible=True, spare=True),
+        Column("note", lambda queue: _note(queue, now, states), flexible=True, spare=True),
     ]
 
 
@@ -98,60 +102,34 @@ def capped(count: int) -> str:
     return f"{CAP:,}+" if count >= CAP else f"{count:,}"
 
 
-def _note(now: int, breakers: Mapping[str, str]) -> Callable[[QueueInfo], str]:
-    def note(queue: QueueInfo) -> str:
-        breaker = breakers.get(queue_breaker(queue.name))
-        held = f"breaker {breaker}" if breaker else ""
-        return ", ".join(filter(None, (held, paused(queue))))
-
-    def paused(queue: QueueInfo) -> str:
-        if queue.state != "paused":
-            return ""
+def _note(queue: QueueInfo, now: int, breakers: Mapping[str, str]) -> str:
+    breaker = breakers.get(queue_breaker(queue.name))
+    notes = [f"breaker {breaker}"] if breaker else []
+    if queue.state == "paused":
         until = f", resumes {ago(queue.paused_until, now)}" if queue.paused_until else ""
         reason = f": {queue.pause_reason}" if queue.pause_reason else ""
-        return f"by {queue.paused_by}{reason}{until}"
-
-    return note
-
-
-def run_pause(at: CommandHost, args: Namespace, out: Output) -> None:
-    if args.span is not None:
-        to_us(args.span, name="--for")
-    _each(at, args, out, "paused", queues.pause, reason=args.reason, until=args.span)
+        notes.append(f"by {queue.paused_by}{reason}{until}")
+    return ", ".join(notes)
 
 
 def run_resume(at: CommandHost, args: Namespace, out: Output) -> None:
-    _known(at, args.queues)
+    _refuse_unknown(at, args.queues)
     idle = [queue for queue in args.queues if not at.traced(queues.resume, name=queue)[1].done]
-    found = _states(at, args.queues)
-    out.records("queues", found, _state_columns())
+    _tell(at, out, args.queues)
     resumed = len(args.queues) - len(idle)
     out.say(f"resumed {plural(resumed, 'queue')}" if resumed else "nothing to resume")
     for queue in idle:
         out.say(f"queue {queue} was neither paused nor draining")
 
 
-def run_drain(at: CommandHost, args: Namespace, out: Output) -> None:
-    _each(at, args, out, "draining", queues.drain, reason=args.reason)
-
-
-def _each(
-    at: CommandHost,
-    args: Namespace,
-    out: Output,
-    verbed: str,
-    act: Operation[Any],
-    back: str | None = "resume",
-    **given: Any,
-) -> None:
+def _each(verbed: str, act: Operation[Any], back: str | None, at: CommandHost, args: Namespace, out: Output) -> None:
     """Do it to each queue. One that nobody has used yet may be paused or closed in advance, but that is said, and which verb
     takes it back."""
     names = [queue_name(queue) for queue in args.queues]
     known = _in_use(at.store)
     for queue in names:
-        at.do(act, name=queue, **given)
-    found = _states(at, names)
-    out.records("queues", found, _state_columns())
+        at.pass_on(act, name=queue)
+    _tell(at, out, names)
     out.say(f"{verbed} {plural(len(names), 'queue')}")
     for queue in names:
         _say_unknown(out, queue, known, back and f"{back} {quote(queue)}")
@@ -180,16 +158,13 @@ def run_limit(at: CommandHost, args: Namespace, out: Output) -> None:
     given = {"concurrency": args.concurrency, "rate": args.rate, "per_worker": args.per_worker}
     rule_and_kept(**given)
     if any(text is not None for text in given.values()):
-        _each(at, args, out, "limited", queues.limit, "unlimit", **given)
-        return
-    found = _states(at, [queue_name(queue) for queue in args.queues])
-    out.records("queues", found, _state_columns())
+        _each("limited", queues.limit, "unlimit", at, args, out)
+    else:
+        _tell(at, out, [queue_name(queue) for queue in args.queues])
 
 
 def run_unlimit(at: CommandHost, args: Namespace, out: Output) -> None:
-    _each(
-        at, args, out, "forgot the limits of" if args.forget else "unlimited", queues.unlimit, None, forget=args.forget
-    )
+    _each("forgot the limits of" if args.forget else "unlimited", queues.unlimit, None, at, args, out)
     if args.forget:
         out.say("none holds until a worker starts whose code or settings declare one")
 
@@ -211,7 +186,7 @@ def run_share(at: CommandHost, args: Namespace, out: Output) -> None:
 
 def run_unshare(at: CommandHost, args: Namespace, out: Output) -> None:
     queue, tenant = args.queue, args.tenant
-    if not at.traced(queues.unshare, name=queue, tenant=tenant)[1].done:
+    if not at.traced(queues.unshare, name=queue)[1].done:
         raise NotFound(f"{_tenant(tenant)} of queue {queue} has no weight of its own: it is 1. Nothing was changed.")
     out.say(f"{_tenant(tenant)} of queue {queue} has weight 1, until a worker whose code declares another starts")
 
@@ -230,33 +205,27 @@ def _share_columns(now: int) -> list[Column]:
 
 
 def run_purge(at: CommandHost, args: Namespace, out: Output) -> None:
-    names = [queue.name for queue in _known(at, args.queues)]
+    names: list[str] = args.queues
+    _refuse_unknown(at, names)
     count = sum(at.do(queues.purge, name=name, dry_run=True).purged for name in names)
     what = f"{plural(count, 'job')} of {', '.join(names)}"
-    if (count or args.dry_run) and not confirm(args, out, "purge", what, count):
-        out.records("queues", _states(at, names), _state_columns(), purged=0, dry_run=True)
+    if (count or args.dry_run) and not out.confirm(args, "purge", what, count):
+        _tell(at, out, names, purged=0, dry_run=True)
         return
     purged = sum(at.do(queues.purge, name=name).purged for name in names)
-    found = _states(at, names)
-    out.records("queues", found, _state_columns(), purged=purged)
+    _tell(at, out, names, purged=purged)
     out.say(f"purged {plural(purged, 'job')}")
 
 
-def _known(at: CommandHost, names: list[str]) -> list[QueueInfo]:
-    found = {queue.name: queue for queue in at.do(queues.ls).queues}
+def _refuse_unknown(at: CommandHost, names: list[str]) -> None:
+    known = [queue.name for queue in at.do(queues.ls).queues]
     for name in names:
-        if name not in found:
-            hint = near(name, found)
-            raise NotFound(
-                f"There is no queue {name!r} with live or dead jobs, or a setting."
-                + (f" Did you mean {hint}?" if hint else "")
-            )
-    return [found[name] for name in names]
+        if name not in known:
+            hint = f" Did you mean {meant}?" if (meant := near(name, known)) else ""
+            raise NotFound(f"There is no queue {name!r} with live or dead jobs, or a setting.{hint}")
 
 
-def _states(at: CommandHost, names: list[str]) -> list[QueueInfo]:
-    return [queue for queue in at.do(queues.ls).queues if queue.name in names]
-
-
-def _state_columns() -> list[Column]:
-    return [column for column in columns(0) if column.title in ("queue", "state", "ready", "running", "limit")]
+def _tell(at: CommandHost, out: Output, names: list[str], **more: Any) -> None:
+    """How these queues stand now."""
+    brief = [column for column in columns(0) if column.title in ("queue", "state", "ready", "running", "limit")]
+    out.records("queues", [queue for queue in at.do(queues.ls).queues if queue.name in names], brief, **more)

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
+from functools import partial
 from shlex import quote
 
-from relet.cli.confirm import confirm
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, add_change_flags, count
@@ -50,17 +50,21 @@ def steering(verbs: Verbs, kind: ScheduleKind) -> None:
     backfill.add_argument("end", help="due times before this one (ISO 8601)")
     backfill.add_argument("--limit", type=count, default=AT_ONCE, metavar="N", help=f"at most N runs ({AT_ONCE})")
     add_change_flags(backfill)
-    changes = _changes(verbs, noun)
+    changes = _changes(verbs, noun, schedules.of(kind))
     for verb in (ls, show, history, trigger, backfill, *changes):
         verb.set_defaults(kind=kind)
 
 
-def _changes(verbs: Verbs, noun: str) -> list[Parser]:
+def _changes(verbs: Verbs, noun: str, of: schedules.Steering) -> list[Parser]:
     """Verbs on many at once."""
-    enable = verbs.add("enable", f"enable {noun}s, and reset their count of failures", run_enable)
-    disable = verbs.add("disable", f"start no runs of these {noun}s, not even triggered ones", run_disable)
-    pause = verbs.add("pause", "start no scheduled runs; triggers still work", run_pause)
-    resume = verbs.add("resume", "end a pause", run_resume)
+    enable = verbs.add(
+        "enable", f"enable {noun}s, and reset their count of failures", partial(_each, "enabled", of.enable)
+    )
+    disable = verbs.add(
+        "disable", f"start no runs of these {noun}s, not even triggered ones", partial(_each, "disabled", of.disable)
+    )
+    pause = verbs.add("pause", "start no scheduled runs; triggers still work", partial(_each, "paused", of.pause))
+    resume = verbs.add("resume", "end a pause", partial(_each, "resumed", of.resume))
     delete = verbs.add("delete", f"remove {noun}s; their jobs stay", run_delete)
     for verb in (disable, pause):
         verb.add_argument("--reason", default="", help="a reason, which `relet why` shows")
@@ -176,20 +180,15 @@ def _cause(firing: FiringInfo) -> str:
 def run_history(at: CommandHost, args: Namespace, out: Output) -> None:
     if args.before is not None:
         moment(args.before, name="--before")
-    limit = min(args.limit, LONGEST_PAGE)
-    found = at.do(schedules.of(args.kind).history, name=args.name, before=args.before, limit=limit)
-    more = shown(found)["next"]
-    out.page("history", found.firings, _history_columns(), "it had no due times yet", more)
-
-
-def _history_columns() -> list[Column]:
-    return [
+    found = at.pass_on(schedules.of(args.kind).history, limit=min(args.limit, LONGEST_PAGE))
+    columns = [
         Column("due", lambda firing: clock(firing.due_at)),
         Column("outcome", _became),
         Column("job", lambda firing: firing.job_id or ""),
         Column("cause", _cause, flexible=True),
         Column("ended", lambda firing: clock(firing.ended_at), spare=True),
     ]
+    out.page("history", found.firings, columns, "it had no due times yet", shown(found)["next"])
 
 
 def run_trigger(at: CommandHost, args: Namespace, out: Output) -> None:
@@ -212,47 +211,18 @@ def _ways(kind: ScheduleKind, one: RoutineStatus) -> str:
 
 
 def run_backfill(at: CommandHost, args: Namespace, out: Output) -> None:
-    given = {name: getattr(args, name) for name in ("name", "start", "end", "limit")}
     backfill = schedules.of(args.kind).backfill
-    due = at.do(backfill, **given, dry_run=True).due_times
-    runs = len(due)
-    if runs and not confirm(args, out, "make", f"{plural(runs, 'run')} of {args.name}", runs):
-        would = [{"job_id": None, "due_at": at} for at in due]
-        out.records("jobs", would, _backfilled()[1:], "", runs=runs, dry_run=True)
+    columns = [Column("job", lambda made: made["job_id"]), Column("due", lambda made: clock(made["due_at"]))]
+    due = at.pass_on(backfill, dry_run=True).due_times
+    if due and not out.confirm(args, "make", f"{plural(len(due), 'run')} of {args.name}", len(due)):
+        out.records("jobs", [{"job_id": None, "due_at": at} for at in due], columns[1:], runs=len(due), dry_run=True)
         return
-    made = at.do(backfill, **given) if runs else None
-    jobs = (
-        []
-        if made is None
-        else [{"job_id": one, "due_at": at} for one, at in zip(made.jobs, made.due_times, strict=True)]
-    )
-    following = None if made is None else shown(made)["next"]
-    out.records("jobs", jobs, _backfilled(), "no due time in between is without a run", runs=len(jobs), next=following)
+    made = at.pass_on(backfill) if due else None
+    jobs = [{"job_id": one, "due_at": at} for one, at in zip(made.jobs, made.due_times, strict=True)] if made else []
+    following = shown(made)["next"] if made else None
+    out.records("jobs", jobs, columns, "no due time in between is without a run", runs=len(jobs), next=following)
     if following:
         out.say(f"made {plural(len(jobs), 'run')}; there may be more from {following} on")
-
-
-def _backfilled() -> list[Column]:
-    return [
-        Column("job", lambda made: made["job_id"]),
-        Column("due", lambda made: clock(made["due_at"])),
-    ]
-
-
-def run_enable(at: CommandHost, args: Namespace, out: Output) -> None:
-    _each(at, args, out, "enabled", schedules.of(args.kind).enable)
-
-
-def run_disable(at: CommandHost, args: Namespace, out: Output) -> None:
-    _each(at, args, out, "disabled", schedules.of(args.kind).disable, reason=args.reason)
-
-
-def run_pause(at: CommandHost, args: Namespace, out: Output) -> None:
-    _each(at, args, out, "paused", schedules.of(args.kind).pause, reason=args.reason)
-
-
-def run_resume(at: CommandHost, args: Namespace, out: Output) -> None:
-    _each(at, args, out, "resumed", schedules.of(args.kind).resume)
 
 
 def run_delete(at: CommandHost, args: Namespace, out: Output) -> None:
@@ -260,7 +230,7 @@ def run_delete(at: CommandHost, args: Namespace, out: Output) -> None:
     found, now = [at.do(of.show, name=name) for name in args.names], at.now
     whose = "its" if len(found) == 1 else "their"
     what = f"{plural(len(found), kind.value)} with {whose} history: {', '.join(args.names)}"
-    if not confirm(args, out, "delete", what, len(found)):
+    if not out.confirm(args, "delete", what, len(found)):
         out.records(f"{kind}s", found, columns(now, kind.value), "", dry_run=True)
         return
     for name in args.names:
@@ -269,14 +239,12 @@ def run_delete(at: CommandHost, args: Namespace, out: Output) -> None:
     out.say(f"deleted {plural(len(found), kind.value)}; their jobs stay")
 
 
-def _each(
-    at: CommandHost, args: Namespace, out: Output, verbed: str, act: Operation[RoutineStatus], **given: str
-) -> None:
+def _each(verbed: str, act: Operation[RoutineStatus], at: CommandHost, args: Namespace, out: Output) -> None:
     """Do it to each of them; all of them have to be there, or nothing is done."""
     kind: ScheduleKind = args.kind
     for name in args.names:
         at.do(schedules.of(kind).show, name=name)
-    made = [at.traced(act, name=name, **given) for name in args.names]
+    made = [at.traced(act, name=name) for name in args.names]
     done = sum(trace.done or 0 for _, trace in made)
     out.records(f"{kind}s", [found for found, _ in made], columns(at.now, kind.value), "")
     out.say(f"{verbed} {plural(done, kind.value)}" if done else f"nothing to be {verbed}: it is so already")

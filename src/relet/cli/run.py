@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 from argparse import Namespace
+from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from relet.cli.arguments import HELP, read_arguments
+from relet.cli.arguments import add_task, read_arguments
 from relet.cli.exits import Exit, Problem
 from relet.cli.host import CommandHost
+from relet.cli.lookup import find_app
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.safe import safe
@@ -18,17 +20,23 @@ from relet.errors import ReletError, UsageError
 from relet.job.nearest import find_task
 from relet.job.textsafe import describe, stack_of
 from relet.records.shown import hidden
+from relet.records.words import plural
+from relet.runtime.clock import SECOND, Clock, SystemClock, pause
 from relet.settings import Settings
 
 if TYPE_CHECKING:
     from relet.app.run_now import Trial
+    from relet.store.port.store import Store
+    from relet.work.worker import Worker
+
+LOOK_US = SECOND // 20
+STALLED_US = 2 * SECOND
+"""Ready jobs that nobody starts for so long are not for this worker: an unknown task, a capability that it lacks, a pause."""
 
 
 def configure(parser: Parser) -> None:
     parser.uses_store(run)
-    parser.epilog = HELP
-    parser.add_argument("task", nargs="?", help="name of the task; the part after the last dot is enough")
-    parser.add_argument("arguments", nargs="*", metavar="ARG", help="arguments of the task; see below")
+    add_task(parser, nargs="?")
     parser.add_argument(
         "--once", action="store_true", help="instead of one task, run the ready jobs in the store, and exit"
     )
@@ -41,16 +49,10 @@ def configure(parser: Parser) -> None:
 def run(_at: CommandHost, args: Namespace, out: Output) -> int | None:
     if args.once == (args.task is not None):
         raise UsageError("Give a task to run now, or --once to work off what is ready.")
-    if args.once:
-        from relet.cli.once import run_once
-
-        return run_once(args, out)
-    return _run_now(args, out)
+    return _run_once(args, out) if args.once else _run_now(args, out)
 
 
 def _run_now(args: Namespace, out: Output) -> None:
-    from relet.cli.lookup import find_app
-
     found = find_app(Settings.load({"url": args.url, "app": args.app}))
     out.say(f"App {found.place} ({found.rule})")
     task = find_task(found.app.tasks, args.task)
@@ -84,3 +86,45 @@ def _print(trial: Trial[Any], out: Output) -> None:
         "progress": [{"percent": step.percent, "message": safe(step.message)} for step in trial.progress],
     }
     out.record(shown, lambda: [safe(json.dumps(result, ensure_ascii=False) if result is not None else "null")])
+
+
+def _run_once(args: Namespace, out: Output) -> int:
+    """A worker that works off what is ready, and then ends: for cron, say. Status 1 if a job failed."""
+    from relet.cli.lines import logging_to
+    from relet.cli.worker import quicken
+
+    queues = ",".join(args.queues) if args.queues else None
+    flags = {"url": args.url, "app": args.app, "slots": args.slots, "queues": queues}
+    found = find_app(Settings.load(flags))
+    app = found.app
+    app.settings = app.settings.override(flags)
+    out.say(f"App {found.place} ({found.rule}), store {app.settings.whole_url}")
+    with logging_to(app.settings, out, app.settings.worker) as edge, closing(app.open_store()) as store:
+        quicken(app)
+        with app.worker(emit=edge) as worker:
+            left = _work_off(worker, store, SystemClock())
+    status = worker.status()
+    done, failed = status.jobs_completed, status.jobs_failed
+    out.record(
+        {"completed": done, "failed": failed},
+        lambda: [f"{plural(done, 'job')} completed, {plural(failed, 'run')} failed"],
+    )
+    if left:
+        out.say("some ready jobs are not for this worker: relet status")
+    app.close()
+    return Exit.JOB_FAILED if failed else Exit.OK
+
+
+def _work_off(worker: Worker, store: Store, clock: Clock) -> bool:
+    """Until nothing is ready and nothing runs. True: something is ready that this worker does not take."""
+    moved_at, seen = clock.steady(), 0
+    while True:
+        pause(LOOK_US)
+        status = worker.status()
+        finished = status.jobs_completed + status.jobs_failed
+        if status.active_jobs or finished != seen or not status.holds_lease:
+            moved_at, seen = clock.steady(), finished
+            continue
+        ready = bool(store.ranks(tuple(worker.settings.queues)))
+        if not ready or clock.steady() - moved_at > STALLED_US:
+            return ready

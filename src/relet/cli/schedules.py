@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from argparse import Namespace
 
-from relet.cli.arguments import HELP, read_arguments
-from relet.cli.enqueue import code_here, task_of
+from relet.cli.arguments import add_task
+from relet.cli.enqueue import BY_NAME, add_placing, call_of, code_here
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
@@ -14,28 +14,12 @@ from relet.errors import UsageError
 from relet.job.schedule import ScheduleKind
 from relet.operations import schedules
 
-RULE = (
-    "name",
-    "every",
-    "cron",
-    "tz",
-    "overlap",
-    "jitter",
-    "depends_on",
-    "max_consecutive_failures",
-    "priority",
-    "queue",
-)
-"""Flags that an operation takes as they are."""
-
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     upsert = verbs.add("upsert", "add a schedule, or replace its rule and call", run_upsert)
-    upsert.epilog = HELP
     upsert.add_argument("name", help="its name")
-    upsert.add_argument("task", help="name of the task; the part after the last dot is enough")
-    upsert.add_argument("arguments", nargs="*", metavar="ARG", help="arguments of the task; see below")
+    add_task(upsert)
     when = upsert.add_mutually_exclusive_group(required=True)
     when.add_argument("--every", metavar="DURATION", help="time between due times; the first is now")
     when.add_argument("--cron", metavar="EXPRESSION", help='five fields, such as "30 9 * * mon-fri"')
@@ -54,11 +38,8 @@ def configure(parser: Parser) -> None:
         "--max-consecutive-failures", type=count, metavar="N", help="dead runs in a row that disable it (never)"
     )
     upsert.add_argument("--disabled", action="store_true", help="create a new schedule as disabled")
-    upsert.add_argument("--priority", help="low, normal, high, critical or a number; higher goes first")
-    upsert.add_argument("--queue", help="instead of the task's own queue")
-    upsert.add_argument(
-        "--by-name", action="store_true", help="do not load the task's code; TASK must be its full name"
-    )
+    add_placing(upsert)
+    upsert.add_argument("--by-name", action="store_true", help=BY_NAME)
     steering(verbs, ScheduleKind.SCHEDULE)
 
 
@@ -66,12 +47,10 @@ def run_upsert(at: CommandHost, args: Namespace, out: Output) -> None:
     from relet.app import App
 
     app, settings = code_here(args, out)
-    task = None if app is None else task_of(app, args.task)
-    arguments = read_arguments(args.arguments, task.codec.signature if task else None, out.stdin)
-    given = {name: getattr(args, name) for name in RULE} | {"enabled": False if args.disabled else None}
+    given = call_of(app, args, out) | {"enabled": False if args.disabled else None}
     given["catchup"] = None if args.catchup is None else _catchup(args.catchup)
     at.use(app or App(settings=settings))
-    found, trace = at.traced(schedules.put, task=task.name if task else args.task, args=arguments, **given)
+    found, trace = at.traced(schedules.put, **given)
     out.records("schedules", [found], columns(at.now, "schedule"), "", changed=bool(trace.done))
     said = f"{'added' if trace.was is None else 'changed'} {found.name}"
     out.say(said if trace.done else "nothing was changed: it is so already")

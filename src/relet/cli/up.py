@@ -13,13 +13,13 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from relet.cli import up_import, up_systemd
 from relet.cli.exits import Exit, Problem
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Run, Verbs, add_output_flags, add_store_flags, add_talk_flags, count
 from relet.cli.slots import asked, place_of, run_describe, run_status, show
 from relet.cli.up_dev import Reloading, Variables
-from relet.cli.up_logs import add_verbs
+from relet.cli.up_files import configure_import, configure_systemd
+from relet.cli.up_logs import Console, ConsolePrinter, add_verbs
 from relet.errors import ReletError, SettingsError, UsageError
 from relet.runtime.clock import MS, SECOND, SystemClock, pause
 from relet.settings import Settings
@@ -81,10 +81,10 @@ def _add_verbs(parser: Parser) -> None:
     scale.add_argument("instances", type=count, metavar="N", help="the number of processes")
     add_shared(scale)
     systemd = verbs.add("systemd", "print a systemd unit that runs relet up")
-    up_systemd.configure(systemd)
+    configure_systemd(systemd)
     add_shared(systemd)
     imported = verbs.add("import", "translate a PM2 ecosystem file or a Procfile into sections of relet.toml")
-    up_import.configure(imported)
+    configure_import(imported)
     add_talk_flags(imported.add_argument_group("output"))
 
 
@@ -153,7 +153,6 @@ def _programs(only: Sequence[str] | None) -> list[Program]:
 
 def _supervise(args: Namespace, read: Callable[[], list[Program]], settings: Settings, out: Output) -> int:
     """Lines go to the terminal and to files; without a terminal to stderr alone, for then whoever has started us keeps them."""
-    from relet.cli.console import Console, ConsolePrinter
     from relet.cli.lines import logging_to
     from relet.supervise.logfiles import LogFolder
     from relet.supervise.supervisor import Supervisor
@@ -249,8 +248,6 @@ def tell_of_misfits(out: Output) -> None:
 
 def _found(settings: Settings) -> list[tuple[str, str]]:
     """What is wrong, and what to do. Imports when it is called: a supervisor has no use for all that."""
-    from contextlib import closing
-
     from relet.cli.lookup import find_app
     from relet.operations.doctor.tasks import check_waiting
     from relet.store.open import open_store

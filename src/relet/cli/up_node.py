@@ -6,8 +6,8 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from threading import Event, Thread
 
-from relet.cli.console import ConsolePrinter
 from relet.cli.output import Output
+from relet.cli.up_logs import ConsolePrinter
 from relet.errors import StoreError
 from relet.runtime.clock import MS, SystemClock, pause
 from relet.store.cluster.config import Cluster, locate

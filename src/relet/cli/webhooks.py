@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Iterator
+from functools import partial
 
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
@@ -26,9 +27,10 @@ def configure(parser: Parser) -> None:
     named = [
         verbs.add("show", "show one webhook", run_show),
         verbs.add("test", "send a webhook.test message", run_test),
-        verbs.add("enable", "send new events to a webhook again", run_enable),
+        verbs.add("enable", "send new events to a webhook again", partial(_switch, "enabled", webhooks.enable)),
     ]
-    disable = verbs.add("disable", "stop sending to a webhook, and drop its unsent messages", run_disable)
+    disables = partial(_switch, "disabled", webhooks.disable)
+    disable = verbs.add("disable", "stop sending to a webhook, and drop its unsent messages", disables)
     disable.add_argument("--reason", default="", help="a reason, kept with the webhook")
     rotate = verbs.add("rotate", "replace the signing secret; the new one is shown once", run_rotate)
     rotate.add_argument("--keep", default="1d", metavar="DURATION", help="how long the old secret also signs (1d)")
@@ -39,7 +41,6 @@ def configure(parser: Parser) -> None:
     verbs.add("ls", "list webhooks", run_ls)
     _add(verbs)
     _deliveries(verbs)
-    _redeliver(verbs)
 
 
 def _add(verbs: Verbs) -> None:
@@ -49,7 +50,7 @@ def _add(verbs: Verbs) -> None:
     add.add_argument("--name", help="by default the name of the host")
     add.add_argument("--queue", dest="queues", action="append", default=[], help="only events of jobs of this queue")
     add.add_argument("--task", dest="tasks", action="append", default=[], help="only events of jobs of this task")
-    add.add_argument("--format", dest="told", choices=("standard", "cloudevents"), default="standard")
+    add.add_argument("--format", choices=("standard", "cloudevents"), default="standard")
 
 
 def _deliveries(verbs: Verbs) -> None:
@@ -58,9 +59,6 @@ def _deliveries(verbs: Verbs) -> None:
     ls.add_argument("--webhook", default="", help="only messages to this webhook")
     ls.add_argument("--state", default="", choices=STATES)
     ls.add_argument("--limit", type=int, default=50, help="list at most this many (50)")
-
-
-def _redeliver(verbs: Verbs) -> None:
     again = verbs.add("redeliver", "send messages again, unchanged", run_redeliver)
     again.add_argument("ids", nargs="+", metavar="ID", help="messages")
 
@@ -112,16 +110,13 @@ def _disabled(hook: WebhookInfo) -> str:
 
 
 def run_add(at: CommandHost, args: Namespace, out: Output) -> None:
-    of = {"events": args.events, "queues": args.queues, "tasks": args.tasks, "format": args.told}
-    name = args.name or webhooks.named(at.store, args.address)
-    made = at.do(webhooks.put, name=name, url=args.address, **of)
+    made = at.pass_on(webhooks.put, name=args.name or webhooks.named(at.store, args.address), url=args.address)
     _told(out, made.webhook, made.secret)
 
 
-def run_rotate(at: CommandHost, args: Namespace, out: Output) -> None:
-    made = at.do(webhooks.rotate, name=args.name, keep=args.keep)
-    found = at.do(webhooks.show, name=args.name)
-    _told(out, found, made.secret)
+def run_rotate(at: CommandHost, _args: Namespace, out: Output) -> None:
+    made = at.pass_on(webhooks.rotate)
+    _told(out, at.pass_on(webhooks.show), made.secret)
 
 
 def _told(out: Output, hook: WebhookInfo, secret: str | None) -> None:
@@ -137,18 +132,8 @@ def run_test(at: CommandHost, args: Namespace, out: Output) -> None:
     out.say(f"see how it goes with: relet webhooks deliveries {sent.id}")
 
 
-def run_disable(at: CommandHost, args: Namespace, out: Output) -> None:
-    _change(at, args, out, webhooks.disable, "disabled", reason=args.reason)
-
-
-def run_enable(at: CommandHost, args: Namespace, out: Output) -> None:
-    _change(at, args, out, webhooks.enable, "enabled")
-
-
-def _change(
-    at: CommandHost, args: Namespace, out: Output, act: Operation[WebhookInfo], done: str, **given: str
-) -> None:
-    found, trace = at.traced(act, name=args.name, **given)
+def _switch(done: str, act: Operation[WebhookInfo], at: CommandHost, args: Namespace, out: Output) -> None:
+    found, trace = at.traced(act)
     out.records("webhooks", [found], _columns(at.now), "")
     out.say(f"{done} webhook {args.name}" if trace.done else f"webhook {args.name} was {done} already")
 
@@ -161,11 +146,9 @@ def run_rm(at: CommandHost, args: Namespace, out: Output) -> None:
 
 def run_deliveries(at: CommandHost, args: Namespace, out: Output) -> None:
     if args.id:
-        found = at.do(webhooks.delivery, id=args.id)
-        _one(out, found)
+        _one(out, at.pass_on(webhooks.delivery))
         return
-    page = {"webhook": args.webhook, "state": args.state, "limit": page_size(args.limit)}
-    sent = at.do(webhooks.deliveries, **page).deliveries
+    sent = at.pass_on(webhooks.deliveries, limit=page_size(args.limit)).deliveries
     out.records("deliveries", sent, _sent_columns(at.now), "nothing was sent")
 
 

@@ -6,12 +6,11 @@ from argparse import Namespace
 from collections.abc import Mapping
 from typing import Any
 
+from relet.cli.flags import id_of_batch, id_of_job
 from relet.cli.host import CommandHost
-from relet.cli.named import batch_named, job_named
 from relet.cli.output import Output
 from relet.cli.parser import Parser, near
 from relet.errors import NotFound
-from relet.job.ids import id_text
 from relet.job.why.schedule import explain_schedule
 from relet.operations.why import why
 from relet.records.jobs import WhyJob
@@ -46,7 +45,7 @@ def _of_schedule(store: Store, name: str) -> Mapping[str, Any] | None:
 
 def _of_job(at: CommandHost, text: str) -> WhyJob:
     try:
-        return at.do(why, id=id_text(job_named(at.store, text).id))
+        return at.do(why, id=id_of_job(at.store, text))
     except NotFound:
         _refuse_batch(at.store, text)
         raise
@@ -54,7 +53,7 @@ def _of_job(at: CommandHost, text: str) -> WhyJob:
 
 def _refuse_batch(store: Store, text: str) -> None:
     try:
-        batch = id_text(batch_named(store, text).id)
+        batch = id_of_batch(store, text)
     except NotFound:
         return
     raise NotFound(f"{batch} is a batch, not a job. See how far it is: relet batches show {batch}")

@@ -1,36 +1,40 @@
-"""`relet workers`: list, drain and stop workers."""
+"""`relet workers`, `relet leases` and `relet recover`: workers, the jobs that they hold, and those whose lease has lapsed."""
 
 from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Sequence
+from functools import partial
 from uuid import UUID
 
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs
+from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
 from relet.errors import UsageError
 from relet.operations import workers
 from relet.operations.operation import Operation
 from relet.operations.workers import Asked
 from relet.records.words import ago, plural, size
-from relet.records.workers import WorkerInfo
+from relet.records.workers import LeaseInfo, WorkerInfo
+
+_WHICH = "name of a worker, or the beginning of its session id"
+MOST_LEASES = 1_000
 
 
 def configure(parser: Parser) -> None:
     verbs = Verbs(parser)
     ls = verbs.add("ls", "list workers with their leases", run_ls)
     ls.add_argument("--ended", metavar="WITHIN", help='also those that ended within this time, such as "1h"')
-    drain = verbs.add("drain", "ask workers to finish their running jobs, and exit", run_drain)
-    stop = verbs.add("stop", "ask workers to requeue their running jobs, and exit", run_stop)
+    drain = verbs.add(
+        "drain", "ask workers to finish their running jobs, and exit", partial(_ask, "drain", workers.drain)
+    )
+    stop = verbs.add("stop", "ask workers to requeue their running jobs, and exit", partial(_ask, "stop", workers.stop))
     for verb in (drain, stop):
-        verb.add_argument(
-            "workers", nargs="*", metavar="WORKER", help="name of a worker, or the beginning of its session id"
-        )
+        verb.add_argument("workers", nargs="*", metavar="WORKER", help=_WHICH)
         verb.add_argument("--all", action="store_true", help="all live workers")
     promote = verbs.add("promote", "make a standby worker the active one of its seat", run_promote)
-    promote.add_argument("worker", metavar="WORKER", help="name of a worker, or the beginning of its session id")
+    promote.add_argument("worker", metavar="WORKER", help=_WHICH)
 
 
 def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
@@ -61,14 +65,6 @@ def _seat(worker: WorkerInfo) -> str:
     return f"{worker.seat} ({worker.seat_holder} has it)" if waits else worker.seat
 
 
-def run_drain(at: CommandHost, args: Namespace, out: Output) -> None:
-    _ask(at, args, out, "drain", workers.drain)
-
-
-def run_stop(at: CommandHost, args: Namespace, out: Output) -> None:
-    _ask(at, args, out, "stop", workers.stop)
-
-
 def run_promote(at: CommandHost, args: Namespace, out: Output) -> None:
     (promised,) = _of(at, at.do(workers.promote, worker=args.worker).sessions)
     out.records("workers", [promised], columns(at.now))
@@ -77,7 +73,7 @@ def run_promote(at: CommandHost, args: Namespace, out: Output) -> None:
     out.say(f"{promised.name} gets the seat {promised.seat} within a second{before}")
 
 
-def _ask(at: CommandHost, args: Namespace, out: Output, verb: str, act: Operation[Asked]) -> None:
+def _ask(verb: str, act: Operation[Asked], at: CommandHost, args: Namespace, out: Output) -> None:
     if bool(args.workers) == args.all:
         raise UsageError("Name the workers, or give --all.")
     live = [str(worker.id) for worker in at.do(workers.ls).workers if worker.live]
@@ -93,3 +89,58 @@ def _ask(at: CommandHost, args: Namespace, out: Output, verb: str, act: Operatio
 
 def _of(at: CommandHost, sessions: Sequence[UUID]) -> list[WorkerInfo]:
     return [worker for worker in at.do(workers.ls).workers if worker.id in sessions]
+
+
+def configure_leases(parser: Parser) -> None:
+    parser.uses_store(run_leases)
+    parser.add_argument("--limit", type=count, default=200, help="how many (200, at most 1000)")
+    parser.add_argument("--expired", action="store_true", help="only those whose lease has lapsed")
+
+
+def run_leases(at: CommandHost, args: Namespace, out: Output) -> None:
+    now, leases = at.now, at.do(workers.leases, limit=min(args.limit, MOST_LEASES)).leases
+    found = [lease for lease in leases if lease.expired or not args.expired]
+    columns = [
+        Column("job", lambda lease: lease.job_id),
+        Column("task", lambda lease: lease.task, flexible=True),
+        Column("queue", lambda lease: lease.queue, flexible=True, spare=True),
+        Column("worker", lambda lease: lease.worker, flexible=True),
+        Column("attempt", lambda lease: lease.claim, right=True, spare=True),
+        Column("running for", lambda lease: ago(lease.claimed_at, now), right=True),
+        Column("lease", lambda lease: "lapsed" if lease.expired else ago(lease.locked_until, now), right=True),
+        Column("progress", _progress, flexible=True),
+    ]
+    out.records("leases", found, columns, "no job is running")
+    if not args.expired and any(lease.expired for lease in found):
+        out.say("some leases have lapsed; live workers give those jobs back by themselves, or: relet recover")
+
+
+def _progress(lease: LeaseInfo) -> str:
+    percent = "" if lease.progress is None else f"{lease.progress:.0f} % "
+    return f"{percent}{lease.message or ''}".strip()
+
+
+def configure_recover(parser: Parser) -> None:
+    parser.uses_store(run_recover)
+    parser.add_argument("--dry-run", action="store_true", help="show whose jobs would be requeued, and change nothing")
+
+
+def run_recover(at: CommandHost, args: Namespace, out: Output) -> None:
+    """Give back the jobs of workers whose lease has lapsed. Workers do this by themselves; this does it now."""
+    if args.dry_run:
+        lapsed = [worker for worker in at.do(workers.ls).workers if worker.state == "lapsed"]
+        out.records("workers", lapsed, columns(at.now), "no lease has lapsed", dry_run=True)
+        return
+    ended = at.do(workers.recover).recovered
+    of_ended = [
+        Column("worker", lambda one: one.worker, flexible=True),
+        Column("session", lambda one: str(one.id)[:8]),
+        Column("returned", lambda one: one.returned, right=True),
+        Column("dead", lambda one: one.dead, right=True),
+        Column("cancelled", lambda one: one.cancelled, right=True),
+    ]
+    out.records("reclaimed", ended, of_ended, "no lease had lapsed; nothing to do")
+    if ended:
+        returned, dead = sum(one.returned for one in ended), sum(one.dead for one in ended)
+        cancelled = sum(one.cancelled for one in ended)
+        out.say(f"{plural(returned, 'job')} returned to their queues, {dead} dead, {cancelled} cancelled")

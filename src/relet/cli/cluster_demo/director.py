@@ -19,7 +19,7 @@ from relet.cli.cluster_demo.machines import Machines, three_machines
 from relet.cli.exits import Exit, Problem
 from relet.cli.lookup import find_app
 from relet.cli.output import Output
-from relet.cli.table import Style
+from relet.cli.table import PLAIN
 from relet.cli.web import need_server
 from relet.errors import NotFound
 from relet.job.state import State
@@ -31,7 +31,6 @@ from relet.store.cluster.etcd_process import find_etcd
 
 JOBS = 30
 """Before the kill, and again after it."""
-PLAIN = Style(colour=False, glyphs=False)
 WORKLOAD = "relet.cli.cluster_demo.workload:app"
 
 

@@ -1,8 +1,7 @@
 """`relet demo`: real work, real kills, and a proof taken from what the work left behind.
 
 workload.py   the tasks, and the ledger into which they write their effects
-crew.py       the processes, under a supervisor: two workers and the dashboard
-acts.py       what is done to them, and what is seen of it
+crew.py       the processes, under a supervisor, and what is done to them
 director.py   the course of it
 proof.py      what the ledger and the results say
 stage.py      what is shown: a screen, lines, or JSON events

@@ -13,8 +13,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from relet.cli.demo.acts import Acts
-from relet.cli.demo.crew import LEASE, Crew
+from relet.cli.demo import workload
+from relet.cli.demo.crew import LEASE, Acts, Crew
 from relet.cli.demo.proof import Direct, Proof, Submitted, prove
 from relet.cli.demo.stage import Stage
 from relet.cli.exits import Exit
@@ -40,9 +40,8 @@ def direct(args: Namespace, out: Output) -> int:
         place.mkdir(parents=True, exist_ok=True)
         url = _absolute(args.url) if args.url else f"sqlite:///{place / 'demo.db'}"
         os.environ["RELET_URL"] = url
-        _migrate(url)
-        store = open_store(url)
-        stack.callback(store.close)
+        bring_up_to_date(url)  # a schema on a server is not touched without being asked; the demo's URL asks for it
+        store = stack.enter_context(closing(open_store(url)))
         stage = Stage(out, live=out.form == "text" and sys.stderr.isatty() and out.style.colour)
         chaos_us = to_us(args.chaos, name="chaos") if args.chaos else 0
         crew = Crew(url, place, place / "ledger.jsonl")
@@ -78,11 +77,6 @@ def _how_to_look(crew: Crew) -> str:
         return f"Dashboard: {crew.dashboard}"
     url = Settings.load({"url": crew.url}).shown_url
     return f"Look at it: relet top --url {url}  (a dashboard comes with: pip install 'relet[web]')"
-
-
-def _migrate(url: str) -> None:
-    """A schema on a server is not touched without being asked; the demo's URL asks for it."""
-    bring_up_to_date(url)
 
 
 @dataclass
@@ -125,8 +119,6 @@ class Play:
 
     def submit(self, *, poison: bool) -> None:
         """Every source file of the standard library, and among them what makes trouble."""
-        from relet.cli.demo import workload
-
         paths = [str(path) for path in workload.sources()]
         calls: list[Any] = [workload.measure.call(path) for path in paths]
         began = self.clock.steady()
@@ -210,9 +202,7 @@ class Play:
         return self._rng.choice((self.acts.kill, self.acts.pause))()
 
     def _ledger(self) -> list[Any]:
-        from relet.cli.demo.workload import effects
-
-        return list(effects(self.crew.ledger))
+        return list(workload.effects(self.crew.ledger))
 
     def _seen(self, status: int) -> dict[str, Any]:
         ledger = self._ledger()

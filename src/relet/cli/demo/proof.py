@@ -12,10 +12,11 @@ from multiprocessing import get_context
 from pathlib import Path
 from typing import Any
 
-from relet.cli.demo.workload import Effect, digest, measured
+from relet.cli.demo.workload import Effect, Measured, digest, measured
 from relet.job.state import State
 from relet.store.port.insights import Insights
 from relet.store.port.records import uuid_of
+from relet.store.port.rows import DeadFilter
 
 
 @dataclass(frozen=True)
@@ -136,8 +137,6 @@ def _result(row: Any) -> str:
 
 
 def _reasons(insights: Insights, poisons: Sequence[bytes]) -> str:
-    from relet.store.port.rows import DeadFilter
-
     found = {d.job_id: d.reason for d in insights.dead(DeadFilter(limit=1000))}
     reasons = {found.get(job_id, "not dead") for job_id in poisons}
     return reasons.pop() if len(reasons) == 1 else ", ".join(sorted(reasons))
@@ -167,6 +166,4 @@ def directly(path: str) -> str:
 
 
 def _word(text: str) -> str:
-    from relet.cli.demo.workload import Measured
-
     return digest(Measured(**json.loads(text))) if text else "no result"

@@ -1,4 +1,4 @@
-"""`relet tokens`: who may use the HTTP API, and sign in to the dashboard."""
+"""`relet tokens`: who may use the HTTP API and the dashboard. `relet audit`: what people did, through whichever door."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from argparse import Namespace
 
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Verbs
+from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
 from relet.operations import access
 from relet.operations.visitor import Role
@@ -63,7 +63,7 @@ def columns(now: int) -> list[Column]:
 
 def run_add(at: CommandHost, args: Namespace, out: Output) -> None:
     at.makes_store = True
-    made = at.do(access.add, name=args.name, role=args.role, scopes=args.scope, lasts=args.lasts)
+    made = at.pass_on(access.add, scopes=args.scope)
     out.record(made, lambda: [made.token])
     out.say(f"token {made.id} of {args.name}, {args.role}: keep it now, it is not shown again")
 
@@ -72,3 +72,27 @@ def run_revoke(at: CommandHost, args: Namespace, out: Output) -> None:
     for token_id in args.ids:
         at.do(access.revoke, id=token_id)
         out.say(f"revoked {token_id}")
+
+
+def configure_audit(parser: Parser) -> None:
+    parser.uses_store(run_audit)
+    parser.add_argument("--who", metavar="NAME", help="only actions of this user")
+    parser.add_argument("--act", metavar="ACT", help='only this action, such as "queues.pause"')
+    parser.add_argument("--subject", metavar="NAME", help="only actions on this queue, job or other subject")
+    parser.add_argument("--limit", type=count, default=50, help="how many (50, at most 1000)")
+    parser.add_argument("--before", metavar="ID", help="only entries older than this one: the next page")
+
+
+def run_audit(at: CommandHost, _args: Namespace, out: Output) -> None:
+    now, found = at.now, at.pass_on(access.audit)
+    columns = [
+        Column("when", lambda one: ago(one.at, now), right=True),
+        Column("who", lambda one: one.who, flexible=True),
+        Column("via", lambda one: one.via, spare=True),
+        Column("action", lambda one: one.act),
+        Column("target", lambda one: one.subject, flexible=True),
+        Column("changed", lambda one: "" if one.done is None else one.done, right=True),
+        Column("outcome", lambda one: one.outcome or "not known", flexible=True),
+        Column("reason", lambda one: one.reason, flexible=True, spare=True),
+    ]
+    out.page("audit", found.audit, columns, "no actions yet", found.next)
