@@ -16,9 +16,8 @@ from benchmarks.figures import Figure
 from benchmarks.ground import Ground, producer, wait_for
 from benchmarks.tasks import hold
 from relet.records.slots import SlotInfo
-from relet.supervise.control import ask
+from relet.supervise.control import AskStatus, ask
 from relet.supervise.place import FOLDER, SupervisorPlace
-from relet.supervise.requests import AskStatus
 from tests.support.pages import ROOT
 
 IDLE_S = 20

@@ -18,7 +18,7 @@ import relet.records
 from docs.made.markdown import cell, page, said
 from relet.app.limit import AskedLimit
 from relet.app.options import CallSpec, TaskSpec
-from relet.records.record import Record
+from relet.records.record import KNOWN_AS, Record
 
 
 def records() -> str:
@@ -119,7 +119,7 @@ def kinds() -> dict[str, type[Any]]:
             home = import_module(f"{package.__name__}.{module.name}")
             for kind in vars(home).values():
                 if inspect.isclass(kind) and kind.__module__ == home.__name__ and _is_record(kind):
-                    found.setdefault((getattr(kind, "known_as", "") or kind.__name__).removesuffix("Out"), kind)
+                    found.setdefault(KNOWN_AS.get(kind.__name__, kind.__name__).removesuffix("Out"), kind)
     return found
 
 

@@ -21,8 +21,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from relet import errors
     from relet.app import App
-    from relet.app.batch import Batch
-    from relet.app.chains import chain
+    from relet.app.batch import Batch, chain
     from relet.app.flow import AsyncFlow, Flow
     from relet.app.handles import Job
     from relet.app.inbound import Received
@@ -88,7 +87,7 @@ _HOMES = {
     "State": "relet.job.state",
     "Task": "relet.app.task",
     "__version__": "relet.runtime.version",
-    "chain": "relet.app.chains",
+    "chain": "relet.app.batch",
     "current": "relet.context.context",
 }
 

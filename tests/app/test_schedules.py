@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from relet import App, Retry
-from relet.app.schedules import ScheduleHandle
+from relet.app.routines import ScheduleHandle
 from relet.errors import DefinitionError, NotFound, PayloadError, Refused, UsageError
 from relet.testing import Harness, relet_test
 from tests.app.work import work_off

@@ -18,8 +18,7 @@ from relet.operations.doctor import host
 from relet.operations.doctor.engine import check_clock, check_engine, check_postgres
 from relet.operations.doctor.examine import examine
 from relet.operations.doctor.findings import Patient
-from relet.operations.doctor.jobs import check_dead, check_queues, check_stuck, check_workers
-from relet.operations.doctor.limits import check_limits
+from relet.operations.doctor.jobs import check_dead, check_limits, check_queues, check_stuck, check_workers
 from relet.operations.doctor.schedules import SHOWN, check_schedules
 from relet.operations.doctor.webhooks import check_webhooks
 from relet.records.shown import shown

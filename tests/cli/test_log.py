@@ -12,8 +12,8 @@ from contextlib import suppress
 
 import pytest
 
-from relet.cli.safe import safe
 from relet.clock import SECOND, ManualClock
+from relet.records.shown import safe
 from relet.runtime import log
 from relet.runtime.events import Emitter, silent, tee
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from relet.cli.output import Output
 from relet.cli.slots import show
 from relet.records.slots import SlotInfo
-from relet.supervise.requests import Answer
+from relet.supervise.control import Answer
 from tests.cli.conftest import Cli
 
 

@@ -9,7 +9,7 @@ import pytest
 from relet.clock import SECOND
 from relet.job.health import Rules
 from relet.records import words
-from relet.records.uptime import QueueUptime, Span, Spans, Uptimes
+from relet.records.health import QueueUptime, Span, Spans, Uptimes
 from tests.cli.conftest import Cli, Shop
 from tests.cli.schema_check import conforms
 

@@ -12,7 +12,7 @@ from relet.operations import every
 from relet.operations.every import OPERATIONS
 from relet.operations.operation import Operation
 from relet.records import DeadJob, QueueInfo, ShareInfo
-from relet.records.record import Record
+from relet.records.record import KNOWN_AS, Record
 from relet.store.port import rows
 
 PACKAGE = Path(every.__file__).parents[1]
@@ -95,7 +95,7 @@ def records(kind: type[Record] = Record) -> Iterator[type[Record]]:
 
 def test_each_thing_has_one_record() -> None:
     """What HTTP answers with is the class that Python is given; its JSON name says no second thing."""
-    names = [one.known_as or one.__name__ for one in records()]
+    names = [KNOWN_AS.get(one.__name__, one.__name__) for one in records()]
     assert len(names) == len(set(names))
     for operation in OPERATIONS:
         assert issubclass(operation.gives, Record), operation.name

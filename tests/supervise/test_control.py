@@ -10,9 +10,8 @@ from selectors import DefaultSelector
 import pytest
 
 from relet.cli import main
-from relet.supervise.control import MOST_ASKING, ControlSocket, Reply
+from relet.supervise.control import MOST_ASKING, Answer, ControlSocket, Reply, Request
 from relet.supervise.place import SupervisorPlace
-from relet.supervise.requests import Answer, Request
 
 
 class Desk:

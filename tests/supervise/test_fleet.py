@@ -16,11 +16,11 @@ from msgspec.structs import replace
 from relet.runtime.clock import MINUTE, SECOND, SystemClock, jitter
 from relet.runtime.events import silent
 from relet.supervise import memory
+from relet.supervise.control import Answer, AskStatus, Reload, Scale, Stop
 from relet.supervise.fleet import OUT_OF_MEMORY, Fleet
 from relet.supervise.perform import RequestDesk, slot_out
 from relet.supervise.program import Program, ProgramKind, Restarts, Scaling
 from relet.supervise.record import ProcessRecord
-from relet.supervise.requests import Answer, AskStatus, Reload, Scale, Stop
 from relet.supervise.slot import Slot
 from relet.work.supervisor_protocol import Phase, Report
 from tests.support.up import alive, python

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relet.errors import UsageError
-from relet.supervise import ecosystem, literal, procfile
-from relet.supervise.imported import Imported, toml
+from relet.supervise import literal
+from relet.supervise.imported import Imported, of_ecosystem, of_procfile, toml
 from relet.supervise.sections import programs
 from tests.cli.conftest import Cli, cli
 
@@ -39,7 +39,7 @@ module.exports = {
 
 
 def test_an_ecosystem_file_becomes_sections_with_the_same_keys() -> None:
-    (app,) = ecosystem.read(FILE)
+    (app,) = of_ecosystem(FILE)
     assert app.name == "worker-primary"
     assert app.section == {
         "command": "python workers/manager.py --queue mail --note 'two words'",
@@ -56,7 +56,7 @@ def test_an_ecosystem_file_becomes_sections_with_the_same_keys() -> None:
 
 
 def test_an_environment_is_laid_over_the_common_one() -> None:
-    (app,) = ecosystem.read(FILE, "staging")
+    (app,) = of_ecosystem(FILE, "staging")
     assert app.section["env"] == {"WORKER_INSTANCE": "staging", "PORT": "80"}
 
 
@@ -73,14 +73,14 @@ def test_an_environment_is_laid_over_the_common_one() -> None:
 )
 def test_code_is_refused_with_its_line_and_the_way_to_data(code: str, line: int) -> None:
     with pytest.raises(UsageError, match=rf"(?s)^line {line} .*Nothing was imported.*JSON.stringify"):
-        ecosystem.read(code)
+        of_ecosystem(code)
 
 
 def test_what_has_no_script_or_a_name_twice_is_refused() -> None:
     with pytest.raises(UsageError, match="needs a `script`"):
-        ecosystem.read('{"name": "x"}')
+        of_ecosystem('{"name": "x"}')
     with pytest.raises(UsageError, match="two apps are called 'a'"):
-        ecosystem.read('[{"script": "a.py"}, {"script": "b/a.py"}]')
+        of_ecosystem('[{"script": "a.py"}, {"script": "b/a.py"}]')
 
 
 values = st.recursive(
@@ -108,13 +108,13 @@ def test_all_json_is_read_as_javascript_reads_it(value: object) -> None:
     ],
 )
 def test_whatever_an_ecosystem_file_says_up_can_read_it(app: dict[str, object], tmp_path: Path) -> None:
-    (tmp_path / "relet.toml").write_text("\n".join(toml(ecosystem.read(json.dumps([app])), "up")))
+    (tmp_path / "relet.toml").write_text("\n".join(toml(of_ecosystem(json.dumps([app])), "up")))
     assert len(programs(tmp_path)) == 1
 
 
 def test_a_script_with_spaces_is_a_command_line_and_cron_has_no_seconds() -> None:
     apps = "- script: cd app && node server.js\n- script: a.py\n  cron_restart: 0 30 4 * * *\n- {script: b.py, cron_restart: 0}"
-    shell, timed, off = ecosystem.read(apps, yaml=True)
+    shell, timed, off = of_ecosystem(apps, yaml=True)
     assert shell.section["command"] == ["bash", "-c", "cd app && node server.js"]
     assert timed.section["cron_restart"] == "30 4 * * *"
     assert "in UTC here" in timed.left_out[0]
@@ -124,12 +124,12 @@ def test_a_script_with_spaces_is_a_command_line_and_cron_has_no_seconds() -> Non
 def test_comments_before_the_data_take_no_time() -> None:
     rule = "/" * 5_000
     with pytest.raises(UsageError, match="line 3 is code"):
-        ecosystem.read(f"{rule}\n{rule}\nconst a = 1")
+        of_ecosystem(f"{rule}\n{rule}\nconst a = 1")
     assert literal.read(f"{'// x' * 50}\n'use strict';\n/* {rule} */ module.exports = [1]") == [1]
 
 
 def test_a_procfile_is_run_as_heroku_and_foreman_run_it() -> None:
-    release, *programs = procfile.read(
+    release, *programs = of_procfile(
         "# all\nrelease: ./manage.py migrate\nweb: relet web --port 8000\n\nmail: PORT=1 python mail.py\n"
         "log: tail -f $LOG | cat\nclock: exec python clock.py\nbeat: python beat.py # each second\n"
     )
@@ -142,9 +142,9 @@ def test_a_procfile_is_run_as_heroku_and_foreman_run_it() -> None:
     ]
     assert [program.section["env"]["PORT"] for program in programs] == ["5000", "5100", "5200", "5300", "5400"]
     assert (release.name, "once" in release.left_out[0]) == ("", True)
-    assert procfile.read("web: x", {"PORT": "3000"})[0].section["env"] == {"PORT": "3000"}
+    assert of_procfile("web: x", {"PORT": "3000"})[0].section["env"] == {"PORT": "3000"}
     with pytest.raises(UsageError, match="line 2 of the Procfile"):
-        procfile.read("web: x\nnothing")
+        of_procfile("web: x\nnothing")
 
 
 names = st.text(min_size=1)

@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 
 from relet.clock import DAY, SECOND, ManualClock
-from relet.supervise.logfiles import LogFile, archives, flush
-from relet.supervise.loglines import Logs
+from relet.supervise.logfiles import LogFile, Logs, archives, flush
 from tests.support.waiting import until
 
 

@@ -6,7 +6,7 @@ import socket
 from pathlib import Path
 
 from relet.clock import SECOND
-from relet.supervise.notify import Notify, SupervisorState
+from relet.supervise.systemd import Notify, SupervisorState
 
 ILL = SupervisorState(0, 1, reloading=False, ending=False, well=False)
 

@@ -7,8 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relet.clock import MINUTE, MS, SECOND
-from relet.supervise.program import Restarts
-from relet.supervise.restarts import (
+from relet.supervise.life import (
     HEALTHY_US,
     JITTER,
     MOST_BACKOFF_US,
@@ -19,6 +18,7 @@ from relet.supervise.restarts import (
     RunEnd,
     Verdict,
 )
+from relet.supervise.program import Restarts
 
 EXACT = Random(0)
 EXACT.uniform = lambda a, b: (a + b) / 2  # type: ignore[method-assign]

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from relet.supervise import orphans, strays
-from relet.supervise.requests import Reload
+from relet.supervise.control import Reload
 from tests.support.up import Up, alive, python
 from tests.support.waiting import until
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from relet.clock import SECOND
-from relet.supervise.unit import Service, unit
+from relet.supervise.systemd import Service, unit
 
 
 def made(folder: Path, *, user: str = "") -> tuple[str, ConfigParser]:

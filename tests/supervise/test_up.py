@@ -13,7 +13,7 @@ from threading import Event, Thread
 import pytest
 
 from relet.cli import main
-from relet.supervise.requests import Reload, Restart, Scale, Start, Stop
+from relet.supervise.control import Reload, Restart, Scale, Start, Stop
 from tests.support.up import Up, alive, free_port, python
 from tests.support.waiting import until
 

@@ -15,7 +15,7 @@ from threading import Event, Thread
 import pytest
 
 from relet import App, Job
-from relet.supervise.requests import Reload, Restart
+from relet.supervise.control import Reload, Restart
 from tests.support.up import Up, alive, free_port
 from tests.support.waiting import until
 

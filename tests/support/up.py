@@ -14,9 +14,8 @@ from socket import create_server
 from typing import Any, Self
 
 from relet.records.slots import SlotInfo
-from relet.supervise.control import ask
+from relet.supervise.control import Answer, AskStatus, Request, ask
 from relet.supervise.place import FOLDER, SupervisorPlace
-from relet.supervise.requests import Answer, AskStatus, Request
 from tests.support.waiting import until
 
 

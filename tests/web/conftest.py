@@ -18,7 +18,6 @@ BUDGETS = (
     "operations.bulk_actions.COUNTING_US",
     "operations.jobs.AT_MOST_US",
     "operations.keys.REQUEST_US",
-    "operations.search.AT_MOST_US",
     "web.desk.PATIENCE_US",
     "web.pages.exports.AT_MOST_US",
     "web.pages.page.PANEL_US",

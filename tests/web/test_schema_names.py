@@ -1,7 +1,8 @@
 """Names in the description of the API: programs that were generated from it go by them."""
 
+import relet.records.slots  # noqa: F401  no operation answers with these
 from relet.operations.every import OPERATIONS
-from relet.records.record import Record
+from relet.records.record import KNOWN_AS, Record
 from relet.web.openapi import describe
 
 
@@ -12,7 +13,8 @@ def records(kind: type[Record]) -> set[type[Record]]:
 
 def test_each_record_stands_there_under_its_own_name_and_no_two_under_one() -> None:
     schemas = describe(OPERATIONS)["components"]["schemas"]
-    named = {one.known_as: one.__name__ for one in records(Record) if one.known_as}
-    assert len(named) == sum(bool(one.known_as) for one in records(Record))
+    assert len(set(KNOWN_AS.values())) == len(KNOWN_AS)
+    assert KNOWN_AS.keys() <= {one.__name__ for one in records(Record)}
+    assert schemas["DeadStats"]["properties"]["queues"]["items"]["$ref"].endswith("/DeadStatsOut")
     assert not {"JobInfo", "QueueInfo", "WorkerInfo"} & schemas.keys()
     assert schemas["Problem"]["properties"].keys() >= {"type", "title", "status", "detail", "instance"}

@@ -6,7 +6,7 @@ import pytest
 from starlette.testclient import TestClient
 
 from relet import App
-from relet.operations import search
+from relet.operations import jobs as job_operations
 from tests.app.work import work_off
 
 
@@ -69,8 +69,8 @@ def test_a_search_says_how_far_it_went_and_goes_on_there(
 ):
     for n in range(5):
         app.enqueue_by_name("mail.send", {"to": f"x{n}"})
-    monkeypatch.setattr(search, "WINDOW", 2)
-    monkeypatch.setattr(search, "AT_MOST_US", -1)
+    monkeypatch.setattr(job_operations, "SEARCH_WINDOW", 2)
+    monkeypatch.setattr(job_operations, "AT_MOST_US", -1)
     page = find(open_site, text="mail.send")
     assert (tos(page), page["looked_at"]) == (["x4", "x3"], 2)
     assert page["back_to"] == page["jobs"][-1]["created_at"]

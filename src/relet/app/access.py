@@ -1,4 +1,4 @@
-"""`app.tokens` and `app.audit()`: Python's door to `relet.operations.access`."""
+"""`app.tokens` and `app.keys`: who may use the HTTP API, and who can read stored values."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ from collections.abc import Sequence
 
 from relet.app.base import Subject
 from relet.job.duration import Duration
-from relet.operations import access
+from relet.job.keys import hashed
+from relet.operations import access, keys
 from relet.operations.access import FOREVER, MadeToken
 from relet.operations.python import do
-from relet.records.access import TokenInfo
+from relet.records.access import EncryptionKey, KeyReport, TokenInfo
 
 
 class ApiTokens(Subject):
@@ -36,3 +37,26 @@ class ApiTokens(Subject):
     def revoke(self, token_id: str, *, by: str = "") -> None:
         """Revoke a token, and end the sign-ins that were made with it. Raises NotFound."""
         do(self._app, access.revoke, by, id=token_id)
+
+
+class EncryptionKeys(Subject):
+    """`app.keys`: the keys with which stored values are encrypted."""
+
+    def list(self) -> list[EncryptionKey]:
+        """List the keys that this process has or that stored values use, with the number of values of each. This reads all stored
+        values."""
+        return do(self._app, keys.ls).keys
+
+    def rotate(self, *, force: bool = False, by: str = "") -> KeyReport:
+        """Re-encrypt all stored values with the first key, while workers keep running.
+
+        Raises Refused if there are no keys, or, without `force`, if a live worker does not have that key.
+        """
+        return do(self._app, keys.rotate, by, force=force)
+
+    def hash(self, value: object) -> str:
+        """Return the hash that a `{name:hash}` field makes of this value: `app.lines[f"mail:{app.keys.hash(email)}"]`.
+
+        Raises UsageError without the setting `hash_key`.
+        """
+        return hashed(value, self._app.settings.hash_key)

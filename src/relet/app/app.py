@@ -10,8 +10,8 @@ from uuid import UUID
 from relet.app.budgets import Budget
 from relet.app.emit import Emits
 from relet.app.handles import Job
-from relet.app.inbound import InboundHook, Received, hook_of, sender_of
-from relet.app.mocks import answered_by
+from relet.app.hooks import answered_by
+from relet.app.inbound import InboundHook, Received, hook_for
 from relet.app.options import TaskOptions, check_names
 from relet.app.other_queues import AppAdvice
 from relet.app.routine_class import Routine, RoutineDecorator, function_of, is_routine, name_of, options_in
@@ -39,12 +39,11 @@ if TYPE_CHECKING:
 
     from relet.app.batch import Batch
     from relet.app.breakers import Circuit
-    from relet.app.on_dead import H
+    from relet.app.dead import H
     from relet.app.queues import Queue
     from relet.records.access import AuditEntry
-    from relet.records.health import Health
+    from relet.records.health import Health, QueueUptime
     from relet.records.status import Checkup, Status
-    from relet.records.uptime import QueueUptime
     from relet.records.workers import RecoveredWorker
     from relet.testing import Harness
     from relet.web.auth import Identify
@@ -249,12 +248,12 @@ class App(Emits, DeclaresModules, AppAdvice, Subjects):
         not signed, tells events with equal bodies apart. Raises DefinitionError.
         """
         check_names("app.inbound()", TaskOptions, given)
-        sender = sender_of(name, secret, style, header, known_by)
-        if sender.name in self.inbound_hooks:
-            raise DefinitionError(f"There are two hooks named {sender.name!r}. Give one of them another name.")
+        hook_of = hook_for(name, secret, style, header, known_by)
+        if name in self.inbound_hooks:
+            raise DefinitionError(f"There are two hooks named {name!r}. Give one of them another name.")
 
         def declare(fn: Callable[..., R]) -> Task[[Received], R]:
-            hook = self.inbound_hooks[sender.name] = hook_of(self._declare(fn, None, given), sender)
+            hook = self.inbound_hooks[name] = hook_of(self._declare(fn, None, given))
             return hook.task
 
         return declare

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from abc import abstractmethod
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import ClassVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from relet.app.handles import Reader
 from relet.app.task import AnyTask, Task
@@ -13,6 +14,7 @@ from relet.job.duration import Duration, to_us
 from relet.job.moment import to_at
 from relet.store.port.store import Store
 
+H = TypeVar("H", bound="Handle")
 PAGE = 500
 """Things that are read at once, where all are gone through."""
 
@@ -39,6 +41,22 @@ class Handle:
 
     def __repr__(self) -> str:
         return f"<{self._noun} {self.name}>"
+
+
+class Handles(Subject, Generic[H]):
+    """A subject whose things have names: iterate over their handles, or get one by name."""
+
+    _handle: type[H]
+
+    def __getitem__(self, name: str) -> H:
+        """The handle of this name. Reads nothing yet."""
+        return self._handle(self._app, name)
+
+    def __iter__(self) -> Iterator[H]:
+        return (self[one.name] for one in self.list())
+
+    @abstractmethod
+    def list(self) -> Sequence[Any]: ...
 
 
 def task_name_of(task: AnyTask | str | None) -> str | None:

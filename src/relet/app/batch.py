@@ -1,4 +1,4 @@
-"""Batches: jobs that are enqueued and counted together, with calls that run once when they have ended.
+"""Calls that are enqueued together: a chain runs them in turn; a batch counts them, and runs callbacks when they have ended.
 
 with app.batch("import", on_success=publish.call(), on_failure=alarm.call()) as batch:
     batch.add_many(load.call(path) for path in paths)
@@ -8,45 +8,27 @@ batch.progress().percent
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
+from itertools import pairwise
 from types import TracebackType
-from typing import Any, Protocol, Self
+from typing import Any, Self
 from uuid import UUID
 
 from relet.app.aio import Waiting, await_, wait
-from relet.app.handles import Job, Reader, until_ended
+from relet.app.enqueue import Callbacks, Produces
+from relet.app.handles import Job, until_ended
 from relet.app.task import Call
-from relet.errors import NotFound, ResultTimeout, UsageError
-from relet.job.duration import Duration, format_us, to_us
+from relet.errors import NotFound, UsageError
+from relet.job.duration import Duration
 from relet.job.ids import as_uuid
 from relet.job.job import NewBatch, ParentEnd
 from relet.operations import batches
-from relet.operations.pages import walked
+from relet.operations.perform import walked
 from relet.operations.python import do, listed
 from relet.records.jobs import BatchInfo
 
 _NEEDS = {"on_complete": ParentEnd.END, "on_success": ParentEnd.SUCCESS, "on_failure": ParentEnd.FAILURE}
-
-
-class Submitter(Reader, Protocol):
-    """What a batch needs of its app."""
-
-    def submit_batch(
-        self,
-        calls: Sequence[Call[Any]],
-        batch: NewBatch,
-        callbacks: Sequence[tuple[Call[Any], ParentEnd]],
-        tx: object | None,
-    ) -> list[Job[Any]]: ...
-
-    async def asubmit_batch(
-        self,
-        calls: Sequence[Call[Any]],
-        batch: NewBatch,
-        callbacks: Sequence[tuple[Call[Any], ParentEnd]],
-        tx: object | None,
-    ) -> list[Job[Any]]: ...
 
 
 class Batch:
@@ -54,7 +36,7 @@ class Batch:
 
     def __init__(
         self,
-        app: Submitter,
+        app: Produces,
         batch_id: bytes,
         label: str = "",
         callbacks: Mapping[str, Call[Any]] | None = None,
@@ -149,7 +131,7 @@ class Batch:
     def __repr__(self) -> str:
         return f"<Batch {self.id}{f' {self.label!r}' if self.label else ''}>"
 
-    def _made(self) -> tuple[list[Call[Any]], NewBatch, list[tuple[Call[Any], ParentEnd]]]:
+    def _made(self) -> tuple[list[Call[Any]], NewBatch, Callbacks]:
         if self._written:
             raise UsageError(f"Batch {self.id} is enqueued already.")
         callbacks = [(call, _NEEDS[name]) for name, call in self._callbacks.items()]
@@ -159,9 +141,8 @@ class Batch:
         self.jobs, self._written, self._calls = jobs[: len(self._calls)], True, []
 
     def _until_ended(self, timeout: Duration | None) -> Waiting[BatchInfo, BatchInfo]:
-        def late(info: BatchInfo) -> ResultTimeout:
-            waited = format_us(to_us(timeout or 0, name="timeout"))
-            return ResultTimeout(f"Batch {self.id} has not ended within {waited}: {info.open} jobs are open.")
+        def late(info: BatchInfo, waited: str) -> str:
+            return f"Batch {self.id} has not ended within {waited}: {info.open} jobs are open."
 
         return until_ended(
             self._app, self._bytes, f"Batch {self.id}", timeout, lambda info: info.ended_at is not None, late
@@ -171,7 +152,7 @@ class Batch:
 class Batches:
     """`app.batches`: the stored batches."""
 
-    def __init__(self, app: Submitter) -> None:
+    def __init__(self, app: Produces) -> None:
         self._app = app
 
     def __getitem__(self, batch_id: UUID | str) -> Batch:
@@ -188,3 +169,37 @@ class Batches:
         last = None if before is None else as_uuid(before, "batch")
         wanted = {"label": label or None, "open": only_open}
         return list(listed(self._app, batches.ls, lambda page: page.batches, before=last, limit=limit, **wanted))
+
+
+class Chain:
+    """Calls of which each runs when the one before it has succeeded. Iterating over it gives the calls, for enqueue_many."""
+
+    def __init__(self, calls: tuple[Call[Any], ...]) -> None:
+        self.calls = calls
+
+    def enqueue(self, *, tx: object | None = None) -> list[Job[Any]]:
+        """Enqueue all or none; their handles, in order: the last one's result is the chain's."""
+        return self.calls[0].task.app.enqueue_many(self.calls, tx=tx)
+
+    async def aenqueue(self, *, tx: object | None = None) -> list[Job[Any]]:
+        """`enqueue` from async code."""
+        return await self.calls[0].task.app.aenqueue_many(self.calls, tx=tx)
+
+    def __iter__(self) -> Iterator[Call[Any]]:
+        return iter(self.calls)
+
+    def __repr__(self) -> str:
+        return f"<Chain of {', '.join(call.task.name for call in self.calls)}>"
+
+
+def chain(*calls: Call[Any]) -> Chain:
+    """Run calls in sequence, each after the previous one has succeeded: `chain(fetch.call(1), clean.call()).enqueue()`.
+
+    Each job finds the previous result in `ctx.parents[0].result`. If a job dies or is cancelled, the later ones are cancelled,
+    unless their `on_dep_failure` says otherwise. Raises UsageError if there are no calls.
+    """
+    if not calls or not all(type(call) is Call for call in calls):
+        raise UsageError("chain(…) takes calls of tasks: chain(fetch.call(1), store.call()).")
+    for before, call in pairwise(calls):
+        call.after(before)
+    return Chain(calls)

@@ -9,15 +9,15 @@ from collections.abc import Callable, Generator
 from contextlib import ContextDecorator, ExitStack, contextmanager
 from contextvars import ContextVar
 from types import FrameType, TracebackType
-from typing import Any, Protocol, Self
+from typing import Any, Self
 
+from relet.app.connect import Connects
 from relet.errors import UsageError
 from relet.store.connections.apart import begun, ended
 from relet.store.connections.room import Room, part_of
 from relet.store.connections.within import within
 from relet.store.open import place_of
-from relet.store.port.store import Store, StoreTransaction
-from relet.store.shared import SharedStore
+from relet.store.port.store import StoreTransaction
 
 
 class Bound:
@@ -44,17 +44,13 @@ def bound(binding: Binding, new: Bound) -> Generator[None]:
         yield
     finally:
         new.over = True
-        _reset(lambda: binding.reset(token))
-
-
-def _reset(reset: Callable[[], None]) -> None:
-    try:
-        reset()
-    except ValueError as error:
-        raise UsageError(
-            "This block has ended in another context than it had begun in, so that other code than its own was meant to be in "
-            f"the transaction: what that has enqueued was written on its own. {_INSTEAD}"
-        ) from error
+        try:
+            binding.reset(token)
+        except ValueError as error:
+            raise UsageError(
+                "This block has ended in another context than it had begun in, so that other code than its own was meant to be "
+                f"in the transaction: what that has enqueued was written on its own. {_INSTEAD}"
+            ) from error
 
 
 _INSTEAD = (
@@ -83,20 +79,10 @@ def _is_generator(frame: FrameType) -> bool:
     return bool(frame.f_code.co_flags & inspect.CO_GENERATOR)
 
 
-class Opens(Protocol):
-    """What a transaction needs of its app."""
-
-    @property
-    def shared(self) -> SharedStore: ...
-    def open_store(self) -> Store:
-        """A new connection."""
-        ...
-
-
 class OwnTransaction(ContextDecorator):
     """See `App.transaction`."""
 
-    def __init__(self, app: Opens, binding: Binding, after: Callable[[], object]) -> None:
+    def __init__(self, app: Connects, binding: Binding, after: Callable[[], object]) -> None:
         self._app = app
         self._binding = binding
         self._after = after
@@ -113,7 +99,7 @@ class OwnTransaction(ContextDecorator):
         return self._entered(self._begin())
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        self._left()
+        self._stack.close()
         self._end(error)
 
     async def __aenter__(self) -> Any:
@@ -125,7 +111,7 @@ class OwnTransaction(ContextDecorator):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None
     ) -> None:
-        self._left()
+        self._stack.close()
         await ended(lambda: self._end(error))
 
     def _begin(self) -> StoreTransaction:
@@ -147,9 +133,6 @@ class OwnTransaction(ContextDecorator):
         self._stack.enter_context(within(room))
         self._stack.enter_context(bound(self._binding, Bound(None, own=True)))
         return own.connection
-
-    def _left(self) -> None:
-        self._stack.close()
 
     def _end(self, error: BaseException | None) -> None:
         own, self._open = self._open, None

@@ -14,7 +14,7 @@ from concurrent.futures import TimeoutError as FutureTimeout
 from contextlib import suppress
 from contextvars import ContextVar
 from threading import Condition, Thread
-from typing import Any, Protocol
+from typing import Any
 
 from relet.app.base import Steered
 from relet.errors import StoreError
@@ -22,7 +22,7 @@ from relet.job.breaker import Breaker, BreakerFacts, BreakerState, hear, wait_us
 from relet.job.outcome import BreakerOpen, RetryLater
 from relet.job.raised import verdict_in
 from relet.job.textsafe import describe
-from relet.runtime.clock import MS, SECOND, Clock, jitter
+from relet.runtime.clock import MS, SECOND, jitter
 from relet.runtime.forksafe import ProcessLock
 from relet.store.port import records
 from relet.store.port.rows import BreakerRow
@@ -39,13 +39,6 @@ PATIENCE_S = 2.0
 
 LINGER_S = 0.2
 """How long the thread beside waits for more to tell."""
-
-
-class Caller(Steered, Protocol):
-    """What guarded calls need of their app."""
-
-    @property
-    def clock(self) -> Clock: ...
 
 
 class Beside:
@@ -102,7 +95,7 @@ class BreakerCalls:
 
     When the store cannot be reached, what was known last holds, and what these calls come to counts on."""
 
-    def __init__(self, app: Caller, name: str, beside: Beside) -> None:
+    def __init__(self, app: Steered, name: str, beside: Beside) -> None:
         self._app = app
         self._name = name
         self._beside = beside

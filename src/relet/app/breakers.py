@@ -14,7 +14,8 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
-from relet.app.breaker_calls import PASSES, Beside, BreakerCalls, Caller
+from relet.app.base import Steered
+from relet.app.breaker_calls import PASSES, Beside, BreakerCalls
 from relet.app.task import Task
 from relet.errors import UsageError
 from relet.job.breaker import QUEUE, TASK, task_breaker
@@ -29,7 +30,7 @@ from relet.store.open import open_store
 class Circuit:
     """A handle to one circuit breaker."""
 
-    def __init__(self, app: Caller, name: str, calls: Callable[[str], BreakerCalls]) -> None:
+    def __init__(self, app: Steered, name: str, calls: Callable[[str], BreakerCalls]) -> None:
         self._app = app
         self.name = name
         self._calls_of = calls
@@ -103,7 +104,7 @@ class Circuit:
 class Breakers:
     """`app.breakers`: the circuit breakers; get one with `app.breakers["name"]`."""
 
-    def __init__(self, app: Caller) -> None:
+    def __init__(self, app: Steered) -> None:
         self._app = app
         self._calls: dict[tuple[str, str], BreakerCalls] = {}
         self._besides: dict[str, Beside] = {}

@@ -6,10 +6,9 @@ app.budgets["claude"].status().spent                          # Decimal("3.25")
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
-from relet.app.base import Handle, Subject
+from relet.app.base import Handle, Handles
 from relet.app.options import check_names
 from relet.errors import NotFound
 from relet.job.budget import BudgetOptions
@@ -64,16 +63,11 @@ class Budget(Handle):
         return [one.use for one in (*whole, *found.keys)][:limit]
 
 
-class Budgets(Subject):
+class Budgets(Handles[Budget]):
     """`app.budgets`: the spending limits; iterate over them, or get one by name."""
 
-    def __getitem__(self, name: str) -> Budget:
-        """The handle of a budget. Reads nothing yet."""
-        return Budget(self._app, name)
+    _handle = Budget
 
     def list(self) -> list[BudgetInfo]:
         """All budgets that the store knows, by name."""
         return do(self._app, budgets.ls).budgets
-
-    def __iter__(self) -> Iterator[Budget]:
-        return (self[info.name] for info in self.list())

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, TypeVar, Unpack
 from uuid import UUID
 
-import msgspec
-
 from relet.app.binding import Binding, Bound, OwnTransaction, bound
+from relet.app.connect import Moves
 from relet.app.declare import Declares
-from relet.app.handles import Job
-from relet.app.moving import Moves
+from relet.app.handles import Job, result_of
 from relet.app.new_jobs import checked, in_batch, jobs_of, named_job, with_place
 from relet.app.options import CallOptions, check_names
 from relet.app.rehearsal import is_running
@@ -22,7 +21,6 @@ from relet.app.run_now import Detached, Trial, run_detached
 from relet.app.task import Call
 from relet.context.context import Context, ParentResult, current
 from relet.errors import ReletWarning, SettingsError, UniqueConflict, UsageError
-from relet.job.envelope import readable
 from relet.job.job import NewBatch, NewJob, ParentEnd
 from relet.job.state import State
 from relet.runtime.clock import Clock, Ids
@@ -35,6 +33,8 @@ from relet.store.port.dependency_rows import ParentRow
 from relet.store.port.records import Enqueued
 
 R = TypeVar("R")
+Callbacks = Sequence[tuple[Call[Any], ParentEnd]]
+"""Calls that come after a batch, each with the end that it waits for."""
 
 
 class Produces(Declares, Moves):
@@ -140,57 +140,53 @@ class Produces(Declares, Moves):
         """
         return OwnTransaction(self, self._ambient, lambda: self._written([]))
 
-    def _submit(self, calls: Sequence[Call[R]], given_tx: object | None) -> list[Job[R]]:
-        jobs = self._jobs(calls)
+    def _submit(
+        self,
+        calls: Sequence[Call[R]],
+        given_tx: object | None,
+        batch: NewBatch | None = None,
+        callbacks: Callbacks = (),
+    ) -> list[Job[R]]:
+        jobs = self._jobs(calls, batch, callbacks)
         tx = self._transaction(given_tx)
-        return self._handles(calls, self._write(jobs, tx), tx)
+        return self._handles(calls, self._write(jobs, tx, (batch,) if batch else ()), tx)
 
-    async def _asubmit(self, calls: Sequence[Call[R]], given_tx: object | None) -> list[Job[R]]:
+    async def _asubmit(
+        self,
+        calls: Sequence[Call[R]],
+        given_tx: object | None,
+        batch: NewBatch | None = None,
+        callbacks: Callbacks = (),
+    ) -> list[Job[R]]:
         if await self._joins_orm(given_tx):
-            return await in_orm(lambda: self._submit(calls, given_tx))
-        jobs = self._jobs(calls)
+            return await in_orm(lambda: self._submit(calls, given_tx, batch, callbacks))
+        jobs = self._jobs(calls, batch, callbacks)
         tx = self._transaction(given_tx)
-        return self._handles(calls, await self._awrite(jobs, tx), tx)
+        return self._handles(calls, await self._awrite(jobs, tx, (batch,) if batch else ()), tx)
 
-    def _jobs(self, calls: Sequence[Call[Any]]) -> list[NewJob]:
+    def _jobs(self, calls: Sequence[Call[Any]], batch: NewBatch | None, callbacks: Callbacks) -> list[NewJob]:
+        """The callbacks of a batch are the last of its calls."""
         _ = self.settings  # says how large arguments may be
         if len(calls) == 1 and not calls[0].parents:
             call = calls[0]
-            return [call.task.new_job(self.ids.job(), call.args, call.kwargs)]
-        return jobs_of(calls, self.ids.jobs(len(calls)))
+            jobs = [call.task.new_job(self.ids.job(), call.args, call.kwargs)]
+        else:
+            jobs = jobs_of(calls, self.ids.jobs(len(calls)))
+        return jobs if batch is None else in_batch(jobs, batch, [need for _, need in callbacks])
 
     def submit_batch(
-        self,
-        calls: Sequence[Call[Any]],
-        batch: NewBatch,
-        callbacks: Sequence[tuple[Call[Any], ParentEnd]],
-        tx: object | None,
+        self, calls: Sequence[Call[Any]], batch: NewBatch, callbacks: Callbacks, tx: object | None
     ) -> list[Job[Any]]:
         """Enqueue a batch of these calls, and the callbacks with it: what `Batch.enqueue` does."""
-        every, jobs = self._batched(calls, batch, callbacks)
-        tx = self._transaction(_one_tx(every, tx))
-        return self._handles(every, self._write(jobs, tx, (batch,)), tx)
+        every = checked(self, [*calls, *(call for call, _ in callbacks)])
+        return self._submit(every, _one_tx(every, tx), batch, callbacks)
 
     async def asubmit_batch(
-        self,
-        calls: Sequence[Call[Any]],
-        batch: NewBatch,
-        callbacks: Sequence[tuple[Call[Any], ParentEnd]],
-        tx: object | None,
+        self, calls: Sequence[Call[Any]], batch: NewBatch, callbacks: Callbacks, tx: object | None
     ) -> list[Job[Any]]:
         """The same from async code."""
-        every, jobs = self._batched(calls, batch, callbacks)
-        tx = _one_tx(every, tx)
-        if await self._joins_orm(tx):
-            return await in_orm(lambda: self.submit_batch(calls, batch, callbacks, None))
-        tx = self._transaction(tx)
-        return self._handles(every, await self._awrite(jobs, tx, (batch,)), tx)
-
-    def _batched(
-        self, calls: Sequence[Call[Any]], batch: NewBatch, callbacks: Sequence[tuple[Call[Any], ParentEnd]]
-    ) -> tuple[list[Call[Any]], list[NewJob]]:
         every = checked(self, [*calls, *(call for call, _ in callbacks)])
-        return every, in_batch(self._jobs(every) if every else [], batch, [need for _, need in callbacks])
+        return await self._asubmit(every, _one_tx(every, tx), batch, callbacks)
 
     def keep_at(self, url: str) -> None:
         """Jobs are kept there: in a child process, where its worker says. Settings that cannot be read are left alone."""
@@ -209,59 +205,38 @@ class Produces(Declares, Moves):
         return [self._left(row) for row in rows]
 
     def _left(self, row: ParentRow) -> ParentResult:
-        task = self.tasks.get(row.task or "")
-
-        def decode() -> Any:
-            if row.result is None:
-                return None
-            return (
-                task.codec.decode_result(row.result)
-                if task
-                else msgspec.json.decode(readable(row.result, "The result"))
-            )
-
-        outcome = row.outcome or "open"
-        return ParentResult(
-            UUID(bytes=row.parent_id), row.task, outcome, decode if row.state == State.SUCCEEDED else None
+        decode = (
+            partial(result_of, self.tasks.get(row.task or ""), row.result) if row.state == State.SUCCEEDED else None
         )
+        return ParentResult(UUID(bytes=row.parent_id), row.task, row.outcome or "open", decode)
+
+    def _sending(self, jobs: Sequence[NewJob]) -> AbstractContextManager[Sequence[NewJob]]:
+        """The jobs, with their trace context if the app is traced."""
+        return nullcontext(jobs) if self.tracing is None or not jobs else self.tracing.sending(jobs)
 
     def _write(self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
-        if self.tracing is None or not jobs:
-            return self._write_now(jobs, tx, batches)
-        with self.tracing.sending(jobs) as traced:
-            return self._write_now(traced, tx, batches)
-
-    def _write_now(self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch]) -> list[Enqueued]:
-        try:
-            if tx is not None:
-                return self.transactions.enqueue(tx, jobs, batches)
-            return self._written(self.shared.enqueue(jobs, batches))
-        except UniqueConflict as error:
-            raise with_place(error, jobs) from None
-
-    async def _awrite(
-        self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch] = ()
-    ) -> list[Enqueued]:
-        if self.tracing is None or not jobs:
-            return await self._awrite_now(jobs, tx, batches)
-        with self.tracing.sending(jobs) as traced:
-            return await self._awrite_now(traced, tx, batches)
-
-    async def _awrite_now(
-        self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch]
-    ) -> list[Enqueued]:
-        try:
-            if tx is not None:
-                return await self.transactions.aenqueue(tx, jobs, batches)
-            # In the line before the thread is asked for: the first thread writes for all who came together.
-            left = self.shared.leave(jobs, batches)
+        with self._sending(jobs) as sent:
             try:
-                return self._written(await self.threads.run(left.collect))
-            except BaseException:
-                left.withdraw()  # cancelled: what is not being written yet must not be written later
-                raise
-        except UniqueConflict as error:
-            raise with_place(error, jobs) from None
+                if tx is not None:
+                    return self.transactions.enqueue(tx, sent, batches)
+                return self._written(self.shared.enqueue(sent, batches))
+            except UniqueConflict as error:
+                raise with_place(error, jobs) from None
+
+    async def _awrite(self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch]) -> list[Enqueued]:
+        with self._sending(jobs) as sent:
+            try:
+                if tx is not None:
+                    return await self.transactions.aenqueue(tx, sent, batches)
+                # In the line before the thread is asked for: the first thread writes for all who came together.
+                left = self.shared.leave(sent, batches)
+                try:
+                    return self._written(await self.threads.run(left.collect))
+                except BaseException:
+                    left.withdraw()  # cancelled: what is not being written yet must not be written later
+                    raise
+            except UniqueConflict as error:
+                raise with_place(error, jobs) from None
 
     def _written(self, answers: list[Enqueued]) -> list[Enqueued]:
         if self._moved and answers:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from decimal import Decimal
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
 from uuid import UUID
@@ -24,9 +24,12 @@ from relet.operations.python import Steered, changed
 from relet.records import AttemptInfo, BondInfo, JobInfo, LogEntry, UsageEntry
 from relet.runtime.clock import SECOND, Clock
 from relet.store.connections.within import waiting_for
+from relet.store.port.records import JobUsage, LogLine
 from relet.store.port.rows import JobRow
+from relet.store.port.store import Store
 
 R_co = TypeVar("R_co", covariant=True)
+Numbered = TypeVar("Numbered", LogLine, JobUsage)
 
 FIRST_PAUSE_US = 5_000
 LONGEST_PAUSE_US = 250_000
@@ -150,23 +153,13 @@ class Job(JobAdvice, Generic[R_co]):
     @property
     def logs(self) -> list[LogEntry]:
         """The job's log lines from all attempts, oldest first."""
-        found: list[LogEntry] = []
-        while page := self._logs_after((found[-1].claim, found[-1].n) if found else (0, -1)):
-            found += page
-        return found
+        lines = self._all(lambda store, after: store.insights.logs(self._bytes, after, LOG_PAGE))
+        return [LogEntry.of(line) for line in lines]
 
     @property
     def usage(self) -> list[UsageEntry]:
         """The usage and cost entries that the job reported in all attempts."""
-        found: list[UsageEntry] = []
-        after = (0, -1)
-        while True:
-            with self._app.shared.use() as store:
-                page = store.insights.usage(self._bytes, after)
-            found += map(UsageEntry.of, page)
-            if not page:
-                return found
-            after = (page[-1].epoch, page[-1].n)
+        return [UsageEntry.of(use) for use in self._all(lambda store, after: store.insights.usage(self._bytes, after))]
 
     @property
     def cost(self) -> dict[str, Decimal]:
@@ -233,12 +226,9 @@ class Job(JobAdvice, Generic[R_co]):
     def __repr__(self) -> str:
         return f"<Job {self.id}{f' of {self.task.name}' if self.task else ''}>"
 
-    def _read(self) -> JobRow | None:
-        with self._app.shared.use() as store:
-            return store.insights.job(self._bytes)
-
     def _row(self) -> JobRow:
-        row = self._read()
+        with self._app.shared.use() as store:
+            row = store.insights.job(self._bytes)
         if row is None:
             raise self._missing()
         return row
@@ -250,13 +240,22 @@ class Job(JobAdvice, Generic[R_co]):
         attempts = self.attempts
         return AwaitedJob(row, attempts[-1].stack if attempts else "")
 
-    def _logs_after(self, place: tuple[int, int]) -> list[LogEntry]:
-        with self._app.shared.use() as store:
-            return [LogEntry.of(row) for row in store.insights.logs(self._bytes, place, LOG_PAGE)]
+    def _all(self, read: Callable[[Store, tuple[int, int]], Sequence[Numbered]]) -> list[Numbered]:
+        """Page by page, each after a claim and a number within it."""
+        found: list[Numbered] = []
+        while True:
+            with self._app.shared.use() as store:
+                page = read(store, (found[-1].epoch, found[-1].n) if found else (0, -1))
+            if not page:
+                return found
+            found += page
 
     def _until_ended(self, timeout: Duration | None) -> Waiting[AwaitedJob, AwaitedJob]:
-        def late(look: AwaitedJob) -> ResultTimeout:
-            return self._late(look.row, timeout)
+        def late(look: AwaitedJob, waited: str) -> str:
+            return (
+                f"{self._name(look.row)} has not ended within {waited}: it is {look.row.state}. It goes on. "
+                "Ask app.why(id) what it waits for."
+            )
 
         return until_ended(self._app, self._bytes, f"Job {self.id}", timeout, lambda look: look.row.state.ended, late)
 
@@ -275,20 +274,7 @@ class Job(JobAdvice, Generic[R_co]):
             reason = row.error or ""
             why = f": {reason}" if reason else ""
             raise JobCancelled(f"{self._name(row)} was cancelled{why}.", job_id=self.id, reason=reason)
-        if row.result is None:
-            return cast("R_co", None)
-        return (
-            self.task.codec.decode_result(row.result)
-            if self.task
-            else msgspec.json.decode(readable(row.result, "The result"))
-        )
-
-    def _late(self, row: JobRow, timeout: Duration | None) -> ResultTimeout:
-        waited = format_us(to_us(timeout or 0, name="timeout"))
-        return ResultTimeout(
-            f"{self._name(row)} has not ended within {waited}: it is {row.state}. It goes on. "
-            "Ask app.why(id) what it waits for."
-        )
+        return result_of(self.task, row.result)
 
     def _missing(self) -> NotFound:
         if self.in_transaction:
@@ -302,13 +288,20 @@ class Job(JobAdvice, Generic[R_co]):
         return f"Job {self.id} ({row.task})"
 
 
+def result_of(task: Described | None, stored: str | None) -> Any:
+    """A stored result in the return type of its task; without the task, as JSON values."""
+    if stored is None:
+        return None
+    return task.codec.decode_result(stored) if task else msgspec.json.decode(readable(stored, "The result"))
+
+
 def until_ended(
     app: Reader,
     waited_for: bytes,
     what: str,
     timeout: Duration | None,
     ended: Callable[[Looked], bool],
-    late: Callable[[Looked], ResultTimeout],
+    late: Callable[[Looked, str], str],
 ) -> Waiting[Looked, Looked]:
     """Look again and again, less and less often. Meanwhile the slot of the job that waits so, if it is one, is lent."""
     clock = app.patience
@@ -322,7 +315,7 @@ def until_ended(
         while True:
             left_us = pause_us if deadline is None else min(pause_us, deadline - clock.steady())
             if left_us <= 0:
-                raise late(seen)
+                raise ResultTimeout(late(seen, format_us(to_us(timeout or 0, name="timeout"))))
             seen = yield left_us
             if ended(seen):
                 return seen

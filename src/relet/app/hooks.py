@@ -1,19 +1,23 @@
 """Hooks: what an app does around each run, and around the work of each process. One shape, a generator function with one `yield`.
 
 What stands before the `yield` happens before, what follows it afterwards, in the same context: a context variable that a hook
-sets is seen by the function.
+sets is seen by the function. A mock (`app.mock`) goes around any function, and answers in its place.
 """
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Generator, Iterable
-from typing import Any, Protocol
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import wraps
+from typing import Any, ParamSpec, Protocol, TypeVar, cast
 
 from relet.context import current
 from relet.errors import DefinitionError, UsageError, Verdict
 from relet.job.textsafe import describe
 from relet.runtime.events import logger
+
+P = ParamSpec("P")
+R = TypeVar("R")
 
 
 class Runs(Protocol):
@@ -69,7 +73,7 @@ class Hook:
         if self.is_async:
 
             async def run_in_async_hook(*args: Any, **kwargs: Any) -> Any:
-                async with AsyncVisit(self):
+                async with HookPass(self):
                     return await fn(*args, **kwargs)
 
             return run_in_async_hook
@@ -113,13 +117,14 @@ def wrapped(fn: Callable[..., Any], hooks: Iterable[Hook], *, is_async: bool) ->
 
 
 class HookPass:
-    """One time through a hook. What the work raised stands, whatever the hook makes of it, unless it raises a verdict."""
+    """One time through a hook: `with` a plain one, `async with` an async one. What the work raised stands, whatever the hook
+    makes of it, unless it raises a verdict."""
 
     __slots__ = ("_hook", "_steps")
 
     def __init__(self, hook: Hook) -> None:
         self._hook = hook
-        self._steps: Generator[None, None, None] = hook.begin()
+        self._steps = hook.begin()
 
     def __enter__(self) -> None:
         for _ in self._steps:
@@ -139,16 +144,6 @@ class HookPass:
             _tell(self._hook, _yielded_twice(self._hook))
         if error is not None:
             error.__traceback__ = at  # without the frames of the hook
-
-
-class AsyncVisit:
-    """The same of an async hook."""
-
-    __slots__ = ("_hook", "_steps")
-
-    def __init__(self, hook: Hook) -> None:
-        self._hook = hook
-        self._steps: AsyncGenerator[None, None] = hook.begin()
 
     async def __aenter__(self) -> None:
         async for _ in self._steps:
@@ -198,3 +193,20 @@ def _never_yielded(hook: Hook) -> UsageError:
 
 def _yielded_twice(hook: Hook) -> UsageError:
     return UsageError(f"hook {hook.name!r} has more than one `yield`; what follows the second was not done.")
+
+
+def answered_by(stand_in: Callable[P, R], mocking: Callable[[], bool], real: Callable[P, R]) -> Callable[P, R]:
+    """`real`, and while `mocking`, `stand_in`. Decided at each call."""
+    if inspect.iscoroutinefunction(real):
+
+        @wraps(real)
+        async def call_async(*args: P.args, **kwargs: P.kwargs) -> Any:
+            return await cast("Any", stand_in if mocking() else real)(*args, **kwargs)
+
+        return cast("Callable[P, R]", call_async)
+
+    @wraps(real)
+    def call(*args: P.args, **kwargs: P.kwargs) -> R:
+        return (stand_in if mocking() else real)(*args, **kwargs)
+
+    return call

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
@@ -60,21 +60,11 @@ class InboundHook:
     """The parameter of the task that takes the event."""
 
 
-@dataclass(frozen=True, slots=True)
-class Sender:
-    """Who may send events to a hook, checked."""
-
-    name: str
-    style: Style
-    keys: tuple[SenderKey, ...] = field(repr=False)
-    header: str
-    known_by: KnownBy
-
-
-def sender_of(
-    name: str, secret: str | Sequence[str], style: Style, header: str | None, known_by: KnownBy = "body"
-) -> Sender:
-    """Raises DefinitionError for secrets that anybody could guess."""
+def hook_for(
+    name: str, secret: str | Sequence[str], style: Style, header: str | None, known_by: KnownBy
+) -> Callable[[Task[[Received], Any]], InboundHook]:
+    """What makes the hook of a task. Raises DefinitionError for secrets that anybody could guess, and later for a task that does
+    not take an event."""
     if known_by not in ("body", "delivery") or (known_by == "delivery" and style != "github"):
         raise DefinitionError(
             f'known_by={known_by!r} with style={style!r}: only style="github" has known_by="delivery".'
@@ -84,16 +74,15 @@ def sender_of(
     secrets = [secret] if isinstance(secret, str) else list(secret)
     if not secrets:
         raise DefinitionError(f"Hook {name!r} has no secret, so anybody could enqueue its jobs.")
-    keys = tuple(key_of(one, style) for one in secrets)
-    return Sender(label_name(name), style, keys, (header or PLAIN_HEADER).lower(), known_by)
+    keys, known, signed_in = tuple(key_of(one, style) for one in secrets), label_name(name), header or PLAIN_HEADER
+    return lambda task: InboundHook(known, task, style, keys, signed_in.lower(), known_by, _parameter_of(task))
 
 
-def hook_of(task: Task[[Received], Any], sender: Sender) -> InboundHook:
-    """The hook of a task. Raises DefinitionError for one that does not take an event."""
+def _parameter_of(task: Task[[Received], Any]) -> str:
     parameters = list(task.codec.signature.parameters.values())
     if not parameters or any(other.default is other.empty for other in parameters[1:]):
         raise DefinitionError(f"{task.name} has to take one event, as in: def {task.fn.__name__}(event: Received).")
-    return InboundHook(sender.name, task, sender.style, sender.keys, sender.header, sender.known_by, parameters[0].name)
+    return parameters[0].name
 
 
 def received(

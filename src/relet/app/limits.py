@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from datetime import datetime
 
-from relet.app.base import Handle, Subject
+from relet.app.base import Handle, Handles
 from relet.job.duration import Duration
 from relet.operations import limits
 from relet.operations.kept import KEPT, Kept, part
@@ -55,16 +54,11 @@ class SharedLimit(Handle):
         return do(self._app, limits.show, name=self.name, after=after, limit=page_size(limit)).keys
 
 
-class SharedLimits(Subject):
+class SharedLimits(Handles[SharedLimit]):
     """`app.limits`: the limits that tasks share (`Limit`); iterate over them, or get one by name."""
 
-    def __getitem__(self, name: str) -> SharedLimit:
-        """The handle of a limit. Reads nothing yet."""
-        return SharedLimit(self._app, name)
+    _handle = SharedLimit
 
     def list(self) -> list[LimitInfo]:
         """List the stored limits, by name."""
         return do(self._app, limits.ls).limits
-
-    def __iter__(self) -> Iterator[SharedLimit]:
-        return (SharedLimit(self._app, info.name) for info in self.list())

@@ -7,8 +7,7 @@ from uuid import UUID
 from relet.app.base import Subject
 from relet.operations import lines
 from relet.operations.python import Steered, do
-from relet.records.jobs import Change, JobInfo
-from relet.records.lines import LineInfo
+from relet.records.jobs import Change, JobInfo, LineInfo
 from relet.store.port.page import page_size
 
 

@@ -77,11 +77,6 @@ def with_place(error: UniqueConflict, jobs: Sequence[NewJob]) -> UniqueConflict:
     return UniqueConflict(f"call {place}: {error}", key=error.key, holder=error.holder)
 
 
-def encoded(task: Task[..., Any] | None, name: str, arguments: Mapping[str, Any]) -> str:
-    """Arguments by name as a job carries them, checked by the task's own types where its code is here. Raises PayloadError."""
-    return encode_by_name(arguments, task=name) if task is None else task.codec.encode_named(arguments)
-
-
 def named_job(
     task: Task[..., Any] | None,
     name: str,
@@ -92,11 +87,11 @@ def named_job(
 ) -> NewJob:
     """The job of a task by its name, whose code may be elsewhere. Raises PayloadError and UsageError."""
     if task is not None:
-        text = encoded(task, name, arguments)
+        text = task.codec.encode_named(arguments)
         chosen = task.options(**given)
         return chosen.job_of(make_id(), text, lambda: task.codec.arguments(text))
     name = task_name(name)
-    text = encoded(None, name, arguments)
+    text = encode_by_name(arguments, task=name)
     keyword = inspect.Parameter.KEYWORD_ONLY
     signature = inspect.Signature([inspect.Parameter(argument, keyword) for argument in arguments])
     said = call_spec(CallSpec(), name, signature, given)

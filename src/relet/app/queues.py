@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from datetime import datetime
 
-from relet.app.base import Handle, Subject
+from relet.app.base import Handle, Handles
 from relet.job.duration import Duration
 from relet.job.names import queue_name
 from relet.operations import queues
@@ -82,7 +81,7 @@ class Queue(Handle):
         return do(self._app, queues.show, name=self.name)
 
 
-class Queues(Subject):
+class Queues(Handles[Queue]):
     """`app.queues`: get one queue with `app.queues["billing"]`."""
 
     def __getitem__(self, name: str) -> Queue:
@@ -92,6 +91,3 @@ class Queues(Subject):
     def list(self) -> list[QueueInfo]:
         """Every queue that has jobs or is paused, closed or limited, by name."""
         return do(self._app, queues.ls).queues
-
-    def __iter__(self) -> Iterator[Queue]:
-        return (self[info.name] for info in self.list())

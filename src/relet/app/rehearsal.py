@@ -8,21 +8,19 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
 from importlib import import_module
 from pathlib import Path
 from types import FrameType
 from typing import Any, cast
 
 from relet.job.state import State
-from relet.runtime.forksafe import ProcessLock
 from relet.store.connections.room import Room
 from relet.store.port.rows import JobFilter
 from relet.store.port.store import Store
 from relet.store.shared import SharedStore
 
 _TESTS = frozenset({"conftest", "test", "tests"})
-_OF_APP = ("relet.app.rehearsal", "relet.app.connect", "relet.app.moving", "relet.app.enqueue", "relet.app.app")
+_OF_APP = ("relet.app.rehearsal", "relet.app.connect", "relet.app.enqueue", "relet.app.app")
 _RUNNERS = ("unittest", "_pytest")
 _CALLERS = ("unittest.case", "_pytest.python")
 _PLUGIN = "relet.contrib.pytest_plugin"
@@ -115,14 +113,6 @@ def is_of_program(url: str, source: str) -> bool:
         return True
     is_relative = scheme.startswith(("sqlite", "cluster")) and not Path(path).is_absolute()
     return source.startswith("argument") and not is_relative
-
-
-class Rehearsal:
-    """Of one app: what keeps its jobs in memory for as long as there are tests."""
-
-    def __init__(self) -> None:
-        self.lock = ProcessLock()
-        self.stack = ExitStack()
 
 
 class RehearsedStore(SharedStore):

@@ -1,28 +1,84 @@
-"""What `@app.routine` takes, and the definition that it makes: checked when the routine is declared."""
+"""The options of routines and schedules, and the definition that they make: checked when it is declared."""
 
 from __future__ import annotations
 
 import inspect
 from collections.abc import Mapping, Sequence
-from typing import Any, cast
+from typing import Any, TypedDict, cast
 
 from msgspec.structs import replace
 
 from relet.app.limit import Limit
-from relet.app.options import Executor, TaskOptions, check_names
+from relet.app.options import Executor, TaskOptions
 from relet.app.task import Task
-from relet.app.timing import WhenOptions, names_in, rule_options, schedule_of
 from relet.errors import DefinitionError, UsageError
 from relet.job.breaker import Breaker
 from relet.job.duration import Duration, to_us
+from relet.job.job import NewJob
 from relet.job.names import task_name
 from relet.job.priority import Priority
+from relet.job.recurrence import Catchup, Recurrence
 from relet.job.requirements import Scalar
 from relet.job.retry import Retry
-from relet.job.schedule import Mode, Schedule, ScheduleKind
+from relet.job.schedule import Mode, Overlap, Schedule, ScheduleKind
 
 MAX_FAILURES = 5
 """Dead runs in a row after which a routine is disabled, unless it says otherwise."""
+
+
+class WhenOptions(TypedDict, total=False):
+    """When, and what holds a run back."""
+
+    every: Duration
+    """So much time between the due times. The first one is when it is first written to the store."""
+    cron: str
+    """A cron expression of five fields, in the zone `tz`."""
+    tz: str
+    catchup: Catchup
+    """Due times that nobody was there for: "skip", "latest" (the default), or the latest n."""
+    overlap: Overlap
+    """A due time while the run before has not ended: "skip" (the default), "queue" behind it, or "allow"."""
+    jitter: Duration
+    """A run starts up to so much later, the same for each due time on every host."""
+    depends_on: Sequence[str]
+    """Names of routines and schedules. A due time waits until each of them has succeeded since this one was fired last."""
+    enabled: bool
+    """How it begins its life; afterwards people steer that."""
+
+
+_OF_RULES = frozenset({"every", "cron", "tz", "catchup", "jitter"})
+
+
+def rule_options(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Those of these options that make a rule."""
+    return {name: value for name, value in given.items() if name in _OF_RULES}
+
+
+def schedule_of(job: NewJob, name: str, kind: ScheduleKind, mode: Mode, given: WhenOptions, **more: Any) -> Schedule:
+    """The definition that makes jobs like this one when these options say; `more` are further fields of it. Raises UsageError."""
+    return Schedule(
+        name=name,
+        kind=kind,
+        mode=mode,
+        task=job.task,
+        args=job.args,
+        queue=job.queue,
+        priority=job.priority,
+        options=job.options,
+        needs=job.needs,
+        rule=Recurrence.of(**rule_options(given)) if mode is Mode.SCHEDULED else None,
+        overlap=given.get("overlap", "skip"),
+        depends_on=names_in("depends_on", given.get("depends_on", ())),
+        enabled=given.get("enabled", True),
+        **more,
+    )
+
+
+def names_in(option: str, names: Sequence[str]) -> tuple[str, ...]:
+    """The names that an option lists. Raises UsageError."""
+    if isinstance(names, str):
+        raise UsageError(f"{option}={names!r} is text. Give a list of names: [{names!r}].")
+    return tuple(task_name(name) for name in names)
 
 
 class RoutineOptions(WhenOptions, total=False):
@@ -56,8 +112,7 @@ class RoutineOptions(WhenOptions, total=False):
 
 
 def task_options(given: RoutineOptions) -> TaskOptions:
-    """Those that its task has. Raises the TypeError that a signature would, for one that does not exist."""
-    check_names("app.routine()", RoutineOptions, given)
+    """Those that its task has."""
     return cast("TaskOptions", {name: value for name, value in given.items() if name in TaskOptions.__annotations__})
 
 

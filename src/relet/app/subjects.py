@@ -9,23 +9,20 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from relet.app.access import ApiTokens
+    from relet.app.access import ApiTokens, EncryptionKeys
     from relet.app.batch import Batches
     from relet.app.breakers import Breakers
     from relet.app.budgets import Budgets
     from relet.app.costs import Costs
-    from relet.app.dead import Dead
+    from relet.app.dead import Dead, DeadHooks
     from relet.app.figures import Figures
     from relet.app.flows import Flows
     from relet.app.jobs import Jobs
-    from relet.app.keys import EncryptionKeys
     from relet.app.limits import SharedLimits
     from relet.app.lines import OrderLines
-    from relet.app.on_dead import DeadHooks
     from relet.app.operating import BulkActions, Customers, Views
     from relet.app.queues import Queues
-    from relet.app.routines import Routines
-    from relet.app.schedules import Schedules
+    from relet.app.routines import Routines, Schedules
     from relet.app.webhooks import Webhooks
     from relet.app.workers import Leases, Workers
 
@@ -62,15 +59,15 @@ class Subjects:
     dead: Dead = _subject("dead", "Dead")
     figures: Figures = _subject("figures", "Figures")
     flows: Flows = _subject("flows", "Flows")
-    hooks: DeadHooks = _subject("on_dead", "DeadHooks")
+    hooks: DeadHooks = _subject("dead", "DeadHooks")
     jobs: Jobs = _subject("jobs", "Jobs")
-    keys: EncryptionKeys = _subject("keys", "EncryptionKeys")
+    keys: EncryptionKeys = _subject("access", "EncryptionKeys")
     leases: Leases = _subject("workers", "Leases")
     limits: SharedLimits = _subject("limits", "SharedLimits")
     lines: OrderLines = _subject("lines", "OrderLines")
     queues: Queues = _subject("queues", "Queues")
     routines: Routines = _subject("routines", "Routines")
-    schedules: Schedules = _subject("schedules", "Schedules")
+    schedules: Schedules = _subject("routines", "Schedules")
     tokens: ApiTokens = _subject("access", "ApiTokens")
     views: Views = _subject("operating", "Views")
     webhooks: Webhooks = _subject("webhooks", "Webhooks")

@@ -8,12 +8,12 @@ app.webhooks["example.com"].test()
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from uuid import UUID
 
 import msgspec
 
-from relet.app.base import PAGE, Handle, Subject
+from relet.app.base import PAGE, Handle, Handles
 from relet.job.duration import Duration
 from relet.job.webhook import ROTATION_US, Format
 from relet.operations import webhooks
@@ -61,15 +61,10 @@ class WebhookHandle(Handle):
         do(self._app, webhooks.delete, by, name=self.name)
 
 
-class Webhooks(Subject):
+class Webhooks(Handles[WebhookHandle]):
     """`app.webhooks`: the outgoing webhooks; get one with `app.webhooks["name"]`."""
 
-    def __getitem__(self, name: str) -> WebhookHandle:
-        """The handle of a webhook. Reads nothing yet."""
-        return WebhookHandle(self._app, name)
-
-    def __iter__(self) -> Iterator[WebhookHandle]:
-        return (self[info.name] for info in self.list())
+    _handle = WebhookHandle
 
     def list(self) -> list[WebhookInfo]:
         """All webhooks, by name."""

@@ -7,7 +7,7 @@ from typing import get_args
 
 from relet.cli.acts import nothing_matches
 from relet.cli.exits import Exit
-from relet.cli.flags import JOB_FILTERS, add_choice, add_job_filter, id_of_job, said
+from relet.cli.flags import add_choice, add_job_filter, id_of_job, said
 from relet.cli.host import CommandHost
 from relet.cli.output import MANY, Output
 from relet.cli.parser import Parser, Verbs, count
@@ -55,7 +55,7 @@ def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
 
 def run_start(at: CommandHost, args: Namespace, out: Output) -> int:
     ids = [id_of_job(at.store, text) for text in args.ids] or None
-    given = {"verb": args.action, "ids": ids, **said(args, (*JOB_FILTERS, "all", "due", "priority", "note"))}
+    given = {"verb": args.action, "ids": ids, **said(args, "all", "due", "priority", "note")}
     found = at.do(bulk_actions.preview, **given)
     if not (found.matched or found.more):
         raise nothing_matches("job")

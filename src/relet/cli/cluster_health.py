@@ -9,10 +9,10 @@ from relet.cli.exits import Exit
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
-from relet.cli.safe import safe
 from relet.cli.table import Column, laid_out
 from relet.operations.cluster import health_at
 from relet.records.cluster import ClusterHealth, figures_text, role_text
+from relet.records.shown import safe
 from relet.store.survey import has_nodes
 
 CANNOT_WRITE = 1

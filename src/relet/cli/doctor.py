@@ -5,6 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing
 from pathlib import Path
 
 from relet.app.task import AnyTask
@@ -26,9 +27,8 @@ from relet.settings import Settings
 from relet.settings.sources import home
 from relet.store.open import open_store, sqlite_file
 from relet.store.schema import look
-from relet.supervise.control import ask
+from relet.supervise.control import AskStatus, ask
 from relet.supervise.place import FOLDER, SupervisorPlace
-from relet.supervise.requests import AskStatus
 
 _SHOWN = {
     "ok": ("✓", "ok", "32"),
@@ -114,13 +114,10 @@ def _of_store(settings: Settings, clock: Clock, checklist: str | None, tasks: Ma
     if not state.usable:
         yield of_schema(state)
         return
-    store = open_store(settings.url, keys=settings.keys)
-    try:
+    with closing(open_store(settings.url, keys=settings.keys)) as store:
         yield from of_checklist(checklist, store, settings, clock) if checklist else of_store(store, settings, clock)
         if tasks:
             yield from check_waiting(tasks, store.insights)
-    finally:
-        store.close()
 
 
 def _print(findings: Sequence[Finding], settings: Settings, out: Output) -> None:

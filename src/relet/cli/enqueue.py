@@ -11,12 +11,11 @@ from relet.cli.flags import id_of_batch, id_of_job
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
-from relet.cli.safe import safe
 from relet.cli.target import resolved
 from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout, UsageError
 from relet.job.nearest import find_task
 from relet.operations.jobs import enqueue, show
-from relet.records.shown import compact, shown
+from relet.records.shown import compact, safe, shown
 from relet.settings import Settings
 from relet.store.port.store import Store
 
@@ -177,8 +176,7 @@ def _print_job(at: CommandHost, job: Job[Any], out: Output) -> None:
 
 def _warn_unserved(at: CommandHost, job: Job[Any], out: Output) -> None:
     """Waiting for ever for want of a worker should not be a riddle."""
-    from relet.records.remote import RemoteTasks
-    from relet.records.workers import WorkerInfo
+    from relet.records.workers import RemoteTasks, WorkerInfo
 
     info = job.info()
     if not any(WorkerInfo.of(session).serves(info.queue) for session in at.store.insights.sessions()):

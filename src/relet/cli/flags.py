@@ -3,30 +3,25 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
 from relet.cli.parser import FlagGroup, Parser, add_change_flags
 from relet.errors import NotFound, UsageError
 from relet.job.ids import id_text
 from relet.job.state import State
+from relet.operations.matching import JobQuery
 from relet.store.port.page import id_behind
 from relet.store.port.rows import DeadFilter, JobFilter
 from relet.store.port.store import Store
 
-JOB_FILTERS = (
-    *("state", "task", "queue", "worker", "since", "until", "stuck", "tenant", "customer", "args", "text", "causes"),
-    *("error", "resolved", "ended_since", "ended_until", "slower", "waited", "failed", "failed_since", "pending"),
-)
-"""The flags that choose jobs. They are named like the fields that operations take."""
-
 DEAD_FILTERS = ("task", "queue", "reason", "error", "since", "until")
-"""The same of dead letters, beside `cause`."""
+"""The flags that choose dead letters, beside `cause`."""
 LEAST_DIGITS = 4
 
 
 def add_job_filter(group: FlagGroup) -> None:
-    """These flags."""
+    """Flags that choose jobs. They are named like the fields of `JobQuery`."""
     group.add_argument("--state", choices=[state.value for state in State], help="only jobs in this state")
     group.add_argument("--task", help="only jobs of this task (its full name)")
     group.add_argument("--queue", help="only jobs of this queue")
@@ -69,9 +64,10 @@ def add_dead_filter(group: FlagGroup) -> None:
     group.add_argument("--until", metavar="WHEN", help="only jobs that died before WHEN")
 
 
-def said(args: Namespace, names: Sequence[str]) -> dict[str, Any]:
-    """What these flags say, as operations take it."""
-    return {name: value for name in names if (value := getattr(args, name)) not in (None, False)}
+def said(args: Namespace, *more: str) -> dict[str, Any]:
+    """What the flags that choose jobs say, and these others, as operations take it."""
+    names = (*JobQuery.__struct_fields__, *more)
+    return {name: value for name in names if (value := getattr(args, name, None)) not in (None, False)}
 
 
 def add_choice(parser: Parser, add_filter: Callable[[FlagGroup], None]) -> Parser:

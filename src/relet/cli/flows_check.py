@@ -12,12 +12,12 @@ from uuid import UUID
 from relet.cli.exits import Exit
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
-from relet.cli.safe import safe
 from relet.cli.target import app_or_store, opened
 from relet.errors import UsageError
 from relet.job.nearest import find_task
 from relet.job.why.words import listed
 from relet.records.flows import FlowCheck
+from relet.records.shown import safe
 from relet.records.words import plural
 
 if TYPE_CHECKING:

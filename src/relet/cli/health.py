@@ -9,15 +9,16 @@ from relet.cli.exits import Exit
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, count
-from relet.cli.safe import safe
 from relet.cli.table import Column, laid_out
 from relet.job.duration import format_us, to_us
 from relet.job.uptime import OBJECTIVE
 from relet.operations import health
-from relet.records.health import Health, QueueHealth, WorkerHealth
-from relet.records.uptime import QueueUptime, Uptimes
+from relet.records.health import Health, QueueUptime, Uptimes
+from relet.records.shown import safe
 from relet.records.words import ago, at_of, percent, plural, since_when, uptime
 from relet.runtime.clock import DAY, MINUTE, SECOND
+
+_WHY = Column("why", lambda one: one.because, flexible=True)
 
 
 def configure(parser: Parser) -> None:
@@ -36,9 +37,8 @@ def _lines(found: Health, now: int, out: Output) -> Iterator[str]:
     yield f"{how}{since}"
     if up := uptime(found.uptime_day, found.uptime_since, now):
         yield out.style.dim(f"queues were served for {up}, for {percent(found.uptime_month)} of 30 days")
-    for records, columns in ((found.queues, _queues(now)), (found.workers, _workers(now))):
-        if records:
-            yield from ("", *laid_out(records, columns, out.style, out.width))
+    yield from out.table_below(found.queues, _queues(now))
+    yield from out.table_below(found.workers, _workers(now))
 
 
 def _queues(now: int) -> list[Column]:
@@ -49,7 +49,7 @@ def _queues(now: int) -> list[Column]:
         Column("running", lambda one: one.running, right=True),
         Column("failed", lambda one: one.failed, right=True),
         Column("rate", lambda one: f"{one.failure_rate:.1%}", right=True),
-        _why(),
+        _WHY,
     ]
 
 
@@ -59,20 +59,15 @@ def _workers(now: int) -> list[Column]:
         *_standing(now),
         Column("running", lambda one: one.running, right=True),
         Column("failed", lambda one: one.total_failed, right=True),
-        _why(),
+        _WHY,
     ]
 
 
 def _standing(now: int) -> list[Column]:
-    return [Column("health", _health), Column("for", lambda one: ago(one.since, now), right=True, spare=True)]
-
-
-def _health(one: QueueHealth | WorkerHealth) -> str:
-    return "healthy" if one.healthy else "not healthy"
-
-
-def _why() -> Column:
-    return Column("why", lambda one: one.because, flexible=True)
+    return [
+        Column("health", lambda one: "healthy" if one.healthy else "not healthy"),
+        Column("for", lambda one: ago(one.since, now), right=True, spare=True),
+    ]
 
 
 def configure_uptime(parser: Parser) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import getpass
 import os
 from argparse import Namespace
 from collections.abc import Callable, Container, Mapping, Sequence
@@ -15,9 +14,8 @@ from relet.cli.output import Output
 from relet.cli.target import names_store, opened, resolved
 from relet.job.duration import to_us
 from relet.operations.operation import Host, Invocation, Operation, Trace
-from relet.operations.pages import ListPage, walked
-from relet.operations.perform import perform, taken
-from relet.operations.visitor import Role, Visitor
+from relet.operations.perform import ListPage, perform, taken, walked
+from relet.operations.visitor import Role, Visitor, user_name
 from relet.runtime.clock import Clock, Ids, SystemClock
 from relet.runtime.forksafe import cached_property
 from relet.settings import Settings
@@ -171,9 +169,5 @@ class CommandHost(ExitStack):
 
 def operator() -> str:
     """Who asks, for the record: user and host."""
-    try:
-        user = getpass.getuser()
-    except (KeyError, OSError, ImportError):
-        user = "unknown"
     host = os.uname().nodename if hasattr(os, "uname") else os.environ.get("COMPUTERNAME", "")
-    return f"{user}@{host}".encode("ascii", "replace").decode()
+    return f"{user_name()}@{host}".encode("ascii", "replace").decode()

@@ -19,12 +19,12 @@ import msgspec
 from relet.cli.exits import Exit, Problem
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, add_talk_flags
-from relet.cli.safe import safe
 from relet.errors import UsageError
 from relet.job.by_name import encode_by_name
 from relet.job.names import queue_name, task_name
 from relet.job.recurrence import Recurrence
 from relet.job.textsafe import describe
+from relet.records.shown import safe
 
 _WEEKS = {n: set(range(7 * n - 6, min(7 * n, 31) + 1)) for n in range(1, 6)}
 """The days of a month on which a weekday comes for the n-th time."""

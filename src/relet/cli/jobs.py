@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from functools import partial
 
-from relet.cli.flags import JOB_FILTERS, add_choice, add_job_filter, id_of_job, said
+from relet.cli.flags import add_choice, add_job_filter, id_of_job, said
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
@@ -60,7 +60,7 @@ def _run_act(verb: str, at: CommandHost, args: Namespace, out: Output) -> int:
 
 def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
     before = id_of_job(at.store, args.before) if args.before else None
-    found = at.listed(jobs.ls, lambda page: page.jobs, before=before, limit=args.limit, **said(args, JOB_FILTERS))
+    found = at.listed(jobs.ls, lambda page: page.jobs, before=before, limit=args.limit, **said(args))
     more = found[-1].id if len(found) == args.limit else None
     out.page("jobs", found, columns(at.now), "no jobs match", more)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 
 from relet.cli.acts import Act, One, change
-from relet.cli.flags import JOB_FILTERS, id_of_job, said
+from relet.cli.flags import id_of_job, said
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.job.duration import format_us, to_us
@@ -21,7 +21,7 @@ def _again(at: CommandHost, job_id: str) -> Change:
 
 
 def _act(verb: str, verbed: str, many: Operation[Changes], one: One | None) -> Act:
-    return Act(verb, verbed, many, one, id_of_job, lambda args: said(args, JOB_FILTERS))
+    return Act(verb, verbed, many, one, id_of_job, said)
 
 
 ACTS = {

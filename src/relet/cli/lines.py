@@ -7,7 +7,7 @@ from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 
 from relet.cli.output import Output
-from relet.cli.safe import safe
+from relet.records.shown import safe
 from relet.runtime import log
 from relet.runtime.clock import SystemClock
 from relet.runtime.events import Emitter

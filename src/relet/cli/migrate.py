@@ -9,8 +9,6 @@ from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags
 from relet.cli.target import resolved
 from relet.records.words import plural
-from relet.settings import Settings
-from relet.store.engine.migrate import SchemaStep
 from relet.store.schema import SchemaState, bring_up_to_date, look
 
 _INSTALL_NEWER = "Next: install the newer Relet here; this one must not write to it."
@@ -47,13 +45,9 @@ def run_plan(args: Namespace, out: Output) -> None:
 
 
 def run_apply(args: Namespace, out: Output) -> None:
-    settings: Settings = resolved(args, out)
-
-    def done(step: SchemaStep) -> None:
-        out.say(f"step {step.version}: {step.name}: done")
-
-    count = bring_up_to_date(settings.url, done)
-    state = look(settings.url)
+    url = resolved(args, out).url
+    count = bring_up_to_date(url, lambda step: out.say(f"step {step.version}: {step.name}: done"))
+    state = look(url)
     out.record({**_record(state), "applied": count}, list)
     out.say(f"{state.engine}: the schema is at version {state.version}; {plural(count, 'step')} applied")
 

@@ -15,10 +15,9 @@ from typing import Any, Literal, TextIO
 import msgspec
 
 from relet.cli.exits import Exit, Problem
-from relet.cli.safe import safe
 from relet.cli.table import PLAIN, Column, Style, laid_out
 from relet.cli.width import width_of
-from relet.records.shown import shown
+from relet.records.shown import safe, shown
 
 MANY = 1_000
 """Above this count, a stray "y" is not enough to confirm."""
@@ -89,6 +88,10 @@ class Output(msgspec.Struct, frozen=True):
         kept = [(name, value) for name, value in facts if value not in (None, "", [], {})]
         room = max((len(name) for name, _ in kept), default=0)
         return [f"{self.style.dim(name.ljust(room))}  {safe(value)}" for name, value in kept]
+
+    def table_below(self, records: Sequence[Record], columns: Sequence[Column]) -> list[str]:
+        """An empty line and a table; nothing if there are no records."""
+        return ["", *laid_out(records, columns, self.style, self.width)] if records else []
 
     def section(self, title: str, lines: Sequence[str]) -> list[str]:
         """Indented lines under a title; nothing if there are none."""

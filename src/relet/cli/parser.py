@@ -223,11 +223,6 @@ def add_store_flags(parser: argparse.ArgumentParser) -> None:
     """The flags of every command that opens the store."""
     group = parser.add_argument_group("store")
     group.add_argument("--url", metavar="URL", help="the store's URL; use RELET_URL if it contains a password")
-    add_app_flag(group)
-
-
-def add_app_flag(group: FlagGroup) -> None:
-    """The flag that names the App."""
     group.add_argument("-A", "--app", metavar="MODULE[:ATTR]", help="the App to load (or set RELET_APP)")
 
 

@@ -56,6 +56,10 @@ def configure(parser: Parser) -> None:
     )
     for verb in (limit, unlimit):
         verb.add_argument("queues", nargs="+", metavar="QUEUE", help="name of a queue")
+    _add_shares(verbs)
+
+
+def _add_shares(verbs: Verbs) -> None:
     shares = verbs.add("shares", "list the tenants of a queue with their weights and ready jobs", run_shares)
     share = verbs.add(
         "share", "set a tenant's weight: it starts WEIGHT jobs for each job of a tenant of weight 1", run_share

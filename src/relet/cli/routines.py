@@ -111,10 +111,13 @@ def _next(routine: RoutineStatus, now: int) -> str:
 def _note(routine: RoutineStatus) -> str:
     """Who holds it back, and why; where its state is another one, with the word."""
     state = routine.state
-    if routine.disabled_by is not None:
-        return f"{_unless(state, 'disabled')}by {routine.disabled_by}{_because(routine.disable_reason)}"
-    if routine.paused_by is not None:
-        return f"{_unless(state, 'paused')}by {routine.paused_by}{_because(routine.pause_reason)}"
+    holds = {
+        "disabled": (routine.disabled_by, routine.disable_reason),
+        "paused": (routine.paused_by, routine.pause_reason),
+    }
+    for held, (by, reason) in holds.items():
+        if by is not None:
+            return ("" if state == held else f"{held} ") + f"by {by}" + (f": {reason}" if reason else "")
     if state == "unreadable":
         return "a later version wrote it, and fires it"
     if routine.standing_by is not None and routine.standing_by < routine.standby:
@@ -124,14 +127,6 @@ def _note(routine: RoutineStatus) -> str:
 
 def _standing_by(routine: RoutineStatus) -> str:
     return "" if routine.standing_by is None else f"{routine.standing_by} of {routine.standby}"
-
-
-def _unless(state: str, held: str) -> str:
-    return "" if state == held else f"{held} "
-
-
-def _because(reason: str | None) -> str:
-    return f": {reason}" if reason else ""
 
 
 def run_show(at: CommandHost, args: Namespace, out: Output) -> None:

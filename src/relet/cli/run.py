@@ -15,11 +15,10 @@ from relet.cli.host import CommandHost
 from relet.cli.lookup import find_app
 from relet.cli.output import Output
 from relet.cli.parser import Parser
-from relet.cli.safe import safe
 from relet.errors import ReletError, UsageError
 from relet.job.nearest import find_task
 from relet.job.textsafe import describe, stack_of
-from relet.records.shown import hidden
+from relet.records.shown import hidden, safe
 from relet.records.words import plural
 from relet.runtime.clock import SECOND, Clock, SystemClock, pause
 from relet.settings import Settings

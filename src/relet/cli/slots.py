@@ -15,9 +15,8 @@ from relet.records.slots import SlotInfo
 from relet.records.words import plural, size
 from relet.runtime.clock import SECOND
 from relet.settings.sources import home
-from relet.supervise.control import ask
+from relet.supervise.control import Answer, AskStatus, Request, ask
 from relet.supervise.place import FOLDER, SupervisorPlace
-from relet.supervise.requests import Answer, AskStatus, Request
 
 
 def place_of(args: Namespace) -> SupervisorPlace:

@@ -5,17 +5,13 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Iterator
 
-from relet.cli.breakers import columns as breaker_columns
+from relet.cli import breakers, queues, workers
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
-from relet.cli.queues import capped
-from relet.cli.queues import columns as queue_columns
-from relet.cli.safe import safe
-from relet.cli.table import laid_out
 from relet.cli.target import warn_of_library
-from relet.cli.workers import columns as worker_columns
 from relet.operations import status
+from relet.records.shown import safe
 from relet.records.status import ScheduleCounts, Status
 from relet.records.words import at_of, plural
 
@@ -35,20 +31,14 @@ def lines(found: Status, out: Output) -> Iterator[str]:
     now = at_of(found.now)
     yield out.style.dim(safe(found.url))
     shown = [(state, count) for state, count in found.counts.items() if count or state in ("ready", "running")]
-    yield "   ".join(f"{capped(count)} {out.style.state(state)}" for state, count in shown)
+    yield "   ".join(f"{queues.capped(count)} {out.style.state(state)}" for state, count in shown)
     yield from _schedules(found.schedules)
-    if found.queues:
-        yield from ("", *laid_out(found.queues, queue_columns(now, found.breakers), out.style, out.width))
-    if found.workers:
-        yield from ("", *laid_out(found.workers, worker_columns(now), out.style, out.width))
-    if found.breakers:
-        yield from ("", *laid_out(found.breakers, breaker_columns(now), out.style, out.width))
-    if found.problems:
-        yield ""
+    yield from out.table_below(found.queues, queues.columns(now, found.breakers))
+    yield from out.table_below(found.workers, workers.columns(now))
+    yield from out.table_below(found.breakers, breakers.columns(now))
+    yield "" if found.problems else "nothing needs you"
     for problem in found.problems:
         yield f"{out.style.paint('!', '33')} {safe(problem.what)}: {out.style.bold(safe(problem.next))}"
-    if not found.problems:
-        yield "nothing needs you"
 
 
 def _schedules(counts: ScheduleCounts) -> Iterator[str]:

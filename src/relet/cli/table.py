@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from relet.cli.safe import safe
+from relet.records.shown import safe
 
 LEAST_WIDTH = 6
 _GAP = 2

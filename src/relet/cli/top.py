@@ -13,7 +13,6 @@ from relet.cli import dead, jobs, queues, routines, status, workers
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
-from relet.cli.safe import safe
 from relet.cli.screen import Screen, can_draw, taken
 from relet.cli.table import Column, Style, laid_out
 from relet.errors import ReletError, StoreError
@@ -26,11 +25,11 @@ from relet.operations.status import status_of
 from relet.records.dead import DeadJob
 from relet.records.jobs import JobInfo
 from relet.records.queues import QueueInfo
-from relet.records.shown import shown
+from relet.records.shown import safe, shown
 from relet.records.status import Status
 from relet.records.words import ago, at_of
 from relet.records.workers import LeaseInfo, WorkerInfo
-from relet.runtime.clock import SECOND, Clock, pause
+from relet.runtime.clock import SECOND, pause
 from relet.store.port.rows import DeadFilter, JobFilter
 from relet.store.port.store import Store
 
@@ -89,17 +88,14 @@ def _lease_columns(now: int, style: Style) -> list[Column]:
         Column("attempt", lambda lease: lease.claim, right=True),
         Column("running for", lambda lease: ago(lease.claimed_at, now), right=True),
         Column("lease left", left, right=True),
-        Column("progress", _progress(style), flexible=True),
+        Column("progress", lambda lease: _progress(lease, style), flexible=True),
     ]
 
 
-def _progress(style: Style) -> Callable[[LeaseInfo], str]:
-    def text(lease: LeaseInfo) -> str:
-        if lease.progress is None:
-            return lease.message or ""
-        return f"{_bar(lease.progress / 100, style)} {lease.progress:.0f} % {lease.message or ''}"
-
-    return text
+def _progress(lease: LeaseInfo, style: Style) -> str:
+    if lease.progress is None:
+        return lease.message or ""
+    return f"{_bar(lease.progress / 100, style)} {lease.progress:.0f} % {lease.message or ''}"
 
 
 VIEWS: tuple[View, ...] = (
@@ -171,7 +167,7 @@ def run(at: CommandHost, args: Namespace, out: Output) -> None:
     if out.form == "text" and not args.once and can_draw(out.stdin, out.stdout):
         at.store.now()  # what is wrong with the store is said on the first screen
         with taken(out.stdin, out.stdout) as screen:
-            Watch(at, screen, out, interval_us, at.clock).run()
+            Watch(at, screen, out, interval_us).run()
     else:
         _plain(at.store, out, interval_us, stream=out.form == "jsonl" and not args.once)
 
@@ -189,13 +185,13 @@ def _plain(store: Store, out: Output, interval_us: int, *, stream: bool) -> None
 class Watch:
     """The loop: read, draw, wait for a key."""
 
-    def __init__(self, at: CommandHost, screen: Screen, out: Output, interval_us: int, clock: Clock) -> None:
+    def __init__(self, at: CommandHost, screen: Screen, out: Output, interval_us: int) -> None:
         self._at = at
         self._store = at.store
         self._screen = screen
         self._out = out
         self._interval_us = interval_us
-        self._clock = clock
+        self._clock = at.clock
         self.picture = Picture()
 
     def run(self) -> None:

@@ -24,21 +24,19 @@ from relet.errors import ReletError, SettingsError, UsageError
 from relet.runtime.clock import MS, SECOND, SystemClock, pause
 from relet.settings import Settings
 from relet.settings.sources import home, other_table
-from relet.supervise import requests
-from relet.supervise.control import ask
+from relet.supervise.control import AskStatus, Delete, End, Reload, Request, Restart, Scale, Start, Stop, ask
 from relet.supervise.place import FOLDER
 from relet.supervise.program import Program
-from relet.supervise.requests import Request
 
 PATIENCE_US = 60 * SECOND
 """How long `--daemon` waits for what it has started."""
 
 _VERBS: tuple[tuple[str, str, Callable[[tuple[str, ...]], Request]], ...] = (
-    ("reload", "reread the configuration, and replace processes one by one without downtime", requests.Reload),
-    ("restart", "stop processes, and start them again", requests.Restart),
-    ("start", "start processes that are stopped or errored", requests.Start),
-    ("stop", "stop processes; without a name, stop all of them and the supervisor", requests.Stop),
-    ("delete", "stop processes, and remove them until the configuration is reread", requests.Delete),
+    ("reload", "reread the configuration, and replace processes one by one without downtime", Reload),
+    ("restart", "stop processes, and start them again", Restart),
+    ("start", "start processes that are stopped or errored", Start),
+    ("stop", "stop processes; without a name, stop all of them and the supervisor", Stop),
+    ("delete", "stop processes, and remove them until the configuration is reread", Delete),
 )
 
 
@@ -199,11 +197,11 @@ def _start_daemon(args: Namespace, out: Output) -> None:
                 f"the supervisor has ended with status {daemon.returncode}",
                 *(said[-2:] or ["See: relet up logs"]),
             )
-        answer = ask(place, requests.AskStatus()) if place.answers() else None
+        answer = ask(place, AskStatus()) if place.answers() else None
         if answer is not None and not any(slot.state == "launching" for slot in answer.slots):
             break
     daemon.returncode = 0  # it goes on without us
-    show(ask(place, requests.AskStatus()), out)
+    show(ask(place, AskStatus()), out)
     out.say("in the background; end it with `relet up stop`")
 
 
@@ -211,12 +209,12 @@ def _start_daemon(args: Namespace, out: Output) -> None:
 def _asks(request: Callable[[tuple[str, ...]], Request]) -> Run:
     def run_verb(args: Namespace, out: Output) -> int | None:
         names = tuple(args.names)
-        if request is requests.Stop and not names:
+        if request is Stop and not names:
             return _end(args, out)
-        if request in (requests.Reload, requests.Restart):
+        if request in (Reload, Restart):
             tell_of_misfits(out)
         answer = asked(args, request(names))
-        if request is requests.Delete and out.form == "text":
+        if request is Delete and out.form == "text":
             out.say(f"deleted {', '.join(names) or 'all'}, until the configuration is read anew: relet up reload")
         else:
             show(answer, out)
@@ -226,13 +224,13 @@ def _asks(request: Callable[[tuple[str, ...]], Request]) -> Run:
 
 
 def run_scale(args: Namespace, out: Output) -> None:
-    show(asked(args, requests.Scale(args.name, args.instances)), out)
+    show(asked(args, Scale(args.name, args.instances)), out)
 
 
 def _end(args: Namespace, out: Output) -> None:
     if place_of(args).answers():
         out.say("draining; once more to give back what runs")
-    asked(args, requests.End())
+    asked(args, End())
     out.say("ended")
 
 

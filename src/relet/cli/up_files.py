@@ -50,19 +50,19 @@ def run_import(args: Namespace, out: Output) -> None:
 
 def _programs(file: Path, environment: str) -> list[Imported]:
     from relet.job.textfile import decoded
-    from relet.supervise import ecosystem, procfile
     from relet.supervise.envfile import variables
+    from relet.supervise.imported import of_ecosystem, of_procfile
 
     text = decoded(file.read_bytes(), file)
     if not _PROCFILE.fullmatch(file.name):
-        return ecosystem.read(text, environment, yaml=file.suffix.lower() in (".yml", ".yaml"))
+        return of_ecosystem(text, environment, yaml=file.suffix.lower() in (".yml", ".yaml"))
     env = file.parent / ".env"  # foreman gives it to each program
     if not env.is_file():
-        return procfile.read(text)
+        return of_procfile(text)
     beside = os.path.relpath(env)
     return [
         replace(program, section={**program.section, "env_file": beside}) if program.name else program
-        for program in procfile.read(text, variables(env))
+        for program in of_procfile(text, variables(env))
     ]
 
 
@@ -79,7 +79,7 @@ def configure_systemd(parser: Parser) -> None:
 
 def run_systemd(args: Namespace, out: Output) -> None:
     from relet.supervise.sections import programs
-    from relet.supervise.unit import Service, node_unit, unit
+    from relet.supervise.systemd import Service, node_unit, unit
 
     folder, url, place = home(Path.cwd()).resolve(), Settings.load().url, place_of(args).folder
     written = [path.resolve() for path in (_data_folder(url, folder), place)]

@@ -13,14 +13,13 @@ from typing import TextIO, cast
 from relet.cli.exits import Exit, Problem
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
-from relet.cli.safe import safe
 from relet.cli.slots import place_of
 from relet.cli.table import Style
+from relet.records.shown import safe
 from relet.records.slots import OutputLine
 from relet.runtime.clock import MS, pause
 from relet.runtime.log import LineWriter
-from relet.supervise.logfiles import LogFolder, flush
-from relet.supervise.loglines import SUFFIX, Logs, SlotLine
+from relet.supervise.logfiles import SUFFIX, LogFolder, Logs, SlotLine, flush
 
 COLOURS = ("36", "33", "35", "32", "34", "96", "93", "95", "92", "94")
 LEAST_ROOM = 8

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import gc
-from argparse import Namespace
+from argparse import ArgumentTypeError, Namespace
 from importlib.util import find_spec
 
 from relet.cli.exits import Exit, Problem
@@ -40,8 +40,6 @@ def configure(parser: Parser) -> None:
 
 def _port(text: str) -> int:
     if not text.isdecimal() or int(text) > 65_535:
-        from argparse import ArgumentTypeError
-
         raise ArgumentTypeError(f"{text!r} is not a port, from 0 to 65535")
     return int(text)
 

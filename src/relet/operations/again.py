@@ -21,13 +21,8 @@ from relet.records.jobs import Change, EnqueuedJob
 from relet.store.engine.options import options_of
 from relet.store.port.rows import JobRow
 
-
-def _runs_on(state: State) -> str:
-    return f"it is {state}"
-
-
-ENDED = Fitting([State.SUCCEEDED, State.CANCELLED], _runs_on)
-NAMED = Fitting(list(State), _runs_on)
+ENDED = Fitting([State.SUCCEEDED, State.CANCELLED], "enqueued anew", "it is {}")
+NAMED = Fitting(list(State), ENDED.did, ENDED.otherwise)
 """A job that is named by its id is enqueued anew in any state."""
 
 
@@ -70,7 +65,7 @@ def copied(row: JobRow, copy: EnqueuedHandle) -> Change:
     """The result for a job whose copy was enqueued, or refused by its unique key."""
     if not copy.created:
         return bulk.refused(id_text(row.id), f"job {copy.id}, which has its unique key, stands for it", row.state)
-    return bulk.done(id_text(row.id), f"enqueued anew as {copy.id}", row.state)
+    return bulk.done(id_text(row.id), f"{ENDED.did} as {copy.id}", row.state)
 
 
 def _in_order(call: Invocation, found: Iterable[ChosenJob]) -> Iterator[ChosenJob]:
@@ -99,11 +94,9 @@ def _options(row: JobRow) -> dict[str, Any]:
     return options
 
 
-def _not_dead(state: State) -> str:
-    return f"it is {state}; only dead jobs are retried. To run another one again, enqueue it anew"
-
-
-DEAD = Fitting([State.DEAD], _not_dead)
+DEAD = Fitting(
+    [State.DEAD], "retried", "it is {}; only dead jobs are retried. To run another one again, enqueue it anew"
+)
 
 
 @act("jobs.retry-matching", "/jobs/retry")
@@ -112,7 +105,7 @@ def retry_many(call: Invocation, given: ManyJobs) -> Changes:
 
     def alone(job_id: bytes) -> Change:
         if call.store.retry_dead(job_id, None, call.by):
-            return DEAD.became(job_id, State.DEAD, _retried)
+            return DEAD.became(job_id, State.DEAD)
         row = call.store.insights.job(job_id)
         return DEAD.left(job_id, row and row.state)
 
@@ -120,12 +113,8 @@ def retry_many(call: Invocation, given: ManyJobs) -> Changes:
         together = frozenset(call.store.retry_many_dead([one.id for one in many], call.by))
         for one in many:
             if one.id in together:
-                yield DEAD.became(one.id, State.DEAD, _retried)
+                yield DEAD.became(one.id, State.DEAD)
             else:
                 yield bulk.tried(id_text(one.id), partial(alone, one.id))
 
     return bulk.in_sets(call, _in_order(call, chosen(call, given, DEAD)), some, DEAD.stands, dry_run=given.dry_run)
-
-
-def _retried(_found: State) -> str:
-    return "retried"

@@ -83,10 +83,7 @@ class SetBudget(OneBudget):
 def change(call: Invocation, given: SetBudget) -> BudgetInfo:
     """Create or change a budget, for all workers. What it had stopped is reopened until it is used up again."""
     rule = _changed_rule(call.store, given)
-    return call.change(
-        lambda: _info(call.store, _row(call.store, given.name)),
-        lambda: call.store.set_budget(given.name, rule, call.by),
-    )
+    return call.change(lambda: _found(call.store, given.name), lambda: call.store.set_budget(given.name, rule, call.by))
 
 
 class LiftBudget(OneBudget):
@@ -100,7 +97,7 @@ class LiftBudget(OneBudget):
 def lift(call: Invocation, given: LiftBudget) -> BudgetInfo:
     """Reopen what a budget has stopped, for the rest of its period."""
     return call.steer(
-        lambda: _info(call.store, _row(call.store, given.name), given.key),
+        lambda: _found(call.store, given.name, given.key),
         lambda: call.store.lift_budget(given.name, given.key, call.by),
     )
 
@@ -108,9 +105,7 @@ def lift(call: Invocation, given: LiftBudget) -> BudgetInfo:
 @act("budgets.forget", "/budgets/{name}", method="DELETE")
 def forget(call: Invocation, given: OneBudget) -> BudgetInfo:
     """Remove a budget until a worker starts whose code declares it."""
-    return call.remove(
-        lambda: _info(call.store, _row(call.store, given.name)), lambda: call.store.forget_budget(given.name)
-    )
+    return call.remove(lambda: _found(call.store, given.name), lambda: call.store.forget_budget(given.name))
 
 
 def _row(store: Store, name: str) -> BudgetRow:
@@ -118,6 +113,10 @@ def _row(store: Store, name: str) -> BudgetRow:
     if found is None:
         raise Missing("budget", name, (row.name for row in store.insights.budgets()))
     return found
+
+
+def _found(store: Store, name: str, key: str = "") -> BudgetInfo:
+    return _info(store, _row(store, name), key)
 
 
 def _info(store: Store, row: BudgetRow, key: str = "") -> BudgetInfo:

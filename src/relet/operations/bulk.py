@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import islice
-from typing import ClassVar, TypeVar
+from typing import TypeVar
 
 from relet.errors import NotFound, Refused, StoreError, UsageError
 from relet.operations.operation import Input, Invocation
@@ -22,8 +22,6 @@ MOST_TOLD = 100
 
 class Changes(Record, frozen=True):
     """The result of an action on many items; with `dry_run`, what would happen."""
-
-    known_as: ClassVar[str] = "BulkOut"
 
     matched: int
     """How many items matched; with `more`, so far."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from relet.errors import NotFound
@@ -21,6 +22,8 @@ from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 
 PAGE = 500
+Step = Callable[[bytes], State | None]
+"""Changes one job, and returns the state in which it found it."""
 
 
 class OneJob(Input):
@@ -45,19 +48,22 @@ class ChosenJob(NamedTuple):
     row: JobRow | None
 
 
-class Fitting(NamedTuple):
-    """The states in which an action applies to a job."""
+class Fitting(Struct, frozen=True):
+    """The states in which an action applies to a job, and what is said of a job in each state."""
 
     states: Sequence[State]
     """In the order in which matching jobs are visited."""
-    otherwise: Callable[[State], str]
-    """Returns the reason for refusing a job in another state."""
+    did: str
+    otherwise: str
+    """The reason for refusing a job in another state, which stands for `{}`."""
+    special: Mapping[State, str] = {}
+    """What is said in place of either, for single states."""
 
-    def became(self, job_id: bytes, state: State | None, did: Callable[[State], str]) -> Change:
+    def became(self, job_id: bytes, state: State | None) -> Change:
         """The result for a job that the action found in this state."""
         if state is None or state not in self.states:
             return self.left(job_id, state)
-        return bulk.done(id_text(job_id), did(state), state)
+        return bulk.done(id_text(job_id), self.special.get(state, self.did), state)
 
     def stands(self, found: ChosenJob) -> Change:
         """The result of a dry run for this job."""
@@ -66,17 +72,15 @@ class Fitting(NamedTuple):
 
     def left(self, job_id: bytes, state: State | None) -> Change:
         """The refusal of a job in this state."""
-        why = "there is no such job" if state is None else self.otherwise(state)
+        why = "there is no such job" if state is None else self.special.get(state, self.otherwise).format(state)
         return bulk.refused(id_text(job_id), why, state and state.value)
 
 
-def change_one(
-    call: Invocation, of: str, fitting: Fitting, change: Callable[[bytes], State | None], did: Callable[[State], str]
-) -> Change:
-    """Apply `change` to one job; it returns the state in which it found the job. Raises UsageError and NotFound."""
+def change_one(call: Invocation, of: str, fitting: Fitting, change: Step) -> Change:
+    """Apply `change` to one job. Raises UsageError and NotFound."""
     row = job_of(call.store, of)
     call.trace.was = _standing(row)
-    made = fitting.became(row.id, change(row.id), did)
+    made = fitting.became(row.id, change(row.id))
     call.trace.done = int(made.done)
     if made.done:
         now = call.store.insights.job(row.id)
@@ -89,7 +93,6 @@ def change_many(
     given: ManyJobs,
     fitting: Fitting,
     change: Callable[[list[bytes]], Mapping[bytes, State | None]],
-    did: Callable[[State], str],
     *,
     spare_undo: bool = False,
 ) -> Changes:
@@ -102,7 +105,7 @@ def change_many(
     def some(many: list[ChosenJob]) -> Iterator[Change]:
         job_ids = list(dict.fromkeys(one.id for one in many))  # one that went on meanwhile is found twice
         states = change(job_ids)
-        return (fitting.became(job_id, states.get(job_id), did) for job_id in job_ids)
+        return (fitting.became(job_id, states.get(job_id)) for job_id in job_ids)
 
     return bulk.in_sets(call, found, some, fitting.stands, dry_run=given.dry_run)
 
@@ -113,17 +116,11 @@ def is_undo(store: Store, row: JobRow | None) -> bool:
     return flow is not None and flow.undoes is not None
 
 
-def change_each(
-    call: Invocation,
-    given: ManyJobs,
-    fitting: Fitting,
-    change: Callable[[bytes], State | None],
-    did: Callable[[State], str],
-) -> Changes:
+def change_each(call: Invocation, given: ManyJobs, fitting: Fitting, change: Step) -> Changes:
     """Apply `change` to the selected jobs, one per transaction."""
 
     def one(found: ChosenJob) -> Change:
-        return fitting.became(found.id, change(found.id), did)
+        return fitting.became(found.id, change(found.id))
 
     return bulk.each(call, chosen(call, given, fitting), one, fitting.stands, dry_run=given.dry_run)
 

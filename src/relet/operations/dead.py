@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import Annotated, Any, ClassVar, Literal
+from typing import Annotated, Any, Literal
 from uuid import UUID
 
 import msgspec
@@ -68,8 +68,6 @@ class DeadPage(Record, frozen=True):
 
 class DeadCounts(Record, frozen=True):
     """Dead letters of each queue."""
-
-    known_as: ClassVar[str] = "DeadStats"
 
     queues: list[DeadStats]
 

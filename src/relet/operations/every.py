@@ -2,37 +2,9 @@
 
 from __future__ import annotations
 
+from importlib import import_module
 from types import ModuleType
 
-from relet.operations import (
-    access,
-    again,
-    batches,
-    breakers,
-    budgets,
-    bulk_actions,
-    causes,
-    cluster,
-    costs,
-    customers,
-    dead,
-    flows,
-    health,
-    jobs,
-    keys,
-    limits,
-    lines,
-    queues,
-    reorder,
-    schedules,
-    search,
-    status,
-    task_stats,
-    views,
-    webhooks,
-    why,
-    workers,
-)
 from relet.operations.operation import AnyOperation, Operation
 
 
@@ -41,35 +13,35 @@ def _of(subject: ModuleType) -> list[AnyOperation]:
     return [value for value in vars(subject).values() if isinstance(value, Operation)]
 
 
-SUBJECTS = (
-    status,
-    health,
-    cluster,
-    jobs,
-    again,
-    reorder,
-    search,
-    bulk_actions,
-    customers,
-    task_stats,
-    views,
-    why,
-    dead,
-    flows,
-    causes,
-    queues,
-    workers,
-    schedules,
-    limits,
-    lines,
-    breakers,
-    webhooks,
-    costs,
-    budgets,
-    batches,
-    access,
-    keys,
+_NAMES = (
+    "status",
+    "health",
+    "cluster",
+    "jobs",
+    "again",
+    "reorder",
+    "bulk_actions",
+    "customers",
+    "task_stats",
+    "views",
+    "why",
+    "dead",
+    "flows",
+    "causes",
+    "queues",
+    "workers",
+    "schedules",
+    "limits",
+    "lines",
+    "breakers",
+    "webhooks",
+    "costs",
+    "budgets",
+    "batches",
+    "access",
+    "keys",
 )
+SUBJECTS = tuple(import_module(f"relet.operations.{name}") for name in _NAMES)
 
 OPERATIONS: tuple[AnyOperation, ...] = tuple(
     operation for subject in SUBJECTS for operation in (*getattr(subject, "OPERATIONS", ()), *_of(subject))

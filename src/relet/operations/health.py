@@ -10,14 +10,12 @@ from relet.job.duration import to_us
 from relet.job.uptime import OBJECTIVE
 from relet.operations.demand import Outlook
 from relet.operations.doctor.examine import of_checklist, of_host, of_store, told
-from relet.operations.doctor.health import health_of
+from relet.operations.doctor.health import health_of, uptimes
 from relet.operations.doctor.tasks import check_timeouts
-from relet.operations.doctor.uptime import uptimes
 from relet.operations.operation import Input, Invocation, query
-from relet.records.health import Health, ScaleHint
+from relet.records.health import Health, ScaleHint, Uptimes
 from relet.records.queues import CAP, QueueInfo
 from relet.records.status import Checkup, Finding
-from relet.records.uptime import Uptimes
 
 
 class AskScale(Input):

@@ -1,4 +1,4 @@
-"""Jobs: listed, shown, explained, enqueued, cancelled, deleted."""
+"""Jobs: listed, searched, shown, enqueued, cancelled, deleted."""
 
 from __future__ import annotations
 
@@ -11,44 +11,38 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
-from relet.errors import Refused
+from relet.errors import Refused, UsageError
 from relet.job.duration import to_us
 from relet.job.ids import as_uuid, id_or_none
-from relet.job.moment import from_at
+from relet.job.moment import from_at, from_at_or_none
 from relet.job.nearest import find_task
 from relet.job.state import State
 from relet.operations.bulk import Changes
-from relet.operations.choice import (
-    Fitting,
-    ManyJobs,
-    OneJob,
-    change_each,
-    change_many,
-    change_one,
-    job_of,
-)
+from relet.operations.choice import Fitting, ManyJobs, OneJob, change_each, change_many, change_one, job_of
 from relet.operations.matching import PAGE, WAITS, WINDOW, JobQuery, Matcher, matcher_of
 from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, PageSize, act, query
 from relet.records.jobs import AttemptInfo, BondInfo, Change, EnqueuedJob, JobInfo, LogEntry, UsageEntry
 from relet.records.record import Record
 from relet.records.words import moment
 from relet.runtime.clock import SECOND
+from relet.store.port.page import id_behind
 from relet.store.port.rows import JobFilter, JobRow
+from relet.store.port.store import Store
 
 AT_MOST_US = SECOND
 LOG_LINES = 500
 
 
-def _has_ended(state: State) -> str:
-    return f"it has ended: {state}"
-
-
-def _is_kept(state: State) -> str:
-    return f"it is {state}: {'delete its dead letter' if state is State.DEAD else 'cancel it first'}"
-
-
-LIVE = Fitting([State.WAITING, State.SCHEDULED, State.READY, State.RUNNING], _has_ended)
-REMOVABLE = Fitting([State.SUCCEEDED, State.CANCELLED], _is_kept)
+LIVE = Fitting([*WAITS, State.RUNNING], "cancelled", "it has ended: {}", {State.RUNNING: "asked to cancel"})
+REMOVABLE = Fitting(
+    [State.SUCCEEDED, State.CANCELLED],
+    "deleted",
+    "it is {}: cancel it first",
+    {State.DEAD: "it is dead: delete its dead letter"},
+)
+SEARCH_WINDOW = 1_000
+ENOUGH = 50
+"""A search has no index: it goes back for a second at most, or until it has found so many."""
 
 
 class ListJobs(JobQuery):
@@ -235,9 +229,7 @@ class CancelJob(OneJob):
 def cancel(call: Invocation, given: CancelJob) -> Change:
     """Cancel one job: at once if it waits, within a second and its grace if it runs."""
     grace_us = _grace(call, given.grace)
-    return change_one(
-        call, given.id, LIVE, lambda job_id: call.store.cancel(job_id, given.reason, call.by, grace_us), _cancelled
-    )
+    return change_one(call, given.id, LIVE, lambda job_id: call.store.cancel(job_id, given.reason, call.by, grace_us))
 
 
 class CancelJobs(ManyJobs):
@@ -255,11 +247,7 @@ def cancel_many(call: Invocation, given: CancelJobs) -> Changes:
     def some(job_ids: list[bytes]) -> Mapping[bytes, State | None]:
         return call.store.cancel_many(job_ids, given.reason, call.by, grace_us)
 
-    return change_many(call, given, LIVE, some, _cancelled, spare_undo=True)
-
-
-def _cancelled(found: State) -> str:
-    return "asked to cancel" if found is State.RUNNING else "cancelled"
+    return change_many(call, given, LIVE, some, spare_undo=True)
 
 
 def _grace(call: Invocation, grace: str | float | None) -> int:
@@ -269,7 +257,7 @@ def _grace(call: Invocation, grace: str | float | None) -> int:
 @act("jobs.delete", "/jobs/{id}", method="DELETE")
 def delete(call: Invocation, given: OneJob) -> Change:
     """Delete a job that succeeded or was cancelled, with its history."""
-    made = change_one(call, given.id, REMOVABLE, call.store.delete_job, _deleted)
+    made = change_one(call, given.id, REMOVABLE, call.store.delete_job)
     if not made.done:
         raise Refused(f"Job {made.id} was not deleted: {made.why}.")
     return made
@@ -282,8 +270,56 @@ def delete_many(call: Invocation, given: ManyJobs) -> Changes:
     def remove(job_id: bytes) -> State | None:
         return call.store.delete_job(job_id)
 
-    return change_each(call, given, REMOVABLE, remove, _deleted)
+    return change_each(call, given, REMOVABLE, remove)
 
 
-def _deleted(_found: State) -> str:
-    return "deleted"
+class SearchJobs(JobQuery, kw_only=True):
+    """What to find, and among which jobs: `text` or `args` is given, or both."""
+
+    before: Id | None = None
+    """Go on from here: the `next` of the answer before."""
+
+
+class SearchPage(Record, frozen=True):
+    """What was found, the newest first."""
+
+    jobs: list[JobInfo]
+    looked_at: int
+    """How many jobs were looked at."""
+    back_to: datetime | None
+    """Jobs enqueued since then were looked at."""
+    next: UUID | None
+    """Where to go on; null: all jobs were looked at."""
+
+
+@query("jobs.search", "/jobs/search")
+def search(call: Invocation, given: SearchJobs) -> SearchPage:
+    """Find jobs by a text in their task, arguments or errors, the newest first, for a second at most."""
+    matcher = matcher_of(lambda: call.store, given)
+    text = given.text or max((said.partition("=")[2] for said in given.args or ()), key=len, default="")
+    if not text:
+        raise UsageError("There is nothing to look for. Give text=, or args= like user.id=42.")
+    wanted, until = matcher.wanted, call.app.clock.steady() + AT_MOST_US
+    before, back_to, looked_at = id_or_none(given.before), None, 0
+    found: list[JobInfo] = []
+    while len(found) < ENOUGH:
+        window = call.store.insights.search(text, before, SEARCH_WINDOW)
+        hashed = set(call.store.find_encrypted(given.args or (), before, SEARCH_WINDOW))
+        ids = sorted({*window.ids, *hashed}, reverse=True)
+        rows = (row for job_id in ids for row in _wanted(call.store, wanted, job_id))
+        found += map(JobInfo.of, filter(matcher.fits, rows))
+        before, back_to, looked_at = window.last, window.last_at or back_to, looked_at + window.looked_at
+        past = wanted.created_after is not None and back_to is not None and back_to < wanted.created_after
+        if before is None or past or call.app.clock.steady() > until:
+            break
+    return SearchPage(
+        jobs=found,
+        looked_at=looked_at,
+        back_to=from_at_or_none(back_to),
+        next=None if before is None else UUID(bytes=before),
+    )
+
+
+def _wanted(store: Store, wanted: JobFilter, job_id: bytes) -> list[JobRow]:
+    """This job, if it is among those that are wanted."""
+    return store.insights.jobs(replace(wanted, before=id_behind(job_id), least=job_id, limit=1))

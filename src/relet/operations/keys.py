@@ -9,7 +9,7 @@ from relet.job.encryption_keys import PLAIN
 from relet.job.envelope import NEED
 from relet.operations.operation import Input, Invocation, act, query
 from relet.operations.visitor import Role
-from relet.records.keys import EncryptionKey, KeyReport
+from relet.records.access import EncryptionKey, KeyReport
 from relet.records.record import words_of
 from relet.runtime.clock import MS, SECOND, pause
 from relet.store.port.encryption import Scanned

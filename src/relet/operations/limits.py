@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from relet.errors import UsageError
 from relet.job.limits import ROUTINES, limit_name
 from relet.job.moment import ends_at
@@ -102,7 +100,10 @@ class PauseLimit(OneLimit):
 def pause(call: Invocation, given: PauseLimit) -> LimitInfo:
     """Admit no more jobs for one key, or for all keys. Admitted jobs continue."""
     until = None if given.until is None else ends_at(given.until, call.store.now(), name="until")
-    return _steered(call, given, lambda store: store.pause_limit(given.name, given.key, until, call.by, given.reason))
+    return call.steer(
+        lambda: _found(call.store, given.name),
+        lambda: call.store.pause_limit(given.name, given.key, until, call.by, given.reason),
+    )
 
 
 class ResumeLimit(OneLimit):
@@ -114,11 +115,9 @@ class ResumeLimit(OneLimit):
 @act("limits.resume", "/limits/{name}/resume")
 def resume(call: Invocation, given: ResumeLimit) -> LimitInfo:
     """End the pause of a limit, or of one key."""
-    return _steered(call, given, lambda store: store.resume_limit(given.name, given.key, call.by))
-
-
-def _steered(call: Invocation, given: OneLimit, change: Callable[[Store], bool]) -> LimitInfo:
-    return call.steer(lambda: _found(call.store, given.name), lambda: change(call.store))
+    return call.steer(
+        lambda: _found(call.store, given.name), lambda: call.store.resume_limit(given.name, given.key, call.by)
+    )
 
 
 def _found(store: Store, name: str) -> LimitInfo:

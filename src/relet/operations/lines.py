@@ -12,8 +12,7 @@ from relet.job.state import State
 from relet.operations import bulk
 from relet.operations.choice import job_of
 from relet.operations.operation import Id, Input, Invocation, Note, PageSize, act, query
-from relet.records.jobs import Change, JobInfo
-from relet.records.lines import LineInfo
+from relet.records.jobs import Change, JobInfo, LineInfo
 from relet.records.record import Record
 from relet.store.port.order import LineRow
 from relet.store.port.rows import JobRow

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from relet.job.outcome import Ended, Outcome
 from relet.job.priority import to_priority
 from relet.job.settlement import Policy, SettleAnswer, settle
 from relet.job.state import State
 from relet.job.textsafe import storable
 from relet.operations.bulk import Changes
-from relet.operations.choice import Fitting, ManyJobs, OneJob, change_each, change_one
+from relet.operations.choice import Fitting, ManyJobs, OneJob, Step, change_each, change_one
 from relet.operations.operation import Invocation, act
 from relet.records.jobs import Change
 from relet.records.words import due
@@ -18,21 +16,12 @@ from relet.runtime.clock import jitter
 from relet.store.port.records import Notes
 from relet.store.port.store import Store
 
-
-def _waits_no_more(state: State) -> str:
-    return f"it is {state}, and waits no more"
-
-
-def _does_not_run(state: State) -> str:
-    return f"it is {state}, and does not run"
-
-
-SNOOZED = Fitting([State.SCHEDULED, State.WAITING, State.READY], _waits_no_more)
+_NO_MORE = "it is {}, and waits no more"
+SNOOZED = Fitting([State.SCHEDULED, State.WAITING, State.READY], "put off", _NO_MORE)
 """In this order, a job that is postponed is not met again in a later state. To make jobs due, the order is reversed."""
-HURRIED = Fitting(SNOOZED.states[::-1], _waits_no_more)
-RUNNING = Fitting([State.RUNNING], _does_not_run)
-
-Step = Callable[[bytes], State | None]
+HURRIED = Fitting(SNOOZED.states[::-1], "due now", _NO_MORE)
+PRIORITIZED = Fitting(HURRIED.states, "given another priority", _NO_MORE)
+RUNNING = Fitting([State.RUNNING], "taken back", "it is {}, and does not run")
 
 
 class PrioritizeJob(OneJob):
@@ -45,7 +34,7 @@ class PrioritizeJob(OneJob):
 @act("jobs.prioritize", "/jobs/{id}/prioritize")
 def prioritize(call: Invocation, given: PrioritizeJob) -> Change:
     """Change the priority of a job that waits."""
-    return change_one(call, given.id, HURRIED, _prioritizing(call, given.priority), _prioritized)
+    return change_one(call, given.id, PRIORITIZED, _prioritizing(call, given.priority))
 
 
 class PrioritizeJobs(ManyJobs, kw_only=True):
@@ -57,16 +46,12 @@ class PrioritizeJobs(ManyJobs, kw_only=True):
 @act("jobs.prioritize-matching", "/jobs/prioritize")
 def prioritize_many(call: Invocation, given: PrioritizeJobs) -> Changes:
     """Give every job that matches and waits another priority, or those that are named; with `dry_run`, count them."""
-    return change_each(call, given, HURRIED, _prioritizing(call, given.priority), _prioritized)
+    return change_each(call, given, PRIORITIZED, _prioritizing(call, given.priority))
 
 
 def _prioritizing(call: Invocation, priority: int | str) -> Step:
     number = to_priority(priority)
     return lambda job_id: call.store.prioritize(job_id, number)
-
-
-def _prioritized(_found: State) -> str:
-    return "given another priority"
 
 
 class SnoozeJob(OneJob):
@@ -80,7 +65,7 @@ class SnoozeJob(OneJob):
 def snooze(call: Invocation, given: SnoozeJob) -> Change:
     """Reschedule a job that waits, to a later time or to now. An expiry or a deadline that would have passed by then is
     removed."""
-    return change_one(call, given.id, SNOOZED, _snoozing(call, given.due), _snoozed(given.due))
+    return change_one(call, given.id, *_snoozing(call, given.due))
 
 
 class SnoozeJobs(ManyJobs, kw_only=True):
@@ -92,37 +77,28 @@ class SnoozeJobs(ManyJobs, kw_only=True):
 @act("jobs.snooze-matching", "/jobs/snooze")
 def snooze_many(call: Invocation, given: SnoozeJobs) -> Changes:
     """Reschedule the selected jobs that wait; with `dry_run`, count them."""
-    waits = HURRIED if given.due == "now" else SNOOZED
-    return change_each(call, given, waits, _snoozing(call, given.due), _snoozed(given.due))
+    return change_each(call, given, *_snoozing(call, given.due))
 
 
-def _snoozing(call: Invocation, said: str | float) -> Step:
+def _snoozing(call: Invocation, said: str | float) -> tuple[Fitting, Step]:
     run_at = due(said, call.store.now(), name="due")
-    return lambda job_id: call.store.snooze(job_id, run_at)
-
-
-def _snoozed(said: str | float) -> Callable[[State], str]:
-    return lambda _found: "due now" if said == "now" else "put off"
+    return HURRIED if said == "now" else SNOOZED, lambda job_id: call.store.snooze(job_id, run_at)
 
 
 @act("jobs.release", "/jobs/{id}/release")
 def release(call: Invocation, given: OneJob) -> Change:
     """Take a running job from its worker and requeue it, without using an attempt."""
-    return change_one(call, given.id, RUNNING, _taking_back(call), _taken_back)
+    return change_one(call, given.id, RUNNING, _taking_back(call))
 
 
 @act("jobs.release-matching", "/jobs/release")
 def release_many(call: Invocation, given: ManyJobs) -> Changes:
     """Take the selected running jobs from their workers and requeue them; with `dry_run`, count them."""
-    return change_each(call, given, RUNNING, _taking_back(call), _taken_back)
+    return change_each(call, given, RUNNING, _taking_back(call))
 
 
 def _taking_back(call: Invocation) -> Step:
     return lambda job_id: take_back(call.store, job_id, call.by)
-
-
-def _taken_back(_found: State) -> str:
-    return "taken back"
 
 
 def take_back(store: Store, job_id: bytes, by: str) -> State | None:

@@ -5,22 +5,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from msgspec.structs import replace
+
 from relet.job.moment import from_at
 from relet.job.schemas import schema_of
 from relet.job.state import State
-from relet.operations.doctor.problems import (
-    open_breakers,
-    problems,
-    problems_of_breakers,
-    problems_of_node,
-    problems_of_schedules,
-)
+from relet.operations.doctor.problems import open_breakers, problems
 from relet.operations.operation import Input, Invocation, query
 from relet.records.queues import CAP, QueueInfo
 from relet.records.record import Record
-from relet.records.remote import RemoteTasks
 from relet.records.status import ScheduleCounts, Status, TaskInfo, Who
-from relet.records.workers import WorkerInfo
+from relet.records.workers import RemoteTasks, WorkerInfo
 from relet.store.port.store import Store
 
 
@@ -38,24 +33,18 @@ def status_of(
     insights, now = store.insights, store.now()
     counts = insights.counts(cap if counted is None else 0)
     queues = [QueueInfo.of(row) for row in insights.queues(cap)] if counted is None else counted
-    workers = [WorkerInfo.of(row) for row in insights.sessions()]
-    breakers = open_breakers(store, now)
     schedules = insights.schedule_counts()
-    return Status(
+    found = Status(
         url=store.url,
         now=from_at(now),
         counts={state.value: counts.get(state, 0) for state in State},
         queues=queues,
-        workers=workers,
-        breakers=breakers,
+        workers=[WorkerInfo.of(row) for row in insights.sessions()],
+        breakers=open_breakers(store, now),
         schedules=ScheduleCounts(schedules.total, schedules.disabled, schedules.paused, schedules.waiting),
-        problems=[
-            *problems_of_node(store),
-            *problems(queues, workers, RemoteTasks(insights, declared), now, cap),
-            *problems_of_breakers(breakers),
-            *problems_of_schedules(schedules),
-        ],
+        problems=[],
     )
+    return replace(found, problems=[*problems(store, found, schedules, RemoteTasks(insights, declared), cap)])
 
 
 @query("status.whoami", "/whoami")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import getpass
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
@@ -67,3 +68,11 @@ class Visitor:
         if scope in self.scopes or "*" in self.scopes:
             return True
         return not _WILD.intersection(scope) and any(fnmatchcase(scope, own) for own in self.scopes)
+
+
+def user_name() -> str:
+    """The user of this process."""
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError, ImportError):
+        return "unknown"

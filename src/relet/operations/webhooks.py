@@ -5,7 +5,6 @@ A URL may contain a secret, so reading webhooks needs the role operator. Changin
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Annotated, Literal
 
 import msgspec
@@ -147,13 +146,15 @@ class DisableWebhook(OneWebhook):
 @act("webhooks.disable", "/webhooks/{name}/disable")
 def disable(call: Invocation, given: DisableWebhook) -> WebhookInfo:
     """Stop sending to a webhook, and drop its unsent messages."""
-    return _steered(call, given, lambda store: store.disable_webhook(given.name, call.by, given.reason))
+    return call.steer(
+        lambda: show.run(call, given), lambda: call.store.disable_webhook(given.name, call.by, given.reason)
+    )
 
 
 @act("webhooks.enable", "/webhooks/{name}/enable")
 def enable(call: Invocation, given: OneWebhook) -> WebhookInfo:
     """Send new events to a webhook again."""
-    return _steered(call, given, lambda store: store.enable_webhook(given.name, call.by))
+    return call.steer(lambda: show.run(call, given), lambda: call.store.enable_webhook(given.name, call.by))
 
 
 class ListDeliveries(Input):
@@ -224,10 +225,6 @@ def redeliver(call: Invocation, given: OneDelivery) -> Resent:
         raise Missing("message", given.id)
     call.trace.done = 1
     return Resent(id_text(wanted), id_text(call.job_id))
-
-
-def _steered(call: Invocation, given: OneWebhook, change: Callable[[Store], bool]) -> WebhookInfo:
-    return call.steer(lambda: show.run(call, given), lambda: change(call.store))
 
 
 def _missing(store: Store, name: str) -> Missing:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Annotated
+from collections.abc import Sequence
+from typing import Annotated, Literal
 from uuid import UUID
 
 import msgspec
@@ -55,13 +55,13 @@ class Asked(Record, frozen=True):
 @act("workers.drain", "/workers/{worker}/drain")
 def drain(call: Invocation, given: OneWorker) -> Asked:
     """Ask a worker to take no new jobs, finish its running ones, and exit."""
-    return _ask(call, given, lambda store, row: store.ask_worker(row.id, "drain"))
+    return _ask(call, given, "drain")
 
 
 @act("workers.stop", "/workers/{worker}/stop")
 def stop(call: Invocation, given: OneWorker) -> Asked:
     """Ask a worker to requeue its running jobs, and exit now."""
-    return _ask(call, given, lambda store, row: store.ask_worker(row.id, "stop"))
+    return _ask(call, given, "stop")
 
 
 @act("workers.promote", "/workers/{worker}/promote")
@@ -77,8 +77,8 @@ def promote(call: Invocation, given: OneWorker) -> Asked:
     raise Refused(f"Worker {given.worker} does not stand by: it {why}. Nothing was changed.")
 
 
-def _ask(call: Invocation, given: OneWorker, ask: Callable[[Store, SessionRow], bool]) -> Asked:
-    asked = [UUID(bytes=row.id) for row in _meant(call.store, given.worker) if ask(call.store, row)]
+def _ask(call: Invocation, given: OneWorker, verb: Literal["drain", "stop"]) -> Asked:
+    asked = [UUID(bytes=row.id) for row in _meant(call.store, given.worker) if call.store.ask_worker(row.id, verb)]
     call.trace.done = len(asked)
     return Asked(asked)
 

@@ -7,38 +7,56 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from relet.records.access import AuditEntry, TokenInfo
-    from relet.records.breakers import BreakerStatus
-    from relet.records.costs import BudgetInfo, BudgetUse, Cost
-    from relet.records.dead import CauseInfo, DeadJob, DeadStats, MutedCause
-    from relet.records.flows import FlowInfo, FlowSteps, StepInfo
-    from relet.records.jobs import (
-        AttemptInfo,
-        BatchInfo,
-        BondInfo,
-        Change,
-        EnqueuedJob,
-        JobInfo,
-        LogEntry,
-        UsageEntry,
-        WhyJob,
-    )
-    from relet.records.keys import EncryptionKey, KeyReport
-    from relet.records.limits import KeyInfo, LimitInfo
-    from relet.records.lines import LineInfo
-    from relet.records.operating import BulkAction, BulkJob, BulkPreview, CustomerInfo, HoldInfo, SavedView, TaskStats
-    from relet.records.queues import QueueInfo, ShareInfo
-    from relet.records.schedules import Backfill, FiringInfo, RoutineStatus, ScheduleStatus
-    from relet.records.webhooks import Delivery, DeliveryTry, WebhookInfo
+    from relet.records.access import AuditEntry as AuditEntry
+    from relet.records.access import EncryptionKey as EncryptionKey
+    from relet.records.access import KeyReport as KeyReport
+    from relet.records.access import TokenInfo as TokenInfo
+    from relet.records.breakers import BreakerStatus as BreakerStatus
+    from relet.records.costs import BudgetInfo as BudgetInfo
+    from relet.records.costs import BudgetUse as BudgetUse
+    from relet.records.costs import Cost as Cost
+    from relet.records.dead import CauseInfo as CauseInfo
+    from relet.records.dead import DeadJob as DeadJob
+    from relet.records.dead import DeadStats as DeadStats
+    from relet.records.dead import MutedCause as MutedCause
+    from relet.records.flows import FlowInfo as FlowInfo
+    from relet.records.flows import FlowSteps as FlowSteps
+    from relet.records.flows import StepInfo as StepInfo
+    from relet.records.jobs import AttemptInfo as AttemptInfo
+    from relet.records.jobs import BatchInfo as BatchInfo
+    from relet.records.jobs import BondInfo as BondInfo
+    from relet.records.jobs import Change as Change
+    from relet.records.jobs import EnqueuedJob as EnqueuedJob
+    from relet.records.jobs import JobInfo as JobInfo
+    from relet.records.jobs import LineInfo as LineInfo
+    from relet.records.jobs import LogEntry as LogEntry
+    from relet.records.jobs import UsageEntry as UsageEntry
+    from relet.records.jobs import WhyJob as WhyJob
+    from relet.records.limits import KeyInfo as KeyInfo
+    from relet.records.limits import LimitInfo as LimitInfo
+    from relet.records.operating import BulkAction as BulkAction
+    from relet.records.operating import BulkJob as BulkJob
+    from relet.records.operating import BulkPreview as BulkPreview
+    from relet.records.operating import CustomerInfo as CustomerInfo
+    from relet.records.operating import HoldInfo as HoldInfo
+    from relet.records.operating import SavedView as SavedView
+    from relet.records.operating import TaskStats as TaskStats
+    from relet.records.queues import QueueInfo as QueueInfo
+    from relet.records.queues import ShareInfo as ShareInfo
+    from relet.records.schedules import Backfill as Backfill
+    from relet.records.schedules import FiringInfo as FiringInfo
+    from relet.records.schedules import RoutineStatus as RoutineStatus
+    from relet.records.schedules import ScheduleStatus as ScheduleStatus
+    from relet.records.webhooks import Delivery as Delivery
+    from relet.records.webhooks import DeliveryTry as DeliveryTry
+    from relet.records.webhooks import WebhookInfo as WebhookInfo
 
 _HOMES = {
-    "access": ("AuditEntry", "TokenInfo"),
+    "access": ("AuditEntry", "EncryptionKey", "KeyReport", "TokenInfo"),
     "breakers": ("BreakerStatus",),
     "costs": ("BudgetInfo", "BudgetUse", "Cost"),
     "flows": ("FlowInfo", "FlowSteps", "StepInfo"),
     "limits": ("KeyInfo", "LimitInfo"),
-    "lines": ("LineInfo",),
-    "keys": ("EncryptionKey", "KeyReport"),
     "webhooks": ("Delivery", "DeliveryTry", "WebhookInfo"),
     "dead": ("CauseInfo", "DeadJob", "DeadStats", "MutedCause"),
     "jobs": (
@@ -48,6 +66,7 @@ _HOMES = {
         "Change",
         "EnqueuedJob",
         "JobInfo",
+        "LineInfo",
         "LogEntry",
         "UsageEntry",
         "WhyJob",
@@ -57,51 +76,8 @@ _HOMES = {
     "schedules": ("Backfill", "FiringInfo", "RoutineStatus", "ScheduleStatus"),
 }
 
-__all__ = [
-    "AttemptInfo",
-    "AuditEntry",
-    "Backfill",
-    "BatchInfo",
-    "BondInfo",
-    "BreakerStatus",
-    "BudgetInfo",
-    "BudgetUse",
-    "BulkAction",
-    "BulkJob",
-    "BulkPreview",
-    "CauseInfo",
-    "Change",
-    "Cost",
-    "CustomerInfo",
-    "DeadJob",
-    "DeadStats",
-    "Delivery",
-    "DeliveryTry",
-    "EncryptionKey",
-    "EnqueuedJob",
-    "FiringInfo",
-    "FlowInfo",
-    "FlowSteps",
-    "HoldInfo",
-    "JobInfo",
-    "KeyInfo",
-    "KeyReport",
-    "LimitInfo",
-    "LineInfo",
-    "LogEntry",
-    "MutedCause",
-    "QueueInfo",
-    "RoutineStatus",
-    "SavedView",
-    "ScheduleStatus",
-    "ShareInfo",
-    "StepInfo",
-    "TaskStats",
-    "TokenInfo",
-    "UsageEntry",
-    "WebhookInfo",
-    "WhyJob",
-]
+if not TYPE_CHECKING:
+    __all__ = [name for names in _HOMES.values() for name in names]
 
 
 def __getattr__(name: str) -> Any:

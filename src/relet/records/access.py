@@ -1,9 +1,8 @@
-"""A token, and a line of the audit log."""
+"""A token, a line of the audit log, and encryption keys by their fingerprints. No record holds a secret."""
 
 from __future__ import annotations
 
 from datetime import datetime
-from typing import ClassVar
 from uuid import UUID
 
 from relet.records.record import Record, value_of
@@ -13,8 +12,6 @@ from relet.store.port.access import AuditRow, TokenRow
 
 class TokenInfo(Record, frozen=True):
     """A token, without its secret: `tokens ls`."""
-
-    known_as: ClassVar[str] = "TokenOut"
 
     id: str
     name: str
@@ -38,8 +35,6 @@ class TokenInfo(Record, frozen=True):
 class AuditEntry(Record, frozen=True):
     """One entry of the audit log."""
 
-    known_as: ClassVar[str] = "AuditOut"
-
     id: UUID
     at: datetime
     who: Said
@@ -62,3 +57,28 @@ class AuditEntry(Record, frozen=True):
     def of(cls, row: AuditRow) -> AuditEntry:
         """The record of a row."""
         return cls._from(row, asked=value_of(row.asked), was=value_of(row.was), became=value_of(row.became))
+
+
+class EncryptionKey(Record, frozen=True):
+    """One key, and how much is stored under it."""
+
+    id: str
+    """Its fingerprint; "plain" stands for values that are not encrypted."""
+    values: int
+    current: bool
+    """This process writes with it."""
+    available: bool
+    """This process can read its values."""
+    workers_without: list[str]
+    """Live workers that cannot."""
+
+
+class KeyReport(Record, frozen=True):
+    """Stored values by key. A request that runs out of time counts only those that it has come to."""
+
+    keys: list[EncryptionKey]
+    rewritten: int
+    left: int
+    """Values that are not under the current key."""
+    next: str | None
+    """What to give as `after` to go on; null: the end was reached."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import ClassVar
 
 from relet.job.breaker import BreakerState
 from relet.records.record import Record
@@ -13,8 +12,6 @@ from relet.store.port.rows import BreakerRow
 
 class BreakerStatus(Record, frozen=True):
     """One circuit breaker."""
-
-    known_as: ClassVar[str] = "BreakerOut"
 
     name: str
     """That of a task begins with "task:", that of a queue with "queue:"."""

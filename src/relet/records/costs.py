@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from datetime import datetime
 from decimal import Decimal
-from typing import Any, ClassVar
+from typing import Any
 
 import msgspec
 
@@ -22,8 +22,6 @@ TIMES = ("day", "hour")
 
 class Cost(Record, frozen=True):
     """What was consumed of one unit: `costs`. What was not asked for is null."""
-
-    known_as: ClassVar[str] = "CostOut"
 
     unit: str
     """A currency, such as "USD"; "tokens"; "unpriced tokens"; or the name of what was noted without a unit, such as "pages"."""
@@ -85,8 +83,6 @@ class BudgetUse(Record, frozen=True):
 
 class BudgetInfo(Record, frozen=True):
     """A budget, and what was spent of it in the present window by one key: `budgets`."""
-
-    known_as: ClassVar[str] = "BudgetOut"
 
     name: str
     rule: str

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import ClassVar
 from uuid import UUID
 
 from msgspec import field
@@ -17,8 +16,6 @@ from relet.store.port.rows import DeadRow, MutedRow
 
 class DeadJob(Record, frozen=True):
     """One dead letter, with everything needed to judge it."""
-
-    known_as: ClassVar[str] = "DeadOut"
 
     id: UUID
     task: str
@@ -46,8 +43,6 @@ class DeadJob(Record, frozen=True):
 class DeadStats(Record, frozen=True):
     """How many dead letters a queue has, and how many of them are resolved."""
 
-    known_as: ClassVar[str] = "DeadStatsOut"
-
     queue: str
     total: int
     resolved: int
@@ -61,8 +56,6 @@ class DeadStats(Record, frozen=True):
 
 class CauseInfo(Record, frozen=True):
     """Dead letters with the same cause: the same task, and the same first line of the error, apart from ids and other values."""
-
-    known_as: ClassVar[str] = "CauseOut"
 
     key: str
     task: str
@@ -93,8 +86,6 @@ class CauseInfo(Record, frozen=True):
 
 class MutedCause(Record, frozen=True):
     """A muted cause: its dead letters are resolved as they come."""
-
-    known_as: ClassVar[str] = "MutedOut"
 
     key: str
     task: str

@@ -1,18 +1,18 @@
-"""How healthy queues and workers are, and how many workers there should be."""
+"""How healthy queues and workers are, for how much of the time queues had a worker, and how many there should be."""
 
 from __future__ import annotations
 
 from datetime import datetime
-from typing import ClassVar
 
+from relet.job.moment import from_at
+from relet.job.uptime import OBJECTIVE, Uptime
 from relet.records.record import Record
 from relet.records.shown import Said
+from relet.runtime.clock import SECOND
 
 
 class QueueHealth(Record, frozen=True):
     """A queue and its health. Counts of jobs stop at 100,000: that figure means "or more"."""
-
-    known_as: ClassVar[str] = "QueueHealthOut"
 
     name: str
     healthy: bool
@@ -39,8 +39,6 @@ class QueueHealth(Record, frozen=True):
 class WorkerHealth(Record, frozen=True):
     """A live worker and its health."""
 
-    known_as: ClassVar[str] = "WorkerHealthOut"
-
     name: str
     healthy: bool
     because: Said
@@ -54,8 +52,6 @@ class WorkerHealth(Record, frozen=True):
 
 class Health(Record, frozen=True):
     """How healthy everything is."""
-
-    known_as: ClassVar[str] = "HealthOut"
 
     healthy: bool
     """All queues and live workers are, and a worker has looked within the last minute."""
@@ -76,8 +72,6 @@ class Health(Record, frozen=True):
 class ScaleHint(Record, frozen=True):
     """How many workers a queue needs."""
 
-    known_as: ClassVar[str] = "ScaleOut"
-
     queue: str | None
     """Null for all queues together."""
     wanted: int
@@ -93,3 +87,59 @@ class ScaleHint(Record, frozen=True):
     """How long the oldest of the ready ones has been ready."""
     run_seconds: float
     """How long a run took lately, on average; 0: none has ended."""
+
+
+class Span(Record, frozen=True):
+    """The uptime over the last day, week or 30 days."""
+
+    part: float | None
+    """The share of the observed time in which there was a worker, from 0 to 1."""
+    down_seconds: float
+    left_seconds: float
+    """The downtime that the objective still allows; negative if it is missed."""
+    since: datetime | None
+    """The start of the period, or of the observation if that is later."""
+    paused_seconds: float
+    """How long the queue was paused. That does not count as downtime."""
+
+    @classmethod
+    def of(cls, found: Uptime) -> Span:
+        """The record of what was found."""
+        left, paused = found.left_us / SECOND, found.paused_us / SECOND
+        return cls(found.part, found.down_us / SECOND, left, from_at(found.since_at), paused)
+
+
+class Spans(Record, frozen=True):
+    """All queues together: a time counts as down when one of them was."""
+
+    day: Span
+    week: Span
+    month: Span
+
+
+class QueueUptime(Record, frozen=True):
+    """A queue, and for how much of the time it had a worker that could work."""
+
+    name: str
+    served: bool
+    """Whether the queue has such a worker now."""
+    because: Said
+    """Why it has none, or had none the last time."""
+    down_at: datetime | None
+    """Since when that is so, or when it last began. None: not within the month."""
+    day: Span
+    week: Span
+    month: Span
+    down: bool
+    """Whether the lack of a worker counts as downtime: the queue is not paused, and had work."""
+
+
+class Uptimes(Record, frozen=True):
+    """The measured uptime of the queues."""
+
+    together: Spans | None
+    """All queues together; None if nothing has been measured yet."""
+    queues: list[QueueUptime]
+    """By name."""
+    objective: float = OBJECTIVE
+    """The target, in percent of the time."""

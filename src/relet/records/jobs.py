@@ -1,11 +1,10 @@
-"""A job, and what belongs to it: attempts, log lines, what it consumed, what it comes after; batches; and what became of each
-job that was to be changed."""
+"""A job, and what belongs to it: attempts, log lines, what it consumed, what it comes after; batches and lines; and what became
+of each job that was to be changed."""
 
 from __future__ import annotations
 
 from datetime import datetime, timedelta
 from decimal import Decimal
-from typing import ClassVar
 from uuid import UUID
 
 from msgspec import field
@@ -18,14 +17,13 @@ from relet.records.record import Record, data_of, value_of, words_of
 from relet.records.shown import Amount, Data, Said, Tags, Value
 from relet.runtime.clock import SECOND
 from relet.store.port.dependency_rows import BatchRow, EdgeRow
+from relet.store.port.order import LineRow
 from relet.store.port.records import JobUsage, LogLine
 from relet.store.port.rows import AttemptRow, JobRow
 
 
 class JobInfo(Record, frozen=True):
     """A snapshot of one job."""
-
-    known_as: ClassVar[str] = "JobOut"
 
     id: UUID
     task: str
@@ -87,8 +85,6 @@ class JobInfo(Record, frozen=True):
 class BondInfo(Record, frozen=True):
     """A dependency of a job on another job or on a batch, as seen from one of the two."""
 
-    known_as: ClassVar[str] = "BondOut"
-
     id: UUID
     """The id of the other job or batch."""
     name: Said | None
@@ -111,8 +107,6 @@ class BondInfo(Record, frozen=True):
 
 class AttemptInfo(Record, frozen=True):
     """One finished run of a job. `outcome` is a word such as success, failure, timeout, snooze or lost."""
-
-    known_as: ClassVar[str] = "AttemptOut"
 
     claim: int
     worker: str | None
@@ -141,8 +135,6 @@ class AttemptInfo(Record, frozen=True):
 class LogEntry(Record, frozen=True):
     """One line that a running job wrote."""
 
-    known_as: ClassVar[str] = "LogOut"
-
     claim: int
     n: int
     """Its number within the claim, from 0."""
@@ -160,8 +152,6 @@ class LogEntry(Record, frozen=True):
 class UsageEntry(Record, frozen=True):
     """An amount that one run of a job reported as consumed."""
 
-    known_as: ClassVar[str] = "UsageOut"
-
     claim: int
     kind: str
     amount: Amount
@@ -176,8 +166,6 @@ class UsageEntry(Record, frozen=True):
 
 class BatchInfo(Record, frozen=True):
     """A batch, as it stood when it was read. `total` is the sum of open, succeeded, dead and cancelled."""
-
-    known_as: ClassVar[str] = "BatchOut"
 
     id: UUID
     label: Said
@@ -208,8 +196,6 @@ class BatchInfo(Record, frozen=True):
 class EnqueuedJob(Record, frozen=True):
     """A job that was enqueued: `relet enqueue`. With `--wait`, the whole record of the ended job is printed instead."""
 
-    known_as: ClassVar[str] = "EnqueuedOut"
-
     id: UUID
     task: str
     created: bool
@@ -218,8 +204,6 @@ class EnqueuedJob(Record, frozen=True):
 
 class Change(Record, frozen=True):
     """The result of an action for one job or other object."""
-
-    known_as: ClassVar[str] = "ChangeOut"
 
     id: str
     done: bool
@@ -234,8 +218,6 @@ class Change(Record, frozen=True):
 class WhyJob(Record, frozen=True):
     """Why a job is not running, or how it ended, in sentences with the main reason first."""
 
-    known_as: ClassVar[str] = "WhyOut"
-
     id: UUID
     state: State
     why: list[Said]
@@ -244,3 +226,20 @@ class WhyJob(Record, frozen=True):
 def _waits_without_timeout(row: JobRow) -> bool:
     """Such a flow is stored as due in a hundred years."""
     return row.epoch > 0 and 0.99 < ((row.run_at or 0) - row.created_at) / FOREVER_US < 1.2
+
+
+class LineInfo(Record, frozen=True):
+    """The jobs of one order key that have yet to finish."""
+
+    key: str
+    head: JobInfo
+    """The one job of them that may run."""
+    waiting: int
+    """How many wait behind it, counted up to 10,000."""
+    blocked: bool
+    """The head is dead: nothing runs until it is retried, skipped or released."""
+
+    @classmethod
+    def of(cls, row: LineRow) -> LineInfo:
+        """The record of a row."""
+        return cls(row.key, JobInfo.of(row.head), row.waiting, row.head.state is State.DEAD)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import ClassVar, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -17,8 +17,6 @@ from relet.store.port.rows import GateRow, LimitRow
 
 class KeyInfo(Record, frozen=True):
     """One key of a limit."""
-
-    known_as: ClassVar[str] = "LimitKeyOut"
 
     key: Said
     """Empty: the limit has no keys, and all its jobs count together."""
@@ -41,21 +39,12 @@ class KeyInfo(Record, frozen=True):
     @classmethod
     def of(cls, row: GateRow, now: int) -> KeyInfo:
         """The record of a row."""
-        pause = _pause(row, now)
-        return cls._from(
-            row,
-            opens_at=_moment(row.opens_at),
-            paused=pause.paused,
-            paused_until=pause.until,
-            pause_reason=pause.reason,
-            used_of={str(rate): used for rate, used in zip(row.rule.rates, row.used, strict=True)},
-        )
+        used_of = {str(rate): used for rate, used in zip(row.rule.rates, row.used, strict=True)}
+        return cls._from(row, opens_at=_moment(row.opens_at), used_of=used_of, **_pause(row, now))
 
 
 class LimitInfo(Record, frozen=True):
     """A limit by name and key. Counts of jobs and keys stop at 10,000: that figure means "or more"."""
-
-    known_as: ClassVar[str] = "LimitOut"
 
     name: str
     rule: str
@@ -79,29 +68,15 @@ class LimitInfo(Record, frozen=True):
     @classmethod
     def of(cls, row: LimitRow, now: int) -> LimitInfo:
         """The record of a row."""
-        pause = _pause(row, now)
-        return cls._from(
-            row,
-            rule=str(row.rule),
-            concurrency=row.rule.concurrency,
-            rate=say_rates(row.rule.rates) or None,
-            paused=pause.paused,
-            paused_until=pause.until,
-            pause_reason=pause.reason,
-        )
+        rate = say_rates(row.rule.rates) or None
+        return cls._from(row, rule=str(row.rule), concurrency=row.rule.concurrency, rate=rate, **_pause(row, now))
 
 
-class _Pause(NamedTuple):
-    paused: bool
-    until: datetime | None = None
-    reason: str | None = None
-
-
-def _pause(row: GateRow | LimitRow, now: int) -> _Pause:
-    """How it is paused now. One that is over is none."""
+def _pause(row: GateRow | LimitRow, now: int) -> dict[str, Any]:
+    """The fields that say how it is paused now. A pause that is over is none."""
     if row.paused_until is None or row.paused_until <= now:
-        return _Pause(paused=False)
-    return _Pause(True, _moment(row.paused_until), row.pause_reason)
+        return {"paused": False, "paused_until": None, "pause_reason": None}
+    return {"paused": True, "paused_until": _moment(row.paused_until), "pause_reason": row.pause_reason}
 
 
 def _moment(at: int | None) -> datetime | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any, ClassVar
+from typing import Any
 
 from relet.job.limits import QueueLimit, say_rates
 from relet.job.moment import from_at_or_none
@@ -17,8 +17,6 @@ CAP = 100_000
 
 class QueueInfo(Record, frozen=True):
     """One queue with its counts and settings. Counting stops at 100,000: that figure means "or more"."""
-
-    known_as: ClassVar[str] = "QueueOut"
 
     name: str
     ready: int
@@ -68,8 +66,6 @@ class QueueInfo(Record, frozen=True):
 
 class ShareInfo(Record, frozen=True):
     """A tenant of a queue: one that has jobs there, had some lately, or has a weight."""
-
-    known_as: ClassVar[str] = "ShareOut"
 
     tenant: str
     """As `fair_by` says; "" for jobs that name none."""

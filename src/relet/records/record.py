@@ -5,12 +5,69 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import datetime
 from functools import cache
-from typing import Any, ClassVar, Self, cast
+from typing import Any, Self, cast
 from uuid import UUID
 
 import msgspec
 
 from relet.job.moment import from_at
+
+KNOWN_AS = {
+    "AttemptInfo": "AttemptOut",
+    "AuditEntry": "AuditOut",
+    "Backfill": "BackfilledOut",
+    "BatchInfo": "BatchOut",
+    "BondInfo": "BondOut",
+    "BreakerStatus": "BreakerOut",
+    "BudgetInfo": "BudgetOut",
+    "CauseInfo": "CauseOut",
+    "Change": "ChangeOut",
+    "Changes": "BulkOut",
+    "Checkup": "DoctorOut",
+    "Cost": "CostOut",
+    "DeadCounts": "DeadStats",
+    "DeadJob": "DeadOut",
+    "DeadStats": "DeadStatsOut",
+    "Delivery": "DeliveryOut",
+    "DeliveryTry": "DeliveryTryOut",
+    "EnqueuedJob": "EnqueuedOut",
+    "Finding": "FindingOut",
+    "FiringInfo": "FiringOut",
+    "Health": "HealthOut",
+    "JobInfo": "JobOut",
+    "KeyInfo": "LimitKeyOut",
+    "LeaseInfo": "LeaseOut",
+    "LimitInfo": "LimitOut",
+    "LogEntry": "LogOut",
+    "MutedCause": "MutedOut",
+    "OutputLine": "LineOut",
+    "ProblemInfo": "ProblemOut",
+    "QueueHealth": "QueueHealthOut",
+    "QueueInfo": "QueueOut",
+    "QueueUptime": "QueueUptimeOut",
+    "RecoveredWorker": "ReclaimedOut",
+    "RoutineStatus": "RoutineOut",
+    "ScaleHint": "ScaleOut",
+    "ScheduleCounts": "ScheduleCountsOut",
+    "ScheduleStatus": "ScheduleOut",
+    "ShareInfo": "ShareOut",
+    "SlotInfo": "SlotOut",
+    "Span": "SpanOut",
+    "Spans": "SpansOut",
+    "Status": "StatusOut",
+    "TaskInfo": "TaskOut",
+    "TokenInfo": "TokenOut",
+    "Uptimes": "UptimeOut",
+    "UsageEntry": "UsageOut",
+    "WebhookInfo": "WebhookOut",
+    "Who": "WhoOut",
+    "WhyJob": "WhyOut",
+    "WhySchedule": "WhyScheduleOut",
+    "WorkerHealth": "WorkerHealthOut",
+    "WorkerInfo": "WorkerOut",
+}
+"""The names that records have had in the description of the HTTP API since its first release: generated clients go by them.
+A new record stands there under the name of its class."""
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -19,9 +76,6 @@ class Record(msgspec.Struct, frozen=True):
     Ids are UUIDs, moments are UTC datetimes, and counts at their cap mean "at least". Later versions may add fields; none is
     removed or changes its meaning. A field that has another name in JSON says so by `field(name=…)`.
     """
-
-    known_as: ClassVar[str] = ""
-    """Its name in the description of the HTTP API, if that is not the name of its class."""
 
     @classmethod
     def _from(cls, /, *rows: object, **given: Any) -> Self:

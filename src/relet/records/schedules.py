@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any, ClassVar, Self
+from typing import Any, Self
 from uuid import UUID
 
 from msgspec import field
@@ -17,8 +17,6 @@ from relet.store.port.rows import FiringRow, ScheduleRow
 
 class RoutineStatus(Record, frozen=True):
     """A routine as it stood when it was read."""
-
-    known_as: ClassVar[str] = "RoutineOut"
 
     name: str
     mode: str
@@ -94,8 +92,6 @@ class RoutineStatus(Record, frozen=True):
 class ScheduleStatus(RoutineStatus, frozen=True, kw_only=True):
     """A schedule that was added at run time, as it stood when it was read."""
 
-    known_as: ClassVar[str] = "ScheduleOut"
-
     queue: str
     args: Data
     """Arguments of its call, in JSON's own types."""
@@ -111,8 +107,6 @@ class ScheduleStatus(RoutineStatus, frozen=True, kw_only=True):
 
 class FiringInfo(Record, frozen=True):
     """What became of one due time."""
-
-    known_as: ClassVar[str] = "FiringOut"
 
     due_at: datetime
     job_id: UUID | None
@@ -132,8 +126,6 @@ class FiringInfo(Record, frozen=True):
 
 class Backfill(Record, frozen=True):
     """What a backfill has made, or would make."""
-
-    known_as: ClassVar[str] = "BackfilledOut"
 
     jobs: tuple[UUID, ...]
     """In the order of their due times. None if it was a dry run."""
@@ -167,8 +159,6 @@ class Triggered(Record, frozen=True):
 
 class WhySchedule(Record, frozen=True):
     """Why a routine or schedule is not running, or when it will run, in sentences with the main reason first."""
-
-    known_as: ClassVar[str] = "WhyScheduleOut"
 
     name: str
     state: str

@@ -12,6 +12,7 @@ import msgspec
 from msgspec import inspect
 
 from relet.job.redact import Redactor
+from relet.job.textsafe import one_line
 
 SHOWN_CHARS = 16_000
 """Longer arguments and results are cut where they are shown; the job itself keeps them whole."""
@@ -112,3 +113,8 @@ def hidden(value: Any) -> Any:
         return _REDACTOR.value(value)
     whole = text.decode()
     return f"{_REDACTOR.text(whole[:SHOWN_CHARS])}… ({len(whole):,} characters)"
+
+
+def safe(value: object) -> str:
+    """A value as text for a terminal: on one line, without control characters and secrets."""
+    return one_line(_REDACTOR.text(str(value)))

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
-
 from relet.records.record import Record
 from relet.records.shown import Said
 
 
 class SlotInfo(Record, frozen=True):
     """One process of a program under `relet up`."""
-
-    known_as: ClassVar[str] = "SlotOut"
 
     name: str
     program: str
@@ -54,8 +50,6 @@ class SlotInfo(Record, frozen=True):
 
 class OutputLine(Record, frozen=True):
     """A line that a supervised program has printed."""
-
-    known_as: ClassVar[str] = "LineOut"
 
     at: str
     slot: str

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any, ClassVar
+from typing import Any
 
 from relet.records.breakers import BreakerStatus
 from relet.records.queues import QueueInfo
@@ -15,8 +15,6 @@ from relet.records.workers import WorkerInfo
 class ProblemInfo(Record, frozen=True):
     """Something that needs a person."""
 
-    known_as: ClassVar[str] = "ProblemOut"
-
     what: Said
     next: str
     """The command that mends it."""
@@ -24,8 +22,6 @@ class ProblemInfo(Record, frozen=True):
 
 class ScheduleCounts(Record, frozen=True):
     """Routines and schedules together. Those that are disabled do not count as paused."""
-
-    known_as: ClassVar[str] = "ScheduleCountsOut"
 
     total: int
     disabled: int
@@ -36,8 +32,6 @@ class ScheduleCounts(Record, frozen=True):
 
 class Status(Record, frozen=True):
     """An overview of the store. It lists only the circuit breakers that are not closed."""
-
-    known_as: ClassVar[str] = "StatusOut"
 
     url: str
     now: datetime
@@ -53,8 +47,6 @@ class Status(Record, frozen=True):
 class Finding(Record, frozen=True):
     """What one check has found."""
 
-    known_as: ClassVar[str] = "FindingOut"
-
     check: str
     level: str
     """ "ok", "note", "warning" or "bad"; only "bad" makes the exit status 6."""
@@ -66,8 +58,6 @@ class Finding(Record, frozen=True):
 class Checkup(Record, frozen=True):
     """All that was looked at."""
 
-    known_as: ClassVar[str] = "DoctorOut"
-
     findings: list[Finding]
     url: str
     healthy: bool
@@ -77,8 +67,6 @@ class Checkup(Record, frozen=True):
 class Who(Record, frozen=True):
     """Who makes this request."""
 
-    known_as: ClassVar[str] = "WhoOut"
-
     name: str
     role: str
     scopes: list[str]
@@ -86,8 +74,6 @@ class Who(Record, frozen=True):
 
 class TaskInfo(Record, frozen=True):
     """A task that the app around this server declares."""
-
-    known_as: ClassVar[str] = "TaskOut"
 
     name: str
     queue: str

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import ClassVar
 from uuid import UUID
 
 from relet.job.moment import from_at
@@ -16,8 +15,6 @@ from relet.store.port.webhook_rows import DeliveryRow, TryRow, WebhookRow
 
 class WebhookInfo(Record, frozen=True):
     """One webhook: `webhooks ls`, `webhooks show`. Its secrets are in no record but that of `webhooks add` and `rotate`."""
-
-    known_as: ClassVar[str] = "WebhookOut"
 
     name: str
     url: str
@@ -48,8 +45,6 @@ class WebhookInfo(Record, frozen=True):
 class Delivery(Record, frozen=True):
     """One message for one receiver: `webhooks deliveries`."""
 
-    known_as: ClassVar[str] = "DeliveryOut"
-
     id: UUID
     message: str
     """The `webhook-id` that it is sent under, each time."""
@@ -77,8 +72,6 @@ class Delivery(Record, frozen=True):
 
 class DeliveryTry(Record, frozen=True):
     """One attempt to send a message: `webhooks deliveries ID`."""
-
-    known_as: ClassVar[str] = "DeliveryTryOut"
 
     n: int
     at: datetime

@@ -15,14 +15,15 @@ from typing import Any
 
 import msgspec
 
+from relet.job.duration import format_us
 from relet.job.health import Rules
 from relet.job.limits import QueueRule
 from relet.job.prices import Price
 from relet.job.redact import redact_url
-from relet.settings.setting import Given
+from relet.runtime.clock import DAY, SECOND
+from relet.settings.setting import Given, is_local, poll_within_lease
 from relet.settings.sources import from_code, from_environment, from_files, from_flags
-from relet.settings.table import TABLE
-from relet.settings.together import check_together
+from relet.settings.table import BY_NAME, TABLE
 
 __all__ = ["Row", "Settings", "table"]
 
@@ -171,3 +172,43 @@ class Row(msgspec.Struct, frozen=True):
 def table() -> list[Row]:
     """The reference of all settings, in reading order."""
     return [Row(s.name, s.flag, s.env, s.kind.unit, s.default_text, s.sentence) for s in TABLE]
+
+
+def longest_heartbeat(lease_us: int) -> int:
+    """So late may a lease be renewed: then there is still time to try again, several times."""
+    return lease_us // 2 if lease_us >= 120 * SECOND else lease_us // 3
+
+
+def check_together(values: Mapping[str, Any], given: Mapping[str, Given]) -> None:
+    """Raise SettingsError for the first pair of settings that are fine alone and dangerous together."""
+    lease: int = values["lease_us"]
+    most = "half" if longest_heartbeat(lease) > lease // 3 else "a third"
+    for name, dangerous, why, instead in (
+        (
+            "heartbeat",
+            values["heartbeat_us"] > longest_heartbeat(lease),
+            f"is above {most} of the lease ({format_us(lease)}): one late renewal would hand running jobs to other workers",
+            lease // 3,
+        ),
+        (
+            "poll",
+            values["poll_us"] >= lease,
+            f"is not shorter than the lease ({format_us(lease)}): what a dead worker held would wait for the next look",
+            poll_within_lease(values),
+        ),
+        (
+            "keep_finished",
+            values["keep_finished_us"] < lease,
+            f"is shorter than the lease ({format_us(lease)}): a worker that reports late would find its job forgotten",
+            7 * DAY,
+        ),
+        (
+            "mock",
+            values["mock"] == "1" and not is_local(values["url"]),
+            "would write what stand-ins return into a store on another host, which others take for real",
+            "always",
+        ),
+    ):
+        if dangerous:
+            setting = BY_NAME[name]
+            raise setting.refusal(given.get(name), values[setting.field], why, instead)

@@ -149,17 +149,23 @@ def _share(pair: object, name: str) -> tuple[str, int]:
     return (queue if queue == "*" else queue_name(queue)), share
 
 
+def _pairs(value: object, name: str, otherwise: str) -> Iterable[tuple[object, object]]:
+    """Of a table, or of "a=1,b=2"."""
+    if isinstance(value, str):
+        value = {key: said for key, _, said in (part.strip().partition("=") for part in value.split(","))}
+    if not isinstance(value, Mapping):
+        raise UsageError(f"{name}: {shown(value)} {otherwise}")
+    return cast("Mapping[object, object]", value).items()
+
+
+def _shown_pairs(pairs: Mapping[str, Any], show: Callable[[Any], str] = str) -> str:
+    return ",".join(f"{key}={show(value)}" for key, value in pairs.items())
+
+
 def _limits(value: object, name: str) -> dict[str, QueueRule]:
     """`{"lead": {"concurrency": 5, "rate": "50/min"}}`, `{"lead": "5 50/min 2/worker"}`, or "lead=5 50/min,mail=10/s"."""
-    if isinstance(value, str):
-        parts = [part.strip().partition("=") for part in value.split(",")]
-        value = {queue: rule for queue, _, rule in parts}
-    if not isinstance(value, Mapping):
-        raise UsageError(f"{name}: {shown(value)} is no limits. They are written lead=5 50/min,mail=10/s.")
-    return {
-        queue_name(str(queue)): _rule(rule, f"{name}.{queue}")
-        for queue, rule in cast("Mapping[object, object]", value).items()
-    }
+    pairs = _pairs(value, name, "is no limits. They are written lead=5 50/min,mail=10/s.")
+    return {queue_name(str(queue)): _rule(rule, f"{name}.{queue}") for queue, rule in pairs}
 
 
 def _rule(value: object, name: str) -> QueueRule:
@@ -171,23 +177,10 @@ def _rule(value: object, name: str) -> QueueRule:
     return rule_of(given.get("concurrency"), given.get("rate"), given.get("per_worker"))
 
 
-def _shown_limits(limits: Mapping[str, QueueRule]) -> str:
-    return ",".join(f"{queue}={say_rule(rule)}" for queue, rule in limits.items())
-
-
 def _prices(value: object, name: str) -> dict[str, Price]:
     """`{"claude-3-haiku*": "0.25/1.25"}`, or "claude-3-haiku*=0.25/1.25,gpt-4o=2.5/10"."""
-    if isinstance(value, str):
-        parts = [part.strip().partition("=") for part in value.split(",")]
-        value = {model: price for model, _, price in parts}
-    if not isinstance(value, Mapping):
-        raise UsageError(f"{name}: {shown(value)} is no prices. They are written claude-3-haiku*=0.25/1.25.")
-    pairs = cast("Mapping[object, object]", value).items()
+    pairs = _pairs(value, name, "is no prices. They are written claude-3-haiku*=0.25/1.25.")
     return {_text(model, name): parse_price(_text(price, f"{name}.{model}")) for model, price in pairs}
-
-
-def _shown_prices(prices: Mapping[str, Price]) -> str:
-    return ",".join(f"{model}={price}" for model, price in prices.items())
 
 
 def _offers(value: object, name: str) -> tuple[str, ...]:
@@ -220,10 +213,6 @@ def _hidden(secret: str) -> str:
     return HIDDEN if secret else ""
 
 
-def _shown_queues(queues: Mapping[str, int]) -> str:
-    return ",".join(f"{queue}={weight}" for queue, weight in queues.items())
-
-
 def _shown_size(size: int) -> str:
     for power, unit in ((30, "G"), (20, "M"), (10, "K")):
         if size and size % 2**power == 0:
@@ -238,9 +227,9 @@ WORKER = Kind("name", _worker)
 COUNT = Kind("number", _count, quoted=False)
 DURATION = Kind("duration", _duration, format_us, "_us", exact=exact_us)
 SIZE = Kind("size", _size, _shown_size, "_bytes")
-QUEUES = Kind("queue=share, …", _queues, _shown_queues)
-LIMITS = Kind("queue=limit, …", _limits, _shown_limits)
-PRICES = Kind("model=in/out, …", _prices, _shown_prices)
+QUEUES = Kind("queue=share, …", _queues, _shown_pairs)
+LIMITS = Kind("queue=limit, …", _limits, lambda limits: _shown_pairs(limits, say_rule))
+PRICES = Kind("model=in/out, …", _prices, _shown_pairs)
 OFFERS = Kind("key=value, …", _offers, ",".join)
 NETWORKS = Kind("network, …", _networks, ",".join)
 SECRET = Kind("secret", _secret, _hidden)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -10,7 +11,8 @@ from urllib.parse import parse_qs
 import msgspec
 
 from relet.errors import SettingsError, UsageError
-from relet.settings.kinds import Kind
+from relet.runtime.clock import SECOND
+from relet.settings.kinds import Kind, host_and_pid
 
 _HOST = re.compile(r"(\[[^\]]*\]|[^,:]+)(?::\d*)?,?")
 
@@ -27,17 +29,18 @@ def _anything(_value: Any) -> str | None:
 
 
 class Setting(msgspec.Struct, frozen=True):
-    """One setting. `check` says why a value must not be used ("is …"), `instead` is what its refusal proposes."""
+    """One setting. `check` says why a value must not be used ("is …")."""
 
     name: str
     kind: Kind
     default: Any
     """A value, or a function of the values of the settings above it."""
     sentence: str
-    instead: Any
     check: Callable[[Any], str | None] = _anything
     meant: Callable[[Any], Any] = _anything
     """What a refused value was probably meant to be; None: nobody knows, and `instead` is proposed."""
+    example: Any = None
+    """What a refusal proposes, if that is not the default."""
     also_env: tuple[str, ...] = ()
     default_words: str = ""
 
@@ -45,6 +48,11 @@ class Setting(msgspec.Struct, frozen=True):
     def field(self) -> str:
         """Its field in `Settings`: durations and sizes carry their unit in the name."""
         return self.name + self.kind.suffix
+
+    @property
+    def instead(self) -> Any:
+        """What its refusal proposes."""
+        return self.default if self.example is None else self.example
 
     @property
     def flag(self) -> str:
@@ -134,3 +142,21 @@ def is_local(url: str) -> bool:
     named = parse_qs(rest.partition("?")[2]).get("host", [])
     hosts = [host.strip("[]") for host in _HOST.findall(authority.rpartition("@")[2])]
     return all(host in ("localhost", "127.0.0.1", "::1") or host.startswith("/") for host in (*hosts, *named) if host)
+
+
+# ── defaults that follow from other settings, or from the process ──────────────────────────────────────────────────────
+
+
+def third_of_lease(values: Mapping[str, Any]) -> int:
+    """So that one renewal may fail."""
+    return values["lease_us"] // 3
+
+
+def poll_within_lease(values: Mapping[str, Any]) -> int:
+    """How often to look for work at most, so that a lease does not lapse meanwhile."""
+    return min(2 * SECOND, values["lease_us"] // 4)
+
+
+def own_name(_values: Mapping[str, Any]) -> str:
+    """The name of this process."""
+    return host_and_pid(os.getpid())

@@ -23,20 +23,16 @@ OTHERS = ("up",)
 
 def from_flags(values: Mapping[str, object]) -> Found:
     """Flags of a command line. None stands for a flag that was not given."""
-    return {
-        setting.name: Given(value, f"flag {setting.flag}")
-        for key, value in values.items()
-        if value is not None and (setting := _known(key, "the command line"))
-    }
+    return {one.name: Given(value, f"flag {one.flag}") for one, value in _given(values, "the command line")}
 
 
 def from_code(values: Mapping[str, object]) -> Found:
     """Arguments in a program. None stands for an argument that was not given."""
-    return {
-        setting.name: Given(value, f"argument {setting.name}")
-        for key, value in values.items()
-        if value is not None and (setting := _known(key, "the program"))
-    }
+    return {one.name: Given(value, f"argument {one.name}") for one, value in _given(values, "the program")}
+
+
+def _given(values: Mapping[str, object], where: str) -> Iterator[tuple[Setting, object]]:
+    return ((_known(key, where), value) for key, value in values.items() if value is not None)
 
 
 def from_environment(env: Mapping[str, str]) -> Found:

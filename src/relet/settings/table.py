@@ -8,8 +8,17 @@ from relet.job.limits import parse_rule
 from relet.job.prices import parse_price
 from relet.runtime.clock import DAY, MINUTE, SECOND
 from relet.settings import kinds
-from relet.settings.defaults import host_and_pid, poll_within_lease, third_of_lease
-from relet.settings.setting import Setting, at_least, between, engine_known, engine_meant, none_or_at_least
+from relet.settings.setting import (
+    Setting,
+    at_least,
+    between,
+    engine_known,
+    engine_meant,
+    none_or_at_least,
+    own_name,
+    poll_within_lease,
+    third_of_lease,
+)
 
 TABLE: tuple[Setting, ...] = (
     Setting(
@@ -18,7 +27,6 @@ TABLE: tuple[Setting, ...] = (
         "sqlite:///relet.db",
         "The store's URL: `sqlite:///file.db`, `sqlite+stdlib:///file.db`, `postgresql://host,host/database` or "
         "`cluster:///cluster.toml`. A `cluster.toml` in the project overrides the other files.",
-        "sqlite:///relet.db",
         engine_known,
         engine_meant,
     ),
@@ -27,15 +35,15 @@ TABLE: tuple[Setting, ...] = (
         kinds.TEXT,
         "",
         "The App to load: `module:attribute`, or `module` if it has one App.",
-        "tasks:app",
+        example="tasks:app",
         default_words="the only App in app.py, tasks.py, main.py or <package>/tasks.py",
     ),
     Setting(
         "worker",
         kinds.WORKER,
-        host_and_pid,
+        own_name,
         "The worker's name in lists and logs. It is only a label, and need not be unique.",
-        "worker-1",
+        example="worker-1",
         also_env=("WORKER_ID",),
         default_words="host name and process id",
     ),
@@ -44,7 +52,7 @@ TABLE: tuple[Setting, ...] = (
         kinds.QUEUES,
         {},
         "The queues to serve, with their weights, such as `email=5,default=1`; `*` stands for all others.",
-        {"email": 5, "default": 1},
+        example={"email": 5, "default": 1},
         default_words="all queues, evenly",
     ),
     Setting(
@@ -53,7 +61,7 @@ TABLE: tuple[Setting, ...] = (
         {},
         "Limits of queues, such as `lead=5 50/min 2/worker`: 5 jobs at once in all workers, 50 starts a minute, and 2 at once "
         "in each worker. A limit set at run time overrides them.",
-        {"lead": parse_rule("5 50/min")},
+        example={"lead": parse_rule("5 50/min")},
         default_words="none",
     ),
     Setting(
@@ -61,7 +69,6 @@ TABLE: tuple[Setting, ...] = (
         kinds.COUNT,
         10,
         "How many jobs one worker runs at once. With only `async def` tasks, 1000 or more is fine.",
-        10,
         between(1, 100_000, "has to be from 1 to 100000: with no slot nothing would ever run"),
         also_env=("WORKER_MAX_JOBS", "MAX_CONCURRENT_JOBS"),
     ),
@@ -70,7 +77,6 @@ TABLE: tuple[Setting, ...] = (
         kinds.COUNT,
         500,
         "The most jobs that a worker finishes and claims in one database transaction.",
-        500,
         between(1, 1000, "has to be from 1 to 1000: larger transactions hold locks for too long"),
     ),
     Setting(
@@ -78,14 +84,13 @@ TABLE: tuple[Setting, ...] = (
         kinds.one_of("durable", "quick"),
         "durable",
         "With `quick`, a job starts before its claim is on disk, so a fencing token may repeat after a database crash.",
-        "quick",
+        example="quick",
     ),
     Setting(
         "lease",
         kinds.DURATION,
         90 * SECOND,
         "How long a worker keeps its jobs after its last heartbeat. It does not limit a job's run time; `timeout` does.",
-        90 * SECOND,
         at_least(SECOND, "is shorter than 1s: any pause of the host would take running jobs away from live workers"),
     ),
     Setting(
@@ -93,8 +98,8 @@ TABLE: tuple[Setting, ...] = (
         kinds.DURATION,
         third_of_lease,
         "How often a worker renews its lease: at most a third of the lease, or half of a lease of 2 minutes or more.",
-        30 * SECOND,
         at_least(SECOND // 20, "is shorter than 50ms: renewals would be most of what the store does"),
+        example=30 * SECOND,
         default_words="a third of the lease",
     ),
     Setting(
@@ -102,7 +107,7 @@ TABLE: tuple[Setting, ...] = (
         kinds.DURATION,
         0,
         "How long a helper process keeps renewing the lease while native code holds the GIL and blocks the worker.",
-        15 * MINUTE,
+        example=15 * MINUTE,
         default_words="not at all: the lease lapses",
     ),
     Setting(
@@ -110,8 +115,8 @@ TABLE: tuple[Setting, ...] = (
         kinds.DURATION,
         poll_within_lease,
         "How often an idle worker looks for jobs if no notification wakes it.",
-        2 * SECOND,
         at_least(SECOND // 1000, "is shorter than 1ms: an idle worker would keep the store busy"),
+        example=2 * SECOND,
         default_words="2s, or a quarter of a lease below 8s",
     ),
     Setting(
@@ -119,29 +124,26 @@ TABLE: tuple[Setting, ...] = (
         kinds.DURATION,
         30 * SECOND,
         "How long running jobs may continue at shutdown. Unfinished ones are requeued without using an attempt.",
-        30 * SECOND,
     ),
     Setting(
         "routine_grace",
         kinds.DURATION,
         30 * SECOND,
         "Like `grace`, for routines and schedules; the shorter one applies. A continuous routine ends after its current call.",
-        30 * SECOND,
     ),
     Setting(
         "orphan_grace",
         kinds.DURATION,
         2 * SECOND,
         "Like `grace`, for when the supervisor (`relet up`) was killed. Its processes exit a second after this time.",
-        2 * SECOND,
     ),
     Setting(
         "max_concurrent_routines",
         kinds.COUNT,
         0,
         "How many routine runs all workers may have at once; others wait by priority. Continuous routines do not count.",
-        10,
         at_least(0, "is a number of runs"),
+        example=10,
         default_words="no limit",
     ),
     Setting(
@@ -149,14 +151,13 @@ TABLE: tuple[Setting, ...] = (
         kinds.DURATION,
         20 * SECOND,
         "How long a cancelled or timed-out job has to stop before it is abandoned or killed. A cancel can set its own time.",
-        20 * SECOND,
     ),
     Setting(
         "offers",
         kinds.OFFERS,
         (),
         "The worker's capabilities, such as `gpu=a100,region=eu`, which tasks ask for with `requires`.",
-        ("gpu=a100", "region=eu"),
+        example=("gpu=a100", "region=eu"),
         default_words="nothing",
     ),
     Setting(
@@ -164,23 +165,18 @@ TABLE: tuple[Setting, ...] = (
         kinds.COUNT,
         0,
         "A tier above 0 makes a standby worker, which takes only jobs that have waited for `tier` times `tier_wait`.",
-        0,
         between(0, 100, "has to be from 0 to 100"),
     ),
     Setting(
-        "tier_wait",
-        kinds.DURATION,
-        5 * SECOND,
-        "How long a job must have waited before a worker of tier 1 takes it.",
-        5 * SECOND,
+        "tier_wait", kinds.DURATION, 5 * SECOND, "How long a job must have waited before a worker of tier 1 takes it."
     ),
     Setting(
         "seat",
         kinds.TEXT,
         "",
         "The name of an active/standby group. One of its workers claims jobs, and another takes over when that one is gone.",
-        "billing",
         lambda seat: "is longer than 200 characters" if len(seat) > 200 else None,
+        example="billing",
         default_words="none: it claims at once",
     ),
     Setting(
@@ -188,22 +184,21 @@ TABLE: tuple[Setting, ...] = (
         kinds.COUNT,
         0,
         "The worker's rank within its `seat`. The lowest number is preferred.",
-        1,
         between(0, 1000, "has to be from 0 to 1000"),
+        example=1,
     ),
     Setting(
         "seat_failback",
         kinds.one_of("manual", "auto"),
         "manual",
         "With `auto`, this worker takes the seat back from one with a higher `seat_rank`; with `manual`, you promote it.",
-        "auto",
+        example="auto",
     ),
     Setting(
         "max_payload",
         kinds.SIZE,
         256 * 1024,
         "The size limit of a job's encoded arguments, and of its result. Keep larger data in a file or a table.",
-        256 * 1024,
         between(1024, 64 * 1024 * 1024, "has to be from 1K to 64M: jobs are read and written many at a time"),
     ),
     Setting(
@@ -211,31 +206,23 @@ TABLE: tuple[Setting, ...] = (
         kinds.COUNT,
         0,
         "How many jobs may wait in one queue. A fuller queue refuses new jobs within seconds, until a tenth of them is done.",
-        1_000_000,
         none_or_at_least(1000, "is below 1000: a queue would be closed by an ordinary rush"),
+        example=1_000_000,
         default_words="no limit",
     ),
-    Setting(
-        "keep_finished",
-        kinds.DURATION,
-        7 * DAY,
-        "How long finished jobs and their results are kept.",
-        7 * DAY,
-    ),
+    Setting("keep_finished", kinds.DURATION, 7 * DAY, "How long finished jobs and their results are kept."),
     Setting(
         "keep_dead",
         kinds.DURATION,
         30 * DAY,
         "How long dead letters are kept after they were resolved. Unresolved ones are kept for ever.",
-        30 * DAY,
     ),
-    Setting("keep_audit", kinds.DURATION, 90 * DAY, "How long entries of the audit log are kept.", 90 * DAY),
+    Setting("keep_audit", kinds.DURATION, 90 * DAY, "How long entries of the audit log are kept."),
     Setting(
         "health_window",
         kinds.DURATION,
         300 * SECOND,
         "The period of recent runs by which the health of a queue or worker is judged.",
-        300 * SECOND,
         between(60 * SECOND, 3600 * SECOND, "has to be from 1m to 1h: runs are counted by the minute"),
     ),
     Setting(
@@ -243,7 +230,6 @@ TABLE: tuple[Setting, ...] = (
         kinds.COUNT,
         5,
         "A queue or worker is unhealthy if more runs than this failed within `health_window`, and none succeeded.",
-        5,
         at_least(0, "is a number of runs"),
     ),
     Setting(
@@ -251,7 +237,6 @@ TABLE: tuple[Setting, ...] = (
         kinds.COUNT,
         3,
         "To be healthy again, it needs fewer failed runs than this within `health_window`, and at least one success.",
-        3,
         at_least(1, "has to be 1 at least: fewer than none can never fail"),
     ),
     Setting(
@@ -259,7 +244,6 @@ TABLE: tuple[Setting, ...] = (
         kinds.COUNT,
         5,
         "A queue or worker is unhealthy if more than this percentage of its runs failed, and recovers only below it.",
-        5,
         between(1, 100, "has to be from 1 to 100"),
     ),
     Setting(
@@ -267,7 +251,6 @@ TABLE: tuple[Setting, ...] = (
         kinds.COUNT,
         20,
         "`health_failure_percent` applies only after this many runs, or after more failures than `health_errors`.",
-        20,
         at_least(1, "is a number of runs"),
     ),
     Setting(
@@ -276,7 +259,7 @@ TABLE: tuple[Setting, ...] = (
         {},
         "Model prices for `ctx.llm` per million input/output tokens, such as `claude-3-haiku*=0.25/1.25`. `app.prices` "
         "overrides them, and they override the package genai-prices.",
-        {"claude-3-haiku*": parse_price("0.25/1.25")},
+        example={"claude-3-haiku*": parse_price("0.25/1.25")},
         default_words="none",
     ),
     Setting(
@@ -284,7 +267,7 @@ TABLE: tuple[Setting, ...] = (
         kinds.TEXT,
         "",
         "A local directory for the lock files by which workers on one host notice at once that another has died.",
-        "/run/relet",
+        example="/run/relet",
         default_words="/tmp/relet-UID",
     ),
     Setting(
@@ -292,7 +275,6 @@ TABLE: tuple[Setting, ...] = (
         kinds.COUNT,
         20,
         "How many webhook messages one worker sends at once, in addition to its jobs. With 0 it sends none.",
-        20,
         between(0, 1000, "has to be from 0 to 1000"),
     ),
     Setting(
@@ -300,7 +282,6 @@ TABLE: tuple[Setting, ...] = (
         kinds.DURATION,
         15 * SECOND,
         "The total time allowed for one webhook request.",
-        15 * SECOND,
         between(SECOND, 300 * SECOND, "has to be from 1s to 5m"),
     ),
     Setting(
@@ -308,7 +289,7 @@ TABLE: tuple[Setting, ...] = (
         kinds.NETWORKS,
         (),
         "Private networks that webhooks may be sent to, such as `10.1.0.0/16`. Otherwise only public addresses are allowed.",
-        ("10.1.0.0/16",),
+        example=("10.1.0.0/16",),
         default_words="none",
     ),
     Setting(
@@ -316,14 +297,12 @@ TABLE: tuple[Setting, ...] = (
         kinds.DURATION,
         5 * DAY,
         "A webhook is disabled after failing for this long without a success; 0 means never.",
-        5 * DAY,
     ),
     Setting(
         "webhook_secret",
         kinds.SECRET,
         "",
         "The secret that signs messages to a job's `notify` URL. Do not pass it on a command line.",
-        "",
         default_words="none: it goes unsigned",
     ),
     Setting(
@@ -331,7 +310,7 @@ TABLE: tuple[Setting, ...] = (
         kinds.KEYS,
         "",
         "The keys that encrypt job data, or a `module:function` that returns them. The first encrypts, and all decrypt.",
-        "module:function",
+        example="module:function",
         default_words="none: nothing is encrypted",
     ),
     Setting(
@@ -339,14 +318,12 @@ TABLE: tuple[Setting, ...] = (
         kinds.KEY,
         "",
         "The key that hashes template fields such as `{email:hash}`. It is never rotated. Do not pass it on a command line.",
-        "",
     ),
     Setting(
         "decrypt_role",
         kinds.one_of("viewer", "operator", "admin", "nobody"),
         "operator",
         "The lowest role that sees decrypted values on the dashboard and over HTTP.",
-        "operator",
     ),
     Setting(
         "mock",
@@ -354,14 +331,14 @@ TABLE: tuple[Setting, ...] = (
         "0",
         "With 1, functions decorated with `app.mock` call their stand-ins. `always` allows that even with a shared store, or "
         "under `relet up` without `--dev`.",
-        "always",
+        example="always",
     ),
     Setting(
         "release",
         kinds.TEXT,
         "",
         "The version of your application. Charts mark when the first worker of each release started.",
-        "2.14.0",
+        example="2.14.0",
         default_words="none",
     ),
     Setting(
@@ -369,7 +346,7 @@ TABLE: tuple[Setting, ...] = (
         kinds.ADDRESS,
         "",
         "The URL of your trace viewer, with `{trace}` for the trace id. The dashboard links jobs to it.",
-        "https://grafana.example.com/explore?trace={trace}",
+        example="https://grafana.example.com/explore?trace={trace}",
         default_words="none",
     ),
     Setting(
@@ -377,15 +354,8 @@ TABLE: tuple[Setting, ...] = (
         kinds.one_of("pretty", "json"),
         "pretty",
         "The format of log lines: `pretty` for people, or `json` for programs.",
-        "pretty",
     ),
-    Setting(
-        "log_level",
-        kinds.one_of("debug", "info", "warning", "error"),
-        "info",
-        "The lowest level that is logged.",
-        "info",
-    ),
+    Setting("log_level", kinds.one_of("debug", "info", "warning", "error"), "info", "The lowest level that is logged."),
 )
 
 BY_NAME: Mapping[str, Setting] = {setting.name: setting for setting in TABLE}

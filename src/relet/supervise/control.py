@@ -1,5 +1,6 @@
-"""The control socket: `relet up …` asks on one line of JSON, and is answered on one. Only the user whose
-supervisor it is is heard.
+"""What is asked of a running supervisor: by its own threads with `Supervisor.post`, and by `relet up …` over its control socket.
+
+There a request is one line of JSON, and so is its answer. Only the user whose supervisor it is is heard.
 """
 
 from __future__ import annotations
@@ -14,12 +15,70 @@ from selectors import EVENT_READ, BaseSelector
 import msgspec
 
 from relet.errors import Refused
+from relet.records.slots import SlotInfo
 from relet.supervise.place import SupervisorPlace
-from relet.supervise.requests import Answer, End, Request
 
 MOST_BYTES = 64 * 1024
 MOST_ASKING = 64
 """So many may be in the middle of their question. Whoever is slower than the next ones is left."""
+
+
+class _Named(msgspec.Struct, frozen=True):
+    names: tuple[str, ...] = ()
+    """Of programs or slots; none: all."""
+
+
+class AskStatus(_Named, tag="status", frozen=True):
+    """How these stand."""
+
+
+class Reload(_Named, tag="reload", frozen=True):
+    """New processes in the place of old ones, slot by slot, by a configuration that is read anew.
+
+    Ends at the first one that does not get ready."""
+
+
+class Restart(_Named, tag="restart", frozen=True):
+    """End these, then start them: also what is stopped or errored."""
+
+
+class Start(_Named, tag="start", frozen=True):
+    """Start what is stopped or errored."""
+
+
+class Stop(_Named, tag="stop", frozen=True):
+    """End these, and leave them stopped."""
+
+
+class Delete(_Named, tag="delete", frozen=True):
+    """End these, and forget them until the configuration is read again."""
+
+
+class Scale(msgspec.Struct, tag="scale", frozen=True):
+    """So many slots of a program. Which ones go: `going`, by number of the slot; without it the last ones."""
+
+    name: str
+    instances: int
+    going: tuple[int, ...] = ()
+
+
+class End(msgspec.Struct, tag="end", frozen=True):
+    """End everything, and the supervisor itself."""
+
+
+Request = AskStatus | Reload | Restart | Start | Stop | Delete | Scale | End
+
+
+class Answer(msgspec.Struct, frozen=True):
+    """What came of a request."""
+
+    good: bool = True
+    said: str = ""
+    slots: tuple[SlotInfo, ...] = ()
+    """Those that were asked for, as they stand now."""
+    pid: int = 0
+    """Of the supervisor."""
+
 
 Reply = Callable[[Answer], None]
 """Gives the answer, once, now or later."""

@@ -12,22 +12,10 @@ from relet.records.slots import SlotInfo
 from relet.runtime.clock import SECOND
 from relet.runtime.events import Emitter
 from relet.supervise.autoscale import Ask, Become, Scaler
-from relet.supervise.control import Reply
+from relet.supervise.control import Answer, AskStatus, Delete, End, Reload, Reply, Request, Restart, Scale, Start, Stop
 from relet.supervise.fleet import Fleet
 from relet.supervise.life import BEGINNING, Life
 from relet.supervise.program import Program, ProgramKind
-from relet.supervise.requests import (
-    Answer,
-    AskStatus,
-    Delete,
-    End,
-    Reload,
-    Request,
-    Restart,
-    Scale,
-    Start,
-    Stop,
-)
 from relet.supervise.slot import Slot, SlotState
 
 NEVER = 2**62

@@ -5,7 +5,8 @@ from __future__ import annotations
 import fcntl
 import os
 import socket
-from contextlib import suppress
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from relet.errors import Refused, SettingsError
@@ -116,19 +117,14 @@ class SupervisorPlace:
             os.close(held)
 
 
-class _reachable:  # noqa: N801  reads as a word where it is used
+@contextmanager
+def _reachable(path: Path) -> Generator[str]:
     """A path that is short enough for the address of a socket."""
-
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._folder = -1
-
-    def __enter__(self) -> str:
-        if len(os.fsencode(self._path)) <= MOST_PATH:
-            return str(self._path)
-        self._folder = os.open(self._path.parent, os.O_RDONLY | os.O_CLOEXEC)
-        return f"/proc/self/fd/{self._folder}/{self._path.name}"
-
-    def __exit__(self, *_: object) -> None:
-        if self._folder >= 0:
-            os.close(self._folder)
+    if len(os.fsencode(path)) <= MOST_PATH:
+        yield str(path)
+        return
+    folder = os.open(path.parent, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        yield f"/proc/self/fd/{folder}/{path.name}"
+    finally:
+        os.close(folder)

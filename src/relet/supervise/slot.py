@@ -13,9 +13,23 @@ from enum import StrEnum
 
 from relet.job.duration import format_us
 from relet.runtime.clock import MINUTE, SECOND, Rng
-from relet.supervise.life import DUMP, HURRY_US, KILL, Action, Announced, Launch, Life, Relieved, SendOrder
+from relet.supervise.life import (
+    DUMP,
+    HURRY_US,
+    KILL,
+    Action,
+    Again,
+    Announced,
+    EndHistory,
+    Finished,
+    GaveUp,
+    Launch,
+    Life,
+    Relieved,
+    RunEnd,
+    SendOrder,
+)
 from relet.supervise.program import Program, ProgramKind
-from relet.supervise.restarts import Again, EndHistory, Finished, GaveUp, RunEnd
 from relet.work.supervisor_protocol import Drain, Phase, Report, StopWorker
 
 SPARE_US = MINUTE
@@ -70,14 +84,10 @@ class Slot:
         life = self.present
         if life is None and self.lives:
             return SlotState.STOPPING if all(life.firmness for life in self.lives.values()) else SlotState.DRAINING
+        if life is None and self.trouble:
+            return SlotState.ERRORED
         if life is None:
-            return (
-                SlotState.ERRORED
-                if self.trouble
-                else SlotState.WAITING
-                if self.again_at is not None
-                else SlotState.STOPPED
-            )
+            return SlotState.STOPPED if self.again_at is None else SlotState.WAITING
         if life.is_ending:
             return SlotState.STOPPING
         if life.ready_at is None:

@@ -15,15 +15,14 @@ from relet.errors import Refused, SettingsError
 from relet.runtime.clock import MS, SECOND, Clock, SystemClock, jitter
 from relet.runtime.events import Emitter
 from relet.supervise import strays
-from relet.supervise.control import ControlSocket, Reply
+from relet.supervise.control import ControlSocket, Reload, Reply, Request
 from relet.supervise.fleet import Fleet, Printer
-from relet.supervise.notify import Notify
 from relet.supervise.perform import RequestDesk
 from relet.supervise.place import SupervisorPlace
 from relet.supervise.program import UNFINISHED, Program, ProgramKind
 from relet.supervise.record import ProcessRecord
-from relet.supervise.requests import Reload, Request
 from relet.supervise.slot import Slot
+from relet.supervise.systemd import Notify
 
 ONCE_US = 200 * MS
 """A signal that comes twice within this time was meant once: a terminal and a program in between may both send it."""

@@ -9,7 +9,7 @@ import msgspec
 
 from relet.operations.operation import AnyOperation
 from relet.operations.perform import REASON_CHARS
-from relet.records.record import Record
+from relet.records.record import KNOWN_AS
 from relet.runtime.version import __version__
 from relet.web.api import KEY_HEADER, REASON_HEADER, ROOT
 from relet.web.perform import KEY_CHARS
@@ -62,17 +62,11 @@ def _named(document: dict[str, Any]) -> dict[str, Any]:
     """With each record under the name by which it is known here."""
     schemas = document["components"]["schemas"]
     text = msgspec.json.encode(document).decode()
-    for kind in _records(Record):
-        if kind.known_as and kind.__name__ in schemas:
-            text = text.replace(_REF.format(name=kind.__name__) + '"', _REF.format(name=kind.known_as) + '"')
-            text = text.replace(f'"{kind.__name__}":{{', f'"{kind.known_as}":{{')
+    for name, known in reversed(KNOWN_AS.items()):  # DeadStats gives up its name before DeadCounts takes it
+        if name in schemas:
+            text = text.replace(_REF.format(name=name) + '"', _REF.format(name=known) + '"')
+            text = text.replace(f'"{name}":{{', f'"{known}":{{')
     return msgspec.json.decode(text)
-
-
-def _records(kind: type[Record]) -> Iterable[type[Record]]:
-    for one in kind.__subclasses__():
-        yield one
-        yield from _records(one)
 
 
 def _operation(operation: AnyOperation, components: Mapping[str, Any]) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from contextlib import suppress
 from threading import Event, Thread
 from typing import Any, Protocol
 
-from relet.app.hooks import AsyncVisit, Hook, HookPass
+from relet.app.hooks import Hook, HookPass
 
 _LOG = logging.getLogger("relet.hooks")
 
@@ -104,7 +104,7 @@ class Lifespan:
         leave, loop = asyncio.Event(), asyncio.get_running_loop()
         self._leave = lambda: loop.call_soon_threadsafe(leave.set)
         try:
-            async with AsyncVisit(self._hook):
+            async with HookPass(self._hook):
                 self._begun.set_result(None)
                 await leave.wait()
         except BaseException as error:  # noqa: BLE001  as above

@@ -33,7 +33,7 @@ from relet.job.duration import Duration, to_us
 from relet.job.limits import QueueRule as Rule
 from relet.job.schedule import Schedule
 from relet.runtime.clock import SECOND
-from relet.settings.together import longest_heartbeat
+from relet.settings import longest_heartbeat
 from relet.work.status import WorkerStatus
 from relet.work.style_options import mistaken, of_call, of_class
 from relet.work.worker import Worker

@@ -17,7 +17,7 @@ from shop import tasks
 from shop.models import Order
 
 from relet.contrib.django import app, jobs_of_test, policy
-from relet.contrib.django.checks import check_store
+from relet.contrib.django.apps import check_store
 from relet.contrib.django.framework import exceptions, signals
 from relet.errors import DefinitionError, JobCancelled
 

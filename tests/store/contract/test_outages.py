@@ -10,8 +10,7 @@ from relet.clock import DAY, HOUR, MINUTE, SECOND
 from relet.job.figures import COLUMNS
 from relet.job.health import HealthTally, Rules
 from relet.job.uptime import IDLE, Outage
-from relet.operations.doctor.health import health_of
-from relet.operations.doctor.uptime import uptimes
+from relet.operations.doctor.health import health_of, uptimes
 from relet.store.measured import outages as outages_of
 from relet.store.port.metrics import FigureNews, Hindrance
 from relet.store.port.records import Beat

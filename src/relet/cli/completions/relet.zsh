@@ -3140,7 +3140,7 @@ _shtab_relet_webhooks_add_options=(
   "--name[by default the name of the host]:name:"
   "*--queue[only events of jobs of this queue]:queues:"
   "*--task[only events of jobs of this task]:tasks:"
-  "--format[told]:told:(standard cloudevents)"
+  "--format[format]:format:(standard cloudevents)"
   "--url[the store\'s URL\; use RELET_URL if it contains a password]:URL:"
   {-A,--app}"[the App to load (or set RELET_APP)]:MODULE[:ATTR]:"
   "--json[print one JSON object]"

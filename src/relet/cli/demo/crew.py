@@ -24,9 +24,8 @@ from relet.store.port.records import uuid_of
 from relet.store.port.rows import LeaseRow
 from relet.store.port.store import Store
 from relet.store.sqlite.open import visiting
-from relet.supervise.control import ask
+from relet.supervise.control import AskStatus, ask
 from relet.supervise.place import FOLDER, SupervisorPlace
-from relet.supervise.requests import AskStatus
 
 LEASE, HEARTBEAT = "3s", "1s"
 """Short, so that a paused worker is over soon. The defaults are 90 s and 30 s."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from relet.cli.output import Output
-from relet.cli.safe import safe
+from relet.records.shown import safe
 from relet.runtime.clock import SECOND, SystemClock
 
 WIDTH = 44

@@ -1,4 +1,4 @@
-"""Declaring a Django task as a task of the project's App."""
+"""A Django task as a task of the project's App: its declaration, and each run with its `TaskContext`, signals and result."""
 
 from __future__ import annotations
 
@@ -7,11 +7,22 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar, Unpack
 
+from asgiref.sync import sync_to_async
+from django.utils import timezone
+
 from relet.app.options import TaskOptions, check_names
+from relet.context import current
+from relet.contrib.django import results
+from relet.contrib.django.framework import base, signals
 from relet.contrib.django.project import app
-from relet.contrib.django.running import function_of
-from relet.errors import DefinitionError
+from relet.contrib.django.results import Arguments, Status, update
+from relet.errors import DefinitionError, StoreError, Verdict
+from relet.job.moment import from_at
+from relet.job.outcome import Cancel, Snooze
 from relet.job.priority import NORMAL
+from relet.job.textsafe import describe, stack_of
+from relet.records import AttemptInfo
+from relet.store.connections.within import RUNNING
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -71,3 +82,76 @@ def _signature(task: Any) -> inspect.Signature:
         signature = inspect.signature(task.func)
     parameters = [one.replace(annotation=one.empty) for one in signature.parameters.values()]
     return inspect.Signature(parameters[1:] if task.takes_context else parameters)
+
+
+def function_of(task: Any, sender: type) -> Callable[..., Any]:
+    """What a worker calls for a job of this task. `sender` is that of the signals."""
+
+    def run(*args: Any, **kwargs: Any) -> Any:
+        attempt = Attempt(task, sender, Arguments(args, kwargs))
+        try:
+            return attempt.returned(attempt.call())
+        except BaseException as error:
+            attempt.raised(error)
+            raise
+
+    async def run_async(*args: Any, **kwargs: Any) -> Any:
+        # Receivers of the signals may use the ORM, which refuses to work on an event loop.
+        attempt = await sync_to_async(Attempt)(task, sender, Arguments(args, kwargs))
+        try:
+            return await sync_to_async(attempt.returned)(await attempt.call())
+        except BaseException as error:
+            # In another thread: the run's own may be stuck in the query that made it time out.
+            await sync_to_async(attempt.raised, thread_sensitive=isinstance(error, Exception))(error)
+            raise
+
+    return run_async if inspect.iscoroutinefunction(task.func) else run
+
+
+class Attempt:
+    """Begins when it is made. What receivers of its signals raise is logged by Django, and does not change the outcome."""
+
+    def __init__(self, task: Any, sender: type, decoded: Arguments) -> None:
+        self._context = ctx = current()
+        self._sender = sender
+        name, now = task.module_path, from_at(app.clock.now())
+        enqueued_at = now
+        if claim := getattr(RUNNING.get(), "claim", None):  # `run_now` has none
+            task = results.variant(name, claim.queue, -claim.rank, ctx.tags)
+            enqueued_at, now = from_at(claim.created_at), from_at(claim.claimed_at)
+        self._given = results.as_given(name, decoded, ctx.tags)
+        waiting = results.ready(task, ctx.job_id, enqueued_at, self._given, self._earlier())
+        self._result = results.start(waiting, ctx.lease.worker_id, now)
+        signals.task_started.send_robust(sender, task_result=self._result)
+
+    def _earlier(self) -> list[AttemptInfo]:
+        try:
+            return app.job(self._context.job_id).attempts if self._context.epoch > 1 else []
+        except StoreError as error:  # must not cost the job what may be its only attempt
+            raise Snooze(1, describe(error)) from error
+
+    def call(self) -> Any:
+        """Call the task's function."""
+        task = self._result.task
+        context: list[Any] = [base.TaskContext(task_result=self._result)] if task.takes_context else []
+        return task.func(*context, *self._given.args, **self._given.kwargs)
+
+    def returned(self, value: Any) -> Any:
+        """What is stored as the result. Raises TypeError for what JSON cannot carry."""
+        self._context.raise_if_cancelled()
+        if isinstance(value, Verdict):
+            raise value
+        value = results.as_json(value)
+        self._finish(status=Status.SUCCESSFUL, _return_value=value)
+        return value
+
+    def raised(self, error: BaseException) -> None:
+        """Send `task_finished`, unless the job will run again."""
+        if self._context.is_final(error) or (isinstance(error, Cancel) and not self._context.cancelled):
+            path = f"{type(error).__module__}.{type(error).__qualname__}"
+            self._result.errors.append(base.TaskError(exception_class_path=path, traceback=stack_of(error)))
+            self._finish(status=Status.FAILED)
+
+    def _finish(self, **fields: Any) -> None:
+        update(self._result, finished_at=timezone.now(), **fields)
+        signals.task_finished.send_robust(self._sender, task_result=self._result)

@@ -45,7 +45,7 @@ class ProjectApp(App):
 
         if self._moved or self._is_of_test:
             return
-        with self._rehearsal.lock.here():
+        with self._moving.here():
             if self.harness is None:
                 self.harness = ProjectHarness(self, self.task_of)
                 at_end_of_test(self._end_test)

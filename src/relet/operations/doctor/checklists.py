@@ -15,8 +15,7 @@ from relet.job.money import Sums
 from relet.job.serving import AS_TOLD
 from relet.job.uptime import OBJECTIVE
 from relet.operations.doctor.findings import Findings, Patient, bad, note, ok, warning
-from relet.operations.doctor.health import health_of
-from relet.operations.doctor.uptime import uptimes
+from relet.operations.doctor.health import health_of, uptimes
 from relet.records.costs import Cost
 from relet.records.words import plural
 from relet.records.words import uptime as time_up

@@ -1,17 +1,20 @@
-"""The store itself: schema, clock, durability, and for PostgreSQL privileges, wake-ups and poolers."""
+"""The store itself: schema, clock, durability, nodes, and for PostgreSQL privileges, wake-ups and poolers."""
 
 from __future__ import annotations
 
 from relet.job.duration import format_us
 from relet.operations.doctor.findings import Findings, Patient, bad, note, ok, warning
+from relet.records.cluster import ClusterHealth
 from relet.records.status import Finding
 from relet.runtime.clock import SECOND
 from relet.store.schema import SchemaState
+from relet.store.survey import survey
 
 SKEW_US = SECOND
 FEW_CONNECTIONS = 0.1
 FULL_PERCENT = 50
 """From here on nobody is woken: see the function `may_ring` in the store's schema."""
+_SEE_NODES = "relet cluster health"
 
 
 def of_schema(state: SchemaState) -> Finding:
@@ -106,3 +109,21 @@ def _check_old_snapshot(patient: Patient) -> Findings:
     if oldest and oldest > 3600 * SECOND:
         found = f"a transaction has been open for {format_us(oldest)}: dead rows pile up behind it"
         yield warning("transactions", found, "find it in pg_stat_activity and end it")
+
+
+def check_nodes(patient: Patient) -> Findings:
+    """One node may fail, and their clocks agree. Says nothing of a store that has only one."""
+    found = ClusterHealth.of(survey(patient.settings.url))
+    if len(found.nodes) == 1:
+        return
+    if found.may_fail:
+        yield ok("nodes", found.summary)
+    else:
+        yield (warning if found.is_healthy else bad)("nodes", found.summary, _SEE_NODES)
+    yield from (warning("nodes", sentence, _SEE_NODES) for sentence in found.advice)
+    clocks = sorted(
+        (one.clock_offset_seconds, one.address) for one in found.nodes if one.clock_offset_seconds is not None
+    )
+    if clocks and (apart := clocks[-1][0] - clocks[0][0]) > SKEW_US / SECOND:
+        said = f"the clock of {clocks[-1][1]} is {apart:.0f} s ahead of that of {clocks[0][1]}"
+        yield warning("clocks", said, "leases are safe, due times are not: run a time service on every node")

@@ -6,14 +6,19 @@ from collections.abc import Callable, Sequence
 
 from relet.job.duration import format_us
 from relet.operations.doctor.checklists import CHECKLISTS
-from relet.operations.doctor.engine import check_clock, check_engine, check_postgres, check_schema
+from relet.operations.doctor.engine import check_clock, check_engine, check_nodes, check_postgres, check_schema
 from relet.operations.doctor.findings import Findings, Patient, ok
 from relet.operations.doctor.flows import check_flows
 from relet.operations.doctor.host import check_disk, check_python, check_sqlite_library
-from relet.operations.doctor.jobs import check_breakers, check_dead, check_queues, check_stuck, check_workers
-from relet.operations.doctor.limits import check_limits
-from relet.operations.doctor.lines import check_lines
-from relet.operations.doctor.nodes import check_nodes
+from relet.operations.doctor.jobs import (
+    check_breakers,
+    check_dead,
+    check_limits,
+    check_lines,
+    check_queues,
+    check_stuck,
+    check_workers,
+)
 from relet.operations.doctor.schedules import check_schedules
 from relet.operations.doctor.webhooks import check_webhooks
 from relet.records.queues import CAP, QueueInfo

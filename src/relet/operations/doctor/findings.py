@@ -7,9 +7,9 @@ from typing import Any
 
 import msgspec
 
-from relet.job.redact import Redactor
 from relet.job.textsafe import one_line
 from relet.records.queues import QueueInfo
+from relet.records.shown import safe
 from relet.records.status import Finding
 from relet.records.workers import WorkerInfo
 from relet.settings import Settings
@@ -18,8 +18,6 @@ from relet.store.port.store import Store
 from relet.store.schema import SchemaState
 
 Findings = Iterator[Finding]
-
-_REDACTOR = Redactor()
 
 
 class Patient(msgspec.Struct, frozen=True):
@@ -68,4 +66,4 @@ def bad(check: str, found: str, advice: str) -> Finding:
 
 
 def _finding(check: str, level: str, found: str, advice: str) -> Finding:
-    return Finding(check=check, level=level, found=one_line(_REDACTOR.text(found)), next=one_line(advice))
+    return Finding(check=check, level=level, found=safe(found), next=one_line(advice))

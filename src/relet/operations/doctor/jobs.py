@@ -1,4 +1,4 @@
-"""The jobs, and who runs them: workers, leases, queues, breakers, stuck jobs, dead letters."""
+"""The jobs, who runs them and what holds them back: workers, leases, queues, breakers, limits, lines, dead letters."""
 
 from __future__ import annotations
 
@@ -6,13 +6,14 @@ from shlex import quote
 
 from relet.job import webhook
 from relet.job.duration import format_us
+from relet.job.keyed_limits import FOREVER
+from relet.job.nearest import nearest
 from relet.operations.doctor.findings import Findings, Patient, bad, note, ok, warning
 from relet.operations.doctor.problems import problems_of_queues
 from relet.records.queues import QueueInfo
-from relet.records.remote import RemoteTasks
 from relet.records.status import Finding
 from relet.records.words import ago, at_of, clock, plural
-from relet.records.workers import WorkerInfo
+from relet.records.workers import RemoteTasks, WorkerInfo
 from relet.runtime.clock import DAY, HOUR, SECOND
 from relet.store.port.rows import JobFilter
 
@@ -21,6 +22,7 @@ OLD_READY_US = 300 * SECOND
 OLD_DEAD_US = 7 * DAY
 RECOVERED_WITHIN = 2
 """Leases: a session that lapsed longer ago than so many of its leases should have been found by some worker."""
+LINES = 20
 
 
 def check_workers(patient: Patient) -> Findings:
@@ -80,7 +82,7 @@ def _resumes(queue: QueueInfo) -> bool:
 
 def _resuming(queue: QueueInfo, now: int, cap: int) -> Finding:
     until = f"until {clock(queue.paused_until)} ({ago(queue.paused_until, now)})"
-    waiting = f", and {'at least ' * (queue.ready >= cap)}{plural(queue.ready, 'job')} {'waits' if queue.ready == 1 else 'wait'}"
+    waiting = f", and {'at least ' * (queue.ready >= cap)}{_wait(queue.ready)}"
     return note("queues", f"queue {queue.name} is paused by {queue.paused_by} {until}{waiting if queue.ready else ''}")
 
 
@@ -125,3 +127,42 @@ def check_dead(patient: Patient) -> Findings:
         yield warning("dead letters", found, "relet dead ls; then retry or resolve them")
     else:
         yield note("dead letters", found, "relet dead ls")
+
+
+def check_limits(patient: Patient) -> Findings:
+    """Each limit of a queue is one that somebody uses: one that is misspelled holds nobody. Jobs in line before a limit by name
+    and key are let in some time."""
+    for limit in patient.insights.limits():
+        if limit.waiting and not limit.origin:
+            found = f"{_wait(limit.waiting)} before limit {limit.name}, of which nobody has said what it is"
+            advice = f"start a worker of the app that declares it; or relet limits set {limit.name} …"
+            yield bad("limits", found, advice)
+        elif limit.waiting and limit.paused_until is not None and limit.paused_until >= FOREVER:
+            found = (
+                f"limit {limit.name} is paused by {limit.changed_by}, with no end, and {_wait(limit.waiting)} before it"
+            )
+            yield warning("limits", found, f"relet limits resume {limit.name}")
+    named = {name for worker in patient.workers for name in worker.queues} - {"*"}
+    used = {queue.name for queue in patient.queues if _used(queue)} | named
+    for queue in patient.queues:
+        meant = nearest(queue.name, used) if queue.limit and queue.name not in used else None
+        if meant:
+            found = (
+                f"queue {queue.name} is limited by {queue.limited_by}, and no job is in it; {meant} has jobs or workers"
+            )
+            yield warning("limits", found, f"if {meant} was meant: relet queues limit {meant} …")
+
+
+def _wait(count: int) -> str:
+    return f"{plural(count, 'job')} {'waits' if count == 1 else 'wait'}"
+
+
+def _used(queue: QueueInfo) -> bool:
+    return any((queue.ready, queue.running, queue.scheduled, queue.dead))
+
+
+def check_lines(patient: Patient) -> Findings:
+    """No dead job holds up its line."""
+    if found := patient.insights.lines(limit=LINES, blocked=True):
+        many = f"{'at least ' if len(found) == LINES else ''}{plural(len(found), 'line')}"
+        yield warning("lines", f"dead jobs block {many}, such as {found[0].key}", "relet lines ls --blocked")

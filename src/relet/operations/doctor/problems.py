@@ -9,10 +9,9 @@ from relet.job.duration import format_us
 from relet.job.health import STALE_TURNS
 from relet.records.breakers import BreakerStatus
 from relet.records.queues import CAP, QueueInfo
-from relet.records.remote import RemoteTasks
-from relet.records.status import ProblemInfo
+from relet.records.status import ProblemInfo, Status
 from relet.records.words import at_of, plural
-from relet.records.workers import WorkerInfo
+from relet.records.workers import RemoteTasks, WorkerInfo
 from relet.runtime.clock import SECOND
 from relet.store.port.rows import ScheduleCountsRow
 from relet.store.port.store import Store
@@ -25,59 +24,36 @@ def open_breakers(store: Store, now: int) -> list[BreakerStatus]:
 
 
 def problems(
-    queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo], remote: RemoteTasks, now: int, cap: int
+    store: Store, status: Status, schedules: ScheduleCountsRow, remote: RemoteTasks, cap: int
 ) -> Iterator[ProblemInfo]:
     """What will not go away by itself. The queues were counted up to `cap`."""
-    yield from problems_of_queues(queues, workers, remote, cap)
-    for worker in workers:
-        yield from _of_worker(worker, now)
-    dead = sum(queue.dead for queue in queues)
-    if dead:
-        yield ProblemInfo(what=f"{_at_least(dead, cap)}{plural(dead, 'dead letter')} to look at", next="relet dead ls")
+    if store.url.startswith("cluster:") and (facts := store.insights.health(cap=1))["obstacle"]:
+        yield ProblemInfo(f"node {facts['node']} {facts['obstacle']}", "relet cluster health")
+    yield from problems_of_queues(status.queues, status.workers, remote, cap)
+    for worker in status.workers:
+        yield from _of_worker(worker, at_of(status.now))
+    if dead := sum(queue.dead for queue in status.queues):
+        yield ProblemInfo(f"{_at_least(dead, cap)}{plural(dead, 'dead letter')} to look at", "relet dead ls")
+    for breaker in status.breakers:
+        if breaker.probe_at is None:
+            said = f"breaker {breaker.name} is open until a person closes it, by {breaker.changed_by}"
+            yield ProblemInfo(said, f"relet breakers close {quote(breaker.name)}")
+    for kind, name, reason in schedules.broken:
+        yield ProblemInfo(f"{kind} {name} is disabled: {reason}", f"relet {kind}s enable {quote(name)}")
 
 
 def problems_of_queues(
     queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo], remote: RemoteTasks, cap: int = CAP
 ) -> Iterator[ProblemInfo]:
     """Those whose jobs wait for a person. A pause that ends by itself does not."""
-    for queue in queues:
-        yield from _of_queue(queue, workers, remote, cap)
-
-
-def problems_of_breakers(breakers: Sequence[BreakerStatus]) -> Iterator[ProblemInfo]:
-    """Those that do not try again by themselves."""
-    for breaker in breakers:
-        if breaker.probe_at is None:
-            yield ProblemInfo(
-                what=f"breaker {breaker.name} is open until a person closes it, by {breaker.changed_by}",
-                next=f"relet breakers close {quote(breaker.name)}",
-            )
-
-
-def problems_of_schedules(counts: ScheduleCountsRow) -> Iterator[ProblemInfo]:
-    for kind, name, reason in counts.broken:
-        yield ProblemInfo(what=f"{kind} {name} is disabled: {reason}", next=f"relet {kind}s enable {quote(name)}")
-
-
-def problems_of_node(store: Store) -> Iterator[ProblemInfo]:
-    """In a cluster, why this machine takes no writes."""
-    if store.url.startswith("cluster:") and (facts := store.insights.health(cap=1))["obstacle"]:
-        yield ProblemInfo(what=f"node {facts['node']} {facts['obstacle']}", next="relet cluster health")
-
-
-def _of_queue(queue: QueueInfo, workers: Sequence[WorkerInfo], remote: RemoteTasks, cap: int) -> Iterator[ProblemInfo]:
-    name, ready = queue.name, queue.ready
-    waiting = "1 job waits" if ready == 1 else f"{_at_least(ready, cap)}{ready:,} jobs wait"
-    if queue.state == "paused" and queue.paused_until is None and ready:
-        yield ProblemInfo(
-            what=f"queue {name} is paused by {queue.paused_by} ({waiting})",
-            next=f"relet queues resume {quote(name)}",
-        )
-    elif ready and not any(worker.serves(name) for worker in workers):
-        yield ProblemInfo(
-            what=f"no worker is running for queue {name} ({waiting})",
-            next=remote.remedy(name),
-        )
+    for queue in (queue for queue in queues if queue.ready):
+        name, ready = queue.name, queue.ready
+        waiting = "1 job waits" if ready == 1 else f"{_at_least(ready, cap)}{ready:,} jobs wait"
+        if queue.state == "paused" and queue.paused_until is None:
+            said = f"queue {name} is paused by {queue.paused_by} ({waiting})"
+            yield ProblemInfo(said, f"relet queues resume {quote(name)}")
+        elif not any(worker.serves(name) for worker in workers):
+            yield ProblemInfo(f"no worker is running for queue {name} ({waiting})", remote.remedy(name))
 
 
 def _at_least(count: int, cap: int) -> str:
