@@ -61,6 +61,10 @@ def test_a_store_of_an_earlier_release_opens_whole_and_its_work_goes_on(
     }
     assert jobs["sold"].result(0) == {"order": 1, "note": "å 1"}
     assert infos["failed"].args == {"order": -1}
+    assert [(cause.task, cause.jobs) for cause in app.dead.causes(task="sell", queue=infos["failed"].queue)] == [
+        ("sell", 1)
+    ]
+    assert app.queues[infos["failed"].queue].status().dead == 1
     assert [schedule.name for schedule in app.schedules.list()] == ["nightly"]
     assert [(hook.name, hook.url) for hook in app.webhooks.list()] == [("example.com", "https://example.com/hook")]
     assert not task.enqueue(4).created, "its key is held by a job that waits"

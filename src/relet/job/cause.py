@@ -13,6 +13,9 @@ from relet.job.envelope import PREFIX, key_of
 LINE_CHARS = 300
 """So much of the first line counts."""
 
+_SHORT_CHARS = 400
+"""An error of this length is remembered whole, which is quicker than to cut it."""
+
 UNREADABLE = "[encrypted]"
 """The one cause of all errors of a task that cannot be decrypted here."""
 
@@ -30,7 +33,7 @@ def masked(error: str) -> str:
 
 def cause_key(task: str, error: str) -> str:
     """A short name for the cause of a failure. Failures of one cause have the same."""
-    return _key(task, _first_line(error))
+    return _key(task, error if len(error) <= _SHORT_CHARS else _first_line(error))
 
 
 def _first_line(error: str) -> str:
@@ -38,11 +41,11 @@ def _first_line(error: str) -> str:
 
 
 @lru_cache(maxsize=20_000)
-def _key(task: str, line: str) -> str:
+def _key(task: str, error: str) -> str:
     """Remembered, for the same failures are grouped whenever somebody looks at them."""
     from hashlib import blake2b
 
-    return blake2b(f"{task}\0{masked(line)}".encode(), digest_size=8).hexdigest()
+    return blake2b(f"{task}\0{masked(_first_line(error))}".encode(), digest_size=8).hexdigest()
 
 
 class Cause(msgspec.Struct):
@@ -52,10 +55,20 @@ class Cause(msgspec.Struct):
     task: str
     line: str
     """The masked first line of the error."""
-    first_at: int
-    last_at: int
     jobs: list[bytes] = msgspec.field(default_factory=list[bytes])
     """All of them, newest first."""
+    times: list[int] = msgspec.field(default_factory=list[int])
+    """When each has failed."""
+
+    @property
+    def first_at(self) -> int:
+        """The time of the first failure."""
+        return min(self.times)
+
+    @property
+    def last_at(self) -> int:
+        """The time of the last one."""
+        return max(self.times)
 
 
 class CauseHistory(msgspec.Struct, frozen=True):
@@ -86,10 +99,7 @@ def grouped(failures: Iterable[tuple[bytes, str, str, int]]) -> list[Cause]:
         key = cause_key(task, error)
         cause = found.get(key)
         if cause is None:
-            cause = found[key] = Cause(key, task, masked(error), at, at)
-        elif at < cause.first_at:
-            cause.first_at = at
-        elif at > cause.last_at:
-            cause.last_at = at
+            cause = found[key] = Cause(key, task, masked(error))
         cause.jobs.append(job_id)
+        cause.times.append(at)
     return sorted(found.values(), key=lambda cause: (-len(cause.jobs), -cause.last_at))

@@ -1,6 +1,7 @@
 """Whose job it is, and holds: customers that are paused or throttled. Pure."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import lru_cache
 from typing import Any, NamedTuple, cast
 
 import msgspec
@@ -47,10 +48,26 @@ def argument(args: Any, path: Iterable[str], default: Any = None) -> Any:
 
 def field_value(field: str, args: str, options: str | None) -> str:
     """The value of a field in a job as it is stored. Empty: it has none, or one that is neither text nor a number."""
-    if field.startswith(ARGS):
-        return _text(argument(_decoded(args), field.removeprefix(ARGS).split(".")))
-    tenant = tenant_of(_options(options)) if options else ""
-    if tenant or field == TENANT:
+    return field_reader(field)(args, options)
+
+
+@lru_cache(maxsize=256)
+def field_reader(field: str) -> Callable[[str, str | None], str]:
+    """`field_value` of one field, for thousands of jobs."""
+    if not field.startswith(ARGS):
+        return _tenant if field == TENANT else _customer
+    first, *path = field.removeprefix(ARGS).split(".")
+    if path:
+        return lambda args, _: _text(argument(_decoded(args).get(first), path))
+    return lambda args, _: _text(_decoded(args).get(first))
+
+
+def _tenant(_args: str, options: str | None) -> str:
+    return tenant_of(_options(options)) if options else ""
+
+
+def _customer(args: str, options: str | None) -> str:
+    if options and (tenant := tenant_of(_options(options))):
         return tenant
     given = _decoded(args)
     for name in NAMES:

@@ -88,10 +88,9 @@ def ls(call: Invocation, given: ListCauses) -> CauseList:
     causes = grouped(wanted)
     known = call.store.insights.cause_histories([cause.key for cause in causes[: given.limit]])
     complete = whole and not given.queue and len(wanted) == len(failures)
-    hours_ago = {job_id: (now - at) // HOUR if at < now else 0 for job_id, _, _, at in wanted}
 
     def record(cause: Cause) -> CauseInfo:
-        counts = Counter(map(hours_ago.__getitem__, cause.jobs))
+        counts = Counter([(now - at) // HOUR if at < now else 0 for at in cause.times])
         found = CauseInfo.of(cause, continued(known.get(cause.key), cause, complete=complete))
         return msgspec.structs.replace(found, trend=tuple(counts[hour] for hour in reversed(range(24))))
 

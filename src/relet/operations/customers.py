@@ -10,7 +10,7 @@ from itertools import chain, starmap
 from relet.errors import NotFound, UsageError
 from relet.job.cause import cause_key
 from relet.job.costs import unit_of
-from relet.job.customer import ARGS, CUSTOMER, TENANT, CustomerHold, checked_field, field_value, hold_name
+from relet.job.customer import ARGS, CUSTOMER, TENANT, CustomerHold, checked_field, field_reader, hold_name
 from relet.job.envelope import key_of
 from relet.job.limits import parse_rates, say_rates
 from relet.job.moment import ends_at
@@ -77,7 +77,8 @@ def ls(call: Invocation, given: ListCustomers) -> CustomerList:
     """Count waiting, running and dead jobs, and sum costs, by customer, tenant or any argument."""
     insights, since = call.store.insights, when(given.since, call.store.now(), name="since") or 0
     name, rows = checked_field(given.field), insights.customer_jobs(since, LOOKED_AT)
-    values = [field_value(name, row[2], row[3]) for row in rows]
+    value_of = field_reader(name)
+    values = [value_of(row[2], row[3]) for row in rows]
     jobs, seen = Counter(values), Counter(row[0] for row in rows)
     spent, seen["costs"] = _spent(call, given, since) if call.visitor.may("costs.sum", Role.VIEWER) else ([], 0)
     amounts = defaultdict[str, Decimal](Decimal)
@@ -134,10 +135,8 @@ def _spent(call: Invocation, given: ListCustomers, since: int) -> tuple[list[tup
         sums = costs.add_up.run(call, costs.SumCosts([TENANT], given.since)).costs
         return [(one.tenant or "", one.unit, one.amount) for one in sums], 0
     rows = call.store.insights.customer_usage(since, LOOKED_AT)
-    name = given.field
-    alike = Counter(
-        (field_value(name, args, options), kind, unit, amount) for args, options, kind, unit, amount in rows
-    )
+    value_of = field_reader(given.field)
+    alike = Counter((value_of(args, options), kind, unit, amount) for args, options, kind, unit, amount in rows)
     found = [(value, unit_of(kind, unit), n * Decimal(amount)) for (value, kind, unit, amount), n in alike.items()]
     return found, len(rows)
 

@@ -246,8 +246,7 @@ class DeadReading:
 
     def failures(self, task: str = "", queue: str = "", cap: int = 10_000) -> list[tuple[bytes, str, str, int]]:
         with self._link.read() as tx:
-            rows = tx.all("dead_failures", task=task, queue=queue, cap=cap)
-            return [(job_id, of_task, error, int(at)) for job_id, of_task, error, at in rows]
+            return tx.all("dead_failures", task=task, queue=queue, cap=cap)
 
     def dead_stats(self, cap: int = 100_000) -> list[tuple[str, int, int]]:
         with self._link.read() as tx:

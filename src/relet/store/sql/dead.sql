@@ -1,4 +1,4 @@
--- The dead letters.
+-- The dead letters. Where older code has left `task` and `queue` of one empty, they are looked up in its job.
 
 -- name: dead_hold
 -- The dead letter, held until the commit: of two people who retry it, one does. With its job: who deletes it waits for
@@ -96,10 +96,11 @@ select count(*) from (
 
 -- name: dead_failures
 -- The newest unresolved ones up to a cap (primary key, backwards), with no more of the error than its first line may be.
-select d.job_id, j.task, case when d.error like '{ "$encrypted"%' then d.error else substr(d.error, 1, 400) end, d.failed_at
-from (select job_id, error, failed_at from relet.dead where resolved = 0 order by job_id desc limit :cap) d
-join relet.job j on j.id = d.job_id
-where (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue)
+select d.job_id, d.task, case when d.error like '{ "$encrypted"%' then d.error else substr(d.error, 1, 400) end, d.failed_at
+from (select job_id, error, failed_at, queue, coalesce(task, (select j.task from relet.job j where j.id = job_id)) as task
+      from relet.dead where resolved = 0 order by job_id desc limit :cap) d
+where d.task is not null and (:task = '' or d.task = :task)
+  and (:queue = '' or :queue = coalesce(d.queue, (select j.queue from relet.job j where j.id = d.job_id)))
 order by d.job_id desc;
 
 -- name: dead_stats

@@ -328,9 +328,10 @@ select u.queue, count(*) from (select queue from relet.running order by job_id l
 
 -- name: queue_dead
 -- Unresolved ones per queue, the newest up to a cap (primary key, backwards).
-select j.queue, count(*)
-from (select job_id from relet.dead where resolved = 0 order by job_id desc limit :cap) d
-join relet.job j on j.id = d.job_id group by j.queue;
+select d.queue, count(*)
+from (select coalesce(queue, (select j.queue from relet.job j where j.id = job_id)) as queue
+      from relet.dead where resolved = 0 order by job_id desc limit :cap) d
+where d.queue is not null group by d.queue;
 
 -- name: count_pointers
 -- Jobs per state, each counted up to a cap; whole tables, no sort.

@@ -60,10 +60,10 @@ delete from relet.bulk_action where id = :id;
 -- name: bury_again
 -- waiting, scheduled or ready -> dead, if it has not been claimed since it was retried, and nobody has cancelled it.
 insert into relet.dead (job_id, epoch, session_id, reason, error, stack, attempt, crashes, failed_at,
-                        resolved, resolved_at, resolved_by, notes)
+                        resolved, resolved_at, resolved_by, notes, task, queue)
 select a.job_id, a.epoch, a.session_id, :reason, a.error, a.stack, :attempt, :crashes, :failed_at,
-       case when :resolved_at is null then 0 else 1 end, :resolved_at, :resolved_by, :notes
-from relet.attempt a
+       case when :resolved_at is null then 0 else 1 end, :resolved_at, :resolved_by, :notes, j.task, j.queue
+from relet.attempt a join relet.job j on j.id = a.job_id
 where a.job_id = :job_id and a.epoch = :epoch
   and a.epoch = coalesce((select w.epoch from relet.waiting w where w.job_id = :job_id),
                          (select s.epoch from relet.scheduled s where s.job_id = :job_id),

@@ -44,8 +44,9 @@ update relet.running set suspicions = suspicions - 1 where job_id = :job_id;
 
 -- name: reclaim_poison
 -- Held by so many dying sessions, alone in a child process for most of them: it is the poison, whatever killed them.
-insert into relet.dead (job_id, epoch, session_id, reason, error, stack, attempt, crashes, failed_at, resolved)
-select r.job_id, r.epoch, r.session_id, 'poison', :cause, '', r.attempt, r.crashes, relet.now_us(), 0
+insert into relet.dead (job_id, epoch, session_id, reason, error, stack, attempt, crashes, failed_at, resolved, task, queue)
+select r.job_id, r.epoch, r.session_id, 'poison', :cause, '', r.attempt, r.crashes, relet.now_us(), 0,
+       (select j.task from relet.job j where j.id = r.job_id), r.queue
 from relet.running r
 where r.session_id = :session_id and r.suspicions + :suspicion >= :too_many
   and not exists (select 1 from relet.control c where c.job_id = r.job_id and c.verb = 'cancel')

@@ -28,8 +28,9 @@ from relet.running r where r.job_id = :job_id and r.session_id = :session_id and
 
 -- name: settle_dead
 -- running -> dead.
-insert into relet.dead (job_id, epoch, session_id, reason, error, stack, attempt, crashes, failed_at, resolved)
-select r.job_id, r.epoch, r.session_id, :reason, :error, :stack, :attempt, :crashes, relet.now_us(), 0
+insert into relet.dead (job_id, epoch, session_id, reason, error, stack, attempt, crashes, failed_at, resolved, task, queue)
+select r.job_id, r.epoch, r.session_id, :reason, :error, :stack, :attempt, :crashes, relet.now_us(), 0,
+       (select j.task from relet.job j where j.id = r.job_id), r.queue
 from relet.running r where r.job_id = :job_id and r.session_id = :session_id and r.epoch = :epoch;
 
 -- name: settle_scheduled

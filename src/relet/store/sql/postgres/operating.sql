@@ -1,0 +1,18 @@
+-- name: customer_jobs
+-- As the portable one. One walk of the index finds all jobs of a state in a third of the time that single lookups take.
+with found(state, ids) as materialized (
+    select 'waiting', array(select job_id from relet.waiting order by job_id desc limit :cap)
+    union all
+    select 'scheduled', array(select job_id from relet.scheduled order by job_id desc limit :cap)
+    union all
+    select 'ready', array(select job_id from relet.ready order by job_id desc limit :cap)
+    union all
+    select 'running', array(select job_id from relet.running order by job_id desc limit :cap)
+    union all
+    select 'dead', array(select job_id from relet.dead where resolved = 0 and failed_at >= :since_at order by job_id desc limit :cap)
+)
+select f.state, j.task, j.args, j.options,
+       case when f.state = 'dead' then (select d.error from relet.dead d where d.job_id = j.id) else '' end
+from found f cross join lateral (
+    select j.id, j.task, j.args, j.options from relet.job j
+    where j.id = any(f.ids) and j.id between f.ids[cardinality(f.ids)] and f.ids[1] offset 0) j;
