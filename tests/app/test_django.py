@@ -245,7 +245,7 @@ def test_the_path_of_a_file_stands_in_the_url_as_it_is(tmp_path: Path) -> None:
 def test_the_url_logs_in_as_django_does() -> None:
     from psycopg.conninfo import conninfo_to_dict
 
-    from relet.contrib.django.database import _postgres
+    from relet.contrib.django.configuration import _postgres
     from relet.store.foreign.place import StorePlace
     from relet.store.postgres.address import Address
 

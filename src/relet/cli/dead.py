@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
 from relet.cli.acts import Act, change
 from relet.cli.arguments import object_of
-from relet.cli.flags import DEAD_FILTERS, add_choice, add_dead_filter, id_of_dead
+from relet.cli.flags import add_choice, add_dead_filter, id_of_dead
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
@@ -59,7 +59,7 @@ def _configure_ls(parser: Parser) -> None:
 def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
     resolved = "any" if args.all else args.resolved
     before = id_of_dead(at.store, args.before) if args.before else None
-    asked = {"resolved": resolved, **_filter(args)}
+    asked = {**_filter(args), "resolved": resolved}
     found = at.listed(dead.ls, lambda page: page.dead, before=before, limit=args.limit, counted=False, **asked)
     total = at.do(dead.ls, limit=1, **asked).total or 0
     more = found[-1].id if len(found) == args.limit else None
@@ -73,8 +73,9 @@ def run_ls(at: CommandHost, args: Namespace, out: Output) -> None:
 
 def _filter(args: Namespace) -> dict[str, Any]:
     """What the flags say, in the words of operations."""
-    said = {name: getattr(args, name) for name in DEAD_FILTERS}
-    return {**said, "causes": [args.cause] if args.cause else None}
+    said = {name: getattr(args, name, None) for name in dead.DeadQuery.__struct_fields__}
+    said |= {"causes": [args.cause] if args.cause else None, "resolved": said["resolved"] or None}
+    return {name: value for name, value in said.items() if value is not None}
 
 
 def columns(now: int) -> list[Column]:
@@ -146,12 +147,7 @@ def run_rm(at: CommandHost, args: Namespace, out: Output) -> int:
 
 
 def _act(verb: str, verbed: str, many: Operation[Changes], one: Operation[Change] | None) -> Act:
-    return Act(verb, verbed, many, one, id_of_dead, _asked, "dead letter")
-
-
-def _asked(args: Namespace) -> Mapping[str, Any]:
-    said = {name: value for name, value in _filter(args).items() if value is not None}
-    return {**said, "resolved": True} if getattr(args, "resolved", False) else said
+    return Act(verb, verbed, many, one, id_of_dead, _filter, "dead letter")
 
 
 def run_undo(at: CommandHost, args: Namespace, out: Output) -> None:
@@ -195,8 +191,7 @@ def run_note(at: CommandHost, args: Namespace, out: Output) -> None:
 
 
 def run_muted(at: CommandHost, _args: Namespace, out: Output) -> None:
-    found, now = at.do(causes.muted).muted, at.now
-    _tell(out, now, found, "no cause is muted")
+    _tell(out, at.now, at.do(causes.muted).muted, "no cause is muted")
 
 
 def run_mute(at: CommandHost, args: Namespace, out: Output) -> None:

@@ -15,8 +15,6 @@ from relet.store.port.page import id_behind
 from relet.store.port.rows import DeadFilter, JobFilter
 from relet.store.port.store import Store
 
-DEAD_FILTERS = ("task", "queue", "reason", "error", "since", "until")
-"""The flags that choose dead letters, beside `cause`."""
 LEAST_DIGITS = 4
 
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from relet.cli.commands import BY_NAME, COMMANDS, GROUPS, MEANT, CommandEntry
+from relet.cli.commands import BY_NAME, COMMANDS, GROUPS, MEANT
 from relet.cli.parser import Parser, Verbs
 
 if TYPE_CHECKING:
@@ -36,7 +36,9 @@ def build(wanted: str | None = None) -> Parser:
     for command in (BY_NAME[wanted],) if wanted in BY_NAME else COMMANDS:
         added = verbs.add(command.name, command.sentence)
         if wanted in (command.name, "*"):
-            _configure(command, added)
+            module, _, function = command.module.partition(":")
+            getattr(import_module(f"relet.cli.{module}"), function or "configure")(added)
+            added.add_shared_flags()
     return parser
 
 
@@ -54,12 +56,6 @@ def overview() -> str:
     for title, names in GROUPS:
         lines += ["", f"{title}:", *(f"    {name:{width}}  {BY_NAME[name].sentence}" for name in names)]
     return "\n".join([*lines, "", *_OPTIONS, "", _EPILOG])
-
-
-def _configure(command: CommandEntry, parser: Parser) -> None:
-    module, _, function = command.module.partition(":")
-    getattr(import_module(f"relet.cli.{module}"), function or "configure")(parser)
-    parser.add_shared_flags()
 
 
 def run(argv: Sequence[str] | None) -> int:

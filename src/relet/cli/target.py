@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from relet.cli.exits import Exit, Problem
 from relet.cli.output import Output
 from relet.settings import Settings
-from relet.store.open import sqlite_file
+from relet.store.open import open_store, sqlite_file
 from relet.store.port.store import Store
 from relet.store.survey import staleness
 
@@ -24,8 +24,6 @@ def opened(settings: Settings, out: Output, *, make: bool = False) -> Generator[
 
     A SQLite file that does not exist is made only with `make`: a mistyped path must not look like an empty store.
     """
-    from relet.store.open import open_store
-
     if not make:
         _refuse_missing_file(settings)
     with closing(open_store(settings.url, keys=settings.keys)) as store:

@@ -8,6 +8,7 @@ import sys
 from argparse import Namespace
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -15,7 +16,7 @@ from msgspec.structs import replace
 
 from relet.cli.exits import Exit, Problem
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Run, Verbs, add_output_flags, add_store_flags, add_talk_flags, count
+from relet.cli.parser import Parser, Verbs, add_output_flags, add_store_flags, add_talk_flags, count
 from relet.cli.slots import asked, place_of, run_describe, run_status, show
 from relet.cli.up_dev import Reloading, Variables
 from relet.cli.up_files import configure_import, configure_systemd
@@ -73,7 +74,7 @@ def _add_verbs(parser: Parser) -> None:
     add_names(verbs.add("describe", "show the details of processes").runs(run_describe))
     add_verbs(verbs, add_names)
     for name, sentence, request in _VERBS:
-        add_names(verbs.add(name, sentence).runs(_asks(request)))
+        add_names(verbs.add(name, sentence).runs(partial(_ask, request)))
     scale = verbs.add("scale", "change how many processes a program has").runs(run_scale)
     scale.add_argument("name", metavar="PROGRAM")
     scale.add_argument("instances", type=count, metavar="N", help="the number of processes")
@@ -206,21 +207,18 @@ def _start_daemon(args: Namespace, out: Output) -> None:
 
 
 # ── verbs ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
-def _asks(request: Callable[[tuple[str, ...]], Request]) -> Run:
-    def run_verb(args: Namespace, out: Output) -> int | None:
-        names = tuple(args.names)
-        if request is Stop and not names:
-            return _end(args, out)
-        if request in (Reload, Restart):
-            tell_of_misfits(out)
-        answer = asked(args, request(names))
-        if request is Delete and out.form == "text":
-            out.say(f"deleted {', '.join(names) or 'all'}, until the configuration is read anew: relet up reload")
-        else:
-            show(answer, out)
-        return Exit.OK
-
-    return run_verb
+def _ask(request: Callable[[tuple[str, ...]], Request], args: Namespace, out: Output) -> None:
+    names = tuple(args.names)
+    if request is Stop and not names:
+        _end(args, out)
+        return
+    if request in (Reload, Restart):
+        tell_of_misfits(out)
+    answer = asked(args, request(names))
+    if request is Delete and out.form == "text":
+        out.say(f"deleted {', '.join(names) or 'all'}, until the configuration is read anew: relet up reload")
+    else:
+        show(answer, out)
 
 
 def run_scale(args: Namespace, out: Output) -> None:

@@ -6,6 +6,7 @@ from __future__ import annotations
 import re
 from argparse import Namespace
 from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TextIO, cast
@@ -128,18 +129,13 @@ def run_logs(args: Namespace, out: Output) -> None:
     folder, chosen = place_of(args).logs, _chosen(args.names)
     _found(folder, chosen)
     text = args.grep.casefold()
-    logs = Logs(folder, chosen)
     shown = _printer(out, follow=args.follow)
-    try:
+    with closing(Logs(folder, chosen)) as logs, suppress(KeyboardInterrupt):  # Ctrl-C is the way to end it
         shown(logs.last(args.lines, lambda line: text in line.casefold()))
         while args.follow:
             out.flush()
             pause(LOOK_US)
             shown(logs.more(lambda line: text in line.casefold()))
-    except KeyboardInterrupt:
-        pass  # the way to end it
-    finally:
-        logs.close()
 
 
 def run_flush(args: Namespace, out: Output) -> None:

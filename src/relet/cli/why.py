@@ -46,17 +46,12 @@ def _of_schedule(store: Store, name: str) -> Mapping[str, Any] | None:
 def _of_job(at: CommandHost, text: str) -> WhyJob:
     try:
         return at.do(why, id=id_of_job(at.store, text))
-    except NotFound:
-        _refuse_batch(at.store, text)
-        raise
-
-
-def _refuse_batch(store: Store, text: str) -> None:
-    try:
-        batch = id_of_batch(store, text)
-    except NotFound:
-        return
-    raise NotFound(f"{batch} is a batch, not a job. See how far it is: relet batches show {batch}")
+    except NotFound as missing:
+        try:
+            batch = id_of_batch(at.store, text)
+        except NotFound:
+            raise missing from None
+        raise NotFound(f"{batch} is a batch, not a job. See how far it is: relet batches show {batch}") from None
 
 
 def _may_be_id(text: str) -> bool:

@@ -19,6 +19,7 @@ from relet.supervise.program import Program, ProgramKind
 from relet.supervise.slot import Slot, SlotState
 
 NEVER = 2**62
+_REDACTOR = Redactor()
 
 
 class RequestDesk:
@@ -240,9 +241,6 @@ def _lease_age(life: Life, now: int) -> float | None:
     return None if told is None else told + (now - life.reported_at) / SECOND
 
 
-_redactor = Redactor()
-
-
 def slot_out(fleet: Fleet, slot: Slot) -> SlotInfo:
     """How a slot stands."""
     now, life = fleet.clock.steady(), slot.foremost
@@ -267,9 +265,9 @@ def slot_out(fleet: Fleet, slot: Slot) -> SlotInfo:
         cpu_percent=size.cpu_percent if size else None,
         rss_bytes=size.usage.rss_bytes if size else None,
         ailments=list(report.ailments),
-        trouble=_redactor.text(_trouble(slot)),
+        trouble=_REDACTOR.text(_trouble(slot)),
         session=report.session.hex(),
         queues=list(report.queues),
         version=report.version,
-        command=_redactor.command(slot.program.command),
+        command=_REDACTOR.command(slot.program.command),
     )

@@ -13,7 +13,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from relet.contrib.django.database import url
+from relet.contrib.django.configuration import url
 from relet.errors import SettingsError
 
 __all__ = ["Backend", "SettingsError", "app", "jobs_of_test", "policy", "url"]

@@ -16,7 +16,7 @@ from django.utils.module_loading import autodiscover_modules
 
 from relet.app.rehearsal import is_running
 from relet.contrib.django import configuration
-from relet.contrib.django.database import url
+from relet.contrib.django.configuration import url
 from relet.contrib.django.project import app
 from relet.errors import ReletError, SettingsError
 from relet.records.words import plural

@@ -1,22 +1,22 @@
-"""The setting RELET: where jobs are kept, which modules hold tasks, and any setting of Relet by its name."""
+"""The settings DATABASES and RELET: where jobs are kept, which modules hold tasks, and any setting of Relet by its name."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, cast
+from urllib.parse import quote, urlencode
 
 from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS, connections
 from msgspec.structs import replace
 
-from relet.contrib.django.database import url
 from relet.errors import SettingsError
 from relet.job.nearest import nearest
 from relet.settings import Settings
 from relet.settings.setting import Given
 from relet.settings.table import BY_NAME
-from relet.store.foreign.place import StorePlace
+from relet.store.foreign.place import StorePlace, libpq_keywords
 from relet.store.open import sqlite_file
 
 _OWN = ("database", "imports")
@@ -76,3 +76,35 @@ def _anchored(store: str) -> str:
 def _alias_of(store: str) -> str | None:
     place = StorePlace(store)
     return next((one.alias for one in connections.all() if place.is_django(one.vendor, one.settings_dict)), None)
+
+
+def url(alias: str = "default") -> str:
+    """The store URL of a database of Django's settings. Raises SettingsError where Relet cannot keep jobs in it."""
+    connection = cast("Any", connections[alias])
+    settings: Mapping[str, Any] = connection.settings_dict
+    if connection.vendor == "sqlite" and connection.is_in_memory_db():  # as in tests
+        return f"sqlite:///:memory:?name=django-{quote(alias)}"
+    if connection.vendor == "sqlite":
+        return _file(Path(settings["NAME"]).absolute())
+    if connection.vendor == "postgresql":
+        return _postgres(settings)
+    raise SettingsError(
+        f"Django's database {alias!r} is {connection.vendor}, in which Relet cannot keep jobs. Use SQLite or PostgreSQL, or "
+        "give the App a store of its own."
+    )
+
+
+def _file(path: Path) -> str:
+    """The store takes a path as it stands, with its spaces and accents."""
+    if set("?#") & set(str(path)):
+        raise SettingsError(
+            f"A store's URL cannot hold the path {path}, for ? and # have a meaning there. Nothing was opened. Rename the file, "
+            "or its folder, or give the App a store of its own."
+        )
+    return f"sqlite:///{path}"
+
+
+def _postgres(settings: Mapping[str, Any]) -> str:
+    """By libpq's keywords, so that a socket directory as the host needs no care."""
+    keywords = libpq_keywords(settings)
+    return f"postgresql:///{quote(keywords.pop('dbname', ''), safe='')}?{urlencode(keywords, quote_via=quote)}"

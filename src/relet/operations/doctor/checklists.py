@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sysconfig
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from shlex import quote
 
@@ -239,14 +239,8 @@ def _ended(patient: Patient) -> list[SessionRow]:
 
 def _told(causes: list[Cause]) -> str:
     """The most frequent ones."""
-
-    def words() -> Iterator[str]:
-        for cause in causes[:SHOWN]:
-            yield f"{cause.task}: {cause.line} ({len(cause.jobs):,})"
-        if len(causes) > SHOWN:
-            yield f"and {plural(len(causes) - SHOWN, 'other cause')}"
-
-    return "; ".join(words())
+    rest = [f"and {plural(len(causes) - SHOWN, 'other cause')}"] if len(causes) > SHOWN else []
+    return "; ".join([f"{cause.task}: {cause.line} ({len(cause.jobs):,})" for cause in causes[:SHOWN]] + rest)
 
 
 def _percent(part: float) -> str:

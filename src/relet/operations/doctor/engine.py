@@ -26,11 +26,6 @@ def of_schema(state: SchemaState) -> Finding:
     return ok("schema", f"version {state.version}")
 
 
-def check_schema(patient: Patient) -> Findings:
-    """Others may have changed it since this program began."""
-    yield of_schema(patient.schema)
-
-
 def check_clock(patient: Patient) -> Findings:
     """Leases are the store's own business; due times are read by people on hosts whose clocks should agree."""
     skew = abs(patient.skew_us)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 from relet.job.duration import format_us
 from relet.operations.doctor.checklists import CHECKLISTS
-from relet.operations.doctor.engine import check_clock, check_engine, check_nodes, check_postgres, check_schema
+from relet.operations.doctor.engine import check_clock, check_engine, check_nodes, check_postgres, of_schema
 from relet.operations.doctor.findings import Findings, Patient, ok
 from relet.operations.doctor.flows import check_flows
 from relet.operations.doctor.host import check_disk, check_python, check_sqlite_library
@@ -30,7 +30,6 @@ from relet.store.port.store import Store
 from relet.store.schema import SchemaState
 
 CHECKS: tuple[Callable[[Patient], Findings], ...] = (
-    check_schema,
     check_engine,
     check_postgres,
     check_clock,
@@ -61,6 +60,7 @@ def of_store(
     """The store, and all that is in it. `queues`: they have just been read, up to `cap`."""
     patient = examine(store, settings, clock, queues, cap)
     yield ok("store", f"{store.url} answers within {format_us(patient.slack_us)}")
+    yield of_schema(patient.schema)  # others may have changed it since this program began
     for check in CHECKS:
         yield from check(patient)
 

@@ -65,7 +65,9 @@ def check_queues(patient: Patient) -> Findings:
     found = list(problems_of_queues(patient.queues, patient.workers, RemoteTasks(patient.insights), patient.cap))
     for problem in found:
         yield bad("queues", problem.what, problem.next)
-    yield from (_resuming(queue, patient.now, patient.cap) for queue in patient.queues if _resumes(queue))
+    for queue in patient.queues:
+        if queue.state == "paused" and queue.paused_until is not None:
+            yield _resuming(queue, patient.now, patient.cap)
     served = [queue.oldest_ready_at for queue in patient.queues if queue.oldest_ready_at and queue.state == "open"]
     oldest = patient.now - min(map(at_of, served)) if served else 0
     if oldest > OLD_READY_US:
@@ -74,10 +76,6 @@ def check_queues(patient: Patient) -> Findings:
         )
     elif not found:
         yield ok("queues", f"the oldest ready job has waited for {format_us(oldest)}" if served else "nothing waits")
-
-
-def _resumes(queue: QueueInfo) -> bool:
-    return queue.state == "paused" and queue.paused_until is not None
 
 
 def _resuming(queue: QueueInfo, now: int, cap: int) -> Finding:
@@ -143,7 +141,7 @@ def check_limits(patient: Patient) -> Findings:
             )
             yield warning("limits", found, f"relet limits resume {limit.name}")
     named = {name for worker in patient.workers for name in worker.queues} - {"*"}
-    used = {queue.name for queue in patient.queues if _used(queue)} | named
+    used = {one.name for one in patient.queues if one.ready or one.running or one.scheduled or one.dead} | named
     for queue in patient.queues:
         meant = nearest(queue.name, used) if queue.limit and queue.name not in used else None
         if meant:
@@ -155,10 +153,6 @@ def check_limits(patient: Patient) -> Findings:
 
 def _wait(count: int) -> str:
     return f"{plural(count, 'job')} {'waits' if count == 1 else 'wait'}"
-
-
-def _used(queue: QueueInfo) -> bool:
-    return any((queue.ready, queue.running, queue.scheduled, queue.dead))
 
 
 def check_lines(patient: Patient) -> Findings:
