@@ -12,8 +12,8 @@ from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason
 from relet.job.state import State
 from relet.job.surroundings import ClaimLease, Closed, LiveWorker, Pause
-from relet.job.why.held import Tripped
 from relet.job.why.jobs import JobSituation, explain
+from relet.job.why.limited import Tripped
 
 ID = UUID("01890a5d-ac96-774b-bcce-b302099a8057")
 NOW = 1_700_000_000 * SECOND  # 2023-11-14 22:13:20 UTC

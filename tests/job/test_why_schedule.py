@@ -14,7 +14,7 @@ from relet.job.limits import QueueLimit, QueueRule
 from relet.job.recurrence import Recurrence
 from relet.job.schedule import Mode, Schedule, ScheduleKind
 from relet.job.surroundings import Closed, LiveWorker, Pause
-from relet.job.why.fired import made_by
+from relet.job.why.ordered import made_by
 from relet.job.why.schedule import LastFiring, Needed, ScheduleSituation, explain_schedule
 
 NOW = 1_700_000_000 * SECOND  # 2023-11-14 22:13:20 UTC

@@ -9,6 +9,6 @@ from relet.work.wire import Done, from_child
 def test_an_outcome_arrives_as_it_was_sent() -> None:
     sent = Outcome(Ended.FAILURE, "1", "error", "stack", 5, False, ("task:a",), "call:b", True)
     assert all(getattr(sent, name) != getattr(Outcome(Ended.SUCCESS), name) for name in Outcome.__struct_fields__)
-    done = from_child.decode(msgspec.json.encode(Done.of(sent, None, clean=True)))
+    done = from_child.decode(msgspec.json.encode(Done(sent, None, (), clean=True)))
     assert isinstance(done, Done)
     assert done.outcome == sent

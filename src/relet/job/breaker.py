@@ -20,7 +20,7 @@ from relet.job.duration import Duration, format_us, to_us
 from relet.job.names import breaker_name
 from relet.job.raised import counts
 from relet.job.textsafe import clip, shown, storable
-from relet.runtime.clock import DAY, MS, SECOND
+from relet.runtime.clock import DAY, MINUTE, MS, SECOND
 
 STEPS = 10
 """Into so many steps the window of a rate is cut."""
@@ -34,7 +34,6 @@ AUTOMATIC = "relet"
 MOST_PROBES = 1_000
 ERROR_CHARS = 300
 _SHORTEST_US, _LONGEST_US = 100 * MS, 366 * DAY
-MINUTE = 60 * SECOND
 
 
 class BreakerRule(msgspec.Struct, frozen=True):
@@ -274,9 +273,7 @@ def judge(rule: BreakerRule, status: BreakerFacts, passed: bool, now: int, error
 
 def forced(status: BreakerFacts, now: int, probe_at: int | None, because: str) -> BreakerFacts:
     """Open, because a person wants it so: until then, or until a person closes it."""
-    return status._replace(
-        buckets=(), opened_at=now, probe_at=probe_at, proved=0, because=storable(clip(because, ERROR_CHARS)), error=""
-    )
+    return status._replace(buckets=(), opened_at=now, probe_at=probe_at, proved=0, because=_said(because), error="")
 
 
 def closed(status: BreakerFacts) -> BreakerFacts:

@@ -5,19 +5,18 @@ Windows are those of the calendar in UTC: a day ends at midnight, a week on Sund
 
 import re
 from collections.abc import Sequence
-from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Literal, NamedTuple, TypedDict
 
 import msgspec
 
 from relet.errors import UsageError
-from relet.job.costs import HOUR, ONE, Spent, amount_of, start_of, total_of
+from relet.job.costs import ONE, Spent, amount_of, start_of, total_of
 from relet.job.moment import from_at, to_at
 from relet.job.money import money_text
 from relet.job.names import checked_name, queue_name
 from relet.job.textsafe import shown
-from relet.runtime.clock import DAY
+from relet.runtime.clock import DAY, HOUR
 
 Action = Literal["pause", "reject"]
 Window = Literal["hour", "day", "week", "month"]
@@ -113,15 +112,12 @@ def span_of(window: Window, at: int) -> tuple[int, int]:
     """The hour, day, week or month that a moment is in: when it began, and when it ends."""
     if window == "month":
         first = from_at(at).replace(day=1, hour=0, minute=0, second=0, microsecond=0)
-        return to_at(first, name="month"), to_at(_next_month(first), name="month")
+        following = first.replace(year=first.year + first.month // 12, month=first.month % 12 + 1)
+        return to_at(first, name="month"), to_at(following, name="month")
     length = {"hour": HOUR, "day": DAY, "week": 7 * DAY}[window]
     offset = _MONDAY if window == "week" else 0
     began_at = start_of(at - offset, length) + offset
     return began_at, began_at + length
-
-
-def _next_month(first: datetime) -> datetime:
-    return datetime(first.year + first.month // 12, first.month % 12 + 1, 1, tzinfo=UTC)
 
 
 def parse_amount(text: object) -> tuple[str, str, Window]:

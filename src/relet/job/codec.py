@@ -208,7 +208,6 @@ class _Plan(msgspec.Struct, frozen=True):
     """How decoded arguments are handed to the function."""
 
     positional: tuple[inspect.Parameter, ...]
-    keyword: tuple[str, ...]
     var_positional: str | None
     var_keyword: str | None
     is_direct: bool
@@ -219,21 +218,18 @@ class _Plan(msgspec.Struct, frozen=True):
     @classmethod
     def of(cls, signature: inspect.Signature) -> _Plan:
         parameters = signature.parameters.values()
-        kinds = {kind: [p.name for p in parameters if p.kind is kind] for kind in _KINDS}
+        kinds = {p.kind: p.name for p in parameters}
         positional = tuple(p for p in parameters if p.kind in _POSITIONAL)
-        unusual = kinds[inspect.Parameter.VAR_POSITIONAL] + kinds[inspect.Parameter.VAR_KEYWORD]
+        rest, named = kinds.get(inspect.Parameter.VAR_POSITIONAL), kinds.get(inspect.Parameter.VAR_KEYWORD)
         return cls(
             positional=positional,
-            keyword=tuple(kinds[inspect.Parameter.KEYWORD_ONLY]),
-            var_positional=next(iter(kinds[inspect.Parameter.VAR_POSITIONAL]), None),
-            var_keyword=next(iter(kinds[inspect.Parameter.VAR_KEYWORD]), None),
-            is_direct=not unusual and not kinds[inspect.Parameter.POSITIONAL_ONLY],
+            var_positional=rest,
+            var_keyword=named,
+            is_direct=not (rest or named) and inspect.Parameter.POSITIONAL_ONLY not in kinds,
             is_flat=len(positional) == len(parameters) and all(p.default is p.empty for p in positional),
         )
 
     def spread(self, record: Struct) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        if self.is_flat:
-            return msgspec.structs.astuple(record), {}
         given = _given(record)
         rest = given.pop(self.var_positional, ()) if self.var_positional else ()
         named: dict[str, Any] = given.pop(self.var_keyword, {}) if self.var_keyword else {}
@@ -250,15 +246,6 @@ class _Plan(msgspec.Struct, frozen=True):
             if is_given and (n == count or parameter.kind is parameter.POSITIONAL_ONLY):
                 count = n + 1
         return count
-
-
-_KINDS = (
-    inspect.Parameter.POSITIONAL_ONLY,
-    inspect.Parameter.POSITIONAL_OR_KEYWORD,
-    inspect.Parameter.VAR_POSITIONAL,
-    inspect.Parameter.KEYWORD_ONLY,
-    inspect.Parameter.VAR_KEYWORD,
-)
 
 
 def _of_names(sent: Any, place: str) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from decimal import ROUND_HALF_EVEN, Context, Decimal, InvalidOperation
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -16,7 +16,7 @@ from relet.errors import UsageError
 from relet.job.job import Options
 from relet.job.money import Sums
 from relet.job.textsafe import shown
-from relet.runtime.clock import DAY, SECOND
+from relet.runtime.clock import DAY, HOUR
 
 ONE = 10**12
 """A sum of 1."""
@@ -24,7 +24,6 @@ ONE = 10**12
 MOST = Decimal(10) ** 15
 """The most that one entry may say; more is a slip, and would make every sum that it is in worthless."""
 
-HOUR = 3600 * SECOND
 STEPS = (HOUR, DAY)
 """Sums are kept for each hour and for each day, in UTC."""
 
@@ -100,10 +99,9 @@ def model_of(details: str | None) -> str:
     if details is None or '"model"' not in details:
         return ""
     try:
-        found: object = msgspec.json.decode(details)
+        model = msgspec.json.decode(details, type=dict[str, Any]).get("model")
     except msgspec.DecodeError:
         return ""
-    model = cast("dict[str, Any]", found).get("model") if isinstance(found, dict) else None
     return label_of(model) if isinstance(model, str) else ""
 
 

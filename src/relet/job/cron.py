@@ -14,12 +14,11 @@ import msgspec
 
 from relet.errors import UsageError
 from relet.job.textsafe import shown
-from relet.runtime.clock import DAY, HOUR, SECOND
+from relet.runtime.clock import DAY, HOUR, MINUTE
 
 if TYPE_CHECKING:
     from cronsim import CronSim
 
-MINUTE = 60 * SECOND
 
 MACROS = {
     "@hourly": "0 * * * *",

@@ -16,8 +16,6 @@ from relet.job.outcome import Ended
 from relet.job.state import State
 from relet.runtime.clock import MS, SECOND
 
-MINUTE = 60 * SECOND
-
 BOUNDS_US = (
     *(MS, 5 * MS, 10 * MS, 25 * MS, 50 * MS, 100 * MS, 250 * MS, 500 * MS),
     *(SECOND, 2_500 * MS, 5 * SECOND, 10 * SECOND, 30 * SECOND, 60 * SECOND, 300 * SECOND, 1800 * SECOND),

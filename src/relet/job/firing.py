@@ -188,9 +188,8 @@ def _uncounted(rule: Recurrence, progress: ScheduleProgress, around: ScheduleFac
         return 0
     again = rule.due(since, until)
     known = around.taken | ({progress.pending_at} if progress.pending_at is not None else set[int]())
-    return (
-        len(again.fire) + again.missed - sum(1 for at in known if since < at <= until and rule.next_after(at - 1) == at)
-    )
+    had = sum(1 for at in known if since < at <= until and rule.next_after(at - 1) == at)
+    return len(again.fire) + again.missed - had
 
 
 def _let(

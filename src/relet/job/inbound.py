@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Mapping, Sequence
-from typing import Any, Literal, cast
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Literal
 
 import msgspec
 
@@ -82,10 +82,12 @@ def verified(
         return _standard(keys, headers, body, now_s)
     if style == "github":
         said, delivery = headers.get("x-hub-signature-256", ""), headers.get("x-github-delivery", "")
-        _check(keys, body, [said.removeprefix("sha256=")] if said.startswith("sha256=") else [])
+        _check(
+            (key.decoded for key in keys), body, [said.removeprefix("sha256=")] if said.startswith("sha256=") else []
+        )
         key = delivery if known_by == "delivery" and delivery else _digest(body)
         return InboundEvent(key, delivery, headers.get("x-github-event", ""))
-    _check(keys, body, [headers.get(header, "").removeprefix("sha256=")])
+    _check((key.decoded for key in keys), body, [headers.get(header, "").removeprefix("sha256=")])
     return InboundEvent(_digest(body), "", headers.get("x-event-type", ""))
 
 
@@ -106,7 +108,7 @@ def _standard(keys: Sequence[SenderKey], headers: Mapping[str, str], body: bytes
         raise Forged("The webhook-id has a full stop in it, which Standard Webhooks forbid. Nothing was enqueued.")
     _check_time(at, now_s)
     said = [one.removeprefix("v1,") for one in headers.get(f"{prefix}-signature", "").split() if one.startswith("v1,")]
-    _check(keys, f"{event_id}.{at}.".encode() + body, said)
+    _check((key.decoded for key in keys), f"{event_id}.{at}.".encode() + body, said)
     return InboundEvent(event_id, event_id, "")
 
 
@@ -116,7 +118,7 @@ def _stripe(keys: Sequence[SenderKey], header: str, body: bytes, now_s: int) -> 
     parts = [part.strip().partition("=") for part in header.split(",")]
     at = next((value for name, _, value in parts if name == "t"), "")
     _check_time(at, now_s)
-    _check_raw(keys, f"{at}.".encode() + body, [value for name, _, value in parts if name == "v1"])
+    _check((key.raw for key in keys), f"{at}.".encode() + body, [value for name, _, value in parts if name == "v1"])
     return _named(body, "id")
 
 
@@ -124,7 +126,11 @@ def _slack(keys: Sequence[SenderKey], headers: Mapping[str, str], body: bytes, n
     """`v0=HEX` over "v0:TIME:BODY" (api.slack.com, "Verifying requests from Slack")."""
     at, said = headers.get("x-slack-request-timestamp", ""), headers["x-slack-signature"]
     _check_time(at, now_s)
-    _check_raw(keys, f"v0:{at}:".encode() + body, [said.removeprefix("v0=")] if said.startswith("v0=") else [])
+    _check(
+        (key.raw for key in keys),
+        f"v0:{at}:".encode() + body,
+        [said.removeprefix("v0=")] if said.startswith("v0=") else [],
+    )
     return _named(body, "event_id")
 
 
@@ -146,10 +152,9 @@ def challenge_of(headers: Mapping[str, str], body: bytes) -> str | None:
 
 def _object(body: bytes) -> Mapping[str, Any]:
     try:
-        found: object = msgspec.json.decode(body)
+        return msgspec.json.decode(body, type=dict[str, Any])
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return {}
-    return cast("dict[str, Any]", found) if isinstance(found, dict) else {}
 
 
 def _check_time(at: str, now_s: int) -> None:
@@ -165,15 +170,7 @@ def _digest(body: bytes) -> str:
     return sha256(body).hexdigest()
 
 
-def _check(keys: Sequence[SenderKey], signed: bytes, said: Sequence[str]) -> None:
-    _compare([key.decoded for key in keys], signed, said)
-
-
-def _check_raw(keys: Sequence[SenderKey], signed: bytes, said: Sequence[str]) -> None:
-    _compare([key.raw for key in keys], signed, said)
-
-
-def _compare(keys: Sequence[bytes], signed: bytes, said: Sequence[str]) -> None:
+def _check(keys: Iterable[bytes], signed: bytes, said: Sequence[str]) -> None:
     """One of the signatures was made with one of the keys. All are looked at, so that time tells nothing."""
     import hmac
 

@@ -20,10 +20,10 @@ from itertools import takewhile
 import msgspec
 
 from relet.errors import UsageError
-from relet.job.cron import MINUTE, Cron
+from relet.job.cron import Cron
 from relet.job.nearest import nearest
 from relet.job.textsafe import shown
-from relet.runtime.clock import DAY, SECOND
+from relet.runtime.clock import DAY, MINUTE, SECOND
 
 _MICROSECOND = timedelta(microseconds=1)
 _LONGEST_STRETCH = 30 * DAY

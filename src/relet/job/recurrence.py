@@ -5,17 +5,17 @@ Pure: the same rule and the same times give the same answers on every host, but 
 
 from __future__ import annotations
 
-from typing import Literal, Protocol, Self, cast
+from typing import Literal, Self, cast
 
 import msgspec
 
 from relet.errors import UsageError
-from relet.job.cron import MINUTE, parse
+from relet.job.cron import parse
 from relet.job.duration import MAX_US, Duration, format_us, to_us
 from relet.job.localtime import LocalTimes, zone_of
 from relet.job.moment import LAST_AT
 from relet.job.textsafe import shown
-from relet.runtime.clock import DAY, HOUR, MS, SECOND
+from relet.runtime.clock import DAY, HOUR, MINUTE, MS, SECOND
 
 Catchup = Literal["skip", "latest"] | int
 """What becomes of due times that passed while nobody could fire: none of them is made up for; the latest one is; all
@@ -159,7 +159,7 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         except msgspec.DecodeError as error:
             raise UsageError(f"A schedule of the store cannot be read (is it of a later version?): {error}") from None
 
-    def _times(self) -> _Times:
+    def _times(self) -> LocalTimes | Interval:
         if self.cron:
             return LocalTimes(parse(self.cron), zone_of(self.tz))
         return Interval(self.every_us, self.anchor_at)
@@ -170,14 +170,6 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if not 0 <= self.jitter_us <= longest:
             limit = "the interval" if self.every_us else "a day"
             raise UsageError(f"jitter: {_shown_us(self.jitter_us)} is not between 0 and {limit}, {format_us(longest)}.")
-
-
-class _Times(Protocol):
-    """Due times: how `LocalTimes` and `Interval` are asked for them."""
-
-    def next_after(self, at: int) -> int | None: ...
-    def count(self, after: int, until: int) -> int: ...
-    def latest(self, number: int, until: int) -> tuple[int, ...]: ...
 
 
 class Interval(msgspec.Struct, frozen=True):

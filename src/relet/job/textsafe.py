@@ -92,7 +92,7 @@ def shown(value: object) -> str:
 def describe(error: BaseException, limit: int = ERROR_CHARS) -> str:
     """ "ValueError: the message", storable, in at most `limit` characters. A group names its first members."""
     named = "; ".join(clip(_headline(member), ERROR_CHARS // 8) for member in members_of(error)[:_SHOWN_MEMBERS])
-    return _fitted(f"{_headline(error)}{named and f' [{named}{_rest(error)}]'}", limit)
+    return kept_text(f"{_headline(error)}{named and f' [{named}{_rest(error)}]'}", limit)
 
 
 def stack_of(error: BaseException, limit: int = STACK_CHARS) -> str:
@@ -106,7 +106,7 @@ def stack_of(error: BaseException, limit: int = STACK_CHARS) -> str:
         text = "\n".join(_chain(error))
     except BaseException:  # noqa: BLE001  a foreign __cause__ or __notes__ may raise anything, SystemExit too
         text = describe(error, limit)
-    return _fitted(text, limit)
+    return kept_text(text, limit)
 
 
 def _chain(error: BaseException) -> list[str]:
@@ -154,10 +154,6 @@ def _file_of(trace: TracebackType) -> str:
 def _is_pythons(file: str) -> bool:
     """Or of asgiref, which calls tasks where there is Django."""
     return "/site-packages/asgiref/" in file or (file.startswith(_PYTHON) and "site-packages" not in file)
-
-
-def _fitted(text: str, limit: int) -> str:
-    return storable(clip(text, limit))
 
 
 def _escape(match: re.Match[str]) -> str:

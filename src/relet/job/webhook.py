@@ -16,12 +16,12 @@ from urllib.parse import urlsplit
 import msgspec
 
 from relet.errors import UsageError
-from relet.job.moment import from_at
+from relet.job.moment import time_text
 from relet.job.names import checked_name, queue_name, task_name
 from relet.job.nearest import nearest
 from relet.job.retry import Retry
 from relet.job.textsafe import shown
-from relet.runtime.clock import DAY, SECOND
+from relet.runtime.clock import DAY, HOUR, SECOND
 
 QUEUE, TASK, LIMIT = "webhooks", "webhooks:deliver", "webhooks:receiver"
 """Where messages wait, what sends them, for each is a job, and the limit that holds each receiver."""
@@ -64,7 +64,6 @@ _PORTS = frozenset((
 # fmt: on
 """Ports of other protocols, which must not be talked to by way of HTTP: those of the Fetch standard, and two of caches."""
 
-MINUTE, HOUR = 60 * SECOND, 3600 * SECOND
 WAITS = ("5s", "30s", "2m", "10m", "30m", "1h", "2h", "4h", "8h", *("12h",) * 5)
 RETRY = Retry(len(WAITS) + 1, backoff=WAITS)
 """Fifteen attempts within 76 hours, so that a receiver may be down from Friday to Monday: Standard Webhooks 1.0.0 wants multiple
@@ -276,7 +275,7 @@ def body_of(happened: Happened, data: Mapping[str, Any], form: Format, source: s
 
 
 def _envelope(happened: Happened, data: Mapping[str, Any], form: Format, source: str) -> dict[str, Any]:
-    time = from_at(happened.at).isoformat().replace("+00:00", "Z")
+    time = time_text(happened.at)
     if form == "standard":
         return {"type": happened.event, "timestamp": time, "data": data}
     return {

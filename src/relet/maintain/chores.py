@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, MutableMapping, Sequence
 from typing import Protocol
 
+import msgspec
+
 from relet.maintain.lookout import BUSY_US, SOON_US
-from relet.runtime.clock import DAY, MS, SECOND
+from relet.runtime.clock import DAY, MS, SECOND, id_at
 from relet.runtime.events import Emitter
 from relet.store.port.outlook import Cue
+from relet.store.port.page import FIRST_ID
 from relet.store.port.records import Reclaimed
 from relet.store.port.rows import SessionRow
 from relet.store.port.store import Store
@@ -49,7 +52,7 @@ class Work(Protocol):
         ...
 
 
-class Reclaim:
+class Reclaim(msgspec.Struct):
     """End the sessions whose lease has lapsed, and give back what they held.
 
     A worker that could not renew for a while itself does not judge: the store may have been away for all. It renews, waits
@@ -58,82 +61,68 @@ class Reclaim:
 
     name = "reclaim"
 
-    def __init__(
-        self,
-        lease_us: int,
-        heartbeat_us: int,
-        fresh: Callable[[], bool],
-        renew: Callable[[], None],
-        work: Work,
-        emit: Emitter,
-    ) -> None:
-        self.every_us = max(100 * MS, min(5 * SECOND, lease_us // 4))
-        self._heartbeat_us = heartbeat_us
-        self._fresh = fresh
-        self._renew = renew
-        self._work = work
-        self._emit = emit
-        self._waits = False
+    lease_us: int
+    heartbeat_us: int
+    fresh: Callable[[], bool]
+    renew: Callable[[], None]
+    work: Work
+    emit: Emitter
+    _waits: bool = False
+
+    @property
+    def every_us(self) -> int:
+        return max(100 * MS, min(5 * SECOND, self.lease_us // 4))
 
     def run(self, store: Store) -> int | None:
-        if not self._fresh():
-            self._renew()
+        if not self.fresh():
+            self.renew()
             self._waits = True
-            return min(self._heartbeat_us, self.every_us)
+            return min(self.heartbeat_us, self.every_us)
         if self._waits:
             self._waits = False
-            return self._heartbeat_us
-        tell(store.reclaim_expired(), "its lease has lapsed", self._work, self._emit)
+            return self.heartbeat_us
+        tell(store.reclaim_expired(), "its lease has lapsed", self.work, self.emit)
         return None
 
 
-class Neighbours:
+class Neighbours(msgspec.Struct):
     """End the sessions of processes of this host that are gone: noticed by their locks, long before their lease lapses."""
 
     name = "neighbours"
     every_us = SECOND
 
-    def __init__(
-        self,
-        free: Callable[[], list[bytes]],
-        dead: Callable[[Sequence[SessionRow]], list[SessionRow]],
-        forget: Callable[[bytes], None],
-        causes: MutableMapping[bytes, str],
-        work: Work,
-        emit: Emitter,
-    ) -> None:
-        """`causes`: how processes have ended, by a session of theirs, as their supervisor has said. It proves nothing."""
-        self._free = free
-        self._dead = dead
-        self._forget = forget
-        self._causes = causes
-        self._work = work
-        self._emit = emit
-        self._strangers: set[bytes] = set()
-        """Free locks that belong to no session of this store."""
-        self._silent: set[bytes] = set()
-        """Dead ones of whose end nothing was known at the last look."""
+    free: Callable[[], list[bytes]]
+    dead: Callable[[Sequence[SessionRow]], list[SessionRow]]
+    forget: Callable[[bytes], None]
+    causes: MutableMapping[bytes, str]
+    """How processes have ended, by a session of theirs, as their supervisor has said. It proves nothing."""
+    work: Work
+    emit: Emitter
+    _strangers: set[bytes] = set()
+    """Free locks that belong to no session of this store."""
+    _silent: set[bytes] = set()
+    """Dead ones of whose end nothing was known at the last look."""
 
     def run(self, store: Store) -> int | None:
-        said = dict(self._causes)
-        free = set(self._free()) - self._strangers
+        said = dict(self.causes)
+        free = set(self.free()) - self._strangers
         again_us = self._end(store, free, said) if free else None
         for session_id in said:  # also those whom another worker has ended before
-            self._causes.pop(session_id, None)
+            self.causes.pop(session_id, None)
         return again_us
 
     def _end(self, store: Store, free: set[bytes], said: Mapping[bytes, str]) -> int | None:
         """Whose end nobody has explained yet is left for a moment: a supervisor may be about to."""
         rows = store.insights.sessions()
-        dead = self._dead(rows)
+        dead = self.dead(rows)
         silent = {row.id for row in dead} - said.keys()
         new, self._silent = silent - self._silent, silent
         for row in dead:
             if row.id not in new:
                 cause = f"its process {row.pid} is gone" + (f": {said[row.id]}" if row.id in said else "")
                 ended = store.reclaim(row.id, cause)
-                self._forget(row.id)
-                tell([ended] if ended is not None else [], cause, self._work, self._emit)
+                self.forget(row.id)
+                tell([ended] if ended is not None else [], cause, self.work, self.emit)
         self._strangers |= free - {row.id for row in rows}
         return WORD_US if new else None
 
@@ -221,13 +210,13 @@ class Mend:
     def __init__(self, work: Work, emit: Emitter) -> None:
         self._work = work
         self._emit = emit
-        self._job = self._batch = self._slot = _FIRST
+        self._job = self._batch = self._slot = FIRST_ID
 
     def run(self, store: Store) -> int | None:
         jobs = store.verify_waiting(self._job, BATCH)
         batch = store.verify_batch(self._batch)
         slots = store.verify_slots(self._slot, BATCH)
-        self._job, self._batch, self._slot = jobs.last or _FIRST, batch.last or _FIRST, slots.last or _FIRST
+        self._job, self._batch, self._slot = (one.last or FIRST_ID for one in (jobs, batch, slots))
         for job_id in (*jobs.repaired, *slots.repaired):
             self._emit("job.mended", job=job_id.hex())
         for batch_id in batch.repaired:
@@ -237,33 +226,28 @@ class Mend:
         return None if jobs.last is None and slots.last is None else SECOND
 
 
-_FIRST = bytes(16)
-
-
-class SweepLines:
+class SweepLines(msgspec.Struct):
     """Advance lines of order keys whose head was ended by somebody who could not: an older version, a caller's transaction."""
 
     name = "sweep lines"
     every_us = 5 * SECOND
     cue = Cue.LINES
 
-    def __init__(self) -> None:
-        self._after = ""
+    _after: str = ""
 
     def run(self, store: Store) -> int | None:
         self._after = store.sweep_lines(self._after, BATCH) or ""
         return SECOND if self._after else None
 
 
-class Hush:
+class Hush(msgspec.Struct):
     """Resolve dead letters whose cause is muted. The first look is at all, later ones at what has failed since."""
 
     name = "hush"
     every_us = 2 * SECOND
     cue = Cue.MUTED
 
-    def __init__(self) -> None:
-        self._since = 0
+    _since: int = 0
 
     def run(self, store: Store) -> int | None:
         began = store.now()
@@ -272,36 +256,33 @@ class Hush:
         return None
 
 
-class Prune:
+class Prune(msgspec.Struct):
     """Forget what ended long ago."""
 
     name = "prune"
     every_us = 60 * SECOND
     cue = Cue.ENDS
 
-    def __init__(self, keep_finished_us: int, keep_dead_us: int) -> None:
-        self._finished_us = keep_finished_us
-        self._dead_us = keep_dead_us
+    keep_finished_us: int
+    keep_dead_us: int
 
     def run(self, store: Store) -> int | None:
         for _ in range(MOST_BATCHES):
-            if store.prune(self._finished_us, self._dead_us, BATCH) < BATCH:
+            if store.prune(self.keep_finished_us, self.keep_dead_us, BATCH) < BATCH:
                 return None
         return SECOND
 
 
-class PruneDoors:
+class PruneDoors(msgspec.Struct):
     """Forget what people did long ago, and who has been in."""
 
     name = "prune-doors"
     every_us = 600 * SECOND
 
-    def __init__(self, keep_audit_us: int, id_at: Callable[[int], bytes]) -> None:
-        self._keep_us = keep_audit_us
-        self._id_at = id_at
+    keep_us: int
 
     def run(self, store: Store) -> int | None:
-        before = self._id_at(max(0, store.now() - self._keep_us))
+        before = id_at(store.now() - self.keep_us)
         return SECOND if store.prune_doors(before, ONCE_US, BATCH) >= BATCH else None
 
 

@@ -1,6 +1,10 @@
-"""The chore that fires schedules. Every worker does it, and whoever is first at a due time makes its job."""
+"""The chores of schedules and routines. Every worker does them, and whoever is first at a due time makes its job."""
 
 from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import msgspec
 
 from relet.job.firing import CLOSED
 from relet.job.moment import from_at
@@ -9,13 +13,13 @@ from relet.maintain.lookout import SOON_US
 from relet.runtime.clock import SECOND, Ids
 from relet.runtime.events import Emitter
 from relet.store.port.outlook import Cue
-from relet.store.port.records import Declared, FiringRound, uuid_of
+from relet.store.port.records import Declared, FiringRound, Passes, uuid_of
 from relet.store.port.store import Store
 
 BATCH = 100
 
 
-class FireSchedules:
+class FireSchedules(msgspec.Struct):
     """Make the jobs of schedules that are due.
 
     Sleeps until the next due time, if that is soon.
@@ -25,11 +29,10 @@ class FireSchedules:
     every_us = SECOND
     cue = Cue.SCHEDULES
 
-    def __init__(self, ids: Ids, work: Work, emit: Emitter) -> None:
-        self._ids = ids
-        self._work = work
-        self._emit = emit
-        self._unreadable: frozenset[str] = frozenset()
+    ids: Ids
+    work: Work
+    emit: Emitter
+    _unreadable: frozenset[str] = frozenset()
 
     def run(self, store: Store) -> int | None:
         due = store.next_firing()
@@ -41,7 +44,7 @@ class FireSchedules:
         unreadable: set[str] = set()
         left: set[str] = set()
         for _ in range(MOST_BATCHES):
-            look = store.fire_due(self._ids.jobs, BATCH, left)
+            look = store.fire_due(self.ids.jobs, BATCH, left)
             self._tell(look)
             unreadable |= {schedule for schedule, _ in look.unreadable}
             left |= set(look.left)
@@ -52,16 +55,16 @@ class FireSchedules:
 
     def _tell(self, look: FiringRound) -> None:
         if look.fired:
-            self._work(again=False)
+            self.work(again=False)
         for schedule, due_at, job_id in look.fired:
             when, job = from_at(due_at).isoformat(), str(uuid_of(job_id))
-            self._emit("schedule.fired", schedule=schedule, due_at=when, job=job)
+            self.emit("schedule.fired", schedule=schedule, due_at=when, job=job)
         self._tell_passed(look)
         for schedule, error in look.unreadable:
             if schedule not in self._unreadable:
-                self._emit("schedule.unreadable", schedule=schedule, error=error)
+                self.emit("schedule.unreadable", schedule=schedule, error=error)
         for schedule, reason in look.disabled:
-            self._emit("schedule.disabled", schedule=schedule, reason=reason)
+            self.emit("schedule.disabled", schedule=schedule, reason=reason)
 
     def _tell_passed(self, look: FiringRound) -> None:
         """Once for those of one schedule that are passed over for the same reason, with the first of them."""
@@ -71,7 +74,41 @@ class FireSchedules:
         for (schedule, because), times in together.items():
             event = "schedule.shut_out" if because == CLOSED else "schedule.passed"
             first = from_at(min(times)).isoformat()
-            self._emit(event, schedule=schedule, due_at=first, count=len(times), reason=because)
+            self.emit(event, schedule=schedule, due_at=first, count=len(times), reason=because)
+
+
+class TellPasses(msgspec.Struct):
+    """Write how many passes of this worker have ended well: a continuous run has no other end by which one could see that."""
+
+    name = "tell passes"
+    every_us = 2 * SECOND
+
+    untold: Callable[[], Sequence[Passes]]
+    told: Callable[[Sequence[Passes]], None]
+
+    def run(self, store: Store) -> int | None:
+        passes = self.untold()
+        if passes:
+            store.tell_passes(passes)
+            self.told(passes)
+        return None
+
+
+class Trim(msgspec.Struct):
+    """Cancel runs of continuous schedules that were disabled, paused, deleted, or are to have fewer of them: they would go on for
+    ever."""
+
+    name = "trim"
+    every_us = 2 * SECOND
+    cue = Cue.CONTINUOUS
+
+    grace_us: int
+    emit: Emitter
+
+    def run(self, store: Store) -> int | None:
+        for one in store.trim_schedules(self.grace_us):
+            self.emit("schedule.trimmed", schedule=one.schedule, job=str(uuid_of(one.job_id)), reason=one.reason)
+        return None
 
 
 def tell_declared(declared: Declared, emit: Emitter) -> None:

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Protocol
+
+import msgspec
 
 from relet.errors import OutcomeUnknown
 from relet.job.health import HealthTally, Rules
+from relet.maintain.attendance import Attendance
 from relet.maintain.lookout import DEPTH_US, Lookout
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.events import Emitter
-from relet.store.port.metrics import FigureNews, HealthChange, Hindrance
+from relet.store.port.metrics import FigureNews, HealthChange
 from relet.store.port.outlook import Cue
 from relet.store.port.records import Beat
 from relet.store.port.store import Store
@@ -36,18 +39,6 @@ class Counts(Protocol):
         ...
 
 
-class Attends(Protocol):
-    """What this process has lived through."""
-
-    def news(self, delays: Sequence[tuple[int, int]]) -> list[Hindrance]:
-        """What was not told yet, with what the store has said of it."""
-        ...
-
-    def told(self) -> None:
-        """It was."""
-        ...
-
-
 class Measure:
     """Once a second, in one transaction, if there is anything. If its outcome is unknown it counts as written: nothing is ever
     counted twice. Every few seconds each worker looks at its own health, and one of them at everything."""
@@ -62,7 +53,7 @@ class Measure:
         rules: Rules | None,
         clock: Clock,
         emit: Emitter,
-        attendance: Attends | None = None,
+        attendance: Attendance | None = None,
         lookout: Lookout | None = None,
     ) -> None:
         """Without rules it counts, and judges nothing. Without a lookout it asks the store each time whether a look is due."""
@@ -135,19 +126,18 @@ class Measure:
             self._emit("health.back" if change.healthy else "health.lost", who=who, because=change.because)
 
 
-class Show:
+class Show(msgspec.Struct):
     """Once a second, write down what the worker has run since, so that people need not wait for the next renewal."""
 
     name = "show"
     every_us = SECOND
 
-    def __init__(self, session: Callable[[], bytes | None], beat: Callable[[], Beat]) -> None:
-        self._session = session
-        self._beat = beat
-        self._shown: tuple[bytes, int, int] | None = None
+    session: Callable[[], bytes | None]
+    beat: Callable[[], Beat]
+    _shown: tuple[bytes, int, int] | None = None
 
     def run(self, store: Store) -> int | None:
-        session, beat = self._session(), self._beat()
+        session, beat = self.session(), self.beat()
         if session is not None and (counts := (session, beat.done, beat.failed)) != self._shown:
             store.tell_session(session, beat)
             self._shown = counts

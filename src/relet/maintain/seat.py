@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import msgspec
+
 from relet.runtime.clock import MS
 from relet.runtime.events import Emitter
 from relet.store.port.leadership import Seat
@@ -15,7 +17,7 @@ ABSENT = 30
 """How many looks it is left to whom it was promised."""
 
 
-class Sit:
+class Sit(msgspec.Struct):
     """Take the seat when it is free, and leave it to whom it is promised. One read a time.
 
     There is no lease but that of the session. Whoever cannot renew that has stopped to claim before the store ends it, and only
@@ -24,45 +26,35 @@ class Sit:
     name = "seat"
     every_us = 100 * MS
 
-    def __init__(
-        self,
-        seat: str,
-        rank: int,
-        session: Callable[[], bytes | None],
-        leaving: Callable[[], bool],
-        seated: Callable[[bytes, bool], None],
-        emit: Emitter,
-        *,
-        returns: bool,
-    ) -> None:
-        """`returns`: ask for it back from whoever has a higher rank. `seated` is told whether this worker may claim."""
-        self._seat = seat
-        self._rank = rank
-        self._session = session
-        self._leaving = leaving
-        self._seated = seated
-        self._emit = emit
-        self._returns = returns
-        self._sitting: bytes | None = None
-        self._holder: bytes | None = None
-        """Who had the seat when somebody was told last."""
-        self._waited = 0
-        """At how many looks in a row the seat was free."""
-        self._left = 0
-        """At how many of them it was promised to somebody else."""
+    seat: str
+    rank: int
+    session: Callable[[], bytes | None]
+    leaving: Callable[[], bool]
+    seated: Callable[[bytes, bool], None]
+    """Told whether this worker may claim."""
+    emit: Emitter
+    returns: bool
+    """Ask for it back from whoever has a higher rank."""
+    _sitting: bytes | None = None
+    _holder: bytes | None = None
+    """Who had the seat when somebody was told last."""
+    _waited: int = 0
+    """At how many looks in a row the seat was free."""
+    _left: int = 0
+    """At how many of them it was promised to somebody else."""
 
     def run(self, store: Store) -> int | None:
-        session_id = self._session()
+        session_id = self.session()
         if session_id is None:
             return None
-        seat, leaving = store.seat(self._seat), self._leaving()
+        seat, leaving = store.seat(self.seat), self.leaving()
         if seat.holder == session_id:
             if leaving or seat.heir is not None:
                 self._leave(store, session_id)
             else:
                 self._sit(session_id)
         elif not leaving and seat.holder is None and seat.heir in (None, session_id):
-            if not self._waits(seat) and store.take_seat(self._seat, session_id):
+            if not self._waits(seat) and store.take_seat(self.seat, session_id):
                 self._sit(session_id)
         elif not leaving:
             self._stand_by(store, session_id, seat)
@@ -70,31 +62,31 @@ class Sit:
 
     def _waits(self, seat: Seat) -> bool:
         """Whether somebody better may take it first. Not for long: a lease that is live does not prove that the worker looks."""
-        if seat.heir is not None or not self._rank:
+        if seat.heir is not None or not self.rank:
             return False
         self._waited += 1
-        better = seat.best is not None and seat.best < self._rank
+        better = seat.best is not None and seat.best < self.rank
         return self._waited <= (BEGINNING if self._holder is None else COURTESY if better else 0)
 
     def _sit(self, session_id: bytes) -> None:
         """Also when it was taken by a call whose answer was lost."""
         if self._sitting != session_id:
             self._sitting = self._holder = session_id
-            self._seated(session_id, True)
-            self._emit("seat.taken", seat=self._seat)
+            self.seated(session_id, True)
+            self.emit("seat.taken", seat=self.seat)
 
     def _leave(self, store: Store, session_id: bytes) -> None:
-        self._seated(session_id, False)
-        store.leave_seat(self._seat, session_id)
+        self.seated(session_id, False)
+        store.leave_seat(self.seat, session_id)
         self._sitting = None
-        self._emit("seat.left", seat=self._seat)
+        self.emit("seat.left", seat=self.seat)
 
     def _stand_by(self, store: Store, session_id: bytes, seat: Seat) -> None:
         self._waited = 0
         self._left = self._left + 1 if seat.holder is None else 0
         if seat.holder not in (None, self._holder):
             self._holder = seat.holder
-            self._emit("seat.standby", seat=self._seat, worker=seat.worker)
-        wanted = self._returns and seat.holder is not None and seat.heir is None and self._rank < seat.rank
+            self.emit("seat.standby", seat=self.seat, worker=seat.worker)
+        wanted = self.returns and seat.holder is not None and seat.heir is None and self.rank < seat.rank
         if wanted or self._left > ABSENT:
-            store.promise_seat(self._seat, session_id)
+            store.promise_seat(self.seat, session_id)

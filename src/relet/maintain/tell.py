@@ -1,30 +1,35 @@
-"""The chore that makes messages of what has happened, and forgets old ones. Every worker does it, whoever comes first."""
+"""The chores that tell others what has happened: by webhooks, and of budgets. Every worker does them, whoever comes first."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
+import msgspec
+
+from relet.job.costs import decimal_of
 from relet.job.limits import QueueRule
+from relet.job.moment import time_text
+from relet.job.money import money_text
 from relet.job.webhook import LIMIT, MOST_AT_ONCE
 from relet.maintain.chores import MOST_BATCHES
 from relet.runtime.clock import MS, SECOND, Ids
+from relet.runtime.events import Emitter
 from relet.store.port.outlook import Cue
 from relet.store.port.store import Store
 
 BATCH = 200
 
 
-class TellWebhooks:
+class TellWebhooks(msgspec.Struct):
     """Make messages, each with the job that sends it; and let this worker send them, once there is somebody to be told."""
 
     name = "tell"
     every_us = 250 * MS
     cue = Cue.WEBHOOKS
 
-    def __init__(self, ids: Ids, send: Callable[[], None]) -> None:
-        self._ids = ids
-        self._send = send
-        self._declared = False
+    ids: Ids
+    send: Callable[[], None]
+    _declared: bool = False
 
     def run(self, store: Store) -> int | None:
         news = store.news()
@@ -32,7 +37,7 @@ class TellWebhooks:
             self._declare(store)
         full = news.told and self._told(store)
         if any(news):
-            self._send()
+            self.send()
         return MS if full else None
 
     def _declare(self, store: Store) -> None:
@@ -43,18 +48,46 @@ class TellWebhooks:
 
     def _told(self, store: Store) -> bool:
         """Whether there may be more."""
-        return all(store.tell_news(self._ids.jobs, BATCH) == BATCH for _ in range(MOST_BATCHES))
+        return all(store.tell_news(self.ids.jobs, BATCH) == BATCH for _ in range(MOST_BATCHES))
 
 
-class PruneDeliveries:
+class PruneDeliveries(msgspec.Struct):
     """Forget messages that were sent, or given up, long ago."""
 
     name = "prune deliveries"
     every_us = 60 * SECOND
     cue = Cue.ENDS
 
-    def __init__(self, keep_us: int) -> None:
-        self._keep_us = keep_us
+    keep_us: int
 
     def run(self, store: Store) -> int | None:
-        return SECOND if store.prune_deliveries(self._keep_us, BATCH) == BATCH else None
+        return SECOND if store.prune_deliveries(self.keep_us, BATCH) == BATCH else None
+
+
+class TellBudgets(msgspec.Struct):
+    """Each is told of once in the cluster, by whoever looks first. It closes by itself, whether or not anybody looks."""
+
+    name = "budgets"
+    every_us = SECOND
+    cue = Cue.BUDGETS
+
+    emit: Emitter
+
+    def run(self, store: Store) -> int | None:
+        for name, key, rule, use in store.tell_budgets():
+            self.emit(
+                "budget.warned" if use.exceeded_at is None else "budget.exceeded",
+                budget=name,
+                key=key,
+                spent=money_text(decimal_of(use.total), rule.unit),
+                amount=str(rule),
+                until=time_text(use.until_at),
+                does=_does(rule.on_exceeded, rule.closes, rule.limit),
+            )
+        return None
+
+
+def _does(action: str, closes: tuple[str, ...], limit: str) -> str:
+    verb = "pauses" if action == "pause" else "refuses new jobs in"
+    words = [f"{verb} queue {queue}" for queue in closes]
+    return ", ".join([*words, *([f"pauses limit {limit}"] if limit else [])])

@@ -8,14 +8,14 @@ from typing import Annotated
 import msgspec
 
 from relet.errors import UsageError
-from relet.job.costs import HOUR, start_of
+from relet.job.costs import start_of
 from relet.job.duration import to_us
 from relet.job.textsafe import shown
 from relet.operations.operation import Input, Invocation, Name, query
 from relet.records.costs import NAMES, TIMES, Cost
 from relet.records.record import Record
 from relet.records.words import when
-from relet.runtime.clock import DAY
+from relet.runtime.clock import DAY, HOUR
 from relet.store.port.cost_rows import CostFilter
 
 HOURS_US = 2 * DAY

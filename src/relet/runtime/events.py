@@ -21,6 +21,10 @@ def silent(event: str, /, **fields: Any) -> None:
     """The emitter that nobody listens to."""
 
 
+def ignore(*_: object) -> None:
+    """A callback that nobody has set."""
+
+
 def tee(*emitters: Emitter) -> Emitter:
     """One emitter that hands each event to all of these, in order."""
     if len(emitters) == 1:

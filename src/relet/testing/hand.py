@@ -36,7 +36,7 @@ class Killed(BaseException):
 
 
 class Hand:
-    """A session, and what its worker does under it. Serves as the host of its runs (`relet.work.run_host.RunHost`)."""
+    """A session, and what its worker does under it. Serves as the host of its runs (`relet.work.line.RunHost`)."""
 
     worker = "test"
 

@@ -123,10 +123,8 @@ class WorkerBreakers:
 
     def holds(self, claim: Claim) -> bool:
         """Whether it should not start. From any thread."""
-        return (claim.task in self.tasks or claim.queue in self.queues) and (
-            claim.job_id,
-            claim.epoch,
-        ) not in self._probes
+        is_open = claim.task in self.tasks or claim.queue in self.queues
+        return is_open and (claim.job_id, claim.epoch) not in self._probes
 
     def sort(self, claims: Sequence[Claim]) -> tuple[list[Claim], list[Claim]]:
         """Those to start, and those that are held."""

@@ -33,12 +33,12 @@ from relet.store.port.store import Effects
 from relet.work.copies import disown
 from relet.work.effect_connections import EffectConnections
 from relet.work.finding import Main, find_task
-from relet.work.forks import OwnSignal, at_fork, blank
+from relet.work.forks import OwnSignal, at_fork, blank, flush_output
 from relet.work.frames import Frames, frame, read
-from relet.work.lasting import LastingLoop
 from relet.work.leftovers import Leftovers
 from relet.work.libraries import RunLibraries
 from relet.work.lifespans import Lifespans
+from relet.work.loop import LastingLoop
 from relet.work.pace import Pace
 from relet.work.passes import passes, passes_on_loop
 from relet.work.registry import Known
@@ -177,10 +177,8 @@ class Child:
             outcome, answer, committed = failure(error, retryable=True), None, ()
         self._run = None
         self._flush_progress()
-        for stream in (sys.stdout, sys.stderr):
-            with suppress(Exception):
-                stream.flush()
-        self._send(Done.of(outcome, answer, committed, clean=self._clean))
+        flush_output()
+        self._send(Done(outcome, answer, committed, self._clean))
 
     def _settle_in(self, task: AnyTask) -> None:
         """What has to be there before a job. Raises what a hook raises."""
@@ -246,7 +244,7 @@ class Child:
 
         return self._loop.run(body())
 
-    # ── what the run asks (relet.work.run_host.RunHost) ───────────────────────────────────────────────────────────────────
+    # ── what the run asks (relet.work.line.RunHost) ───────────────────────────────────────────────────────────────────
     def now(self) -> int:
         return self._clock.now()
 

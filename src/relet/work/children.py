@@ -66,7 +66,7 @@ class Children:
         self._emit = emit
         self._processes: dict[int, ChildProcess] = {}
         """By each of their descriptors."""
-        self._posted: deque[Callable[[], None]] = deque()
+        self._posted: deque[Callable[[], object]] = deque()
         self._wake: Wake | None = None
         self._thread: Thread | None = None
         self._closing = False
@@ -103,32 +103,27 @@ class Children:
     def lease(self, left_us: int) -> None:
         """The lease was renewed."""
         if self._processes:
-            self._post(
-                lambda: [
-                    child.send(LeaseRenewed(left_us))
-                    for child in set(self._processes.values())
-                    if child.run is not None
-                ]
-            )
+            self._for_each(lambda child: child.run is not None and child.send(LeaseRenewed(left_us)))
 
     def retire(self, patience_s: float) -> None:
         """Let them end by themselves, for so long: each may have something to close."""
         if self._thread is not None:
             self._closing = True
-            self._post(lambda: [self._retire(child) for child in set(self._processes.values())])
+            self._for_each(self._retire)
             self._thread.join(patience_s)
 
     def close(self) -> None:
         """Kill all."""
-        thread = self._thread
-        if thread is None:
-            return
-        self._closing = True
-        self._post(lambda: [child.kill() for child in set(self._processes.values())])
-        thread.join(END_US / SECOND)
+        if self._thread is not None:
+            self._closing = True
+            self._for_each(ChildProcess.kill)
+            self._thread.join(END_US / SECOND)
+
+    def _for_each(self, act: Callable[[ChildProcess], object]) -> None:
+        self._post(lambda: [act(child) for child in set(self._processes.values())])
 
     def _post(self, what: Callable[[], object]) -> None:
-        self._posted.append(lambda: (what(), None)[1])
+        self._posted.append(what)
         if self._wake is not None:
             self._wake.set()
 
@@ -253,8 +248,7 @@ class Children:
         if run is not None:
             run.let_go()
             if done.answer is not None:
-                written = {(*run.key, kind, n) for kind, n in done.committed}
-                self._runner.end_elsewhere(run, done.outcome, done.answer, written)
+                self._runner.end_elsewhere(run, done.outcome, done.answer, done.committed)
             else:
                 stop = run.stop
                 self._runner.end(run, done.outcome if stop is None else Outcome(stop.ended, error=stop.reason))

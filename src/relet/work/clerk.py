@@ -22,7 +22,7 @@ from relet.job.state import State
 from relet.runtime.clock import MS, SECOND, Rng
 from relet.store.port.records import Probed, Turned, Want
 from relet.work.actions import Action, Asked, Assist, Failure, Learn, Probe, Sleep, Taken, Tell, Turn
-from relet.work.breakers import HELD, WorkerBreakers
+from relet.work.breakers import FAILED, HELD, WorkerBreakers
 from relet.work.division import Division
 from relet.work.ghosts import Ghosts
 from relet.work.lanes import LanePlan, Lanes, Pair
@@ -397,4 +397,4 @@ class Clerk:
 
 
 _RELEASED = Outcome(Ended.RELEASE, error="claimed too late: the worker was stopping, or had no slot")
-_FAILED = frozenset({Ended.FAILURE, Ended.TIMEOUT, Ended.RETRY_LATER, Ended.CHILD_DIED, Ended.CRASH, Ended.REJECT})
+_FAILED = FAILED | {Ended.REJECT}

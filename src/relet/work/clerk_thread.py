@@ -16,7 +16,7 @@ from relet.job.settlement import SettleAnswer
 from relet.job.state import State
 from relet.job.textsafe import describe
 from relet.runtime.clock import SECOND, Clock, pause
-from relet.runtime.events import Emitter
+from relet.runtime.events import Emitter, ignore
 from relet.store.connections.connectivity import Reach
 from relet.store.port.records import Turned
 from relet.store.port.store import Bell, Store
@@ -41,13 +41,13 @@ class ClerkThread:
         self, clerk: Clerk, runner: Runner, open_store: Callable[[], Store], clock: Clock, reach: Reach, emit: Emitter
     ) -> None:
         self.clerk = clerk
-        self.on_doubt: Callable[[], None] = _nothing
+        self.on_doubt: Callable[[], None] = ignore
         """A turn was told that the session is not live."""
-        self.on_due: Callable[[int], None] = _ignore
+        self.on_due: Callable[[int], None] = ignore
         """A job was put off for so long."""
-        self.on_routine: Callable[[], None] = _nothing
+        self.on_routine: Callable[[], None] = ignore
         """A run of a routine or schedule has succeeded: others may wait for that."""
-        self.on_flow: Callable[[], None] = _nothing
+        self.on_flow: Callable[[], None] = ignore
         self._answered_at = clock.steady()
         self._content = False
         self.lag_us = 0
@@ -366,11 +366,3 @@ _FIRED = int(Flag.FIRED)
 """As a number: an operation on flags makes a member of the enum."""
 _SESSION = itemgetter(0)
 _SETTLE = itemgetter(1)
-
-
-def _nothing() -> None:
-    return None
-
-
-def _ignore(_: int) -> None:
-    return None

@@ -6,7 +6,6 @@ A copy that comes back from the task, mostly by mistake, ends there as a program
 from __future__ import annotations
 
 import os
-import sys
 import traceback
 import warnings
 from collections.abc import Callable, Iterable
@@ -15,7 +14,7 @@ from typing import Any, NoReturn
 
 from relet.context import current
 from relet.errors import UsageError
-from relet.work.forks import ForkBond, at_fork
+from relet.work.forks import ForkBond, at_fork, flush_output
 from relet.work.run import Run
 
 COMES_TO_SOMETHING = ("returned", "raised", "over", "passed", "conclude", "settle")
@@ -66,9 +65,7 @@ def _end(*given: object) -> NoReturn:
         case error:
             status = 1
             traceback.print_exception(error)
-    for stream in (sys.stdout, sys.stderr):
-        with suppress(Exception):
-            stream.flush()
+    flush_output()
     os._exit(status)
 
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
@@ -41,6 +42,7 @@ from relet.store.port.store import Store
 from relet.store.port.webhook_rows import DeliveryRow, Tried, WebhookHealth
 from relet.work.post import Post, PostAnswer
 
+T = TypeVar("T")
 BREAKER = Breaker(failures=5, cool="1m")
 GONE = 410
 BY = "relet"
@@ -90,7 +92,7 @@ class Deliveries:
 
     async def send(self, delivery_id: bytes) -> int:
         """Send it; returns the status. Raises what says how the run ends, if it did not arrive."""
-        letter = await self._app.threads.run(partial(self._prepared, delivery_id))
+        letter = await self._ask(partial(self._prepared, delivery_id))
         async with self._app.breaker(breaker_of(letter.receiver), BREAKER):
             answer = await self._attempt(letter)
         assert answer.status is not None, "it has arrived"
@@ -98,34 +100,42 @@ class Deliveries:
 
     async def _attempt(self, letter: Letter) -> PostAnswer:
         row, body = letter.row, (letter.row.body or "").encode()
-        n = await self._app.threads.run(partial(self._begun, row.id))
+        n = await self._ask(lambda store: store.trying(row.id))
         answer = await self._post.send(
             letter.url, headers(letter.secrets, row.id, letter.at, body, row.format or "standard"), body
         )
         tried = Tried(answer.took_us, answer.status, answer.text, answer.error)
-        standing = await self._app.threads.run(partial(self._written, row.id, n, tried))
+        standing = await self._ask(lambda store: store.tried(row.id, n, tried))
         if answer.error:
-            await self._app.threads.run(partial(self._consider, letter, answer, standing))
+            await self._consider(letter, answer, standing)
             raise _failure(answer, letter.at)
         return answer
 
-    def _prepared(self, delivery_id: bytes) -> Letter:
-        with self._app.shared.use() as store:
-            row = store.insights.delivery(delivery_id)
-            if row is None:
-                raise Cancel("the message is not in the store any more")
-            hook = store.insights.webhook(row.webhook) if row.webhook else None
-            if row.webhook and hook is None:
-                raise Cancel(f"webhook {row.webhook} was deleted")
-            if hook is not None and not hook.active:
-                raise Cancel(f"webhook {row.webhook} is disabled")
-            now = store.now()
-            wanted: Format = "standard" if hook is None else hook.definition.format
-            _leave_to_others(row.body)
-            row = row if row.body is not None else self._with_body(store, row, wanted)
-            own = self._app.settings.webhook_secret
-            secrets = ((Secret(own),) if own else ()) if hook is None else live_secrets(hook.secrets, now)
-            return Letter(row, row.url if hook is None else hook.definition.url, secrets, now)
+    async def _ask(self, verb: Callable[[Store], T]) -> T:
+        """Use the store off the event loop."""
+
+        def asked() -> T:
+            with self._app.shared.use() as store:
+                return verb(store)
+
+        return await self._app.threads.run(asked)
+
+    def _prepared(self, delivery_id: bytes, store: Store) -> Letter:
+        row = store.insights.delivery(delivery_id)
+        if row is None:
+            raise Cancel("the message is not in the store any more")
+        hook = store.insights.webhook(row.webhook) if row.webhook else None
+        if row.webhook and hook is None:
+            raise Cancel(f"webhook {row.webhook} was deleted")
+        if hook is not None and not hook.active:
+            raise Cancel(f"webhook {row.webhook} is disabled")
+        now = store.now()
+        wanted: Format = "standard" if hook is None else hook.definition.format
+        _leave_to_others(row.body)
+        row = row if row.body is not None else self._with_body(store, row, wanted)
+        own = self._app.settings.webhook_secret
+        secrets = ((Secret(own),) if own else ()) if hook is None else live_secrets(hook.secrets, now)
+        return Letter(row, row.url if hook is None else hook.definition.url, secrets, now)
 
     def _with_body(self, store: Store, row: DeliveryRow, wanted: Format) -> DeliveryRow:
         happened = Happened(row.id, row.event, row.at, row.job_id, row.epoch)
@@ -134,15 +144,7 @@ class Deliveries:
             raise Cancel("the message is not in the store any more")
         return kept
 
-    def _begun(self, delivery_id: bytes) -> int:
-        with self._app.shared.use() as store:
-            return store.trying(delivery_id)
-
-    def _written(self, delivery_id: bytes, n: int, tried: Tried) -> WebhookHealth | None:
-        with self._app.shared.use() as store:
-            return store.tried(delivery_id, n, tried)
-
-    def _consider(self, letter: Letter, answer: PostAnswer, standing: WebhookHealth | None) -> None:
+    async def _consider(self, letter: Letter, answer: PostAnswer, standing: WebhookHealth | None) -> None:
         """Disable a webhook that is gone, or has failed for too long."""
         if standing is None or not standing.active:
             return
@@ -153,9 +155,7 @@ class Deliveries:
         reason = (
             f"{answer.error}: it is gone" if gone else f"nothing but failures for too long; the last: {answer.error}"
         )
-        with self._app.shared.use() as store:
-            done = store.disable_webhook(letter.row.webhook, BY, reason)
-        if done:
+        if await self._ask(lambda store: store.disable_webhook(letter.row.webhook, BY, reason)):
             self._emit("webhook.disabled", webhook=letter.row.webhook, reason=reason)
 
 

@@ -8,7 +8,6 @@ import msgspec
 
 from relet.job.health import Rules
 from relet.maintain.attendance import Attendance
-from relet.maintain.budgets import TellBudgets
 from relet.maintain.chores import (
     Backlog,
     Chore,
@@ -25,15 +24,14 @@ from relet.maintain.chores import (
     Tie,
     Work,
 )
-from relet.maintain.continuous import TellPasses, Trim
-from relet.maintain.fire import FireSchedules
+from relet.maintain.fire import FireSchedules, TellPasses, Trim
 from relet.maintain.flows import Deliver, SweepFlows
 from relet.maintain.lookout import Lookout
 from relet.maintain.measure import Measure, Show
 from relet.maintain.operating import AdvanceBulk, LearnHolds, MarkRelease, PruneOperating, TrackCauses, WakeHeld
 from relet.maintain.seat import Sit
-from relet.maintain.tell import PruneDeliveries, TellWebhooks
-from relet.runtime.clock import Clock, Ids, id_at, slept
+from relet.maintain.tell import PruneDeliveries, TellBudgets, TellWebhooks
+from relet.runtime.clock import Clock, Ids, slept
 from relet.runtime.events import Emitter
 from relet.settings import Settings
 from relet.store.connections.connectivity import Reach
@@ -112,7 +110,7 @@ def common_duties(
         AdvanceBulk(Ids(clock)),
         PruneOperating(settings.keep_finished_us),
         Prune(settings.keep_finished_us, settings.keep_dead_us),
-        PruneDoors(settings.keep_audit_us, id_at),
+        PruneDoors(settings.keep_audit_us),
         TellBudgets(emit),
         TellWebhooks(Ids(clock), send),
         PruneDeliveries(settings.keep_finished_us),

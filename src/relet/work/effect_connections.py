@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import TypeVar
 
 from relet.errors import StoreError
 from relet.job.settlement import Settle, SettleAnswer
 from relet.store.port.records import Notes
 from relet.store.port.store import Effects, Store
 
+T = TypeVar("T")
 KEPT = 4
 """Idle connections that are kept open."""
 
@@ -58,33 +59,14 @@ class _Lent:
     """Effects that give their connection back when they end."""
 
     def __init__(self, effects: Effects, store: Store, take_back: Callable[[Store, bool], None]) -> None:
+        self.connection, self.store = effects.connection, store
+        self.take_over, self.lost_with = effects.take_over, effects.lost_with
         self._effects = effects
-        self._store = store
         self._take_back = take_back
         self._ended = False
 
-    @property
-    def connection(self) -> Any:
-        return self._effects.connection
-
-    @property
-    def store(self) -> Store:
-        return self._store
-
-    def take_over(self, thread: int) -> None:
-        self._effects.take_over(thread)
-
-    def lost_with(self, error: BaseException) -> bool:
-        return self._effects.lost_with(error)
-
     def settle(self, settle: Settle, notes: Notes) -> SettleAnswer:
-        sound = False
-        try:
-            answer = self._effects.settle(settle, notes)
-            sound = True
-        finally:
-            self._end(sound)
-        return answer
+        return self._end_by(lambda: self._effects.settle(settle, notes))
 
     def commit(self) -> None:
         self._end_by(self._effects.commit)
@@ -92,18 +74,15 @@ class _Lent:
     def roll_back(self) -> None:
         self._end_by(self._effects.roll_back)
 
-    def _end_by(self, end: Callable[[], None]) -> None:
+    def _end_by(self, end: Callable[[], T]) -> T:
         sound = False
         try:
-            end()
-            sound = True
+            answer, sound = end(), True
         finally:
-            self._end(sound)
-
-    def _end(self, sound: bool) -> None:
-        if not self._ended:
-            self._ended = True
-            self._take_back(self._store, sound)
+            if not self._ended:
+                self._ended = True
+                self._take_back(self.store, sound)
+        return answer
 
 
 def _close(store: Store) -> None:

@@ -6,14 +6,26 @@ import os
 import runpy
 import sys
 from collections.abc import Iterable, Mapping
+from contextvars import ContextVar
 from importlib.util import find_spec
 from types import ModuleType
 from typing import Any, NamedTuple, cast
 
 from relet.app.task import AnyTask, Task
-from relet.errors import DefinitionError
-from relet.work.importing import IMPORTING
+from relet.errors import DefinitionError, UsageError
 from relet.work.project import load
+
+IMPORTING: ContextVar[bool] = ContextVar("relet_importing", default=False)
+"""A child imports the module of its task. A worker that the module starts meanwhile would run in every child."""
+
+
+def refuse_while_importing() -> None:
+    """Raise UsageError in a child that is importing its task's module."""
+    if IMPORTING.get():
+        raise UsageError(
+            "A worker was started while a child process imported this module to run one of its tasks. Nothing was started. "
+            'Put the start of the worker under: if __name__ == "__main__":'
+        )
 
 
 class Main(NamedTuple):

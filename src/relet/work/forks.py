@@ -13,6 +13,8 @@ from contextlib import suppress
 from threading import get_ident
 from weakref import WeakMethod
 
+from relet.runtime.events import ignore
+
 Hook = Callable[[], None]
 
 F_SETSIG = 10
@@ -27,15 +29,9 @@ def at_fork(*, in_copy: Hook, before: Hook | None = None, after: Hook | None = N
 
 def _weakly(method: Hook | None) -> Hook:
     if method is None:
-        return lambda: None
+        return ignore
     reference = WeakMethod(method)
-
-    def call() -> None:
-        there = reference()
-        if there is not None:
-            there()
-
-    return call
+    return lambda: None if (there := reference()) is None else there()
 
 
 def blank(fds: Iterable[int]) -> None:
@@ -45,6 +41,13 @@ def blank(fds: Iterable[int]) -> None:
         with suppress(OSError):
             os.dup2(null, fd, inheritable=False)
     os.close(null)
+
+
+def flush_output() -> None:
+    """Write what was printed, before the process ends or its streams are replaced. A job may have closed them."""
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(Exception):
+            stream.flush()
 
 
 class ForkBond:

@@ -111,14 +111,9 @@ class LeaseHolder:
 
     def _start(self) -> subprocess.Popen[bytes]:
         fd = self._file.fileno()
-        command = [
-            sys.executable,
-            "-P",
-            "-c",
-            f"import sys; sys.path[:] = {sys.path!r}; import {__name__} as h; h.main()",
-        ]
+        code = f"import sys; sys.path[:] = {sys.path!r}; import {__name__} as h; h.main()"
         self._process = process = subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, pass_fds=[fd]
+            [sys.executable, "-P", "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE, pass_fds=[fd]
         )
         assert process.stdin is not None
         with suppress(OSError):  # it has ended; the next renewal starts another one

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from relet.errors import StoreError
 from relet.job.textsafe import describe
 from relet.runtime.clock import SECOND, Clock, Ids, pause
-from relet.runtime.events import Emitter
+from relet.runtime.events import Emitter, ignore
 from relet.store.connections.connectivity import Reach
 from relet.store.port.records import Beat, SessionInfo
 from relet.store.port.rows import BreakerRow
@@ -30,19 +30,19 @@ class KeeperHooks:
     """What the keeper's thread tells the rest of the worker. Set by the worker."""
 
     def __init__(self) -> None:
-        self.prepare: Callable[[Store], None] = _ignore_store
+        self.prepare: Callable[[Store], None] = ignore
         """A session is about to be opened."""
-        self.opened: Callable[[bytes], None] = _ignore_id
+        self.opened: Callable[[bytes], None] = ignore
         """A session has begun."""
-        self.trusted: Callable[[], None] = _nothing
+        self.trusted: Callable[[], None] = ignore
         """The session was renewed."""
-        self.fence: Callable[[bytes, str], None] = _ignore_fence
+        self.fence: Callable[[bytes, str], None] = ignore
         """The lease of this session is over: claim nothing, start nothing, end what runs."""
-        self.looked: Callable[[bytes, tuple[tuple[bytes, int], ...]], None] = _ignore_look
+        self.looked: Callable[[bytes, tuple[tuple[bytes, int], ...]], None] = ignore
         """These claims stand."""
-        self.breakers: Callable[[tuple[BreakerRow, ...], int], None] = _ignore_breakers
+        self.breakers: Callable[[tuple[BreakerRow, ...], int], None] = ignore
         """These breakers were not closed at that time of the store."""
-        self.asked: Callable[[str], None] = _ignore_text
+        self.asked: Callable[[str], None] = ignore
         """People ask the worker to drain or to stop."""
 
 
@@ -243,31 +243,3 @@ class KeeperThread:
         self.keeper.fenced(self._clock.steady())
         if session_id is not None:
             self._locks.let_go(session_id)
-
-
-def _nothing() -> None:
-    return None
-
-
-def _ignore_store(_: Store) -> None:
-    return None
-
-
-def _ignore_id(_: bytes) -> None:
-    return None
-
-
-def _ignore_text(_: str) -> None:
-    return None
-
-
-def _ignore_breakers(_: tuple[BreakerRow, ...], __: int) -> None:
-    return None
-
-
-def _ignore_fence(_: bytes, __: str) -> None:
-    return None
-
-
-def _ignore_look(_: bytes, __: tuple[tuple[bytes, int], ...]) -> None:
-    return None

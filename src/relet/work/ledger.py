@@ -3,6 +3,7 @@ thread. The store has its own sums, of all workers and for good."""
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from threading import Lock
 from uuid import UUID
 
@@ -19,9 +20,9 @@ class Ledger:
     def __init__(self, emit: Emitter) -> None:
         self._emit = emit
         self._lock = Lock()
-        self.open: dict[ClaimKey, dict[str, int]] = {}
+        self.open: defaultdict[ClaimKey, Counter[str]] = defaultdict(Counter)
         """Of runs that have not ended."""
-        self._total: dict[str, int] = {}
+        self._total: Counter[str] = Counter()
         self._runs = 0
 
     def add(self, entry: JobUsage) -> None:
@@ -30,7 +31,7 @@ class Ledger:
         if amount is None:
             return
         with self._lock:
-            _add(self.open.setdefault((entry.job_id, entry.epoch), {}), unit_of(entry.kind, entry.unit), amount)
+            self.open[entry.job_id, entry.epoch][unit_of(entry.kind, entry.unit)] += amount
 
     def close(self, claim: Claim) -> None:
         """It has ended, however: what it consumed is said. A pass of a continuous run is an end, too."""
@@ -38,18 +39,13 @@ class Ledger:
             spent = self.open.pop((claim.job_id, claim.epoch), None)
             if spent is None:
                 return
-            for unit, amount in spent.items():
-                _add(self._total, unit, amount)
+            self._total.update(spent)
             self._runs += 1
             runs, total = self._runs, _sums(self._total)
         self._emit(
             "job.spent", job=str(UUID(bytes=claim.job_id)), task=claim.task, epoch=claim.epoch, spent=_sums(spent)
         )
         self._emit("worker.spent", runs=f"{runs:,} run{'s' * (runs != 1)}", spent=total)
-
-
-def _add(sums: dict[str, int], unit: str, amount: int) -> None:
-    sums[unit] = sums.get(unit, 0) + amount
 
 
 def _sums(totals: dict[str, int]) -> Sums:

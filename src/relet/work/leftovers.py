@@ -20,8 +20,11 @@ from asyncio import AbstractEventLoop
 from collections.abc import Callable, Mapping
 from concurrent.futures import thread as pools
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
+
+from relet.work.forks import flush_output
 
 TIMERS = (signal.ITIMER_REAL, signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)
 SIGNALS = tuple(int(number) for number in signal.valid_signals())
@@ -44,12 +47,15 @@ class Leftovers:
         self._things = (
             Thing(_timers, _stop_timers),  # before all else: an alarm may go off at any moment
             Thing(_handlers, self._put_handlers),
-            Thing(lambda: signal.pthread_sigmask(signal.SIG_BLOCK, ()), _put_mask),
+            Thing(
+                lambda: signal.pthread_sigmask(signal.SIG_BLOCK, ()),
+                partial(signal.pthread_sigmask, signal.SIG_SETMASK),
+            ),
             Thing(_umask, os.umask),
             Thing(os.getcwd, os.chdir),
             Thing(_environment, _put_environment),
             Thing(lambda: (sys.stdin, sys.stdout, sys.stderr), _put_streams),
-            Thing(lambda: locale.setlocale(locale.LC_ALL), _put_locale),
+            Thing(lambda: locale.setlocale(locale.LC_ALL), partial(locale.setlocale, locale.LC_ALL)),
             Thing(socket.getdefaulttimeout, socket.setdefaulttimeout),
             Thing(sys.getrecursionlimit, sys.setrecursionlimit),
             Thing(gc.isenabled, _put_gc),
@@ -112,10 +118,6 @@ def _handlers() -> dict[int, Any]:
     return {number: handler for number in SIGNALS if (handler := ask(number)) is not None}
 
 
-def _put_mask(before: set[int]) -> None:
-    signal.pthread_sigmask(signal.SIG_SETMASK, before)
-
-
 def _umask() -> int:
     mask = os.umask(0o077)
     os.umask(mask)
@@ -135,14 +137,8 @@ def _put_environment(before: dict[bytes, bytes]) -> None:
 
 
 def _put_streams(before: tuple[Any, Any, Any]) -> None:
-    for stream in (sys.stdout, sys.stderr):
-        with suppress(Exception):
-            stream.flush()
+    flush_output()
     sys.stdin, sys.stdout, sys.stderr = before
-
-
-def _put_locale(before: str) -> None:
-    locale.setlocale(locale.LC_ALL, before)
 
 
 def _put_gc(before: bool) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
@@ -14,6 +14,7 @@ from relet.context import Context
 from relet.context.run_info import Facts, ParentResult
 from relet.errors import StoreError, UsageError
 from relet.job.job import Claim, ClaimKey, Counters, Options
+from relet.job.outcome import Ended
 from relet.job.raised import leaves
 from relet.job.steps import StepKey, StepRow
 from relet.store.connections.room import Room, part_of
@@ -25,7 +26,41 @@ from relet.store.port.store import Effects
 from relet.work.notebook import Line, LineKey, key_of
 from relet.work.pace import Pace
 from relet.work.registry import Known
-from relet.work.run_host import RunHost, RunStop
+
+
+class RunStop(NamedTuple):
+    """Why a run should end, and what it has come to if it does."""
+
+    ended: Ended
+    reason: str
+    lost: bool = False
+    """The job may have been let to another worker: whatever this run writes is refused."""
+
+
+class RunHost(Protocol):
+    """What a run needs of its surroundings: the runner of its process."""
+
+    worker: str
+
+    def now(self) -> int:
+        """Wall time."""
+        ...
+
+    def note(self, note: Note) -> None:
+        """Hand over what the task said."""
+        ...
+
+    def lease_left_us(self, session_id: bytes) -> int:
+        """How long the lease of this session may be trusted."""
+        ...
+
+    def awaits(self, key: ClaimKey, job_ids: tuple[bytes, ...]) -> None:
+        """The run waits for the end of these jobs and batches; of none: no longer."""
+        ...
+
+    def begin_effects(self, session_id: bytes) -> Effects:
+        """A transaction on a connection of its own."""
+        ...
 
 
 class RunLine(ABC):

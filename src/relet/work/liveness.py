@@ -62,8 +62,7 @@ class Locks:
         fd = self._held.pop(session_id, None)
         if fd is None:
             return
-        with suppress(OSError):
-            self._file(session_id).unlink()
+        self.forget(session_id)
         os.close(fd)
 
     def close(self) -> None:
@@ -102,7 +101,7 @@ class Locks:
         return True
 
     def forget(self, session_id: bytes) -> None:
-        """A dead session was reclaimed: its file is of no use any more."""
+        """The session is over, or was reclaimed: its file is of no use any more."""
         with suppress(OSError):
             self._file(session_id).unlink()
 

@@ -8,6 +8,7 @@ from contextlib import suppress
 from threading import Event
 
 from relet.runtime.clock import SECOND
+from relet.runtime.events import ignore
 
 
 class Pace:
@@ -20,7 +21,7 @@ class Pace:
         """How many of them the store knows of."""
         self._rest_s = idle_us / SECOND
         self._over = Event()
-        self._wake_loop: Callable[[], object] = _nothing
+        self._wake_loop: Callable[[], object] = ignore
 
     def wake(self) -> None:
         """There is no rest any more: the run is to end."""
@@ -45,7 +46,3 @@ class Pace:
         with suppress(TimeoutError):
             async with asyncio.timeout(self._rest_s):
                 await over.wait()
-
-
-def _nothing() -> None:
-    return None

@@ -68,13 +68,11 @@ class Guarded(httpcore2.AsyncNetworkBackend):
             )
         for address in allowed[:-1]:
             with suppress(httpcore2.ConnectError, httpcore2.ConnectTimeout):
-                return self._kept(
-                    await self._backend.connect_tcp(address, port, timeout, local_address, socket_options)
-                )
-        return self._kept(await self._backend.connect_tcp(allowed[-1], port, timeout, local_address, socket_options))
+                return await self._connect(address, port, timeout, local_address, socket_options)
+        return await self._connect(allowed[-1], port, timeout, local_address, socket_options)
 
-    def _kept(self, stream: httpcore2.AsyncNetworkStream) -> httpcore2.AsyncNetworkStream:
-        self._streams.append(stream)
+    async def _connect(self, *where: Any) -> httpcore2.AsyncNetworkStream:
+        self._streams.append(stream := await self._backend.connect_tcp(*where))
         return stream
 
     async def aclose(self) -> None:
@@ -124,15 +122,12 @@ class Post:
     async def _exchange(
         self, guarded: Guarded, url: str, headers: Mapping[str, str], body: bytes, heard: list[httpcore2.Response]
     ) -> str:
-        pool = httpcore2.AsyncConnectionPool(ssl_context=self._context(), max_connections=1, network_backend=guarded)
+        self._tls = self._tls or ssl.create_default_context()
+        pool = httpcore2.AsyncConnectionPool(ssl_context=self._tls, max_connections=1, network_backend=guarded)
         wanted = {"user-agent": f"relet/{__version__}", "accept": "*/*", "connection": "close", **headers}
         async with pool, pool.stream("POST", url, headers=list(_encoded(wanted)), content=body) as response:
             heard.append(response)
             return await _beginning(response)
-
-    def _context(self) -> ssl.SSLContext:
-        self._tls = self._tls or ssl.create_default_context()
-        return self._tls
 
 
 def _encoded(headers: Mapping[str, str]) -> Iterable[tuple[bytes, bytes]]:

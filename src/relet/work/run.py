@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from logging import getLogger
 from types import MappingProxyType
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
@@ -25,11 +25,10 @@ from relet.job.textsafe import clip, describe, stack_of, storable
 from relet.runtime.clock import SECOND, Rng, ticks
 from relet.store.port.store import Effects
 from relet.work.calls import AWAY
-from relet.work.line import RunLine
+from relet.work.line import RunHost, RunLine, RunStop
 from relet.work.notebook import LineKey, to_notes
 from relet.work.pace import Pace
 from relet.work.registry import Known
-from relet.work.run_host import RunHost, RunStop
 from relet.work.verdicts import REASON_CHARS, failure, given_up, retries, unfit, verdict
 
 _LOG = getLogger("relet.results")
@@ -268,6 +267,23 @@ class Run(RunLine):
         if answer is SettleAnswer.ACCEPTED:
             self.committed = tuple(lines)
         return answer
+
+
+class Watched(NamedTuple):
+    """Something that happens to a run if it is still there by then."""
+
+    at: int
+    run: Run
+    ended: Ended | None
+    """What it has run into; None: it has not ended when told to."""
+    after: int = 0
+    """Of a pass: how many have ended before it. When more have, it is over."""
+
+    @property
+    def over(self) -> bool:
+        """It was the time of a pass that has ended since."""
+        pace = self.run.pace
+        return pace is not None and self.ended is not None and pace.passed > self.after
 
 
 class Nowhere:

@@ -20,7 +20,7 @@ from relet.job.job import SOLO_SUSPICIONS, Claim, ClaimKey, Counters
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Ran, Settle, SettleAnswer
 from relet.runtime.clock import SECOND, Clock, Rng, ticks
-from relet.runtime.events import Emitter
+from relet.runtime.events import Emitter, ignore
 from relet.store.port.records import JobUsage, Note, Passes
 from relet.store.port.step_records import StepRecord, Writing
 from relet.store.port.store import Effects
@@ -31,8 +31,7 @@ from relet.work.finding import place_of
 from relet.work.ledger import Ledger
 from relet.work.notebook import Line, LineKey
 from relet.work.registry import Known, PreparedTasks, Registry
-from relet.work.run import Executor, Nowhere, Run, RunStop
-from relet.work.watched import Watched
+from relet.work.run import Executor, Nowhere, Run, RunStop, Watched
 
 KILL_US = 5 * SECOND
 """How long a killed child process may take to be gone."""
@@ -87,13 +86,13 @@ class Runner:
         self.abandoned = 0
         """Bodies that did not end when told to, and may still be at it."""
         self.executors: Executors
-        self.on_ended: Callable[[], None] = _nothing
-        self.on_note: Callable[[], None] = _nothing
-        self.on_record: Callable[[], None] = _nothing
-        self.on_wait: Callable[[], None] = _nothing
-        self.on_watched: Callable[[int], None] = _ignore
+        self.on_ended: Callable[[], None] = ignore
+        self.on_note: Callable[[], None] = ignore
+        self.on_record: Callable[[], None] = ignore
+        self.on_wait: Callable[[], None] = ignore
+        self.on_watched: Callable[[int], None] = ignore
         """Something is to be seen to by then."""
-        self.lease_deadline: Callable[[], int] = _never
+        self.lease_deadline: Callable[[], int] = lambda: 2**62
         self.open_effects: Callable[[bytes], Effects] = _no_effects
         self._clock, self._rng = clock, rng
         self._emit = emit
@@ -348,7 +347,7 @@ class Runner:
             self.ended.append(SettledElsewhere(run.key, outcome.ended, answer, written, run.claim.flags, run.ran))
             self.on_ended()
 
-    # ── what a run asks (relet.work.run_host.RunHost) ─────────────────────────────────────────────────────────────────────
+    # ── what a run asks (relet.work.line.RunHost) ─────────────────────────────────────────────────────────────────────
     def now(self) -> int:
         return self._clock.now()
 
@@ -380,18 +379,6 @@ class Runner:
 
 _PASSED, _SHOW = Outcome(Ended.SUCCESS), Writing.SHOW
 _KIND, _KEY = attrgetter("task", "counters"), attrgetter("key")
-
-
-def _nothing() -> None:
-    return None
-
-
-def _ignore(_: int) -> None:
-    return None
-
-
-def _never() -> int:
-    return 2**62
 
 
 def _no_effects(_session_id: bytes) -> Effects:

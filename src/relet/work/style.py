@@ -21,10 +21,14 @@ import copy
 import inspect
 import warnings
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Self, Unpack
+from dataclasses import replace
+from string import Formatter
+from typing import TYPE_CHECKING, Any, Self, Unpack, cast
 from uuid import UUID
 
 from relet.app.declare import import_path
+from relet.app.limit import Limit
+from relet.app.options import CallOptions, TaskOptions
 from relet.context import Context
 from relet.errors import DefinitionError, ReletWarning, UsageError
 from relet.job.breaker import Breaker
@@ -35,13 +39,11 @@ from relet.job.schedule import Schedule
 from relet.runtime.clock import SECOND
 from relet.settings import longest_heartbeat
 from relet.work.status import WorkerStatus
-from relet.work.style_options import mistaken, of_call, of_class
 from relet.work.worker import Worker
 
 if TYPE_CHECKING:
     from relet.app import App
     from relet.app.handles import Job
-    from relet.app.options import CallOptions
     from relet.app.task import Task
     from relet.store.port.store import Store
 
@@ -137,30 +139,29 @@ class ProcessingWorker:
 
     def enqueue(self, **data: Any) -> Job[Any]:
         """Write a job for workers of this class. All that is given is data of the job; options go to `options`."""
-        if names := mistaken(data):
-            self._warn(names[0])
+        self._warn_of_options(data)
         return self._task.enqueue(data)
 
     async def aenqueue(self, **data: Any) -> Job[Any]:
         """`enqueue` from async code."""
-        if names := mistaken(data):
-            self._warn(names[0])
+        self._warn_of_options(data)
         return await self._task.aenqueue(data)
 
     def options(self, **given: Unpack[CallOptions]) -> Calls:
         """Options for the jobs that are enqueued by it: `worker.options(unique="order:{order_id}").enqueue(order_id=7)`.
 
         They are those of `task.options(…)`. Raises UsageError."""
-        return Calls(self._task.options(**of_call(given)))
+        return Calls(self._task.options(**cast("CallOptions", _with_templates(given))))
 
-    def _warn(self, name: str) -> None:
-        own = type(self).__name__
-        warnings.warn(
-            f"{own}.enqueue({name}=…): this is data of the job, and no option. For the option write "
-            f".options({name}=…).enqueue(…); if it is data, .options().enqueue({name}=…) says so.",
-            ReletWarning,
-            stacklevel=3,
-        )
+    def _warn_of_options(self, data: Mapping[str, Any]) -> None:
+        if name := next((name for name in data if name in CallOptions.__annotations__), ""):
+            own = type(self).__name__
+            warnings.warn(
+                f"{own}.enqueue({name}=…): this is data of the job, and no option. For the option write "
+                f".options({name}=…).enqueue(…); if it is data, .options().enqueue({name}=…) says so.",
+                ReletWarning,
+                stacklevel=3,
+            )
 
     def start(self) -> None:
         """Begin to work. Jobs of workers that died are taken up again."""
@@ -205,7 +206,7 @@ def _task_of(app: App, worker: ProcessingWorker) -> Task[..., Any]:
     """The task of this class, bound to this worker. It is not among the app's: only workers of the class can run it."""
     kind = type(worker)
     name = kind.job_name or import_path(kind)
-    task = copy.copy(app.task(name=name, **of_class(kind))(_stand_in))
+    task = copy.copy(app.task(name=name, **_options_of(kind))(_stand_in))
     del app.tasks[name]
     if inspect.iscoroutinefunction(worker.process_job):
 
@@ -224,3 +225,54 @@ def _task_of(app: App, worker: ProcessingWorker) -> Task[..., Any]:
 
 def _stand_in(ctx: Context, data: dict[str, Any]) -> Any:  # noqa: ARG001  its signature is what counts
     raise UsageError("This task is run by a worker of its class.")
+
+
+_NOT_OF_A_CLASS = ("executor", "memory", "cpu")
+"""They need a child process, which could not make the worker again that the job is run by."""
+
+
+def _options_of(kind: type) -> TaskOptions:
+    """The options that a class names as attributes: `unique = "order:{order_id}"`. Raises DefinitionError."""
+    found = {name: getattr(kind, name, None) for name in TaskOptions.__annotations__}
+    said = {name: value for name, value in found.items() if value is not None and not _is_code(value)}
+    for name in _NOT_OF_A_CLASS:
+        if said.pop(name, "auto") == "process":
+            raise DefinitionError(
+                f"{kind.__name__}: executor='process' is for functions: @app.task(executor='process')."
+            )
+    return cast("TaskOptions", _with_templates(said))
+
+
+def _is_code(value: object) -> bool:
+    """A method or property that has the name by chance."""
+    return inspect.isroutine(value) or isinstance(value, property)
+
+
+def _with_templates(given: Mapping[str, Any]) -> dict[str, Any]:
+    """The jobs of a class carry one dictionary: templates name its entries."""
+    said = dict(given)
+    for name in ("unique", "fair_by"):
+        if isinstance(said.get(name), str):
+            said[name] = _of_data(said[name])
+    if "limits" in said:
+        said["limits"] = [_limit_of_data(limit) for limit in said["limits"]]
+    return said
+
+
+def _limit_of_data(limit: Limit) -> Limit:
+    units = _of_data(limit.units) if isinstance(limit.units, str) else limit.units
+    return replace(limit, per=_of_data(limit.per), units=units)
+
+
+def _of_data(template: str) -> str:
+    """`order:{order_id}` as the task sees it: `order:{data.order_id}`."""
+    try:
+        pieces = list(Formatter().parse(template))
+    except ValueError:
+        return template  # whoever checks templates says what is wrong
+    texts = list[str]()
+    for literal, name, form, conversion in pieces:
+        texts.append(literal.replace("{", "{{").replace("}", "}}"))
+        if name is not None:
+            texts.append(f"{{data.{name}{f'!{conversion}' if conversion else ''}{f':{form}' if form else ''}}}")
+    return "".join(texts)

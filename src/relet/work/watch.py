@@ -7,7 +7,7 @@ from threading import Thread
 
 from relet.job.textsafe import describe
 from relet.runtime.clock import MS, SECOND, Clock, pause
-from relet.runtime.events import Emitter
+from relet.runtime.events import Emitter, ignore
 from relet.work.keeper import NOT_RENEWED, Keeper
 from relet.work.loop import Loop
 from relet.work.runner import Runner
@@ -25,9 +25,9 @@ class RunWatch:
     def __init__(
         self, runner: Runner, keeper: Keeper, loop: Loop, threads: TaskThreads, clock: Clock, emit: Emitter
     ) -> None:
-        self.fence: Callable[[bytes, str], None] = _ignore
+        self.fence: Callable[[bytes, str], None] = ignore
         """The lease of this session may have lapsed while the keeper waits for the store."""
-        self.beat: Callable[[], None] = _nobody
+        self.beat: Callable[[], None] = ignore
         """Called at each step: the process runs."""
         self._runner = runner
         self._keeper = keeper
@@ -94,11 +94,3 @@ class RunWatch:
             self._threads.grow()
         self._short = True
         return now + SHORT_US
-
-
-def _nobody() -> None:
-    return None
-
-
-def _ignore(_: bytes, __: str) -> None:
-    return None

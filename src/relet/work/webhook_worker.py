@@ -10,7 +10,7 @@ from typing import Protocol
 from relet.job.names import WORKER_BYTES
 from relet.job.webhook import QUEUE
 from relet.runtime.clock import Clock
-from relet.runtime.events import Emitter
+from relet.runtime.events import Emitter, ignore
 from relet.settings import Settings
 from relet.work.duties import beside
 
@@ -37,7 +37,7 @@ class WebhookWorker:
         self._emit = emit
         self._lock = Lock()
         self._hired: Sending | None = None
-        self._close: Callable[[], None] = _nothing
+        self._close: Callable[[], None] = ignore
         self._over = not (settings.webhook_slots and all(find_spec(name) is not None for name in NEEDS))
 
     def start(self) -> None:
@@ -68,10 +68,6 @@ class WebhookWorker:
         if self._hired is not None:
             self._hired.wait(timeout)
         self._close()
-
-
-def _nothing() -> None:
-    """Nothing was opened."""
 
 
 def _of_its_own(settings: Settings) -> Settings:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 import msgspec
 
 from relet.job.job import Claim, ClaimKey
@@ -112,56 +110,13 @@ class Logged(msgspec.Struct, tag="logged"):
 class Done(msgspec.Struct, tag="done"):
     """From the child: the run has come to this."""
 
-    ended: Ended
-    result: str | None
-    error: str
-    stack: str
-    delay_us: int | None
-    retryable: bool
+    outcome: Outcome
     answer: SettleAnswer | None
     """Set when it was settled together with its effects."""
+    committed: tuple[LineKey, ...]
+    """The lines that were written together with its effects."""
     clean: bool
     """Nothing of it is left in the process: another job may run there."""
-    spares: tuple[str, ...] = ()
-    committed: tuple[tuple[str, int], ...] = ()
-    """Kind and number of the lines that were written together with its effects."""
-    breaker: str | None = None
-    outage: bool = False
-
-    @classmethod
-    def of(
-        cls, outcome: Outcome, answer: SettleAnswer | None, committed: Iterable[LineKey] = (), *, clean: bool
-    ) -> Done:
-        """The message for an outcome."""
-        return cls(
-            outcome.ended,
-            outcome.result,
-            outcome.error,
-            outcome.stack,
-            outcome.delay_us,
-            outcome.retryable,
-            answer,
-            clean,
-            outcome.spares,
-            tuple((kind, n) for _, _, kind, n in committed),
-            outcome.breaker,
-            outcome.outage,
-        )
-
-    @property
-    def outcome(self) -> Outcome:
-        """The outcome that was sent."""
-        return Outcome(
-            self.ended,
-            self.result,
-            self.error,
-            self.stack,
-            self.delay_us,
-            self.retryable,
-            self.spares,
-            self.breaker,
-            self.outage,
-        )
 
 
 class Progressed(msgspec.Struct, tag="progressed"):

@@ -22,9 +22,8 @@ from relet.job.outcome import Ended, Outcome
 from relet.job.schedule import check_together
 from relet.maintain.caretaker import Caretaker
 from relet.maintain.chores import Neighbours
-from relet.maintain.continuous import TellPasses
 from relet.maintain.declaring import DeclaringApp, declare
-from relet.maintain.fire import tell_declared
+from relet.maintain.fire import TellPasses, tell_declared
 from relet.maintain.measure import Measure
 from relet.maintain.seat import Sit
 from relet.runtime.clock import MS, SECOND, Clock, Ids, SystemClock, jitter
@@ -39,10 +38,9 @@ from relet.work.clerk_thread import ClerkThread
 from relet.work.duties import Duties, WorkerParts, attending, duties
 from relet.work.effect_connections import EffectConnections
 from relet.work.figures import RunFigures
-from relet.work.finding import check_tasks
+from relet.work.finding import check_tasks, refuse_while_importing
 from relet.work.holding import LeaseHolder
 from relet.work.host import cpu_us, rss_bytes
-from relet.work.importing import refuse_while_importing
 from relet.work.keeper import Keeper
 from relet.work.keeper_thread import KeeperThread
 from relet.work.lifespans import Lifespans

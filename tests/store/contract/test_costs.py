@@ -4,10 +4,11 @@ import json
 from typing import Any
 
 from relet.clock import DAY, SECOND
-from relet.job.costs import HOUR, ONE
+from relet.job.costs import ONE
 from relet.job.job import Claim, Options
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
+from relet.runtime.clock import HOUR
 from relet.store.measured.costs import EVER
 from relet.store.port.cost_rows import CostFilter, CostRow
 from relet.store.port.records import JobUsage, Notes

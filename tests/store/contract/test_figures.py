@@ -4,10 +4,11 @@ from collections.abc import Mapping
 from random import Random
 
 from relet.clock import DAY, HOUR, SECOND
-from relet.job.figures import COLUMNS, MINUTE, RUN, RUN_US, Came, place_of
+from relet.job.figures import COLUMNS, RUN, RUN_US, Came, place_of
 from relet.job.job import After, Claim
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, SettleAnswer, settle
+from relet.runtime.clock import MINUTE
 from relet.store.jobs.recovery import TOO_MANY_SUSPICIONS
 from relet.store.port.metrics import FigureNews
 from relet.store.port.records import Notes

@@ -7,9 +7,10 @@ from msgspec.structs import replace
 
 from relet.clock import DAY, SECOND
 from relet.job import webhook
-from relet.job.figures import COLUMNS, MINUTE, Came
+from relet.job.figures import COLUMNS, Came
 from relet.job.health import HealthTally, Rules
 from relet.job.outcome import Ended
+from relet.runtime.clock import MINUTE
 from relet.store.port.metrics import ALL, FigureNews
 from relet.store.port.records import Beat
 from relet.store.port.store import Store

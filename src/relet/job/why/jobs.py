@@ -22,13 +22,9 @@ from relet.job.settlement import DeadReason
 from relet.job.state import State
 from relet.job.surroundings import ClaimLease, Closed, LiveWorker, Pause
 from relet.job.textsafe import one_line
-from relet.job.waits import Dependency, waits_for
-from relet.job.why.fired import made_by
-from relet.job.why.held import Tripped, held_by, let_go_by
-from relet.job.why.limited import LimitLine, held_back, stands_before
-from relet.job.why.ordered import OrderPlace, behind_head, holds_up
-from relet.job.why.shared import Share, among_tenants
-from relet.job.why.words import because, listed, wall
+from relet.job.why.limited import LimitLine, Share, Tripped, among_tenants, held_back, held_by, let_go_by, stands_before
+from relet.job.why.ordered import Dependency, OrderPlace, behind_head, holds_up, made_by, waits_for
+from relet.job.why.words import ago, because, listed, wall
 
 NAMED = 5
 """How many workers or tasks a sentence names before it says "and 7 more"."""
@@ -150,7 +146,7 @@ _DEAD_BECAUSE: dict[str, str] = {
 
 
 def _ended(job: JobSituation) -> str:
-    when = f"{_ago(job, job.ended_at)}{_on(job.worker)}"
+    when = f"{ago(job.now, job.ended_at)}{_on(job.worker)}"
     if job.state is State.SUCCEEDED:
         return f"It succeeded {when}. See its result: relet jobs show {job.id}"
     if job.state is State.CANCELLED:
@@ -183,8 +179,8 @@ def _running(job: JobSituation) -> Iterator[str]:
 def _leased(job: JobSituation, lease: ClaimLease) -> str:
     renewed = lease.renewed_at or lease.claimed_at
     return (
-        f"It is running: leased to worker {_word(lease.worker)} for {format_us(max(0, job.now - lease.claimed_at))}, "
-        f"until {wall(renewed + lease.lease_us)} (renewed {_ago(job, renewed)}). "
+        f"It is running: leased to worker {one_line(lease.worker)} for {format_us(max(0, job.now - lease.claimed_at))}, "
+        f"until {wall(renewed + lease.lease_us)} (renewed {ago(job.now, renewed)}). "
         f"To stop it: relet jobs cancel {job.id}"
     )
 
@@ -193,8 +189,8 @@ def _lapsed(job: JobSituation, lease: ClaimLease) -> str:
     sweep = "The next sweep of any live worker gives it to another one. Sweep now: relet recover"
     if lease.renewed_at is None:
         return f"The worker that held it is gone. {sweep}"
-    heard = f"it was last heard of {_ago(job, lease.renewed_at)}"
-    return f"The session of worker {_word(lease.worker)}, which holds it, has lapsed or ended: {heard}. {sweep}"
+    heard = f"it was last heard of {ago(job.now, lease.renewed_at)}"
+    return f"The session of worker {one_line(lease.worker)}, which holds it, has lapsed or ended: {heard}. {sweep}"
 
 
 # ── waiting ─────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -206,12 +202,12 @@ def _given_up(job: JobSituation) -> Iterator[str]:
         yield f"It was asked to be cancelled{because(job.cancel_asked)}: it ends as cancelled instead of running again."
     if job.expires_at is not None and job.expires_at <= job.now:
         yield (
-            f"It had to be started by {wall(job.expires_at)}, {_ago(job, job.expires_at)}: "
+            f"It had to be started by {wall(job.expires_at)}, {ago(job.now, job.expires_at)}: "
             f"it ends as cancelled when a worker comes to it. Enqueue it again with a later expiry if it is still wanted."
         )
     if job.deadline_at is not None and job.deadline_at <= job.now:
         yield (
-            f"Its deadline was {wall(job.deadline_at)}, {_ago(job, job.deadline_at)}: it goes to the dead letters when a "
+            f"Its deadline was {wall(job.deadline_at)}, {ago(job.now, job.deadline_at)}: it goes to the dead letters when a "
             "worker comes to it. Enqueue it again with a later deadline if it is still wanted."
         )
 
@@ -219,7 +215,7 @@ def _given_up(job: JobSituation) -> Iterator[str]:
 def _due(job: JobSituation) -> str:
     run_at = job.run_at or job.now
     if run_at <= job.now:
-        when = f"It was due {_ago(job, run_at)} and becomes ready at the next sweep of a live worker"
+        when = f"It was due {ago(job.now, run_at)} and becomes ready at the next sweep of a live worker"
     else:
         when = f"It is due in {format_us(run_at - job.now)}, at {wall(run_at)}"
     return f"{when}: {_why_later(job)}. See it: relet jobs show {job.id}"
@@ -243,7 +239,7 @@ def _paused(job: JobSituation) -> Iterator[str]:
     until = job.paused.resume_at
     end = f" until {wall(until)} (in {format_us(until - job.now)})" if until is not None else ""
     yield (
-        f"Queue {_word(job.queue)} is paused by {_word(job.paused.by or 'somebody')} since {wall(job.paused.at)}"
+        f"Queue {one_line(job.queue)} is paused by {one_line(job.paused.by or 'somebody')} since {wall(job.paused.at)}"
         f"{end}{because(job.paused.reason)}. Resume it: relet queues resume {quote(job.queue)}"
     )
 
@@ -261,7 +257,7 @@ def _nobody(job: JobSituation) -> list[str]:
     serving = [worker for worker in job.workers if worker.serves(job.queue)]
     if not serving:
         return [
-            f"No live worker serves queue {_word(job.queue)} (alive: {_names(job.workers)}). Start one: {_start(job)}"
+            f"No live worker serves queue {one_line(job.queue)} (alive: {_names(job.workers)}). Start one: {_start(job)}"
         ]
     knowing = [worker for worker in serving if job.task in worker.tasks]
     if not knowing:
@@ -278,7 +274,7 @@ def _unknown(job: JobSituation, serving: Sequence[LiveWorker]) -> str:
     known = sorted({task for worker in serving for task in worker.tasks})
     hint = f" {_names(elsewhere)} would know it, but serves other queues." if elsewhere else ""
     return (
-        f"No live worker of queue {_word(job.queue)} knows task {_word(job.task)}: {_names(serving)} "
+        f"No live worker of queue {one_line(job.queue)} knows task {one_line(job.task)}: {_names(serving)} "
         f"{'knows' if len(serving) == 1 else 'know'} {_list(known)}.{hint} Start one whose app has that task: {_start(job)}"
     )
 
@@ -310,7 +306,7 @@ def _all_busy(job: JobSituation) -> list[str]:
         return [_seated(staying)]
     free = [worker for worker in claiming if worker.held < worker.slots]
     if not free:
-        full = [f"{_word(worker.name)} ({worker.held} of {worker.slots} slots)" for worker in claiming]
+        full = [f"{one_line(worker.name)} ({worker.held} of {worker.slots} slots)" for worker in claiming]
         return [
             f"Every worker that could take it is busy: {listed(full, NAMED)}. Wait, or start another: {_start(job)}"
         ]
@@ -319,11 +315,11 @@ def _all_busy(job: JobSituation) -> list[str]:
 
 def _seated(waiting: Sequence[LiveWorker]) -> str:
     first = waiting[0]
-    seat = f"the seat {_word(first.seat)}"
+    seat = f"the seat {one_line(first.seat)}"
     if not first.holder:
         return f"Whoever could take it is a standby ({_names(waiting)}), and nobody has {seat}: one takes it within a second"
     return (
-        f"Whoever could take it is a standby ({_names(waiting)}): {_word(first.holder)} has {seat}. "
+        f"Whoever could take it is a standby ({_names(waiting)}): {one_line(first.holder)} has {seat}. "
         f"Let another one have it: relet workers promote {quote(first.name)}"
     )
 
@@ -340,7 +336,8 @@ def _behind(job: JobSituation) -> Iterator[str]:
         count = f"{job.ahead:,}{'+' if job.ahead_capped else ''}"
         jobs = "job is" if job.ahead == 1 else "jobs are"
         look = "queues ls" if job.share is None else f"queues shares {quote(job.queue)}"
-        yield f"{count} {jobs} ahead of it in queue {_word(job.queue)}{among_tenants(job.share)}. Look at the queue: relet {look}"
+        where = f"{one_line(job.queue)}{among_tenants(job.share)}"
+        yield f"{count} {jobs} ahead of it in queue {where}. Look at the queue: relet {look}"
 
 
 def _next(job: JobSituation) -> str:
@@ -357,7 +354,7 @@ def _remarks(job: JobSituation) -> Iterator[str]:
         )
     if job.closed is not None:
         yield (
-            f"Queue {_word(job.queue)} was closed by {_word(job.closed.by or 'somebody')} {_ago(job, job.closed.at)}"
+            f"Queue {one_line(job.queue)} was closed by {one_line(job.closed.by or 'somebody')} {ago(job.now, job.closed.at)}"
             f"{because(job.closed.reason)}: it takes no new jobs, but works off those that it has. "
             f"Open it: relet queues resume {quote(job.queue)}"
         )
@@ -365,23 +362,15 @@ def _remarks(job: JobSituation) -> Iterator[str]:
 
 # ── words ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 def _start(job: JobSituation) -> str:
-    return f"a remote worker for {_word(job.task)}" if job.remote else f"relet worker -q {quote(job.queue)}"
-
-
-def _ago(job: JobSituation, at: int | None) -> str:
-    return f"{format_us(max(0, job.now - at))} ago" if at is not None else "some time ago"
+    return f"a remote worker for {one_line(job.task)}" if job.remote else f"relet worker -q {quote(job.queue)}"
 
 
 def _on(worker: str | None) -> str:
-    return f" on worker {_word(worker)}" if worker else ""
+    return f" on worker {one_line(worker)}" if worker else ""
 
 
 def _waited(job: JobSituation) -> str:
     return f" (it has waited for {format_us(max(0, job.now - job.ready_at))})" if job.ready_at is not None else ""
-
-
-def _word(text: str) -> str:
-    return one_line(text)
 
 
 def _names(workers: Sequence[LiveWorker]) -> str:
@@ -389,4 +378,4 @@ def _names(workers: Sequence[LiveWorker]) -> str:
 
 
 def _list(words: Sequence[str]) -> str:
-    return listed([_word(word) for word in words], NAMED) or "nothing"
+    return listed([one_line(word) for word in words], NAMED) or "nothing"

@@ -1,15 +1,21 @@
-"""How limits hold a job back, in sentences for people. Pure."""
+"""How limits, the shares of tenants and circuit breakers hold a job back, in sentences for people. Pure."""
 
-from collections.abc import Iterator, Mapping
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
 from shlex import quote
 from typing import NamedTuple
 from uuid import UUID
 
+import msgspec
+
+from relet.job.breaker import AUTOMATIC, BreakerFacts, BreakerRule, BreakerState
+from relet.job.customer import HOLD
 from relet.job.duration import format_us
 from relet.job.keyed_limits import FOREVER
 from relet.job.limits import BLOCK, ROUTINES, QueueLimit, QueueRule
 from relet.job.textsafe import one_line
-from relet.job.why.words import wall
+from relet.job.why.words import because, wall
 
 
 def held_back(queue: str, limit: QueueLimit, now: int, workers: Mapping[str, int]) -> Iterator[str]:
@@ -112,3 +118,76 @@ def _see(line: LimitLine) -> str:
 def _window(us: int) -> str:
     words = {1_000_000: "second", 60_000_000: "minute", 3_600_000_000: "hour", 86_400_000_000: "day"}
     return words.get(us) or format_us(us)
+
+
+class Share(msgspec.Struct, frozen=True):
+    """A job's place among the tenants of its queue."""
+
+    tenant: str
+    weight: int
+    ahead: int
+    """Ready jobs of its own tenant before it."""
+
+
+def among_tenants(share: Share | None) -> str:
+    """The end of a sentence that says how many jobs are before it; "" where there are no tenants."""
+    if share is None:
+        return ""
+    tenant = f"tenant {one_line(share.tenant)}" if share.tenant else "the jobs that name no tenant"
+    weight = f" (weight {share.weight})" if share.weight != 1 else ""
+    own = {0: "none of them is", 1: "1 of them is"}.get(share.ahead, f"{share.ahead:,} of them are")
+    return f", which tenants share; {own} of {tenant}, like it{weight}"
+
+
+class Tripped(msgspec.Struct, frozen=True):
+    """A breaker of the job's task or queue, or around its call, that is not closed."""
+
+    name: str
+    rule: BreakerRule
+    status: BreakerFacts
+    changed_by: str
+    out: int
+    """Probes that are out."""
+
+
+def held_by(breakers: Iterable[Tripped], now: int) -> Iterator[str]:
+    """Which breakers hold a job back: since when, why, and when they try again."""
+    for breaker in breakers:
+        status, name = breaker.status, one_line(breaker.name)
+        since = f" since {wall(status.opened_at)}" if status.opened_at is not None else ""
+        person = "" if breaker.changed_by == AUTOMATIC else f" by {one_line(breaker.changed_by)}"
+        state = status.state(now)
+        yield (
+            f"Breaker {name} is {'half-open' if state is BreakerState.HALF_OPEN else 'open'}{person}{since}{_why(status)}: "
+            f"{_again(breaker, state, now)}. See it: relet breakers show {quote(breaker.name)}; "
+            f"close it: relet breakers close {quote(breaker.name)}"
+        )
+
+
+def let_go_by(name: str, not_closed: Iterable[Tripped]) -> Iterator[str]:
+    """That the breaker around a call which has put a job off (empty: none has) is closed meanwhile; or that a hold has."""
+    if name.startswith(HOLD):
+        yield (
+            "Its customer is paused or throttled: it runs when the customer is resumed, or the rate admits it. "
+            "See who is: relet customers holds"
+        )
+    elif name and name not in [breaker.name for breaker in not_closed]:
+        yield (
+            f"Breaker {one_line(name)}, which put it off, is closed: the next sweep of a live worker makes it due within a "
+            f"second. See it: relet breakers show {quote(name)}"
+        )
+
+
+def _why(status: BreakerFacts) -> str:
+    return because(": ".join(filter(None, (status.because, status.error))))
+
+
+def _again(breaker: Tripped, state: BreakerState, now: int) -> str:
+    probe_at, probes = breaker.status.probe_at, breaker.rule.probes
+    if probe_at is None:
+        return "nothing passes until a person closes it"
+    if state is BreakerState.OPEN:
+        return f"it tries again at {wall(probe_at)} (in {format_us(probe_at - now)})"
+    if breaker.out:
+        return f"{breaker.out} of {probes} {'probe is' if probes == 1 else 'probes are'} out, and what they come to decides"
+    return f"the next {'job' if probes == 1 else f'{probes} jobs'} that a worker takes may try"

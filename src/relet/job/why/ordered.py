@@ -1,4 +1,4 @@
-"""What `why` says of a job that has an order key. Pure."""
+"""What comes before a job, in sentences for people: its parents, the head of its line, the schedule that made it. Pure."""
 
 from __future__ import annotations
 
@@ -7,10 +7,57 @@ from shlex import quote
 from typing import NamedTuple
 from uuid import UUID
 
+import msgspec
+
+from relet.job.firing import DUE, MADE_UP
+from relet.job.job import Fired
 from relet.job.state import State
 from relet.job.textsafe import one_line
+from relet.job.why.words import NAMED, wall
 
 _CAP = 10_000
+
+
+class Dependency(msgspec.Struct, frozen=True):
+    """A job or a batch that a waiting job comes after."""
+
+    id: bytes
+    name: str
+    """Its task, or the batch's label."""
+    is_batch: bool
+    state: str
+    """Where it stands; of a batch: open, succeeded, failed."""
+    is_before: bool = False
+    """It has the same unique key, and the job is the next run."""
+
+
+def waits_for(parents: tuple[Dependency, ...], left: int, total: int, job_id: UUID) -> list[str]:
+    """Why a job waits that comes after others. `parents` are those that have not ended, the first of `left`."""
+    if not left:
+        return [f"It waits, and for nothing that is known. The next sweep lets it go. See it: relet jobs show {job_id}"]
+    kind = "batch" if total == 1 and parents and parents[0].is_batch else "job" if total == 1 else "jobs"
+    count = f"1 {kind}" if total == 1 else f"{left} of {total} {kind}"
+    names = ", ".join(_named(parent) for parent in parents[:NAMED])
+    more = f" and {left - NAMED:,} more" if left > NAMED else ""
+    return [f"It waits for {count}: {names}{more}. {_advice(parents, job_id)}"]
+
+
+def _named(parent: Dependency) -> str:
+    what = (
+        f"batch {parent.name or UUID(bytes=parent.id)}" if parent.is_batch else f"{parent.name} {UUID(bytes=parent.id)}"
+    )
+    return f"{what} ({parent.state}{', with the same unique key' if parent.is_before else ''})"
+
+
+def _advice(parents: tuple[Dependency, ...], job_id: UUID) -> str:
+    dead = next((parent for parent in parents if parent.state == State.DEAD), None)
+    if dead is not None:
+        parent = UUID(bytes=dead.id)
+        return f"The dead one must be run again: relet dead retry {parent}; or give this one up: relet jobs cancel {job_id}"
+    first = parents[0]
+    if first.is_batch:
+        return f"See how far it is: relet batches show {UUID(bytes=first.id)}"
+    return f"See why the first has not ended: relet jobs why {UUID(bytes=first.id)}"
 
 
 class OrderPlace(NamedTuple):
@@ -53,3 +100,20 @@ def holds_up(place: OrderPlace | None) -> Iterator[str]:
 
 def _count(jobs: int) -> str:
     return f"{jobs:,}{'+' if jobs >= _CAP else ''}"
+
+
+def made_by(fire: Fired | None) -> Iterator[str]:
+    """Nothing, if nobody but a caller made it."""
+    if fire is None:
+        return
+    name, at = one_line(fire.schedule), wall(fire.due_at)
+    if fire.cause == DUE:
+        what = f"for its due time {at}"
+    elif fire.cause.startswith(MADE_UP):
+        what = f"for its due time {at}, {one_line(fire.cause)}"
+    else:
+        what = f"at {at}, {one_line(fire.cause)}"
+    missed = ""
+    if fire.missed:
+        missed = f"; {fire.missed:,} due {'time before it has' if fire.missed == 1 else 'times before it have'} no run"
+    yield f"Schedule {name} made it {what}{missed}. See the schedule: relet why {quote(fire.schedule)}"

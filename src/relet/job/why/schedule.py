@@ -20,9 +20,8 @@ from relet.job.limits import QueueLimit
 from relet.job.schedule import Mode, Schedule
 from relet.job.surroundings import Closed, LiveWorker, Pause
 from relet.job.textsafe import one_line
-from relet.job.why.held import Tripped, held_by
-from relet.job.why.limited import LimitLine, held_back, stands_before
-from relet.job.why.words import because, listed, wall
+from relet.job.why.limited import LimitLine, Tripped, held_back, held_by, stands_before
+from relet.job.why.words import ago, because, listed, wall
 
 
 class Needed(msgspec.Struct, frozen=True):
@@ -124,7 +123,7 @@ def _stopped(it: ScheduleSituation) -> Iterator[str]:
 
 
 def _by(it: ScheduleSituation, hold: Pause) -> str:
-    return f"by {one_line(hold.by or 'somebody')} since {wall(hold.at)}, {_ago(it, hold.at)}"
+    return f"by {one_line(hold.by or 'somebody')} since {wall(hold.at)}, {ago(it.now, hold.at)}"
 
 
 def _nobody_looks(it: ScheduleSituation) -> Iterator[str]:
@@ -155,7 +154,7 @@ def _closed(it: ScheduleSituation) -> Iterator[str]:
     if it.queue_closed is not None:
         yield (
             f"Queue {one_line(it.schedule.queue)} was closed by {one_line(it.queue_closed.by or 'somebody')} "
-            f"{_ago(it, it.queue_closed.at)}{because(it.queue_closed.reason)}: due times are skipped until it is open. "
+            f"{ago(it.now, it.queue_closed.at)}{because(it.queue_closed.reason)}: due times are skipped until it is open. "
             f"Open it: relet queues resume {quote(it.schedule.queue)}"
         )
 
@@ -241,7 +240,7 @@ def _when(it: ScheduleSituation) -> Iterator[str]:
         yield f"{it.title} has no due time any more: {_rule(schedule)} names none. Change its rule."
     elif next_at <= it.now:
         who = "any live worker fires it within a second" if it.workers else "the first worker that starts looks at it"
-        yield f"{it.title} was due at {wall(next_at)}, {_ago(it, next_at)}: {who}."
+        yield f"{it.title} was due at {wall(next_at)}, {ago(it.now, next_at)}: {who}."
     else:
         late = (
             f", started up to {format_us(schedule.rule.jitter_us)} later"
@@ -282,5 +281,3 @@ def _failed(it: ScheduleSituation) -> Iterator[str]:
 
 
 # ── words ───────────────────────────────────────────────────────────────────────────────────────────────────────────
-def _ago(it: ScheduleSituation, at: int) -> str:
-    return f"{format_us(max(0, it.now - at))} ago"

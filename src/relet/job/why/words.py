@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from relet.job.duration import format_us
 from relet.job.moment import from_at
 from relet.job.textsafe import one_line
 
@@ -15,6 +16,11 @@ NAMED = 3
 def wall(at: int) -> str:
     """A time, as people write it."""
     return from_at(at).strftime("%Y-%m-%d %H:%M:%S UTC")
+
+
+def ago(now: int, at: int | None) -> str:
+    """How long ago that was."""
+    return f"{format_us(max(0, now - at))} ago" if at is not None else "some time ago"
 
 
 def because(text: str) -> str:

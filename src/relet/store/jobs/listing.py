@@ -1,4 +1,4 @@
-"""Jobs as people see them: one row, whatever the state; pages by id, the newest first."""
+"""Jobs as people see them: one row, whatever the state; pages by id, the newest first; the lines of order keys."""
 
 from __future__ import annotations
 
@@ -6,12 +6,14 @@ from typing import Any
 
 from relet.job.state import State
 from relet.store.engine.link import Link, Row, Tx
+from relet.store.port.order import LineRow
 from relet.store.port.page import ANY_TEXT, ANY_TIME, FIRST_ID, LAST_ID, Found, contains, page_size
 from relet.store.port.records import JobUsage, LogLine
 from relet.store.port.rows import AttemptRow, JobFilter, JobRow, LeaseRow
 
 MOST_ATTEMPTS = 1_000
 MOST_USAGE = 10_000
+COUNTED = 10_000
 ANY_STATE = "any"
 THIS_ONE = "this"
 
@@ -101,3 +103,28 @@ def _job(row: Row) -> JobRow:
 def _lease(row: Row) -> LeaseRow:
     found = LeaseRow(*row)
     return found._replace(expired=bool(found.expired))
+
+
+class OrderReading:
+    """See `relet.store.port.order.OrderInsights`."""
+
+    _link: Link
+
+    def lines(self, after: str = "", limit: int = 50, *, blocked: bool = False) -> list[LineRow]:
+        with self._link.read() as tx:
+            keys = tx.all("insight_lines_blocked" if blocked else "insight_lines", after=after, limit=page_size(limit))
+            return [line for (key,) in keys if (line := line_row(tx, key))]
+
+    def line(self, key: str, limit: int = 50) -> tuple[LineRow, list[JobRow]] | None:
+        with self._link.read() as tx:
+            line = line_row(tx, key)
+            behind = tx.all("insight_line_jobs", key=key, limit=page_size(limit))
+            return line and (line, [job for (job_id,) in behind if (job := find(tx, job_id))])
+
+
+def line_row(tx: Tx, key: str) -> LineRow | None:
+    """The line of an order key, in an open transaction; None: it has no head."""
+    for job_id, waiting in tx.all("insight_line", key=key, cap=COUNTED):
+        if head := find(tx, job_id):
+            return LineRow(key, head, int(waiting))
+    return None

@@ -10,16 +10,14 @@ from uuid import UUID
 from relet.job.breaker import queue_breaker, task_breaker
 from relet.job.state import State
 from relet.job.surroundings import ClaimLease, Closed, Pause
-from relet.job.waits import NAMED, Dependency
-from relet.job.why.held import Tripped
 from relet.job.why.jobs import JobSituation
-from relet.job.why.limited import LimitLine
-from relet.job.why.shared import Share
+from relet.job.why.limited import LimitLine, Share, Tripped
+from relet.job.why.ordered import Dependency, OrderPlace
+from relet.job.why.words import NAMED
 from relet.store.dependencies.reading import edges_of, parents_of
 from relet.store.engine.link import Tx
 from relet.store.engine.options import options_of
-from relet.store.jobs.line_reading import place_in_line
-from relet.store.jobs.listing import find
+from relet.store.jobs.listing import COUNTED, find, line_row
 from relet.store.limits.breakers import one
 from relet.store.limits.budgets import used_up
 from relet.store.limits.keyed_limit_reading import gate_rows
@@ -44,7 +42,7 @@ def situation_of(tx: Tx, job_id: bytes) -> JobSituation | None:
         paused=pause_of(queue),
         closed=closing_of(queue),
         limit=queue.limit,
-        order=place_in_line(tx, job_id),
+        order=_place_in_line(tx, job_id),
         breakers=tuple(tripped(tx, task_breaker(job.task), queue_breaker(job.queue), *snoozed_by)),
         snoozed_by="".join(snoozed_by),
         workers=live_workers(tx, queue),
@@ -118,17 +116,20 @@ def line_of(tx: Tx, job_id: bytes) -> LimitLine | None:
     (gate,) = gate_rows(tx, [(name, key)])
     holders = tx.all("why_holders", limit_name=name, key=key, limit=NAMED)
     named = tuple((UUID(bytes=holder), task) for holder, task in holders)
-    facts = (
-        gate.passed,
-        gate.used,
-        gate.paused_until,
-        gate.pause_reason,
-        gate.opens_at,
-        gate.declared,
-        named,
-        tuple(used_up(tx, name, key)),
-    )
-    return LimitLine(name, key, gate.rule, int(ahead), ahead >= MOST_AHEAD, *facts)
+    shut = gate.passed, gate.used, gate.paused_until, gate.pause_reason, gate.opens_at, gate.declared
+    budgets = tuple(used_up(tx, name, key))
+    return LimitLine(name, key, gate.rule, int(ahead), ahead >= MOST_AHEAD, *shut, named, budgets)
+
+
+def _place_in_line(tx: Tx, job_id: bytes) -> OrderPlace | None:
+    """Where a job stands in its line; None: in none."""
+    for (key,) in tx.all("insight_line_of", job_id=job_id):
+        return OrderPlace(key, is_head=True, others=int(tx.all("insight_line", key=key, cap=COUNTED)[0][1]))
+    for key, before in tx.all("why_order", job_id=job_id, cap=COUNTED):
+        line = line_row(tx, key)
+        head = line and (UUID(bytes=line.head.id), line.head.task, line.head.state)
+        return OrderPlace(key, is_head=False, others=int(before), head=head)
+    return None
 
 
 def _lease(tx: Tx, job_id: bytes) -> ClaimLease:

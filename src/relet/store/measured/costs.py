@@ -6,9 +6,9 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from relet.job.costs import HOUR, ONE, STEPS, Spent, label_of, model_of, start_of, tenant_of, total_of, unit_of
+from relet.job.costs import ONE, STEPS, Spent, label_of, model_of, start_of, tenant_of, total_of, unit_of
 from relet.job.job import Options, decode_options
-from relet.runtime.clock import DAY
+from relet.runtime.clock import DAY, HOUR
 from relet.store.engine.link import Link, Row, Tx
 from relet.store.limits.budgets import charge, forget_uses
 from relet.store.port.cost_rows import CostFilter, CostRow

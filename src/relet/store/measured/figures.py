@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
-from relet.job.figures import COLUMNS, EXCUSES, MINUTE, Came, Figure, place_of
+from relet.job.figures import COLUMNS, EXCUSES, Came, Figure, place_of
 from relet.job.health import HealthTally
-from relet.runtime.clock import DAY, HOUR
+from relet.runtime.clock import DAY, HOUR, MINUTE
 from relet.store.engine.link import Link, Tx
 from relet.store.limits.queues import all_queues
 from relet.store.port.metrics import DepthRow, FigureNews, FigurePoint, FigureSum

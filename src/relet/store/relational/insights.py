@@ -9,8 +9,7 @@ from relet.store.dependencies.reading import DependencyReading
 from relet.store.engine.link import Link, Tx
 from relet.store.flows.reading import FlowReading
 from relet.store.jobs.dead import DeadReading
-from relet.store.jobs.line_reading import OrderReading
-from relet.store.jobs.listing import JobReading
+from relet.store.jobs.listing import JobReading, OrderReading
 from relet.store.jobs.muting import MutedReading
 from relet.store.limits.breakers import BreakerReading
 from relet.store.limits.budgets import BudgetReading

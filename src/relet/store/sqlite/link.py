@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from relet.errors import Contended, StoreError, UsageError
 from relet.runtime.clock import SECOND, Clock, SystemClock, jitter, pause
+from relet.runtime.events import ignore
 from relet.store.connections.open_transactions import WAIT_US, open_transactions
 from relet.store.engine.link import ENDED_EARLY, GaveWay
 from relet.store.sqlite.driver import ERRORS, Driver, busy, constraint, translate
@@ -67,9 +68,9 @@ class SqliteLink:
         self._delays: list[tuple[int, int]] = []
         self._transactions = open_transactions()
         self._transactions.know(self)
-        self.on_work: Callable[[], None] = _nobody
+        self.on_work: Callable[[], None] = ignore
         """Called after a commit that made jobs ready."""
-        self.on_other_file: Callable[[], None] = _nobody
+        self.on_other_file: Callable[[], None] = ignore
         """Called when another file is at the path, before it is opened here."""
 
     @property
@@ -313,7 +314,3 @@ _OTHERS = (
     "another thread is in a transaction that Relet has opened on it by another SQLite library, and two of them must not have "
     "one file open. Try again, and keep such transactions short."
 )
-
-
-def _nobody() -> None:
-    """Nobody is to be woken."""

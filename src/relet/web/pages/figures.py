@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
-from relet.job.figures import MINUTE, Came, Figure
+from relet.job.figures import Came, Figure
 from relet.job.moment import time_text
-from relet.runtime.clock import MS, SECOND
+from relet.runtime.clock import MINUTE, MS, SECOND
 from relet.store.port.store import Store
 from relet.web.pages.asking import PageQuery
 from relet.web.pages.bars import Chart, Series, across, chart

@@ -24,9 +24,9 @@ from relet.runtime.clock import SECOND
 from relet.store.port.records import Note
 from relet.web.remote.protocol import MOST_AMOUNTS, RemoteJob, RemoteParent, RunNote, RunReport
 from relet.work.libraries import RunLibraries
+from relet.work.line import RunHost
 from relet.work.registry import Known
 from relet.work.run import Nowhere, Run
-from relet.work.run_host import RunHost
 from relet.work.verdicts import REASON_CHARS, unfit, verdict
 
 ENTRIES = 2 * MOST_AMOUNTS

@@ -159,7 +159,7 @@ class _DryRecorder(Recorder):
 
 
 class _Nobody:
-    """The host of a run that is only looked at (`relet.work.run_host.RunHost`)."""
+    """The host of a run that is only looked at (`relet.work.line.RunHost`)."""
 
     worker = "check"
 
