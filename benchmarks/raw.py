@@ -145,7 +145,7 @@ def bulk(store: Store, made: list[NewJob]) -> float:
         chunks = list(values)
         began = time.perf_counter()
         with store.link.write() as tx:
-            pg.write(tx, statement, iter(chunks), len(chunks))
+            pg.write(tx, statement, iter(chunks), len(made))
         return len(made) / (time.perf_counter() - began)
     assert isinstance(store, SqliteStore)
     rows, ready = lite.rows_of(made, 1, store.now())

@@ -13,7 +13,7 @@ from urllib.error import HTTPError, URLError
 
 import pytest
 
-from relet.job.outage import is_outage
+from relet.job.raised import is_outage
 
 
 class ReadTimeout(Exception): ...

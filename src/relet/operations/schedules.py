@@ -22,9 +22,9 @@ from relet.operations.visitor import Role
 from relet.records.record import Record
 from relet.records.schedules import Backfill, FiringInfo, RoutineStatus, ScheduleStatus, Triggered, WhySchedule
 from relet.records.words import moment
+from relet.store.measured.workers import standing_by
 from relet.store.port.rows import ScheduleRow
 from relet.store.port.store import Store
-from relet.store.schedules.standby import standing_by
 
 MOST_MADE_UP = 100_000
 

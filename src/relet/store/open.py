@@ -44,8 +44,11 @@ def _open(url: str, clock: Clock | None, absence: Absence | None, folder: Path |
         from relet.store.sqlite.open import open_sqlite
 
         return open_sqlite(url, clock or SystemClock(), folder)
-    if scheme in ("postgresql", "postgres"):
-        return _open_postgres(url, absence)
+    if is_postgres(url):
+        need_psycopg()
+        from relet.store.postgres.open import open_postgres
+
+        return open_postgres(url, absence)
     if is_cluster(url):
         from relet.store.cluster.open import open_cluster
 
@@ -69,6 +72,11 @@ def working_folder() -> Path | None:
 def is_cluster(url: str) -> bool:
     """Whether the store is SQLite replicated on three nodes."""
     return url.startswith("cluster:")
+
+
+def is_postgres(url: str) -> bool:
+    """Whether the store is PostgreSQL."""
+    return urlsplit(url).scheme in ("postgresql", "postgres")
 
 
 def sqlite_file(url: str) -> Path | None:
@@ -98,10 +106,3 @@ def need_psycopg() -> None:
     """Raise SettingsError if PostgreSQL's driver is not installed."""
     if find_spec("psycopg") is None:
         raise SettingsError("PostgreSQL needs the driver psycopg 3. Install it with: pip install 'relet[postgres]'")
-
-
-def _open_postgres(url: str, absence: Absence | None) -> Store:
-    need_psycopg()
-    from relet.store.postgres.open import open_postgres
-
-    return open_postgres(url, absence)

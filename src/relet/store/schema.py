@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 from typing import Self
 from urllib.parse import urlsplit
@@ -9,7 +10,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from relet.store.engine.migrate import Report, SchemaStep, newest, pending
-from relet.store.open import is_cluster, open_store
+from relet.store.open import is_cluster, is_postgres, open_store
 
 
 class SchemaState(msgspec.Struct, frozen=True):
@@ -26,7 +27,7 @@ class SchemaState(msgspec.Struct, frozen=True):
     @classmethod
     def of(cls, url: str, version: int, floor: int) -> Self:
         """How a schema of this version stands to this code."""
-        engine = "postgres" if _is_postgres(url) else "sqlite"
+        engine = "postgres" if is_postgres(url) else "sqlite"
         return cls(engine, version, floor, newest(engine), tuple(pending(engine, version)))
 
     @property
@@ -41,12 +42,12 @@ def look(url: str) -> SchemaState:
         from relet.store.cluster import config, upkeep
 
         return SchemaState.of(url, *upkeep.schema_version(config.locate(url)))
-    return SchemaState.of(url, *(_postgres_version(url) if _is_postgres(url) else _sqlite_version(url)))
+    return SchemaState.of(url, *(_postgres_version(url) if is_postgres(url) else _sqlite_version(url)))
 
 
 def bring_up_to_date(url: str, report: Report | None = None) -> int:
     """Run the steps that are missing, beside running workers; returns how many. Of two at once, one does each step."""
-    if _is_postgres(url):
+    if is_postgres(url):
         from relet.store.postgres.open import migrate_postgres
 
         return migrate_postgres(url, report)
@@ -62,20 +63,13 @@ def bring_up_to_date(url: str, report: Report | None = None) -> int:
     return len(missing)
 
 
-def _is_postgres(url: str) -> bool:
-    return urlsplit(url).scheme in ("postgresql", "postgres")
-
-
 def _postgres_version(url: str) -> tuple[int, int]:
     from relet.store.postgres.address import Address
     from relet.store.postgres.link import PostgresLink
     from relet.store.postgres.migrate import version
 
-    link = PostgresLink(Address.parse(url))
-    try:
+    with closing(PostgresLink(Address.parse(url))) as link:
         return version(link)
-    finally:
-        link.close()
 
 
 def _sqlite_version(url: str) -> tuple[int, int]:

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from urllib.parse import urlsplit
-
-from relet.store.open import is_cluster, need_psycopg
+from relet.store.open import is_cluster, is_postgres, need_psycopg
 from relet.store.port.nodes import NodeRow, Survey
 
 
 def has_nodes(url: str) -> bool:
     """Whether there is anybody to ask. A SQLite file is a single node: the machine that can open it."""
-    return is_cluster(url) or urlsplit(url).scheme in ("postgresql", "postgres")
+    return is_cluster(url) or is_postgres(url)
 
 
 def survey(url: str) -> Survey:

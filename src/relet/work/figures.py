@@ -44,7 +44,7 @@ FEW = 8
 
 class RunFigures:
     """Runs are counted by the clerk's thread alone, once the store has taken their settle: so one whose settle is refused counts
-    nowhere. What they came to is `written` with their ends (`relet.store.measured.ran`), and is no news."""
+    nowhere. What they came to is `written` with their ends (`relet.store.measured.figures`), and is no news."""
 
     def __init__(self) -> None:
         self._rows: dict[tuple[str, str], list[int]] = {}

@@ -5,10 +5,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from relet.errors import JobFailed, PayloadError, StepFailed, Verdict
-from relet.job.outage import is_outage
 from relet.job.outcome import Ended, Outcome, from_verdict
 from relet.job.payload import NOTHING_WRITTEN
-from relet.job.raised import causes, counts
+from relet.job.raised import causes, counts, is_outage
 from relet.job.retry import Retry
 from relet.job.textsafe import STACK_CHARS, clip, describe, stack_of, storable
 

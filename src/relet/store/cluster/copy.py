@@ -145,9 +145,8 @@ class Copy:
 
     def fires_triggers(self) -> bool:
         """Whether a replayable statement might. What a trigger writes may depend on clock and chance."""
-        return bool(
-            self.raw.execute(self._sql.sql("copy_replay_triggers")).fetchall()
-        )  # the driver's cursor may be in use
+        found = self.raw.execute(self._sql.sql("copy_replay_triggers"))  # the driver's cursor may be in use
+        return bool(found.fetchall())
 
     def sync(self) -> Position:
         """Bring all commits so far onto the disk; returns how far these go."""

@@ -196,9 +196,7 @@ class ClusterLink(SqliteLink):
             assert attempt is not None
             self._conclude(attempt)
         except ReletError as error:
-            if attempt is not None and isinstance(
-                attempt.answer, LoggedEntry
-            ):  # the local commit failed, but the log has it
+            if attempt is not None and isinstance(attempt.answer, LoggedEntry):  # only the local commit failed
                 self._conclude(attempt)
                 return
             if attempt is not None and not isinstance(error, StoreError):

@@ -11,8 +11,7 @@ from uuid import UUID
 from relet.errors import Contended, OutcomeUnknown, StoreFull, StoreUnavailable, UsageError
 from relet.runtime.clock import MS, pause
 from relet.runtime.events import logger
-from relet.store.connections.followers import Followers
-from relet.store.connections.writing import Ticket, write
+from relet.store.connections.writing import Followers, Ticket, write
 from relet.store.engine.link import GaveWay
 from relet.store.port.records import Enqueued
 from relet.store.port.store import Store

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from relet.job.after import satisfied
@@ -20,7 +20,6 @@ from relet.job.job import Flag
 from relet.job.settlement import Settle
 from relet.job.state import State
 from relet.store.dependencies import lines
-from relet.store.dependencies.crowds import Crowds
 from relet.store.engine.link import Row
 from relet.store.engine.options import options_of
 from relet.store.engine.script import Step, Steps
@@ -34,6 +33,11 @@ GONE = "gone"
 """What is said of a parent of which nothing is known any more."""
 DELETED = "deleted"
 """What is said of a dead letter that was deleted: nobody can retry it."""
+
+AT_ONCE = 500
+"""So many children are told in one transaction."""
+FAILURE = "failure"
+"""What is said of a batch that goes on, of which a job has failed: few wait for that."""
 
 _SAID = {
     State.SUCCEEDED: "schedule_succeeded",
@@ -136,13 +140,13 @@ def tell_children(
     """Tell those that wait for these jobs and batches how they ended; returns the children that can run no more, and those that
     have yet to pass their limits, or to get a place.
 
-    `failing` are batches that go on, of which a job has failed. Very many children are told in portions: see `crowds`."""
+    `failing` are batches that go on, of which a job has failed. Very many children are told in portions: see `Crowds`."""
     waiting, left = yield from (crowds or Crowds()).look(outcomes, failing)
     if not waiting:
         return []
     flags = yield from lock_children(child for child, _ in waiting)
     ended = [{"parent_id": p, "outcome": outcomes[p]} for p in sorted(outcomes) if p not in left]
-    edges: list[Row] = (yield Step("edge_end", ended, fetch=True)) if ended else []
+    edges = yield Step("edge_end", ended, fetch=True)
     edges += yield from tell_these([(child, p, outcomes[p]) for child, p in waiting if p in left])
     edges += yield from _fetch("edge_fail", "parent_id", sorted(failing))
     return (yield from resolve(edges, flags))
@@ -151,7 +155,7 @@ def tell_children(
 def tell_these(ends: Iterable[tuple[bytes, bytes, str]]) -> Steps[list[Row]]:
     """Write down, for each of these children, how this parent has ended; the edges that were open until now."""
     rows = [{"child_id": child, "parent_id": parent, "outcome": outcome} for child, parent, outcome in sorted(ends)]
-    return (yield Step("tie_end", rows, fetch=True)) if rows else []
+    return (yield Step("tie_end", rows, fetch=True))
 
 
 def lock_children(children: Iterable[bytes], name: str = "waiting_lock") -> Steps[dict[bytes, int]]:
@@ -167,18 +171,15 @@ def resolve(edges: Sequence[Row], flags: dict[bytes, int]) -> Steps[list[Moved]]
     if late:  # their edges were committed since we looked
         flags = flags | (yield from lock_children(late))
     failed = {child: (parent, outcome) for child, parent, need, outcome in edges if not satisfied(need, outcome)}
-    for child in (yield from _still_asked_for(child for child in failed if flags.get(child, 0) & Flag.MERGED)):
+    merged = sorted(child for child in failed if flags.get(child, 0) & Flag.MERGED)
+    # Of a job that stands for several calls, the parents of one may not have failed.
+    for (child,) in (yield from _fetch("edge_whole", "job_id", merged)):
         del failed[child]
     going_on = [child for child in sorted(done) if child in flags and child not in failed]
     rows = [{"job_id": child, "done": done[child]} for child in going_on]
-    counted: list[Row] = (yield Step("waiting_count", rows, fetch=True)) if rows else []
+    counted = yield Step("waiting_count", rows, fetch=True)
     free = yield from let_go({child: flags[child] for child, left in counted if left <= 0})
     return free + (yield from _skip({child: failed[child] for child in sorted(failed) if child in flags}, flags))
-
-
-def _still_asked_for(failed: Iterable[bytes]) -> Steps[list[bytes]]:
-    """Of these jobs, each of which stands for several calls: those of which the parents of one call have not failed."""
-    return [child for (child,) in (yield from _fetch("edge_whole", "job_id", sorted(failed)))]
 
 
 def let_go(children: Mapping[bytes, int]) -> Steps[list[Moved]]:
@@ -187,9 +188,8 @@ def let_go(children: Mapping[bytes, int]) -> Steps[list[Moved]]:
     plain = [child for child in sorted(children) if not children[child] & (_FAIR | _GATED)]
     fair = yield from newly_shared(plain)
     rows = [{"job_id": child} for child in plain if child not in fair]
-    if rows:
-        for name in ("free_scheduled", "free_ready", "free_waiting"):
-            yield Step(name, rows)
+    for name in ("free_scheduled", "free_ready", "free_waiting"):
+        yield Step(name, rows)
     special = [child for child in children if children[child] & (_FAIR | _GATED)]
     return [Moved(child, children[child], State.WAITING) for child in (*special, *sorted(fair))]
 
@@ -197,16 +197,13 @@ def let_go(children: Mapping[bytes, int]) -> Steps[list[Moved]]:
 def stop_waiting(children: Iterable[bytes]) -> Steps[None]:
     """The traces that a job which ends while it waits would leave: its key, what was asked of it, its open edges."""
     rows = [{"job_id": child} for child in children]
-    if rows:
-        for name in ("cancel_unique", "erase_control", "free_waiting", "edge_moot"):
-            yield Step(name, rows)
+    for name in ("cancel_unique", "erase_control", "free_waiting", "edge_moot"):
+        yield Step(name, rows)
 
 
 def leave_uncounted(ended: Iterable[tuple[bytes, Came]]) -> Steps[None]:
     """These jobs ended without the word of a worker, which would count them: whoever measures does. Nobody waits for that."""
-    rows = [{"job_id": job_id, "came": came.value} for job_id, came in ended]
-    if rows:
-        yield Step("uncounted_add", rows)
+    yield Step("uncounted_add", [{"job_id": job_id, "came": came.value} for job_id, came in ended])
 
 
 def _skip(failed: Mapping[bytes, tuple[bytes, str]], flags: Mapping[bytes, int]) -> Steps[list[Moved]]:
@@ -290,4 +287,39 @@ def close_batches(batches: Sequence[bytes]) -> Steps[dict[bytes, str]]:
 
 
 def _fetch(name: str, column: str, values: Sequence[bytes]) -> Steps[list[Row]]:
-    return (yield Step(name, [{column: value} for value in values], fetch=True)) if values else []
+    return (yield Step(name, [{column: value} for value in values], fetch=True))
+
+
+class Crowds:
+    """The children that one transaction tells, over all that follows from its ends. Very many are told in portions: for as long
+    as a transaction lasts, others wait.
+
+    The transaction that ends the parent tells the first portion, and writes down that there are more. Whoever comes next, after a
+    crash too, goes on behind the last one that was told. What has been told is never told again, for its edge has its outcome.
+    """
+
+    def __init__(self) -> None:
+        self._room = AT_ONCE
+
+    def look(self, outcomes: Mapping[bytes, str], failing: Collection[bytes]) -> Steps[tuple[list[Row], set[bytes]]]:
+        """(child, parent) of those who are told now, and the parents that have more; these are written down."""
+        ends = {**outcomes, **dict.fromkeys(failing, FAILURE)}
+        rows = [{"parent_id": p, "outcome": ends[p], "most": self._room + 1} for p in sorted(ends)]
+        found = yield Step("edge_children", rows, fetch=True)
+        if len(found) <= self._room:
+            self._room -= len(found)
+            return found, set()
+        now = self._first(found, failing)
+        self._room = max(0, self._room - len(now))
+        past = {parent: bytes(16) for _, parent in found} | {parent: child for child, parent in now}
+        told, all_of = Counter(parent for _, parent in now), Counter(parent for _, parent in found)
+        left = {parent for parent, count in all_of.items() if told[parent] < count}
+        more: list[dict[str, Any]] = [{"parent_id": p, "past": past[p], "outcome": ends[p]} for p in sorted(left)]
+        yield Step("crowd_add", more)
+        return now, left
+
+    def _first(self, found: list[Row], failing: Collection[bytes]) -> list[Row]:
+        """As many as there is room for: first of parents with few children, each in the order of their ids."""
+        sizes = Counter(parent for _, parent in found)
+        order = sorted(found, key=lambda edge: (edge[1] not in failing, sizes[edge[1]], edge[1], edge[0]))
+        return order[: max(self._room, sum(sizes[parent] for parent in failing))]

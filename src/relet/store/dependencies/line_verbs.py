@@ -5,23 +5,18 @@ from __future__ import annotations
 import msgspec
 
 from relet.job.textsafe import storable
-from relet.runtime.clock import Clock
 from relet.store.dependencies import lines
 from relet.store.dependencies.consequences import consequences, let_go
-from relet.store.engine.contention import repeated
-from relet.store.engine.drive import drive
-from relet.store.engine.link import Link, Tx
-from relet.store.engine.script import Steps
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Tx
+from relet.store.engine.script import Steps, drive
 
 STARTED = 2_000
 """About so many new jobs have their lines started in one transaction."""
 
 
-class OrderVerbs:
+class OrderVerbs(Verbs):
     """See `relet.store.port.order.OrderPort`."""
-
-    _link: Link
-    real: Clock
 
     @repeated
     def release_line(self, job_id: bytes) -> bool:

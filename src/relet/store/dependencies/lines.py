@@ -13,7 +13,7 @@ from relet.errors import Contended
 from relet.job.job import NewJob
 from relet.store.engine.options import options_of
 from relet.store.engine.script import Step, Steps
-from relet.store.limits.ready import make_ready
+from relet.store.limits.keyed_limits import make_ready
 
 JOINED = 1_000
 """Jobs in one arrival: no more than a step of the sequence `order_seq`."""
@@ -56,8 +56,7 @@ def rejoin(jobs: Mapping[bytes, str], awaited: Collection[bytes]) -> Steps[Heads
     if not all(is_ours for *_, is_ours in heads):
         raise Contended("The head of a line is being changed by somebody else. Nothing was retried; repeat the call.")
     back = [{"job_id": job_id, "key": key} for key, job_id, _ in heads]
-    if back:
-        yield Step("order_step_back", back)
+    yield Step("order_step_back", back)
     yield Step("order_jump", [*back, *reversed(first)])
     return (yield from _advance(sorted([*opened, *(key for key, *_ in heads)])))
 
@@ -68,7 +67,7 @@ def overtaken(parents: Collection[bytes]) -> Steps[dict[bytes, set[bytes]]]:
     A retry does not see a child whose commit overlaps its own, and that child may stand before it."""
     rows = [{"parent_id": parent} for parent in sorted(parents)]
     found: dict[bytes, set[bytes]] = {}
-    for parent, job_id in (yield Step("order_rejoined", rows, fetch=True)) if rows else []:
+    for parent, job_id in (yield Step("order_rejoined", rows, fetch=True)):
         if (yield Step("order_overtaken", [{"job_id": job_id}], fetch=True)):
             found.setdefault(parent, set()).add(job_id)
     return found
@@ -77,26 +76,26 @@ def overtaken(parents: Collection[bytes]) -> Steps[dict[bytes, set[bytes]]]:
 def bring_forward(parents: Collection[bytes]) -> Steps[Heads]:
     """Let the `overtaken` jobs come next, but for those that somebody holds. Raises Contended, as `rejoin`."""
     late = sorted(set[bytes]().union(*(yield from overtaken(parents)).values()))
-    held = (yield Step("order_hold", [{"job_id": job_id} for job_id in late], fetch=True)) if late else []
+    held = yield Step("order_hold", [{"job_id": job_id} for job_id in late], fetch=True)
     keys = {row[0]: row[1] for row in held}
     return (yield from rejoin(keys, keys)) if keys else {}
 
 
 def lock(job_ids: Sequence[bytes]) -> Steps[dict[bytes, str]]:
     """Lock the lines of those of these jobs that are heads; their keys."""
-    rows = (yield Step("order_lock", [{"job_id": job_id} for job_id in job_ids], fetch=True)) if job_ids else []
+    rows = yield Step("order_lock", [{"job_id": job_id} for job_id in job_ids], fetch=True)
     return {job_id: key for key, job_id in rows}
 
 
 def leave(job_ids: Sequence[bytes]) -> Steps[Heads]:
     """The lines of which these jobs are heads go on without them."""
-    rows = (yield Step("order_leave", [{"job_id": job_id} for job_id in job_ids], fetch=True)) if job_ids else []
+    rows = yield Step("order_leave", [{"job_id": job_id} for job_id in job_ids], fetch=True)
     return (yield from _advance(sorted(key for (key,) in rows)))
 
 
 def continuing(dead: Sequence[bytes]) -> Steps[list[bytes]]:
     """Those of these dead jobs that do not block their lines."""
-    rows = (yield Step("job_options", [{"job_id": job_id} for job_id in dead], fetch=True)) if dead else []
+    rows = yield Step("job_options", [{"job_id": job_id} for job_id in dead], fetch=True)
     return [job_id for job_id, options in rows if options_of(options).order_continues]
 
 
@@ -115,7 +114,7 @@ def _advance(keys: Sequence[str]) -> Steps[Heads]:
     if free := [head for _, head, is_plain, is_ready in found if is_plain and not is_ready]:
         yield from make_ready(free)
     others = sorted(head for _, head, is_plain, _ in found if head is not None and not is_plain)
-    rows = (yield Step("order_front", [{"job_id": head} for head in others], fetch=True)) if others else []
+    rows = yield Step("order_front", [{"job_id": head} for head in others], fetch=True)
     return {head: flags for head, flags, edges in rows if edges <= 0}
 
 

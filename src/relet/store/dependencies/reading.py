@@ -2,48 +2,40 @@
 
 from __future__ import annotations
 
-from relet.store.engine.link import Link, Row, Tx
+from relet.store.engine.contention import Verbs
+from relet.store.engine.link import Row, Tx
 from relet.store.port.dependency_rows import BatchRow, EdgeRow, ParentRow
-from relet.store.port.page import ANY_TEXT, LAST_ID, page_size
-
-FIRST_ID = bytes(16)
+from relet.store.port.page import ANY_TEXT, FIRST_ID, LAST_ID, page_size
 
 
-class DependencyReading:
+class DependencyReading(Verbs):
     """Edges and batches."""
-
-    _link: Link
 
     def parents(self, job_id: bytes, limit: int = 100) -> list[EdgeRow]:
         with self._link.read() as tx:
             return parents_of(tx, job_id, limit)
 
     def children(self, node_id: bytes, limit: int = 100) -> list[EdgeRow]:
-        with self._link.read() as tx:
-            return [_edge(row) for row in tx.all("insight_children", job_id=node_id, limit=page_size(limit))]
+        return [_edge(row) for row in self._rows("insight_children", job_id=node_id, limit=page_size(limit))]
 
     def results(self, job_id: bytes) -> list[ParentRow]:
-        with self._link.read() as tx:
-            return [ParentRow(*row) for row in tx.all("insight_results", job_id=job_id)]
+        return [ParentRow(*row) for row in self._rows("insight_results", job_id=job_id)]
 
     def batch(self, batch_id: bytes) -> BatchRow | None:
-        with self._link.read() as tx:
-            found = tx.all("insight_batch", batch_id=batch_id)
-            return BatchRow(*found[0]) if found else None
+        found = self._rows("insight_batch", batch_id=batch_id)
+        return BatchRow(*found[0]) if found else None
 
     def batches(
         self, label: str = "", only_open: bool = False, before: bytes | None = None, limit: int = 50
     ) -> list[BatchRow]:
         state = "open" if only_open else ANY_TEXT
-        with self._link.read() as tx:
-            rows = tx.all("insight_batches", label=label, state=state, before=before or LAST_ID, limit=page_size(limit))
-            return [BatchRow(*row) for row in rows]
+        rows = self._rows("insight_batches", label=label, state=state, before=before or LAST_ID, limit=page_size(limit))
+        return [BatchRow(*row) for row in rows]
 
     def members(self, batch_id: bytes, state: str = "", after: bytes | None = None, limit: int = 50) -> list[bytes]:
         past = after or FIRST_ID
-        with self._link.read() as tx:
-            rows = tx.all("insight_members", batch_id=batch_id, state=state, past=past, limit=page_size(limit))
-            return [job_id for (job_id,) in rows]
+        rows = self._rows("insight_members", batch_id=batch_id, state=state, past=past, limit=page_size(limit))
+        return [job_id for (job_id,) in rows]
 
 
 def parents_of(tx: Tx, job_id: bytes, limit: int) -> list[EdgeRow]:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Any
 
 from relet.errors import Contended
 from relet.job.job import Flag
@@ -12,6 +12,7 @@ from relet.job.state import State
 from relet.runtime.clock import jitter, pause
 from relet.store.dependencies import lines
 from relet.store.dependencies.consequences import (
+    AT_ONCE,
     FAILED,
     GONE,
     Moved,
@@ -23,14 +24,13 @@ from relet.store.dependencies.consequences import (
     tell_children,
     tell_these,
 )
-from relet.store.dependencies.crowds import AT_ONCE
 from relet.store.dependencies.line_verbs import advance, start_arrivals
 from relet.store.dependencies.next_runs import run_alone
-from relet.store.engine.drive import drive
+from relet.store.engine.contention import Verbs
 from relet.store.engine.link import Link, Row, Tx
-from relet.store.engine.script import Step, Steps
+from relet.store.engine.script import Step, Steps, drive
 from relet.store.limits.keyed_limits import free_marked
-from relet.store.port.records import Verified
+from relet.store.port.records import ReadyPlace, Verified
 
 LOOKS = 3
 """How often a parent is looked for that moves on each time, before it is left for later."""
@@ -38,13 +38,14 @@ LOOKS = 3
 WAITS_US = (5_000, 25_000)
 """After so long, children are looked at again whose parents were busy; then it is left to the chore."""
 
+MOST_LOOKS = 200
+"""Jobs that are looked at for `awaited`."""
+
 _WAY = ("tie_running", "tie_waiting", "tie_scheduled", "tie_ready")
 
 
-class DependencyVerbs:
+class DependencyVerbs(Verbs):
     """The verbs of dependencies, over any link."""
-
-    _link: Link
 
     def tie(self, limit: int) -> int:
         found, busy = self._tie(limit)
@@ -114,6 +115,23 @@ class DependencyVerbs:
             batch: bytes = found[0][0]
             return Verified((batch,) if _recount(tx, batch) else (), batch)
 
+    def awaited(self, job_ids: Sequence[bytes]) -> list[ReadyPlace]:
+        """From what is waited for back to what is ready."""
+        found: list[ReadyPlace] = []
+        seen = set(job_ids)
+        ahead = deque(job_ids)
+        with self._link.read() as tx:
+            for _ in range(MOST_LOOKS):
+                if not ahead:
+                    break
+                job_id = ahead.popleft()
+                places = tx.all("awaited_place", job_id=job_id)
+                found += [ReadyPlace(job_id, *row) for row in places]
+                before = [] if places else [parent for (parent,) in tx.all("awaited_before", job_id=job_id)]
+                ahead += [parent for parent in before if parent not in seen]
+                seen.update(before)
+        return found
+
 
 def tell_whole_crowds(link: Link, parents: Iterable[bytes]) -> None:
     """Tell all children of these how they ended, before anything else becomes of them."""
@@ -136,14 +154,10 @@ def _tell_portion(tx: Tx, parent: bytes, outcome: str, past: bytes) -> bool:
         tx.run("crowd_past", parent_id=parent, past=children[-1])
     else:
         tx.run("crowd_gone", parent_id=parent)
-    drive(tx, _told_of(parent, outcome, children))
+    flags = drive(tx, lock_children(children))
+    edges = drive(tx, tell_these([(child, parent, outcome) for child in children]))
+    drive(tx, consequences(drive(tx, resolve(edges, flags))))
     return more
-
-
-def _told_of(parent: bytes, outcome: str, children: Sequence[bytes]) -> Steps[None]:
-    flags = yield from lock_children(children)
-    edges = yield from tell_these([(child, parent, outcome) for child in children])
-    yield from consequences((yield from resolve(edges, flags)))
 
 
 def _tie(tx: Tx, untold: Sequence[bytes]) -> set[bytes]:
@@ -154,23 +168,17 @@ def _tie(tx: Tx, untold: Sequence[bytes]) -> set[bytes]:
     outcomes, busy = mark_parents(tx, parents)
     busy.update(drive(tx, lines.overtaken(parents - outcomes.keys())))
     late = {child for child, parent in edges if parent in busy}
-    ended = [
-        {"child_id": child, "parent_id": parent, "outcome": outcomes[parent]}
-        for child, parent in edges
-        if parent in outcomes and child not in late
-    ]
-    going = [job_id for job_id in untold if job_id not in late]
-    drive(tx, _told(going, sorted(ended, key=lambda row: (row["child_id"], row["parent_id"]))))
+    ended = [(child, parent, outcomes[parent]) for child, parent in edges if parent in outcomes and child not in late]
+    drive(tx, _told([job_id for job_id in untold if job_id not in late], ended))
     return busy
 
 
-def _told(untold: Sequence[bytes], ended: Sequence[dict[str, Any]]) -> Steps[None]:
+def _told(untold: Sequence[bytes], ended: Sequence[tuple[bytes, bytes, str]]) -> Steps[None]:
     flags = yield from lock_children(untold, "tie_lock")
-    mine = [row for row in ended if row["child_id"] in flags]
-    edges: list[Row] = (yield Step("tie_end", mine, fetch=True)) if mine else []
+    edges = yield from tell_these(end for end in ended if end[0] in flags)
     moves: list[Moved] = yield from resolve(edges, flags)
     rows = [{"job_id": job_id} for job_id in sorted(flags)]
-    left: list[Row] = (yield Step("tie_told", rows, fetch=True)) if rows else []
+    left = yield Step("tie_told", rows, fetch=True)
     moves += yield from let_go({job_id: flags[job_id] for job_id, count in left if count <= 0})
     yield from consequences(moves)
 
@@ -216,11 +224,6 @@ def _recount(tx: Tx, batch: bytes) -> bool:
     if live == counted and live > 0:
         return False
     tx.run("mend_counts", batch_id=batch, done=live, dead=dead, cancelled=cancelled)
-    drive(tx, _closed(batch))
+    if closed := drive(tx, close_batches([batch])):
+        drive(tx, consequences(drive(tx, tell_children(closed))))
     return True
-
-
-def _closed(batch: bytes) -> Steps[None]:
-    closed = yield from close_batches([batch])
-    if closed:
-        yield from consequences((yield from tell_children(closed)))

@@ -1,4 +1,4 @@
-"""Verbs that are repeated when the engine asks for it, or when their connection was lost before anything was written."""
+"""What all verbs of a store share: the link, and patience when the engine asks for a repeat or the connection was lost."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from relet.errors import Contended, StoreUnavailable
 from relet.runtime.clock import SECOND, Clock, jitter, pause
-from relet.store.engine.link import Deadlocked, Overtaken
+from relet.store.engine.link import Deadlocked, Link, Overtaken, Row
 
 
 class PatientStore(Protocol):
@@ -55,6 +55,24 @@ def repeated(verb: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P]
         return verb(store, *args, **kwargs)
 
     return call
+
+
+class Verbs:
+    """A part of a store, or of its insights."""
+
+    _link: Link
+    real: Clock
+
+    def _rows(self, statement: str, /, **params: Any) -> list[Row]:
+        """A transaction of one statement that reads."""
+        with self._link.read() as tx:
+            return tx.all(statement, **params)
+
+    @repeated
+    def _run(self, statement: str, /, **params: Any) -> int:
+        """A transaction of one statement that writes, `repeated`; returns the number of rows it wrote."""
+        with self._link.write() as tx:
+            return tx.run(statement, **params)
 
 
 class Reconnecting:

@@ -97,6 +97,11 @@ class Link(Protocol):
         ...
 
 
+def now_in(tx: Tx) -> int:
+    """The store's wall time."""
+    return int(tx.all("session_now")[0][0])
+
+
 class Overtaken(Contended):
     """Another node of a cluster wrote first. The store runs the method around the write block again, at once: so a method has
     at most one such block, and does nothing before it that cannot be repeated."""

@@ -3,37 +3,44 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 from uuid import UUID
 
+from relet.job.after import marked
 from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import Clock
+from relet.store.dependencies import lines
 from relet.store.engine.link import Params, Row
-from relet.store.engine.script import Step
+from relet.store.engine.script import Step, Steps
 from relet.store.engine.statements import for_postgres, for_sqlite, load, parameters, rename
-from relet.store.foreign.bulk import PARTS, bulk_script
-from relet.store.jobs.enqueue import Script, script
+from relet.store.jobs.enqueue import Script, refusal, refuse_closed, script, write_batches
+from relet.store.jobs.fresh import CHUNK, Arrays, by_flags, is_timed
+from relet.store.limits.shares import has_share, shared
+from relet.store.port.records import Enqueued
+
+PARTS = {
+    "bulk_ready": ("part_fresh", "part_inserted", "part_ready", "part_closed"),
+    "bulk_waiting": ("part_fresh", "part_inserted", "part_waiting", "part_closed"),
+    "bulk_due": ("part_fresh", "part_inserted", "part_due", "part_closed"),
+}
+"""The statements, by what they are put together from: for jobs that are all due at once, for others, and for those with limits or
+shares, which are let in and get their places after the commit."""
+
+_LISTS = Arrays(list, list, list)
 
 
-class Dialect:
+class Dialect(NamedTuple):
     """The statements of one engine, with parameters written `:name`."""
 
-    def __init__(
-        self,
-        texts: Mapping[str, str],
-        bind: Callable[[Params], Params],
-        script: Callable[[Sequence[NewJob], Sequence[NewBatch]], Script],
-        pack: Callable[[Step], Sequence[Params]] = lambda step: step.rows,
-    ) -> None:
-        self.script = script
-        """Which statements an enqueue consists of."""
-        self._texts = texts
-        self._bind = bind
-        self._pack = pack
+    texts: Mapping[str, str]
+    bind: Callable[[Params], Params]
+    script: Callable[[Sequence[NewJob], Sequence[NewBatch]], Script]
+    """Which statements an enqueue consists of."""
+    pack: Callable[[Step], Sequence[Params]] = lambda step: step.rows
 
     def prepared(self, step: Step) -> tuple[str, Sequence[Params]]:
         """The SQL of a step, and its rows of parameters."""
-        return self._texts[step.name], [self._bind(row) for row in self._pack(step)]
+        return self.texts[step.name], [self.bind(row) for row in self.pack(step)]
 
 
 def sqlite_dialect(clock: Clock) -> Dialect:
@@ -76,3 +83,34 @@ def _ids_as_text(value: Any) -> Any:
 def plain(rows: Iterable[Iterable[Any]]) -> list[Row]:
     """Rows as tuples, with ids as 16 bytes."""
     return [tuple(value.bytes if isinstance(value, UUID) else value for value in row) for row in rows]
+
+
+def bulk_script(jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> Script:
+    """As `script`, but on PostgreSQL jobs without a unique key are written by the store's own statement for many, with lists."""
+    jobs = marked(jobs)
+    simple = [job for job in jobs if job.options.unique is None and not job.after]
+    if len(simple) < len(jobs):
+        yield Step("standby_await", [{}], fetch=True)  # all that follows may only find
+        return (yield from script(jobs, batches, lent=True))
+    for group in by_flags(simple):
+        for start in range(0, len(group), CHUNK):
+            yield from _write(group[start : start + CHUNK])
+    answers = {job.id: Enqueued(job.id, True) for job in jobs}
+    yield from write_batches(jobs, batches, answers)
+    yield from lines.join(lines.keys_of(jobs))
+    return list(answers.values())
+
+
+def _write(jobs: Sequence[NewJob]) -> Steps[None]:
+    name, params = "bulk_ready", _LISTS.columns(jobs)
+    if has_share(jobs[0]) or jobs[0].waits:  # they come after nothing, and have yet to be told so
+        name, nothing = "bulk_waiting", [0] * len(jobs)
+        params |= _LISTS.due(jobs) | {"edge_integers": nothing, "told_integers": nothing}
+    elif any(map(is_timed, jobs)):
+        name, params = "bulk_due", params | _LISTS.due(jobs)
+    closed = yield Step(name, [params], fetch=True)
+    if closed and closed[0][1] is None:  # one of their queues is shared by tenants
+        for group in by_flags(shared(jobs, (yield from refuse_closed(jobs)))):
+            yield from _write(group)
+    elif closed:
+        raise refusal(*closed[0])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from relet.errors import Refused, UsageError
@@ -14,7 +14,6 @@ from relet.store.engine.script import Step, Steps
 from relet.store.foreign.connection import AsyncForeign, Foreign
 from relet.store.foreign.dialect import Dialect, plain, postgres_dialect, sqlite_dialect
 from relet.store.foreign.place import StorePlace
-from relet.store.foreign.script import Wanted, adrive, drive, enqueueing
 from relet.store.jobs.enqueue import Script
 from relet.store.open import is_cluster
 from relet.store.port.records import Enqueued
@@ -45,6 +44,14 @@ _KINDS = {
 }
 
 T = TypeVar("T")
+SAVEPOINT = "savepoint relet_enqueue"
+ROLL_BACK = "rollback to savepoint relet_enqueue"
+RELEASE = "release savepoint relet_enqueue"
+
+Wanted = str | Step
+"""SQL as it is, or a named statement."""
+
+Enqueueing = Generator[Wanted, list[Row], T]
 
 
 class Transactions:
@@ -99,7 +106,7 @@ class Transactions:
             await foreign.execute_each(sql, rows)
             return []
 
-        return await adrive(enqueueing(script()), run)
+        return await _adrive(_in_savepoint(script()), run)
 
     def _write(self, foreign: Foreign, kind: str, script: Callable[[], Steps[T]]) -> T:
         self._check_engine(foreign)
@@ -116,7 +123,7 @@ class Transactions:
             foreign.execute_each(sql, rows)
             return []
 
-        return drive(enqueueing(script()), run)
+        return _drive(_in_savepoint(script()), run)
 
     def _script(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> Script:
         return self._dialect.script(jobs if self._cipher is None else self._cipher.jobs(jobs), batches)
@@ -159,7 +166,10 @@ class Transactions:
         """The same file, opened by the same library, with our tables in it."""
         if self.place.in_memory:
             if (kind == "apsw") is self.place.asks_for_stdlib:
-                raise UsageError(_two_databases(self.place.url))
+                raise UsageError(
+                    f"tx has another database open than the store {self.place.url}, which is in memory. A job can only be "
+                    "written in a transaction of the store's own database. Nothing was written."
+                )
         else:
             if not self.place.is_file(foreign.execute("pragma database_list", {})):
                 raise UsageError(
@@ -188,6 +198,49 @@ class Transactions:
                 "two SQLite libraries in one process must not have the same file open, it could be corrupted. Nothing was "
                 "written. Use one of them for all."
             )
+
+
+def _in_savepoint(steps: Steps[T]) -> Enqueueing[T]:
+    """All or none, within the transaction that is open: a refusal leaves nothing of the script behind."""
+    yield SAVEPOINT
+    try:
+        answers = yield from steps
+    except BaseException:
+        yield ROLL_BACK
+        yield RELEASE
+        raise
+    yield RELEASE
+    return answers
+
+
+def _drive(steps: Enqueueing[T], run: Callable[[Wanted], list[Row]]) -> T:
+    """Run a script; an error of the connection goes through it, so that it can tidy up."""
+    try:
+        wanted = next(steps)
+        while True:
+            try:
+                rows = run(wanted) if isinstance(wanted, str) or wanted.rows else []
+            except Exception as error:  # noqa: BLE001  the script raises it again
+                wanted = steps.throw(error)
+            else:
+                wanted = steps.send(rows)
+    except StopIteration as done:
+        return done.value
+
+
+async def _adrive(steps: Enqueueing[T], run: Callable[[Wanted], Awaitable[list[Row]]]) -> T:
+    """The same, awaited."""
+    try:
+        wanted = next(steps)
+        while True:
+            try:
+                rows = await run(wanted) if isinstance(wanted, str) or wanted.rows else []
+            except Exception as error:  # noqa: BLE001  the script raises it again
+                wanted = steps.throw(error)
+            else:
+                wanted = steps.send(rows)
+    except StopIteration as done:
+        return done.value
 
 
 def _unwrapped(tx: Any) -> tuple[str, Any]:
@@ -250,10 +303,3 @@ def _awaited(kind: str, tx: Any) -> AsyncForeign | None:
 
         return AsyncpgConnection(tx)
     return None
-
-
-def _two_databases(url: str) -> str:
-    return (
-        f"tx has another database open than the store {url}, which is in memory. A job can only be written in a transaction of "
-        "the store's own database. Nothing was written."
-    )

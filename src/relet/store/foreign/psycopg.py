@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import cache
-from typing import Any
+from typing import Any, Generic, TypeVar
 
 from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
 from psycopg.pq import TransactionStatus
@@ -15,38 +15,36 @@ from relet.store.engine.link import Params
 from relet.store.engine.statements import rename
 from relet.store.foreign.connection import ADVICE, Engine
 
+C = TypeVar("C", bound=Connection[Any] | AsyncConnection[Any])
+
 
 @cache
 def _marked(sql: str) -> bytes:
     return rename(sql.replace("%", "%%"), lambda name: f"%({name})s").encode()
 
 
-def _in_transaction(connection: Connection[Any] | AsyncConnection[Any]) -> bool:
-    return connection.info.transaction_status != TransactionStatus.IDLE
-
-
-def _check(connection: Connection[Any] | AsyncConnection[Any]) -> None:
-    if connection.autocommit and not _in_transaction(connection):
-        raise UsageError(
-            "The psycopg connection given as tx is in autocommit mode and has no open transaction, so nothing would be "
-            f"rolled back. {ADVICE}"
-        )
-
-
-class PsycopgConnection:
+class _Either(Generic[C]):
     """Begins by itself before the first statement, unless in autocommit mode."""
 
     engine: Engine = "postgres"
 
-    def __init__(self, connection: Connection[Any]) -> None:
+    def __init__(self, connection: C) -> None:
         self._connection = connection
 
     @property
     def in_transaction(self) -> bool:
-        return _in_transaction(self._connection)
+        return self._connection.info.transaction_status != TransactionStatus.IDLE
 
     def check(self) -> None:
-        _check(self._connection)
+        if self._connection.autocommit and not self.in_transaction:
+            raise UsageError(
+                "The psycopg connection given as tx is in autocommit mode and has no open transaction, so nothing would be "
+                f"rolled back. {ADVICE}"
+            )
+
+
+class PsycopgConnection(_Either[Connection[Any]]):
+    """One that blocks."""
 
     def execute(self, sql: str, params: Params) -> Iterable[Iterable[Any]]:
         with Cursor(self._connection, row_factory=tuple_row) as cursor:
@@ -58,16 +56,8 @@ class PsycopgConnection:
             cursor.executemany(_marked(sql), rows)
 
 
-class PsycopgAsyncConnection:
-    """The same, awaited."""
-
-    engine: Engine = "postgres"
-
-    def __init__(self, connection: AsyncConnection[Any]) -> None:
-        self._connection = connection
-
-    def check(self) -> None:
-        _check(self._connection)
+class PsycopgAsyncConnection(_Either[AsyncConnection[Any]]):
+    """One that is awaited."""
 
     async def execute(self, sql: str, params: Params) -> Iterable[Iterable[Any]]:
         async with AsyncCursor(self._connection, row_factory=tuple_row) as cursor:

@@ -23,10 +23,9 @@ from relet.store.dependencies.consequences import DELETED, Moved, consequences, 
 from relet.store.dependencies.tie import tell_whole_crowds
 from relet.store.engine.arguments import set_arguments
 from relet.store.engine.contention import repeated
-from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Params, Tx
 from relet.store.engine.options import lifted, options_of
-from relet.store.engine.script import Steps
+from relet.store.engine.script import Steps, drive
 from relet.store.flows.reading import flows_among
 from relet.store.flows.undo import refuse_child_retry, refuse_delete, refuse_retry, reopen
 from relet.store.jobs.tidy import erase

@@ -9,7 +9,7 @@ from relet.job.settlement import Settle, SettleAnswer
 from relet.store.engine.link import Link
 from relet.store.jobs.turn import write_notes, write_settles
 from relet.store.measured.costs import write_spend
-from relet.store.measured.ran import count_runs
+from relet.store.measured.figures import count_runs
 from relet.store.port.records import LimitPause, Notes
 from relet.store.port.store import Store
 

@@ -15,9 +15,8 @@ from relet.errors import NotFound, Refused
 from relet.job.after import in_order, marked, parents_of
 from relet.job.job import After, NewBatch, NewJob, ParentEnd
 from relet.store.dependencies import lines
-from relet.store.engine.drive import drive
 from relet.store.engine.link import Tx
-from relet.store.engine.script import Step, Steps
+from relet.store.engine.script import Step, Steps, drive
 from relet.store.jobs.fresh import batch_row, edge_rows, row, waiting_row
 from relet.store.jobs.unique import is_untied, keyed
 from relet.store.limits.shares import free_shared, has_share, shared
@@ -76,11 +75,10 @@ def later(
     """Those that wait, for others or for their limits, when the others are written; the batches; and last those with shares,
     unless the transaction is `lent`: they are let go when it is committed."""
     gated = [job for job in jobs if job.waits and not job.after and job.options.unique is None]
-    if gated:
-        rows = [waiting_row(job) for job in gated]
-        yield Step("enqueue_job", rows)
-        yield Step("enqueue_waiting", rows)
-        answers |= {job.id: Enqueued(job.id, True) for job in gated}
+    rows = [waiting_row(job) for job in gated]
+    yield Step("enqueue_job", rows)
+    yield Step("enqueue_waiting", rows)
+    answers |= {job.id: Enqueued(job.id, True) for job in gated}
     stand = Stand(jobs, ChainMap(dict(replaced), answers))
     for job in in_order(jobs) if any(map(aside, jobs)) else ():
         if aside(job) and job.id not in answers:
@@ -98,8 +96,7 @@ def write_batches(
     """These batches, and which jobs they count."""
     totals = members(jobs, batches, answers)
     rows = [{"batch_id": batch, "job_id": job_id} for batch, job_ids in totals.items() for job_id in job_ids]
-    if rows:
-        yield Step("member_new", rows)
+    yield Step("member_new", rows)
     if batches:
         gone = (yield from _replaced(jobs, totals)) if rows else {}
         yield Step("batch_new", [batch_row(batch, len(totals[batch.id]), gone.get(batch.id, 0)) for batch in batches])
@@ -169,27 +166,19 @@ def _waiting(job: NewJob) -> Steps[Enqueued]:
     mine = waiting_row(job)
     yield Step("enqueue_job", [mine])
     yield Step("enqueue_waiting", [mine])
-    if job.after:
-        yield Step("enqueue_edge", edge_rows(job))
+    yield Step("enqueue_edge", edge_rows(job))
     return Enqueued(job.id, True)
 
 
 def refuse_orphans(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> Steps[None]:
     """Raise NotFound when a job comes after one that is neither here nor in the store."""
     strangers = parents_of(jobs) - {job.id for job in jobs} - {batch.id for batch in batches}
-    if strangers:
-        rows = [{"parent_id": parent} for parent in sorted(strangers)]
-        missing = strangers - {found for (found,) in (yield Step("edge_known", rows, fetch=True))}
-        if missing:
-            raise orphan(min(missing))
-
-
-def orphan(parent: bytes) -> NotFound:
-    """What to say when a parent is not there."""
-    return NotFound(
-        f"There is no job or batch {UUID(bytes=parent)} to come after: it was never enqueued, its transaction is not "
-        "committed yet, or it ended so long ago that it is forgotten (keep_finished). Nothing was enqueued."
-    )
+    rows = [{"parent_id": parent} for parent in sorted(strangers)]
+    if missing := strangers - {found for (found,) in (yield Step("edge_known", rows, fetch=True))}:
+        raise NotFound(
+            f"There is no job or batch {UUID(bytes=min(missing))} to come after: it was never enqueued, its transaction is not "
+            "committed yet, or it ended so long ago that it is forgotten (keep_finished). Nothing was enqueued."
+        )
 
 
 def refuse_closed(jobs: Sequence[NewJob]) -> Steps[list[str]]:
@@ -215,11 +204,7 @@ def refusal(name: str, by: str, reason: str) -> Refused:
 
 
 def _plain(jobs: Sequence[NewJob]) -> Steps[None]:
-    if not jobs:
-        return
     rows = [row(job) for job in jobs]
     yield Step("enqueue_job", rows)
-    delayed = [r for r in rows if r["delay_us"] > 0 or r["run_at"] is not None]
-    if delayed:
-        yield Step("enqueue_scheduled", delayed)
+    yield Step("enqueue_scheduled", [one for one in rows if one["delay_us"] > 0 or one["run_at"] is not None])
     yield Step("enqueue_ready", rows)

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, NamedTuple
 
 import msgspec
 
 from relet.job.job import NewBatch, NewJob, encode_options
+from relet.store.dependencies.next_runs import edge
+
+CHUNK = 2_000
+"""Jobs per statement on PostgreSQL: while the server writes one, the next is made."""
+_NO_RUN_AT = -(2**63)
 
 
 def row(job: NewJob) -> dict[str, Any]:
@@ -34,18 +40,69 @@ def waiting_row(job: NewJob) -> dict[str, Any]:
 
 def edge_rows(job: NewJob) -> list[dict[str, Any]]:
     """The parameters of a job's edges."""
-    return [
-        {
-            "child_id": job.id,
-            "parent_id": after.parent_id,
-            "place": place,
-            "need": after.when.value,
-            "hold": int(after.hold),
-        }
-        for place, after in enumerate(job.after)
-    ]
+    return [edge(job.id, after.parent_id, place, after.when, hold=after.hold) for place, after in enumerate(job.after)]
 
 
 def batch_row(batch: NewBatch, total: int, cancelled: int = 0) -> dict[str, Any]:
     """The parameters of a new batch."""
     return {"batch_id": batch.id, "label": batch.label, "total": total, "cancelled": cancelled}
+
+
+def is_timed(job: NewJob) -> bool:
+    """Whether it may be due later than now."""
+    return job.delay_us > 0 or job.run_at is not None
+
+
+def by_flags(jobs: Iterable[NewJob]) -> list[list[NewJob]]:
+    """For PostgreSQL's statements of many jobs, which take the flags once."""
+    found: dict[int, list[NewJob]] = {}
+    for job in jobs:
+        found.setdefault(job.flags, []).append(job)
+    return list(found.values())
+
+
+class Arrays(NamedTuple):
+    """Many jobs with the same flags as the parameters of one statement, in arrays as a connection to PostgreSQL takes them."""
+
+    ids: Callable[[Sequence[bytes]], object]
+    texts: Callable[[Sequence[str | None]], object]
+    integers: Callable[[Sequence[int]], object]
+
+    def columns(self, jobs: Sequence[NewJob]) -> dict[str, object]:
+        """What they all have in common goes once."""
+        first, (ids, texts, integers) = jobs[0], self
+        same_task = all(job.task == first.task for job in jobs)
+        same_queue = all(job.queue == first.queue for job in jobs)
+        same_priority = all(job.priority == first.priority for job in jobs)
+        return {
+            "name_texts": texts([first.queue] if same_queue else sorted({job.queue for job in jobs})),
+            "new_ids": ids([job.id for job in jobs]),
+            "task": first.task,
+            "task_texts": texts(() if same_task else [job.task for job in jobs]),
+            "queue": first.queue,
+            "queue_texts": texts(() if same_queue else [job.queue for job in jobs]),
+            "priority": first.priority,
+            "priority_integers": integers(() if same_priority else [job.priority for job in jobs]),
+            "args": "",
+            "args_texts": texts([job.args for job in jobs]),
+            "options_texts": texts(_if_any([encode_options(job.options) for job in jobs])),
+            "needs_texts": texts(
+                _if_any([msgspec.json.encode(job.needs).decode() if job.needs else None for job in jobs])
+            ),
+            "trace_texts": texts(_if_any([job.trace for job in jobs])),
+            "flags": int(first.flags),
+        }
+
+    def due(self, jobs: Sequence[NewJob]) -> dict[str, object]:
+        """When each is due, in the order of their ids."""
+        ordered = sorted(jobs, key=lambda job: job.id)
+        return {
+            "sorted_ids": self.ids([job.id for job in ordered]),
+            "run_integers": self.integers([_NO_RUN_AT if job.run_at is None else job.run_at for job in ordered]),
+            "delay_integers": self.integers([job.delay_us for job in ordered]),
+            "no_run_at": _NO_RUN_AT,
+        }
+
+
+def _if_any(values: Sequence[str | None]) -> Sequence[str | None]:
+    return values if any(value is not None for value in values) else ()

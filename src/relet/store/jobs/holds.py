@@ -12,30 +12,23 @@ from relet.job.job import encode_options
 from relet.job.limits import parse_rates
 from relet.job.state import State
 from relet.job.textsafe import storable
-from relet.runtime.clock import SECOND, Clock
-from relet.store.engine.contention import repeated
-from relet.store.engine.drive import drive
-from relet.store.engine.link import Link, Tx
+from relet.runtime.clock import SECOND
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Tx, now_in
 from relet.store.engine.options import options_of
+from relet.store.engine.script import drive
 from relet.store.jobs.reorder import due_then
 
 
-class HoldVerbs:
+class HoldVerbs(Verbs):
     """The verbs, over any link."""
 
-    _link: Link
-    real: Clock
-
-    @repeated
     def put_hold(self, field: str, value: str, rate: str, until_at: int | None, by: str, reason: str) -> None:
         said = {"rate": rate, "until_at": until_at, "by": storable(by), "reason": storable(reason)}
-        with self._link.write() as tx:
-            tx.run("hold_put", key=hold_name(field, value), field=field, value=value, **said)
+        self._run("hold_put", key=hold_name(field, value), field=field, value=value, **said)
 
-    @repeated
     def end_hold(self, name: str) -> bool:
-        with self._link.write() as tx:
-            return tx.run("hold_end", key=name) > 0
+        return self._run("hold_end", key=name) > 0
 
     @repeated
     def park(self, job_id: bytes, hold: str) -> bool:
@@ -43,13 +36,12 @@ class HoldVerbs:
             for state in (State.WAITING, State.READY):
                 held = tx.all(f"lock_{state}", job_id=job_id)
                 if held and (state is State.READY or tx.all("hold_in_line", job_id=job_id)):
-                    drive(tx, due_then(job_id, held[0][1], state, int(tx.all("session_now")[0][0]) + PARKED_US))
+                    drive(tx, due_then(job_id, held[0][1], state, now_in(tx) + PARKED_US))
                     return tx.run("hold_mark", job_id=job_id, key=hold) > 0
             return False
 
     def wake_held(self, limit: int) -> int:
-        with self._link.read() as tx:
-            found = [(CustomerHold(*row), now) for *row, now, has_jobs in tx.all("hold_rows") if has_jobs]
+        found = [(CustomerHold(*row), now) for *row, now, has_jobs in self._rows("hold_rows") if has_jobs]
         return sum(self._wake_held(hold, now, limit) for hold, now in found if hold.rate or not hold.lasts(now))
 
     def _wake_held(self, hold: CustomerHold, now: int, limit: int) -> int:
@@ -78,23 +70,17 @@ def _admitted(tx: Tx, hold: CustomerHold, now: int, limit: int) -> list[bytes]:
     return job_ids
 
 
-class HoldReading:
+class HoldReading(Verbs):
     """The reading, over any link."""
 
-    _link: Link
-
     def holds(self) -> list[CustomerHold]:
-        with self._link.read() as tx:
-            return [hold for *row, now, _ in tx.all("hold_rows") if (hold := CustomerHold(*row)).lasts(now)]
+        return [hold for *row, now, _ in self._rows("hold_rows") if (hold := CustomerHold(*row)).lasts(now)]
 
     def is_held(self, job_id: bytes) -> bool:
-        with self._link.read() as tx:
-            return any(name.startswith(HOLD) for (name,) in tx.all("why_put_off", job_id=job_id))
+        return any(name.startswith(HOLD) for (name,) in self._rows("why_put_off", job_id=job_id))
 
     def customer_jobs(self, since_at: int, cap: int) -> list[tuple[str, str, str, str | None, str]]:
-        with self._link.read() as tx:
-            return tx.all("customer_jobs", since_at=since_at, cap=cap)
+        return self._rows("customer_jobs", since_at=since_at, cap=cap)
 
     def customer_usage(self, since_at: int, cap: int) -> list[tuple[str, str | None, str, str, str]]:
-        with self._link.read() as tx:
-            return tx.all("customer_usage", since_at=since_at, cap=cap)
+        return self._rows("customer_usage", since_at=since_at, cap=cap)

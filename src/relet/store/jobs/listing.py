@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from relet.job.state import State
-from relet.store.engine.link import Link, Row, Tx
+from relet.store.engine.contention import Verbs
+from relet.store.engine.link import Row, Tx
 from relet.store.port.order import LineRow
 from relet.store.port.page import ANY_TEXT, ANY_TIME, FIRST_ID, LAST_ID, Found, contains, page_size
 from relet.store.port.records import JobUsage, LogLine
@@ -18,10 +19,8 @@ ANY_STATE = "any"
 THIS_ONE = "this"
 
 
-class JobReading:
+class JobReading(Verbs):
     """One job, many jobs, and what jobs left behind."""
-
-    _link: Link
 
     def job(self, job_id: bytes) -> JobRow | None:
         with self._link.read() as tx:
@@ -30,20 +29,17 @@ class JobReading:
     def jobs(self, wanted: JobFilter) -> list[JobRow]:
         if wanted.stuck_us is not None and wanted.state not in (None, State.RUNNING):
             return []
-        with self._link.read() as tx:
-            page = [_job(row) for row in tx.all("insight_jobs", **_conditions(wanted))]
+        page = [_job(row) for row in self._rows("insight_jobs", **_conditions(wanted))]
         return sorted(page, key=lambda job: job.id, reverse=True)
 
     def window(self, before: bytes | None, count: int, state: State | None = None) -> bytes | None:
-        with self._link.read() as tx:
-            rows = tx.all("insight_window", before=before or LAST_ID, n=count, state=str(state or ANY_STATE))
-            return rows[0][0] if rows else None
+        rows = self._rows("insight_window", before=before or LAST_ID, n=count, state=str(state or ANY_STATE))
+        return rows[0][0] if rows else None
 
     def search(self, text: str, before: bytes | None = None, window: int = 1_000) -> Found:
-        with self._link.read() as tx:
-            rows = tx.all(
-                "insight_search", error_like=contains(text), before=before or LAST_ID, limit=page_size(window)
-            )
+        rows = self._rows(
+            "insight_search", error_like=contains(text), before=before or LAST_ID, limit=page_size(window)
+        )
         ids = tuple(job_id for job_id, _, fits in rows if fits)
         if not rows:
             return Found(ids, None, None, 0)
@@ -51,23 +47,19 @@ class JobReading:
         return Found(ids, last if len(rows) == page_size(window) else None, int(last_at), len(rows))
 
     def attempts(self, job_id: bytes) -> list[AttemptRow]:
-        with self._link.read() as tx:
-            rows = tx.all("insight_attempts", job_id=job_id, limit=MOST_ATTEMPTS)
-            return [AttemptRow(*row) for row in reversed(rows)]
+        rows = self._rows("insight_attempts", job_id=job_id, limit=MOST_ATTEMPTS)
+        return [AttemptRow(*row) for row in reversed(rows)]
 
     def logs(self, job_id: bytes, after: tuple[int, int], limit: int) -> list[LogLine]:
-        with self._link.read() as tx:
-            rows = tx.all("insight_logs", job_id=job_id, epoch=after[0], n=after[1], limit=page_size(limit))
-            return [LogLine(*row) for row in rows]
+        rows = self._rows("insight_logs", job_id=job_id, epoch=after[0], n=after[1], limit=page_size(limit))
+        return [LogLine(*row) for row in rows]
 
     def usage(self, job_id: bytes, after: tuple[int, int] = (0, -1)) -> list[JobUsage]:
-        with self._link.read() as tx:
-            rows = tx.all("insight_usage", job_id=job_id, epoch=after[0], n=after[1], limit=MOST_USAGE)
-            return [JobUsage(*row) for row in rows]
+        rows = self._rows("insight_usage", job_id=job_id, epoch=after[0], n=after[1], limit=MOST_USAGE)
+        return [JobUsage(*row) for row in rows]
 
     def leases(self, limit: int = 1000) -> list[LeaseRow]:
-        with self._link.read() as tx:
-            return [_lease(row) for row in tx.all("insight_leases", limit=page_size(limit))]
+        return [_lease(row) for row in self._rows("insight_leases", limit=page_size(limit))]
 
 
 def find(tx: Tx, job_id: bytes) -> JobRow | None:
@@ -105,10 +97,8 @@ def _lease(row: Row) -> LeaseRow:
     return found._replace(expired=bool(found.expired))
 
 
-class OrderReading:
+class OrderReading(Verbs):
     """See `relet.store.port.order.OrderInsights`."""
-
-    _link: Link
 
     def lines(self, after: str = "", limit: int = 50, *, blocked: bool = False) -> list[LineRow]:
         with self._link.read() as tx:

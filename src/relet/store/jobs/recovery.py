@@ -5,14 +5,17 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 
+from msgspec.structs import asdict
+
 from relet.job.figures import Came
 from relet.job.job import Claim, Counters
 from relet.job.outcome import Ended
 from relet.job.state import State
 from relet.job.suspicion import TOO_MANY_SUSPICIONS, Held, judge
 from relet.store.dependencies.consequences import Moved, consequences, leave_uncounted
-from relet.store.engine.drive import drive
-from relet.store.engine.link import Link, Row, Tx
+from relet.store.engine.contention import Verbs
+from relet.store.engine.link import Row, Tx, now_in
+from relet.store.engine.script import drive
 from relet.store.jobs.reorder import due_then
 from relet.store.limits.breakers import tripped
 from relet.store.measured.outages import glance, watch_queues
@@ -20,10 +23,8 @@ from relet.store.port.records import Beat, Reclaimed, Renewed, RunControl, Sessi
 from relet.store.port.store import Known
 
 
-class SessionVerbs:
+class SessionVerbs(Verbs):
     """The verbs of a session's life, over any link."""
-
-    _link: Link
 
     def open_session(self, info: SessionInfo, lease_us: int) -> int:
         if info.former:
@@ -41,52 +42,19 @@ class SessionVerbs:
 
     def _add_session(self, info: SessionInfo, lease_us: int) -> int:
         with self._link.write() as tx:
-            tx.run(
-                "session_open",
-                id=info.id,
-                worker=info.worker,
-                host=info.host,
-                pid=info.pid,
-                host_boot=info.host_boot,
-                lock_place=info.lock_place,
-                queues=json.dumps(info.queues),
-                tasks=json.dumps(info.tasks),
-                offers=json.dumps((*info.offers, *(tx.cipher.offers if tx.cipher else ()))),
-                slots=info.slots,
-                tier=info.tier,
-                version=info.version,
-                seat=info.seat,
-                seat_rank=info.seat_rank,
-                lease_us=lease_us,
-            )
-            return int(tx.all("session_now")[0][0])
+            offers = (*info.offers, *(tx.cipher.offers if tx.cipher else ()))
+            lists = {"queues": json.dumps(info.queues), "tasks": json.dumps(info.tasks), "offers": json.dumps(offers)}
+            tx.run("session_open", **asdict(info) | lists, lease_us=lease_us)
+            return now_in(tx)
 
     def renew(self, session_id: bytes, lease_us: int, beat: Beat, known: Known = None) -> Renewed:  # noqa: ARG002  PostgreSQL asks
         with self._link.write() as tx:
-            tx.run(
-                "session_renew",
-                session_id=session_id,
-                lease_us=lease_us,
-                busy=beat.busy,
-                done=beat.done,
-                failed=beat.failed,
-                dead=beat.dead,
-                rss_bytes=beat.rss_bytes,
-                cpu_us=beat.cpu_us,
-                turned_at=beat.turned_at,
-            )
-            return _look(tx, session_id)
+            tx.run("session_renew", session_id=session_id, lease_us=lease_us, **asdict(beat))
+            return look(tx, session_id)
 
     def tell_session(self, session_id: bytes, beat: Beat) -> None:
         with self._link.write() as tx:
-            tx.run(
-                "session_tell",
-                session_id=session_id,
-                busy=beat.busy,
-                done=beat.done,
-                failed=beat.failed,
-                dead=beat.dead,
-            )
+            tx.run("session_tell", session_id=session_id, **asdict(beat))
 
     def hold_session(self, session_id: bytes, lease_us: int) -> bool:
         with self._link.write() as tx:
@@ -94,7 +62,7 @@ class SessionVerbs:
 
     def listen(self, session_id: bytes, known: Known = None) -> Renewed:  # noqa: ARG002  for engines that need it
         with self._link.read() as tx:
-            return _look(tx, session_id)
+            return look(tx, session_id)
 
     def claims(self, session_id: bytes, job_ids: Sequence[bytes]) -> tuple[Claim, ...]:
         with self._link.read() as tx:
@@ -127,13 +95,13 @@ def _claim(row: Row) -> Claim:
     return Claim(job_id, epoch, task, queue, rank, 0, flags, counters, args, options, created_at, claimed_at, cancel)
 
 
-def _look(tx: Tx, session_id: bytes) -> Renewed:
-    """What stands for this session, and what people ask of it."""
+def look(tx: Tx, session_id: bytes, statement: str = "session_held", **params: object) -> Renewed:
+    """What stands for this session, as that statement finds it, and what people ask of it."""
     state = tx.all("session_state", session_id=session_id)
     if not state:
-        return Renewed(live=False, now=int(tx.all("session_now")[0][0]))
+        return Renewed(live=False, now=now_in(tx))
     verb, now, live, some = state[0]
-    held = tuple((job_id, epoch) for job_id, epoch in tx.all("session_held", session_id=session_id))
+    held = tuple((job_id, epoch) for job_id, epoch in tx.all(statement, session_id=session_id, **params))
     controls = tuple(RunControl(*row) for row in tx.all("session_controls", session_id=session_id))
     return Renewed(bool(live), now, held, controls, verb, tripped(tx) if some else ())
 
@@ -179,7 +147,7 @@ def _end(tx: Tx, session_id: bytes, cause: str, ended: Ended, *, only_lapsed: bo
 def _suspect(tx: Tx, session_id: bytes, held: Sequence[Held]) -> dict[bytes, int]:
     """Remember who is suspected for this death; returns who has to wait, and until when."""
     tx.run("suspect", session_id=session_id)
-    now = int(tx.all("session_now")[0][0])
+    now = now_in(tx)
     spared, later = judge(held, now)
     for job_id in spared:
         tx.run("reclaim_spare", job_id=job_id)

@@ -5,13 +5,11 @@ from __future__ import annotations
 from relet.errors import Contended
 from relet.job.job import Flag
 from relet.job.state import State
-from relet.runtime.clock import Clock
 from relet.store.dependencies.consequences import Moved, consequences, let_go
-from relet.store.engine.contention import repeated
-from relet.store.engine.drive import drive
-from relet.store.engine.link import Link, Tx
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Tx, now_in
 from relet.store.engine.options import lifted
-from relet.store.engine.script import Step, Steps
+from relet.store.engine.script import Step, Steps, drive
 from relet.store.limits.keyed_limits import pass_gates
 from relet.store.limits.shares import free_shared, newly_shared
 
@@ -29,11 +27,8 @@ CANCELLED = {
 """What else goes when a job is cancelled where it waits."""
 
 
-class ReorderVerbs:
+class ReorderVerbs(Verbs):
     """The verbs, over any link."""
-
-    _link: Link
-    real: Clock
 
     @repeated
     def prioritize(self, job_id: bytes, priority: int) -> State | None:
@@ -48,7 +43,7 @@ class ReorderVerbs:
         with self._link.write() as tx:
             state, flags = _held(tx, job_id)
             if state and state in WAITS:
-                if run_at is not None and run_at <= int(tx.all("session_now")[0][0]):
+                if run_at is not None and run_at <= now_in(tx):
                     run_at = None
                 if run_at is not None:
                     _keep_until(tx, job_id, run_at)

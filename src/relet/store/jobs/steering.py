@@ -7,11 +7,10 @@ from collections.abc import Iterable, Sequence
 from relet.job.figures import Came
 from relet.job.state import State
 from relet.job.textsafe import storable
-from relet.runtime.clock import Clock
 from relet.store.dependencies.consequences import Moved, consequences, leave_uncounted
 from relet.store.engine.contention import repeated
-from relet.store.engine.drive import drive
-from relet.store.engine.link import Link, Params, Tx
+from relet.store.engine.link import Params, Tx
+from relet.store.engine.script import drive
 from relet.store.flows.undo import refuse_delete
 from relet.store.jobs.dead import DeadVerbs
 from relet.store.jobs.muting import MutingVerbs
@@ -22,14 +21,8 @@ from relet.store.jobs.tidy import erase
 class SteeringVerbs(DeadVerbs, MutingVerbs, ReorderVerbs):
     """The verbs of people, over any link."""
 
-    _link: Link
-    real: Clock
-
-    @repeated
     def cancel(self, job_id: bytes, reason: str, by: str, grace_us: int) -> State | None:
-        with self._link.write() as tx:
-            tx.run("cancel_ask", job_id=job_id, reason=storable(reason), by=storable(by), grace_us=grace_us)
-            return _cancel(tx, [job_id])[job_id]
+        return self.cancel_many([job_id], reason, by, grace_us)[job_id]
 
     @repeated
     def cancel_many(self, job_ids: Sequence[bytes], reason: str, by: str, grace_us: int) -> dict[bytes, State | None]:
@@ -53,30 +46,20 @@ class SteeringVerbs(DeadVerbs, MutingVerbs, ReorderVerbs):
             erase(tx, [job_id])
             return State(ended[0][0])
 
-    @repeated
     def pause_queue(self, queue: str, by: str, reason: str, resume_at: int | None) -> None:
-        with self._link.write() as tx:
-            tx.run("queue_pause", queue=queue, by=storable(by), reason=storable(reason), resume_at=resume_at)
+        self._run("queue_pause", queue=queue, by=storable(by), reason=storable(reason), resume_at=resume_at)
 
-    @repeated
     def resume_queue(self, queue: str) -> bool:
-        with self._link.write() as tx:
-            return tx.run("queue_resume", queue=queue) > 0
+        return self._run("queue_resume", queue=queue) > 0
 
-    @repeated
     def close_queue(self, queue: str, by: str, reason: str) -> None:
-        with self._link.write() as tx:
-            tx.run("queue_close", queue=queue, by=storable(by), reason=storable(reason))
+        self._run("queue_close", queue=queue, by=storable(by), reason=storable(reason))
 
-    @repeated
     def close_open_queue(self, queue: str, by: str, reason: str) -> bool:
-        with self._link.write() as tx:
-            return tx.run("queue_close_open", queue=queue, by=storable(by), reason=storable(reason)) > 0
+        return self._run("queue_close_open", queue=queue, by=storable(by), reason=storable(reason)) > 0
 
-    @repeated
     def reopen_queue(self, queue: str, by: str) -> bool:
-        with self._link.write() as tx:
-            return tx.run("queue_reopen", queue=queue, by=storable(by)) > 0
+        return self._run("queue_reopen", queue=queue, by=storable(by)) > 0
 
     @repeated
     def purge_queue(self, queue: str, by: str, limit: int) -> int:
@@ -89,10 +72,8 @@ class SteeringVerbs(DeadVerbs, MutingVerbs, ReorderVerbs):
             drive(tx, leave_uncounted((moved.job_id, Came.CANCELLED) for moved in purged))
             return len(purged)
 
-    @repeated
     def ask_worker(self, session_id: bytes, verb: str) -> bool:
-        with self._link.write() as tx:
-            return tx.run("session_ask", session_id=session_id, verb=verb) > 0
+        return self._run("session_ask", session_id=session_id, verb=verb) > 0
 
 
 def _cancel(tx: Tx, job_ids: Iterable[bytes]) -> dict[bytes, State | None]:

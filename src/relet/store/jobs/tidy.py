@@ -10,8 +10,9 @@ from relet.job.state import State
 from relet.job.webhook import QUEUE
 from relet.runtime.clock import SECOND
 from relet.store.dependencies.consequences import Moved, consequences
-from relet.store.engine.drive import drive
-from relet.store.engine.link import Link, Row, Tx
+from relet.store.engine.contention import Verbs
+from relet.store.engine.link import Row, Tx
+from relet.store.engine.script import drive
 from relet.store.limits.breakers import bring_back
 from relet.store.measured.costs import forget_spending
 from relet.store.measured.figures import forget_figures
@@ -37,10 +38,8 @@ _ERASE = (
 _GATED = int(Flag.GATED)
 
 
-class ChoreVerbs:
+class ChoreVerbs(Verbs):
     """The chores' verbs, over any link."""
-
-    _link: Link
 
     def promote(self, limit: int) -> list[tuple[str, int]]:
         with self._link.write() as tx:
@@ -73,23 +72,32 @@ class ChoreVerbs:
 
     def prune(self, finished_older_us: int, dead_older_us: int, limit: int) -> int:
         with self._link.write() as tx:
-            forget_undo_jobs(tx, dead_older_us, limit)
+            _forget_undo_jobs(tx, dead_older_us, limit)
             old = tx.all("prune_finished", older_us=finished_older_us, limit=limit)
             old += tx.all("prune_dead", older_us=dead_older_us, limit=limit - len(old))
-            erase(tx, [job_id for (job_id,) in old])
-            forget_the_rest(tx, finished_older_us, limit)
-            return len(old)
+            forgotten = self._erase(tx, [job_id for (job_id,) in old])
+            _forget_the_rest(tx, finished_older_us, limit)
+            return forgotten
+
+    def _erase(self, tx: Tx, job_ids: Sequence[bytes]) -> int:
+        """Returns how many are gone. Engines may have a shorter way."""
+        erase(tx, job_ids)
+        return len(job_ids)
 
 
-def forget_the_rest(tx: Tx, finished_older_us: int, limit: int) -> None:
-    """Remove what is old or unused beside jobs, on either engine."""
-    forget_batches(tx, finished_older_us, limit)
-    forget_gates(tx, limit)
+def _forget_the_rest(tx: Tx, older_us: int, limit: int) -> None:
+    """Remove what is old or unused beside jobs: at most `limit` batches, and as many keys of limits."""
+    batches = [{"batch_id": batch} for (batch,) in tx.all("prune_batches", older_us=older_us, limit=limit)]
+    tx.many("erase_members", batches)
+    tx.many("erase_batch", batches)
+    idle = [{"limit_name": name, "key": key} for name, key in tx.all("prune_gates", limit=limit)]
+    tx.many("erase_tallies", [{"limit_name": name, "key": key} for name, key in tx.each("erase_gate", idle)])
     tx.run("prune_controls")
-    tx.run("prune_sessions", older_us=finished_older_us)
+    tx.run("prune_sessions", older_us=older_us)
     tx.run("prune_suspects")
-    tx.run("prune_firings", older_us=finished_older_us)
-    forget_tenants(tx)
+    tx.run("prune_firings", older_us=older_us)
+    tx.run("prune_shares", idle_us=IDLE_US)
+    tx.run("prune_fair")  # a queue whose tenants are all forgotten is shared no more
     forget_spending(tx)
     forget_figures(tx)
 
@@ -97,35 +105,12 @@ def forget_the_rest(tx: Tx, finished_older_us: int, limit: int) -> None:
 def erase(tx: Tx, job_ids: Sequence[bytes]) -> None:
     """Remove every trace of these jobs, which must have ended."""
     rows = [{"job_id": job_id} for job_id in job_ids]
-    if rows:
-        for name in _ERASE:
-            tx.many(name, rows)
+    for name in _ERASE:
+        tx.many(name, rows)
 
 
-def forget_undo_jobs(tx: Tx, older_us: int, limit: int) -> None:
+def _forget_undo_jobs(tx: Tx, older_us: int, limit: int) -> None:
     """Remove undo jobs that have nothing to do, and would keep their resolved flows for ever."""
     if idle := [job_id for (job_id,) in tx.all("undo_idle", older_us=older_us, limit=limit)]:
         tx.many("free_waiting", [{"job_id": job_id} for job_id in idle])
         erase(tx, idle)
-
-
-def forget_tenants(tx: Tx) -> None:
-    """Remove what is known of tenants that had no jobs for long; a queue of which all are forgotten is shared no more."""
-    tx.run("prune_shares", idle_us=IDLE_US)
-    tx.run("prune_fair")
-
-
-def forget_batches(tx: Tx, older_us: int, limit: int) -> None:
-    """Remove batches that ended so long ago, at most `limit` of them."""
-    rows = [{"batch_id": batch} for (batch,) in tx.all("prune_batches", older_us=older_us, limit=limit)]
-    if rows:
-        for name in ("erase_members", "erase_batch"):
-            tx.many(name, rows)
-
-
-def forget_gates(tx: Tx, limit: int) -> None:
-    """Remove keys of limits that nobody has to do with any more, at most `limit` of them."""
-    rows = [{"limit_name": name, "key": key} for name, key in tx.all("prune_gates", limit=limit)]
-    if rows:
-        gone = [{"limit_name": name, "key": key} for name, key in tx.each("erase_gate", rows)]
-        tx.many("erase_tallies", gone)

@@ -12,8 +12,8 @@ from relet.job.outcome import Ended
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.store.dependencies.consequences import OF_NOTE, Moved, consequences
-from relet.store.engine.drive import drive
 from relet.store.engine.link import Params, Row, Tx
+from relet.store.engine.script import drive
 from relet.store.flows.undo import give_up
 from relet.store.port.records import JobUsage, LimitPause, Notes
 

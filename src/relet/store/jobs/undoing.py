@@ -14,9 +14,9 @@ from relet.job.state import State
 from relet.store.dependencies.consequences import Moved, consequences
 from relet.store.engine.arguments import set_arguments
 from relet.store.engine.backup_rows import COLUMNS
-from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Tx
 from relet.store.engine.options import options_of
+from relet.store.engine.script import drive
 from relet.store.jobs.reorder import CANCELLED, WAITS
 from relet.store.port.operating import DeadLetterFacts
 

@@ -32,6 +32,13 @@ LOOKS = 5
 """How often a key that is found taken, and then free, is tried."""
 
 _REPLACED = "replaced by a newer job with the same unique key"
+_NOT_ENDED = (
+    "which has not ended. Nothing was enqueued. Wait for it, or use on_conflict='existing', 'replace' or 'debounce'."
+)
+_TOO_LATE = (
+    "which runs already: it cannot wait for what this call is to come after. Nothing was enqueued. "
+    "Use rerun=True to run it once more, or enqueue again when it has ended."
+)
 
 
 class Untied(Enqueued):
@@ -79,8 +86,7 @@ def _take(job: NewJob, mine: Sequence[dict[str, Any]], ahead: Sequence[bytes] = 
     yield Step("unique_untake", mine)
     if not (yield Step("unique_known", mine, fetch=True)):
         return False
-    if edges := edge_rows(job) + [edge(job.id, run, AHEAD) for run in ahead]:
-        yield Step("enqueue_edge", edges)
+    yield Step("enqueue_edge", edge_rows(job) + [edge(job.id, run, AHEAD) for run in ahead])
     return True
 
 
@@ -109,7 +115,7 @@ def _met(job: NewJob, mine: Sequence[dict[str, Any]], holder: KeyHolder) -> Step
         return (yield from _follow(job, mine[0], holder))
     if way is Way.STANDS:
         if job.after and (yield from _new_parents(job, holder)):
-            raise _too_late(job, holder.job_id)
+            raise conflict(job, holder.job_id, _TOO_LATE)
         return Enqueued(holder.job_id, False)
     if not (yield Step(f"lock_{holder.state}", [{"job_id": holder.job_id}], fetch=True)):
         return None
@@ -224,22 +230,7 @@ def _new_parents(job: NewJob, holder: KeyHolder) -> Steps[list[After]]:
     return [after for after in job.after if after.parent_id in new]
 
 
-def conflict(job: NewJob, holder: bytes) -> UniqueConflict:
+def conflict(job: NewJob, holder: bytes, why: str = _NOT_ENDED) -> UniqueConflict:
     """What to say when another job has the unique key."""
     key, other = job.options.unique or "", UUID(bytes=holder)
-    return UniqueConflict(
-        f"Unique key {key!r} of task {job.task} is held by job {other}, which has not ended. Nothing was enqueued. "
-        f"Wait for it, or use on_conflict='existing', 'replace' or 'debounce'.",
-        key=key,
-        holder=other,
-    )
-
-
-def _too_late(job: NewJob, holder: bytes) -> UniqueConflict:
-    key, other = job.options.unique or "", UUID(bytes=holder)
-    return UniqueConflict(
-        f"Unique key {key!r} of task {job.task} is held by job {other}, which runs already: it cannot wait for what this call "
-        "is to come after. Nothing was enqueued. Use rerun=True to run it once more, or enqueue again when it has ended.",
-        key=key,
-        holder=other,
-    )
+    return UniqueConflict(f"Unique key {key!r} of task {job.task} is held by job {other}, {why}", key=key, holder=other)

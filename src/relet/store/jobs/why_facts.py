@@ -15,12 +15,12 @@ from relet.job.why.limited import LimitLine, Share, Tripped
 from relet.job.why.ordered import Dependency, OrderPlace
 from relet.job.why.words import NAMED
 from relet.store.dependencies.reading import edges_of, parents_of
-from relet.store.engine.link import Tx
+from relet.store.engine.link import Tx, now_in
 from relet.store.engine.options import options_of
 from relet.store.jobs.listing import COUNTED, find, line_row
 from relet.store.limits.breakers import one
 from relet.store.limits.budgets import used_up
-from relet.store.limits.keyed_limit_reading import gate_rows
+from relet.store.limits.keyed_limit_rules import gate_rows
 from relet.store.limits.queues import settings_of
 from relet.store.measured.workers import live_workers
 from relet.store.port.rows import JobRow, QueueRow
@@ -38,7 +38,7 @@ def situation_of(tx: Tx, job_id: bytes) -> JobSituation | None:
     return JobSituation(
         **_facts(job),
         **_pointer(tx, job),
-        now=int(tx.all("session_now")[0][0]),
+        now=now_in(tx),
         paused=pause_of(queue),
         closed=closing_of(queue),
         limit=queue.limit,

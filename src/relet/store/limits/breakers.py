@@ -30,9 +30,9 @@ from relet.job.breaker import (
 )
 from relet.job.job import Claim
 from relet.job.textsafe import storable
-from relet.runtime.clock import SECOND, Clock
-from relet.store.engine.contention import repeated
-from relet.store.engine.link import Link, Row, Tx
+from relet.runtime.clock import SECOND
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Row, Tx, now_in
 from relet.store.port.records import BreakerReport, LimitedQueue, Probed, Turned, Want
 from relet.store.port.rows import BreakerRow
 
@@ -44,11 +44,8 @@ SOON_US = SECOND
 not know, or one which has heard of failures that the store has not."""
 
 
-class BreakerVerbs(ABC):
+class BreakerVerbs(Verbs, ABC):
     """The verbs of breakers, over any link."""
-
-    _link: Link
-    real: Clock
 
     def declare_breakers(self, rules: Mapping[str, BreakerRule], by: str) -> int:
         return sum(self._declare_breaker(name, rules[name], by) for name in sorted(rules))
@@ -56,8 +53,7 @@ class BreakerVerbs(ABC):
     @repeated
     def _declare_breaker(self, name: str, rule: BreakerRule, by: str) -> bool:
         """Most of the time it is as it should be, and nothing is written."""
-        with self._link.read() as tx:
-            found = tx.all("breaker_look", breaker=name)
+        found = self._rows("breaker_look", breaker=name)
         if found and _row(found[0]).rule == rule:
             return False
         with self._link.write() as tx:
@@ -70,7 +66,7 @@ class BreakerVerbs(ABC):
     def report_outcomes(self, reports: Sequence[BreakerReport]) -> tuple[BreakerRow, ...]:
         rows: list[BreakerRow] = []
         with self._link.write() as tx:
-            now = int(tx.all("session_now")[0][0])
+            now = now_in(tx)
             for report in sorted(reports, key=lambda each: each.breaker):
                 before = _held(tx, report.breaker)
                 if before is not None:
@@ -103,7 +99,7 @@ class BreakerVerbs(ABC):
     @repeated
     def ask_probe(self, breaker: str, token: bytes, for_us: int) -> tuple[bool, BreakerRow | None]:
         with self._link.write() as tx:
-            now = int(tx.all("session_now")[0][0])
+            now = now_in(tx)
             row = _held(tx, breaker)
             if row is None:
                 return False, None
@@ -112,30 +108,26 @@ class BreakerVerbs(ABC):
                 _send(tx, breaker, token, 0, None, for_us)
             return granted, row
 
-    @repeated
     def return_probe(self, breaker: str, token: bytes) -> None:
-        with self._link.write() as tx:
-            tx.run("probe_over", breaker=breaker, token=token, epoch=0)
+        self._run("probe_over", breaker=breaker, token=token, epoch=0)
 
     @repeated
     def open_breaker(self, breaker: str, by: str, reason: str, probe_at: int | None = None) -> BreakerRow | None:
         with self._link.write() as tx:
-            now = int(tx.all("session_now")[0][0])
+            now = now_in(tx)
             row = _held(tx, breaker)
             return None if row is None else _write(tx, row, forced(row.status, now, probe_at, reason), by, now)
 
     @repeated
     def close_breaker(self, breaker: str, by: str, *, forget: bool = False) -> BreakerRow | None:
         with self._link.write() as tx:
-            now = int(tx.all("session_now")[0][0])
+            now = now_in(tx)
             row = _held(tx, breaker)
             return None if row is None else _write(tx, row, BreakerFacts() if forget else closed(row.status), by, now)
 
 
-class BreakerReading:
+class BreakerReading(Verbs):
     """What people and workers see of breakers."""
-
-    _link: Link
 
     def breakers(self) -> list[BreakerRow]:
         with self._link.read() as tx:
@@ -198,13 +190,8 @@ def _write(tx: Tx, before: BreakerRow, status: BreakerFacts, by: str, now: int) 
     """Who and when is written where it opens or closes; what is counted has no author."""
     turned = (status.opened_at, status.trips) != (before.status.opened_at, before.status.trips) or by != AUTOMATIC
     who, at = (storable(by), now) if turned else (before.changed_by, before.changed_at)
-    tx.run(
-        "breaker_write",
-        **{**status._asdict(), "buckets": encode_buckets(status.buckets)},
-        breaker=before.name,
-        by=who,
-        changed_at=at,
-    )
+    facts = status._asdict() | {"buckets": encode_buckets(status.buckets)}
+    tx.run("breaker_write", **facts, breaker=before.name, by=who, changed_at=at)
     if status.opened_at is None and before.status.opened_at is not None:
         tx.run("probe_clear", breaker=before.name)
         bring_back(tx, AT_ONCE)

@@ -7,7 +7,6 @@ beside each other, and who steers them alone.
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
@@ -15,9 +14,10 @@ from relet.job.budget import BudgetRule, Use, by_budget, decode_rule, encode_rul
 from relet.job.costs import ONE, Spent, decimal_of
 from relet.job.money import money_text
 from relet.job.textsafe import storable
-from relet.runtime.clock import DAY, Clock
-from relet.store.engine.contention import repeated
-from relet.store.engine.link import Link, Row, Tx
+from relet.runtime.clock import DAY
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Row, Tx, now_in
+from relet.store.limits.keyed_limit_rules import KeyedLimitVerbs
 from relet.store.limits.queue_limits import CODE, PERSON
 from relet.store.port.cost_rows import BudgetNews, BudgetRow, UseRow
 from relet.store.port.page import ANY_TEXT, page_size
@@ -34,7 +34,7 @@ def charge(tx: Tx, sums: Mapping[Spent, int], now: int) -> list[LimitPause]:
         return []
     known = {name: decode_rule(rule) for name, rule in tx.all("budget_rules")}
     concerned = sorted(name for name, rule in known.items() if any(map(rule.counts, sums)))
-    rules = dict(map(_ruled, tx.each("budget_keep", [{"budget": name} for name in concerned]))) if concerned else {}
+    rules = {name: decode_rule(rule) for name, rule in tx.each("budget_keep", [{"budget": one} for one in concerned])}
     amounts: dict[tuple[str, str], int] = defaultdict(int)
     for name, rule in rules.items():
         for spent, total in sums.items():
@@ -51,11 +51,6 @@ def charge(tx: Tx, sums: Mapping[Spent, int], now: int) -> list[LimitPause]:
     return [pause for name, key, use in closed for pause in _close(tx, name, key, rules[name], use)]
 
 
-def _ruled(row: Row) -> tuple[str, BudgetRule]:
-    name, rule = row
-    return name, decode_rule(rule)
-
-
 def _newly(before: Use | None, after: Use) -> tuple[bool, bool]:
     """Whether somebody is to be warned now, and whether it is used up now."""
     known = before if before is not None and before.began_at == after.began_at else Use(0, 0)
@@ -63,7 +58,7 @@ def _newly(before: Use | None, after: Use) -> tuple[bool, bool]:
     return warned, after.closed and known.exceeded_at is None
 
 
-def _held(tx: Tx, name: str, key: str) -> Use | None:
+def _held(tx: Tx, name: str, key: str) -> Use:
     tx.run("budget_new", budget=name, key=key)
     return _use(tx.all("budget_used", budget=name, key=key)[0])
 
@@ -99,20 +94,16 @@ def forget_uses(tx: Tx) -> None:
     tx.run("budget_prune", older_us=KEPT_US)
 
 
-class BudgetVerbs(ABC):
+class BudgetVerbs(KeyedLimitVerbs):
     """The verbs of budgets, over any link."""
-
-    _link: Link
-    real: Clock
 
     def declare_budgets(self, rules: Mapping[str, BudgetRule], by: str) -> int:
         return sum(self._declare_budget(name, rules[name], by) for name in sorted(rules))
 
     def _declare_budget(self, name: str, rule: BudgetRule, by: str) -> bool:
         """Most of the time it is as it should be, and nothing is written. What a person has said stands."""
-        with self._link.read() as tx:
-            if not _behind(tx.all("budget_look", budget=name), rule):
-                return False
+        if not _behind(self._rows("budget_look", budget=name), rule):
+            return False
         self._let_in_again(self._put_budget(name, rule, CODE, by), by)
         return True
 
@@ -159,7 +150,7 @@ class BudgetVerbs(ABC):
     def _lift_budget(self, name: str, key: str) -> list[LimitPause] | None:
         with self._link.write() as tx:
             found = _all_held(tx, name)
-            now = int(tx.all("session_now")[0][0])
+            now = now_in(tx)
             use = _held(tx, name, key) if found else None
             if use is None or not use.closed or use.until_at <= now:
                 return None
@@ -170,9 +161,8 @@ class BudgetVerbs(ABC):
 
     @repeated
     def tell_budgets(self) -> list[BudgetNews]:
-        with self._link.read() as tx:
-            if not tx.all("budget_rules"):
-                return []
+        if not self._rows("budget_rules"):
+            return []
         with self._link.write() as tx:
             rules = {name: decode_rule(rule) for name, rule in tx.all("budget_rules")}
             told = tx.all("budget_untold")
@@ -181,10 +171,6 @@ class BudgetVerbs(ABC):
     def _let_in_again(self, pauses: Iterable[LimitPause], by: str) -> None:
         for pause in pauses:
             self.resume_limit(pause.limit_name, pause.key, by)
-
-    @abstractmethod
-    def resume_limit(self, name: str, key: str | None, by: str) -> bool:
-        """See `relet.store.port.limits.LimitPort`."""
 
 
 def _all_held(tx: Tx, name: str) -> list[Row]:
@@ -221,32 +207,24 @@ def used_up(tx: Tx, limit: str, key: str) -> list[str]:
     return [name for name, rule in tx.all("budget_of_limit", key=key) if decode_rule(rule).limit == limit]
 
 
-class BudgetReading:
+class BudgetReading(Verbs):
     """What people see of budgets."""
 
-    _link: Link
-
     def budgets(self) -> list[BudgetRow]:
-        with self._link.read() as tx:
-            return [_budget(row) for row in tx.all("budget_all", budget=ANY_TEXT)]
+        return [_budget(row) for row in self._rows("budget_all", budget=ANY_TEXT)]
 
     def budget(self, name: str) -> BudgetRow | None:
-        with self._link.read() as tx:
-            found = tx.all("budget_all", budget=name) if name else []
-            return _budget(found[0]) if found else None
+        found = self._rows("budget_all", budget=name) if name else []
+        return _budget(found[0]) if found else None
 
     def budget_use(self, budget: str, key: str) -> Use | None:
-        with self._link.read() as tx:
-            found = tx.all("budget_one", budget=budget, key=key)
-            return _use(found[0]) if found else None
+        found = self._rows("budget_one", budget=budget, key=key)
+        return _use(found[0]) if found else None
 
     def budget_uses(self, budget: str, after: str | None = None, limit: int = 50) -> list[UseRow]:
-        with self._link.read() as tx:
-            if after is None:
-                rows = tx.all("budget_first", budget=budget, limit=page_size(limit))
-            else:
-                rows = tx.all("budget_uses", budget=budget, key_behind=after, limit=page_size(limit))
-            return [UseRow(key, _use(tuple(use))) for key, *use in rows]
+        statement = "budget_first" if after is None else "budget_uses"
+        rows = self._rows(statement, budget=budget, key_behind=after, limit=page_size(limit))
+        return [UseRow(key, _use(tuple(use))) for key, *use in rows]
 
 
 def _budget(row: Row) -> BudgetRow:

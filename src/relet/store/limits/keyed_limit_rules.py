@@ -1,4 +1,4 @@
-"""Limits by name and key: set, declared, forgotten and paused while workers run. Who may pass after that is let in at once."""
+"""Limits by name and key: set, declared, forgotten, paused and seen while workers run. Who may pass then is let in at once."""
 
 from __future__ import annotations
 
@@ -7,17 +7,22 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from relet.errors import StoreError, UsageError
-from relet.job.keyed_limits import FOREVER
-from relet.job.limits import QueueRule, queue_of
+from relet.job.keyed_limits import FOREVER, GateKey, KeyedLimit
+from relet.job.limits import QueueRule, implied, queue_of
 from relet.job.textsafe import storable
-from relet.store.engine.contention import repeated
-from relet.store.engine.drive import drive
-from relet.store.limits.keyed_limits import hold_gates, pass_gates
-from relet.store.limits.queue_limits import LimitVerbs, change, forget
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Row, Tx, now_in
+from relet.store.engine.script import drive
+from relet.store.limits.keyed_limits import hold_gates, pass_gates, tallies_at
+from relet.store.limits.queue_limits import NOBODY, LimitVerbs, change, forget, rule_of
+from relet.store.port.page import ANY_TEXT, page_size
 from relet.store.port.records import Verified
+from relet.store.port.rows import GateRow, LimitRow
 
 LET_IN = 100
 """Gates that a change looks at by itself. The chore looks at the others within a second."""
+
+MOST_COUNTED = 10_000
 
 
 class KeyedLimitVerbs(LimitVerbs):
@@ -101,3 +106,47 @@ class KeyedLimitVerbs(LimitVerbs):
     @abstractmethod
     def promote(self, limit: int) -> list[tuple[str, int]]:
         """See `relet.store.port.store.Store`."""
+
+
+class KeyedLimitReading(Verbs):
+    """Limits by name and key. A count is exact below the cap; one that equals it means "at least"."""
+
+    def limits(self, cap: int = MOST_COUNTED) -> list[LimitRow]:
+        return [_limit(row) for row in self._rows("insight_limits", rule=ANY_TEXT, cap=cap)]
+
+    def limit(self, name: str, cap: int = MOST_COUNTED) -> LimitRow | None:
+        found = self._rows("insight_limits", rule=name, cap=cap) if name else []
+        return _limit(found[0]) if found else None
+
+    def limit_keys(self, name: str, after: str | None = None, limit: int = 50) -> list[GateRow]:
+        with self._link.read() as tx:
+            keys = [(name, key) for (key,) in tx.all("insight_keys", rule=name, after=after, limit=page_size(limit))]
+            return gate_rows(tx, keys)
+
+
+def gate_rows(tx: Tx, keys: list[GateKey], cap: int = MOST_COUNTED) -> list[GateRow]:
+    """What is used of these gates now."""
+    now = now_in(tx)
+    found: list[GateRow] = []
+    for name, key in keys:
+        rule, all_keys, declared = _rule(tx, name)
+        held = tx.all("insight_gate", limit_name=name, key=key, cap=cap)[0]
+        tallies = drive(tx, tallies_at({(name, key): rule}, now))[name, key]
+        until, why = max(all_keys, (held[0] or 0, held[1] or ""))
+        gate = KeyedLimit((name, key), rule, now, until or None, int(held[2]), tallies)
+        seen = gate.used, gate.opens_at, gate.paused_until, why, declared
+        found.append(GateRow(name, key, rule, gate.slots, int(held[3]), *seen))
+    return found
+
+
+def _rule(tx: Tx, name: str) -> tuple[QueueRule, tuple[int, str], bool]:
+    """The rule, until when all its keys are paused (0: they are not) and why, and whether anybody has said what it is."""
+    found = tx.all("limit_seen", rule=name)
+    if not found:
+        return implied(name) or QueueRule(), (0, ""), True
+    *_, paused_until, reason, origin = found[0]
+    return rule_of(found[0]), (paused_until or 0, reason or ""), origin != NOBODY
+
+
+def _limit(row: Row) -> LimitRow:
+    return LimitRow(row[0], rule_of(row[1:]), *row[4:])

@@ -2,7 +2,7 @@
 
 A script without I/O, the last part of the `consequences`. Everything is decided at once for all jobs and gates of a transaction,
 so that gates are locked in one go, in the order of their names and keys: after pointers, before nothing. Rules come first.
-Where jobs only leave, `freed_slots.py` tries a shorter way before that.
+Where jobs only leave, `hand_over` tries a shorter way before that.
 """
 
 from __future__ import annotations
@@ -23,11 +23,10 @@ from relet.job.keyed_limits import (
     place_of,
     weight,
 )
-from relet.job.limits import LimitTally, QueueRule, decode_rates, implied
+from relet.job.limits import STEPS, LimitTally, QueueRule, Rate, decode_rates, implied
 from relet.store.engine.link import Row
 from relet.store.engine.options import options_of
 from relet.store.engine.script import Step, Steps
-from relet.store.limits.freed_slots import FreedSlot, hand_over, keep_tallies
 from relet.store.limits.shares import newly_shared
 from relet.store.port.records import LimitPause
 
@@ -93,8 +92,7 @@ def pass_gates(
 def leave_for_later(newcomers: Sequence[bytes], left: Sequence[bytes]) -> Steps[LetIn]:
     """As `pass_gates`, but no gate is locked: `newcomers` are tied again, and slots of those that `left` are marked."""
     for name, job_ids in (("tie_again", newcomers), ("slot_leave", left)):
-        if job_ids:
-            yield Step(name, [{"job_id": job_id} for job_id in sorted(job_ids)])
+        yield Step(name, [{"job_id": job_id} for job_id in sorted(job_ids)])
     return LetIn(Counter(), [])
 
 
@@ -120,15 +118,12 @@ def _free(left: Sequence[bytes]) -> Steps[list[FreedSlot]]:
     rows = yield Step("slot_free", [{"job_id": job_id} for job_id in left], fetch=True)
     freed = [FreedSlot((name, key), units, started_at) for name, key, units, started_at, _ in rows]
     others = sorted(set(left) - {row[4] for row in rows})
-    if others:
-        for _, options in (yield Step("job_options", [{"job_id": job_id} for job_id in others], fetch=True)):
-            freed += [FreedSlot((name, key), 0, None) for name, key, _ in options_of(options).gates]
+    for _, options in (yield Step("job_options", [{"job_id": job_id} for job_id in others], fetch=True)):
+        freed += [FreedSlot((name, key), 0, None) for name, key, _ in options_of(options).gates]
     return freed
 
 
 def _comers(newcomers: Sequence[bytes]) -> Steps[list[Comer]]:
-    if not newcomers:
-        return []
     rows = yield Step("gate_comers", [{"job_id": job_id} for job_id in newcomers], fetch=True)
     return [_comer(row) for row in rows]
 
@@ -151,15 +146,11 @@ def _named(keys: Iterable[GateKey]) -> list[dict[str, Any]]:
 
 def _lines(look: Mapping[GateKey, int]) -> Steps[list[Comer]]:
     """The first of these lines, and one more of each, who is only looked at."""
-    if not look:
-        return []
     rows = [{"limit_name": name, "key": key, "most": look[name, key] + 1} for name, key in sorted(look)]
     return [_comer(row) for row in (yield Step("gate_line", rows, fetch=True))]
 
 
 def _rules(names: Collection[str]) -> Steps[dict[str, _Rule]]:
-    if not names:
-        return {}
     rows = yield Step("gate_rules", [{"rule": name} for name in sorted(names)], fetch=True)
     known = {name for name, *_ in rows}
     found = {name: _Rule(rule) for name in names if (rule := implied(name)) is not None}
@@ -183,8 +174,7 @@ def _hold(keys: Sequence[GateKey]) -> Steps[Held]:
         for name, key, paused_until, line_at in (yield Step("gate_lock", _named(missing), fetch=True)):
             held[name, key] = (paused_until, line_at)
         missing = [key for key in keys if key not in held]
-        if missing:
-            yield Step("gate_new", _named(missing))
+        yield Step("gate_new", _named(missing))
     return held
 
 
@@ -196,19 +186,11 @@ def _try(keys: Sequence[GateKey]) -> Steps[Held]:
 
 
 def _count(held: Held, rules: Mapping[str, _Rule], now: int) -> Steps[dict[GateKey, KeyedLimit]]:
-    """What is used of each gate. What has passed and not started yet counts as if it started now."""
+    """What is used of each gate."""
     keys = sorted(held)
-    rated = [key for key in keys if rules[key[0]].rule.rates]
     counted = [key for key in keys if rules[key[0]].rule.concurrency is not None]
-    slots: dict[GateKey, int] = {}
-    if counted:
-        slots = {(name, key): count for name, key, count in (yield Step("gate_slots", _named(counted), fetch=True))}
-    tallies: dict[GateKey, list[LimitTally]] = defaultdict(list)
-    if rated:
-        for name, key, *tally in (yield Step("gate_tallies", _named(rated), fetch=True)):
-            tallies[name, key].append(LimitTally(*tally))
-        for name, key, units, started_at in (yield Step("gate_starts", _named(rated), fetch=True)):
-            tallies[name, key] += started(rules[name].rule, units, started_at, now)
+    slots = {(name, key): count for name, key, count in (yield Step("gate_slots", _named(counted), fetch=True))}
+    tallies = yield from tallies_at({key: rules[key[0]].rule for key in keys}, now)
     gates: dict[GateKey, KeyedLimit] = {}
     for key in keys:
         rule, paused_until = rules[key[0]]
@@ -217,11 +199,18 @@ def _count(held: Held, rules: Mapping[str, _Rule], now: int) -> Steps[dict[GateK
     return gates
 
 
-def started(rule: QueueRule, units: int, at: int | None, now: int) -> list[LimitTally]:
-    """What one that has passed counts in the rates; None: it has not started."""
-    return [
-        LimitTally(rate.window_us, rate.step(now if at is None else at), weight(rate, units)) for rate in rule.rates
-    ]
+def tallies_at(rules: Mapping[GateKey, QueueRule], now: int) -> Steps[defaultdict[GateKey, list[LimitTally]]]:
+    """What counts in the rates of these gates. What has passed and not started yet counts as if it started now."""
+    rated = _named(key for key, rule in rules.items() if rule.rates)
+    found = defaultdict[GateKey, list[LimitTally]](list)
+    for name, key, *tally in (yield Step("gate_tallies", rated, fetch=True)):
+        found[name, key].append(LimitTally(*tally))
+    for name, key, units, at in (yield Step("gate_starts", rated, fetch=True)):
+        for rate in rules[name, key].rates:
+            found[name, key].append(
+                LimitTally(rate.window_us, rate.step(now if at is None else at), weight(rate, units))
+            )
+    return found
 
 
 def _line_up(gates: Mapping[GateKey, KeyedLimit], look: Mapping[GateKey, int]) -> Steps[list[Comer]]:
@@ -246,32 +235,25 @@ def _line_up(gates: Mapping[GateKey, KeyedLimit], look: Mapping[GateKey, int]) -
 
 
 def _write(decision: Decision) -> Steps[LetIn]:
-    if decision.passed:
-        slots = [
-            {"limit_name": name, "key": key, "job_id": comer.job_id, "units": units, "epoch": comer.epoch}
-            for comer in decision.passed
-            for name, key, units in comer.asked
-        ]
-        if slots:
-            yield Step("slot_take", slots)
+    slots = [
+        {"limit_name": name, "key": key, "job_id": comer.job_id, "units": units, "epoch": comer.epoch}
+        for comer in decision.passed
+        for name, key, units in comer.asked
+    ]
+    yield Step("slot_take", slots)
     fair = {comer.job_id for comer in decision.passed if comer.fair}
     fair |= yield from newly_shared(comer.job_id for comer in decision.passed if not comer.fair)
     plain = [comer for comer in decision.passed if comer.job_id not in fair]
     for name, gone in (("free_put_off", decision.deferred), ("free_ready", plain)):
-        if gone:
-            rows = [{"job_id": comer.job_id} for comer in gone]
-            yield Step(name, rows)
-            yield Step("free_waiting", rows)
-    if decision.lined:
-        yield Step(
-            "line_stand",
-            [
-                {"job_id": comer.job_id, "limit_name": name, "key": key, "line_place": comer.order[0]}
-                for comer, (name, key) in sorted(decision.lined, key=lambda lined: lined[0].job_id)
-            ],
-        )
-    queues = Counter(comer.queue for comer in decision.passed)
-    return LetIn(queues, sorted(fair))
+        rows = [{"job_id": comer.job_id} for comer in gone]
+        yield Step(name, rows)
+        yield Step("free_waiting", rows)
+    lined = [
+        {"job_id": comer.job_id, "limit_name": name, "key": key, "line_place": comer.order[0]}
+        for comer, (name, key) in sorted(decision.lined, key=lambda lined: lined[0].job_id)
+    ]
+    yield Step("line_stand", lined)
+    return LetIn(Counter(comer.queue for comer in decision.passed), sorted(fair))
 
 
 def _set_clocks(gates: Mapping[GateKey, KeyedLimit], held: Held) -> Steps[None]:
@@ -280,5 +262,68 @@ def _set_clocks(gates: Mapping[GateKey, KeyedLimit], held: Held) -> Steps[None]:
         for (name, key), gate in sorted(gates.items())
         if gate.next_at != held[name, key][1]
     ]
-    if rows:
-        yield Step("gate_next", rows)
+    yield Step("gate_next", rows)
+
+
+class FreedSlot(NamedTuple):
+    """A slot that is free."""
+
+    key: GateKey
+    units: int
+    started_at: int | None
+
+
+def hand_over(left: Sequence[bytes]) -> Steps[tuple[set[bytes], dict[GateKey, int]]]:
+    """Free the slots of those of these jobs that have just one. The first in line take them, if they need nothing else.
+
+    Returns the jobs whose slots are free, and their gates at which more has to be decided, with how many have left each. All
+    their gates are held."""
+    rows = yield Step("slot_vacate", [{"job_id": job_id} for job_id in left], fetch=True)
+    if not rows:
+        return set(), {}
+    if rated := [row for row in rows if row[4] is not None]:
+        rates = {name: decode_rates(text) for name, text in {(row[0], row[4]) for row in rated}}
+        slots = [FreedSlot((name, key), units, started_at) for name, key, _, units, _, _, started_at in rated]
+        yield from keep_tallies(slots, rates, rated[0][5])
+    freed = Counter([row[:2] for row in rows])
+    gates = [{"limit_name": name, "key": key, "most": count} for (name, key), count in freed.items()]
+    first = yield Step("gate_refill", gates, fetch=True)
+    unfilled = {(name, key): freed[name, key] for name, key, _, _, fits in first if not fits}
+    if taken := [
+        {"limit_name": name, "key": key, "job_id": job_id, "units": 1, "epoch": epoch}
+        for name, key, job_id, epoch, _ in first
+        if (name, key) not in unfilled
+    ]:
+        yield Step("slot_take", taken)
+        yield from make_ready([job_id for name, key, job_id, *_ in first if (name, key) not in unfilled])
+    return {row[2] for row in rows}, unfilled
+
+
+def keep_tallies(slots: Sequence[FreedSlot], rates: Mapping[str, Sequence[Rate]], now: int) -> Steps[None]:
+    """What has started counts on in its windows when its slot is gone."""
+    units: Counter[Row] = Counter()
+    for (name, key), weighs, started_at in slots:
+        for rate in rates[name]:
+            if started_at is not None and now - started_at <= 2 * rate.window_us:
+                units[name, key, rate.window_us, rate.step(started_at)] += weight(rate, weighs)
+    if not units:
+        return
+    names = ("limit_name", "key", "window_us", "step")
+    rows = [dict(zip(names, of, strict=True)) | {"units": units[of]} for of in sorted(units)]
+    kept = yield Step("tally_keep", rows, fetch=True)
+    windows = sorted({row[:3] for row in kept if row[4] == units[row[:4]]})  # a new step pushes old ones out
+    old = [
+        dict(zip(names, of, strict=False)) | {"first_step": step - STEPS, "last_step": step + STEPS}
+        for of in windows
+        for step in [now * STEPS // of[2]]
+    ]
+    yield Step("tally_old", old)
+
+
+def make_ready(job_ids: Sequence[bytes]) -> Steps[None]:
+    """waiting -> ready, in this order, for jobs that nothing can hold back: the next in line, of order keys and of keyed limits
+    alike. For SQLite: on PostgreSQL the statement that finds them makes them ready."""
+    ((last,),) = yield Step("seq_reserve", [{"count": len(job_ids)}], fetch=True)
+    placed = [{"job_id": job_id, "seq": seq} for seq, job_id in enumerate(job_ids, last - len(job_ids) + 1)]
+    yield Step("order_ready", placed)
+    yield Step("free_waiting", placed)

@@ -21,20 +21,16 @@ from relet.job.limits import (
     used,
 )
 from relet.job.textsafe import storable
-from relet.runtime.clock import Clock
-from relet.store.engine.contention import repeated
-from relet.store.engine.link import Link, Row, Tx
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Row, Tx, now_in
 
 CODE, PERSON = "code", "person"
 NOBODY = ""
 """Jobs have named a limit by name and key of which nobody has said yet what it is."""
 
 
-class LimitVerbs:
+class LimitVerbs(Verbs):
     """The verbs that make limits, over any link."""
-
-    _link: Link
-    real: Clock
 
     @repeated
     def limit_queue(self, queue: str, rule: QueueRule, by: str, keep: Collection[str] = ()) -> QueueRule:
@@ -56,8 +52,7 @@ class LimitVerbs:
     @repeated
     def _declare(self, name: str, rule: QueueRule, by: str) -> bool:
         """Most of the time it is as it should be, and nothing is written."""
-        with self._link.read() as tx:
-            found = tx.all("limit_look", rule=name)
+        found = self._rows("limit_look", rule=name)
         if found and not _behind(found[0], rule):
             return False
         with self._link.write() as tx:
@@ -136,7 +131,7 @@ def rule_of(row: Row) -> QueueRule:
 def limits_in(tx: Tx, queue: str = "") -> dict[str, QueueLimit]:
     """The limited queues, or this one if it is, and what is used of their limits."""
     rows = [row for row in tx.all("limit_rules") if row[4] and queue in ("", row[0].removeprefix(QUEUE))]
-    now = int(tx.all("session_now")[0][0]) if rows else 0
+    now = now_in(tx) if rows else 0
     return {name: _limit(tx, name, row, now) for row in rows for name in (row[0].removeprefix(QUEUE),)}
 
 

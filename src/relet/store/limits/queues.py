@@ -6,16 +6,15 @@ from collections import Counter
 from collections.abc import Iterable
 
 from relet.job.state import State
-from relet.store.engine.link import Link, Row, Tx
+from relet.store.engine.contention import Verbs
+from relet.store.engine.link import Row, Tx
 from relet.store.limits.queue_limits import limits_in
 from relet.store.port.page import ANY_TEXT, LONGEST_PAGE
 from relet.store.port.rows import QueueRow, ShareRow
 
 
-class QueueReading:
+class QueueReading(Verbs):
     """Queues and counts. A count is exact below the cap; one that equals the cap means "at least"."""
-
-    _link: Link
 
     def queues(self, cap: int = 100_000) -> list[QueueRow]:
         with self._link.read() as tx:
@@ -25,9 +24,8 @@ class QueueReading:
         return next((row for row in self.queues(cap) if row.name == name), QueueRow(name))
 
     def shares(self, queue: str, cap: int = 100_000) -> list[ShareRow]:
-        with self._link.read() as tx:
-            rows = tx.all("share_rows", queue=queue, cap=cap, limit=LONGEST_PAGE)
-            return [ShareRow(tenant, int(weight), int(ready), oldest) for tenant, weight, ready, oldest in rows]
+        rows = self._rows("share_rows", queue=queue, cap=cap, limit=LONGEST_PAGE)
+        return [ShareRow(tenant, int(weight), int(ready), oldest) for tenant, weight, ready, oldest in rows]
 
     def counts(self, cap: int = 100_000) -> dict[State, int]:
         with self._link.read() as tx:
@@ -36,17 +34,9 @@ class QueueReading:
 
 def count_states(tx: Tx, cap: int) -> dict[State, int]:
     """Jobs per state. Succeeded and cancelled ones are counted among the newest `cap` that ended."""
-    waiting, scheduled, ready, running, dead = tx.all("count_pointers", cap=cap)[0]
-    succeeded, cancelled = tx.all("count_finished", cap=cap)[0]
-    found = {
-        State.WAITING: waiting,
-        State.SCHEDULED: scheduled,
-        State.READY: ready,
-        State.RUNNING: running,
-        State.DEAD: dead,
-        State.SUCCEEDED: succeeded,
-        State.CANCELLED: cancelled,
-    }
+    states = State.WAITING, State.SCHEDULED, State.READY, State.RUNNING, State.DEAD, State.SUCCEEDED, State.CANCELLED
+    counts = *tx.all("count_pointers", cap=cap)[0], *tx.all("count_finished", cap=cap)[0]
+    found = dict(zip(states, counts, strict=True))
     return {state: int(found[state]) for state in State}
 
 

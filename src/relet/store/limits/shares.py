@@ -18,17 +18,14 @@ from msgspec.structs import replace
 
 from relet.job.job import NewJob
 from relet.job.textsafe import storable
-from relet.runtime.clock import Clock
-from relet.store.engine.contention import repeated
-from relet.store.engine.link import Link, Tx
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Tx
 from relet.store.engine.options import options_of
 from relet.store.engine.script import Step, Steps
 from relet.store.limits.queue_limits import CODE, PERSON
 
 MOST_SALT = 8192
 """Tenants stand a little apart: by less than the width of a job of the greatest weight, 11,531. Of weight 1 it is 11,531,520."""
-
-Params = Mapping[str, Any]
 
 
 class Pointer(NamedTuple):
@@ -96,8 +93,6 @@ def lines_of(pointers: Iterable[Pointer]) -> Lines:
 
 def take_places(pointers: Sequence[Pointer]) -> Steps[dict[bytes, int]]:
     """A place for each, behind the others of its tenant."""
-    if not pointers:
-        return {}
     rows, stands = lines_of(pointers)
     given = {line: (first, step) for line, first, step in (yield Step("share_take", rows, fetch=True))}
     places: dict[bytes, int] = {}
@@ -118,33 +113,27 @@ def free_shared(children: Iterable[bytes]) -> Steps[None]:
     pointers = [
         Pointer(job_id, queue, rank, options_of(options).fair or "") for _, job_id, queue, rank, options in waiting
     ]
-    if pointers:
-        places = yield from take_places(pointers)
-        yield Step("share_free", [{**pointer._asdict(), "seq": places[pointer.job_id]} for pointer in pointers])
+    places = yield from take_places(pointers)
+    yield Step("share_free", [{**pointer._asdict(), "seq": places[pointer.job_id]} for pointer in pointers])
     yield Step("free_waiting", rows)
 
 
 def newly_shared(children: Iterable[bytes]) -> Steps[set[bytes]]:
     """Of these jobs, which become ready and name no tenant, those whose queue has tenants by now."""
     rows = [{"job_id": child} for child in sorted(children)]
-    return {job_id for (job_id,) in (yield Step("share_mark", rows, fetch=True))} if rows else set()
+    return {job_id for (job_id,) in (yield Step("share_mark", rows, fetch=True))}
 
 
-class ShareVerbs:
+class ShareVerbs(Verbs):
     """What people and code say of shares, over any link."""
-
-    _link: Link
-    real: Clock
 
     @repeated
     def set_weight(self, queue: str, tenant: str, weight: int, by: str) -> None:
         with self._link.write() as tx:
             _put(tx, queue, tenant, weight, PERSON, by)
 
-    @repeated
     def forget_weight(self, queue: str, tenant: str) -> bool:
-        with self._link.write() as tx:
-            return tx.run("weight_forget", queue=queue, tenant=tenant) > 0
+        return self._run("weight_forget", queue=queue, tenant=tenant) > 0
 
     def declare_weights(self, weights: Mapping[str, Mapping[str, int]], by: str) -> int:
         return sum(self._declare_weights(queue, weights[queue], by) for queue in sorted(weights) if weights[queue])
@@ -152,8 +141,7 @@ class ShareVerbs:
     @repeated
     def _declare_weights(self, queue: str, weights: Mapping[str, int], by: str) -> int:
         """Most of the time they are as they should be, and nothing is written."""
-        with self._link.read() as tx:
-            said = {tenant: (weight, origin) for tenant, weight, origin in tx.all("weight_rows", queue=queue)}
+        said = {tenant: (weight, origin) for tenant, weight, origin in self._rows("weight_rows", queue=queue)}
         new = [tenant for tenant in sorted(weights) if _behind(said.get(tenant), weights[tenant])]
         if not new:
             return 0

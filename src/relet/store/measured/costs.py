@@ -7,9 +7,10 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
 from relet.job.costs import ONE, STEPS, Spent, label_of, model_of, start_of, tenant_of, total_of, unit_of
-from relet.job.job import Options, decode_options
 from relet.runtime.clock import DAY, HOUR
-from relet.store.engine.link import Link, Row, Tx
+from relet.store.engine.contention import Verbs
+from relet.store.engine.link import Row, Tx
+from relet.store.engine.options import options_of
 from relet.store.limits.budgets import charge, forget_uses
 from relet.store.port.cost_rows import CostFilter, CostRow
 from relet.store.port.records import JobUsage, LimitPause
@@ -44,7 +45,7 @@ def write_spend(tx: Tx, entries: Sequence[JobUsage]) -> list[LimitPause]:
 
 def _spent(entry: JobUsage, job: Row) -> Spent:
     queue, task, options, _ = job
-    model, tenant = model_of(entry.details), tenant_of(_readable(options))
+    model, tenant = model_of(entry.details), tenant_of(options_of(options))
     return Spent(queue, task, model, tenant, label_of(entry.kind), label_of(unit_of(entry.kind, entry.unit)))
 
 
@@ -55,14 +56,6 @@ def _of_models(sums: Mapping[Spent, int]) -> dict[Spent, int]:
         if spent.model:
             found[Spent("", "", spent.model, "", spent.kind, spent.unit)] += total
     return found
-
-
-def _readable(options: str | None) -> Options:
-    """The row may hold anything; what was consumed is added up all the same."""
-    try:
-        return decode_options(options)
-    except ValueError:
-        return Options()
 
 
 def _addition(spent: Spent, total: int, at: int, step_us: int) -> dict[str, object]:
@@ -77,14 +70,11 @@ def forget_spending(tx: Tx) -> None:
     forget_uses(tx)
 
 
-class CostReading:
+class CostReading(Verbs):
     """What people see of sums."""
 
-    _link: Link
-
     def spent(self, wanted: CostFilter) -> list[CostRow]:
-        with self._link.read() as tx:
-            return [_row(row) for row in tx.all("insight_spent", **_conditions(wanted))]
+        return [_row(row) for row in self._rows("insight_spent", **_conditions(wanted))]
 
 
 def _conditions(wanted: CostFilter) -> dict[str, object]:

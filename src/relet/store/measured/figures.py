@@ -1,17 +1,24 @@
 """Figures in the store: differences are added up, by whoever has counted them; one worker for all looks how many jobs there are.
 
 Rows are written in one order everywhere, so that two workers that add to the same ones only wait for each other.
+
+What runs came to is counted in the transaction that ends them, so a worker that is killed takes no count with it: a turn adds one
+row for each queue and task, and waits for nobody there. Whoever writes figures next takes these rows along. How long runs took is
+counted by the worker, and its last second may be lost.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
 
-from relet.job.figures import COLUMNS, EXCUSES, Came, Figure, place_of
+from relet.job.figures import COLUMNS, EXCUSED, EXCUSES, Came, Figure, came_to, place_of
 from relet.job.health import HealthTally
+from relet.job.settlement import Settle, SettleAnswer, alike
 from relet.runtime.clock import DAY, HOUR, MINUTE
-from relet.store.engine.link import Link, Tx
+from relet.store.engine.contention import Verbs
+from relet.store.engine.link import Tx, now_in
 from relet.store.limits.queues import all_queues
 from relet.store.port.metrics import DepthRow, FigureNews, FigurePoint, FigureSum
 from relet.store.port.rows import QueueRow
@@ -30,10 +37,38 @@ KEEP_DEPTH_US = DAY
 KEEP_CHANGES_US = 400 * DAY
 
 
-class FigureVerbs:
-    """The verbs of figures, over any link."""
+_ACCEPTED = SettleAnswer.ACCEPTED
 
-    _link: Link
+
+class Counted(NamedTuple):
+    """Runs of one kind that have ended in one turn."""
+
+    queue: str
+    task: str
+    came: str
+    excused: int
+    """1: the task has said so itself (`relet.job.figures.EXCUSED`)."""
+    n: int
+
+
+def counted(settles: Sequence[Settle]) -> list[Counted]:
+    """By kind."""
+    return [
+        Counted(queue, task, came_to(ended, to).value, int(ended in EXCUSED), len(took))
+        for (queue, task, to, ended), _, took in alike(settles)
+    ]
+
+
+def count_runs(tx: Tx, settles: Sequence[Settle], answers: Sequence[SettleAnswer]) -> None:
+    """In the transaction in which they were given these answers."""
+    if answers.count(_ACCEPTED) < len(answers):
+        settles = [settle for settle, answer in zip(settles, answers, strict=True) if answer is _ACCEPTED]
+    if rows := counted(settles):
+        tx.many("ran_add", [row._asdict() for row in rows])
+
+
+class FigureVerbs(Verbs):
+    """The verbs of figures, over any link."""
 
     def add_figures(self, news: FigureNews) -> None:
         with self._link.write() as tx:
@@ -59,28 +94,16 @@ class FigureVerbs:
             if not tx.run("done_claim", what="depth", every_us=every_us):
                 return False
         with self._link.read() as tx:  # apart, for counting may take long, and a writer would keep others waiting
-            now, queues = int(tx.all("session_now")[0][0]), all_queues(tx, cap)
+            now, queues = now_in(tx), all_queues(tx, cap)
         self._put_depth(queues, now)
         return True
 
     def _put_depth(self, queues: Sequence[QueueRow], now: int) -> None:
         with self._link.write() as tx:
             self._may_be_lost(tx)
-            tx.many(
-                "depth_put",
-                [
-                    {
-                        "queue": row.name,
-                        "ready": row.ready,
-                        "running": row.running,
-                        "scheduled": row.scheduled,
-                        "waiting": row.waiting,
-                        "dead": row.dead,
-                        "oldest_us": 0 if row.oldest_ready_at is None else max(0, now - row.oldest_ready_at),
-                    }
-                    for row in queues
-                ],
-            )
+            ages = [0 if row.oldest_ready_at is None else max(0, now - row.oldest_ready_at) for row in queues]
+            rows = [row._asdict() | {"queue": row.name, "oldest_us": us} for row, us in zip(queues, ages, strict=True)]
+            tx.many("depth_put", rows)
 
     def _may_be_lost(self, tx: Tx) -> None:
         """What this transaction writes need not survive a crash. Engines may know how to save time by that."""
@@ -116,35 +139,30 @@ def _added(rows: Mapping[tuple[str, str], Sequence[int]]) -> list[dict[str, obje
     ]
 
 
-class FigureReading:
+class FigureReading(Verbs):
     """What people see of figures, over any link."""
-
-    _link: Link
 
     def figure_points(self, since_at: int, span_us: int, queue: str = "", task: str = "") -> list[FigurePoint]:
         step_us = HOUR if span_us % HOUR == 0 else MINUTE
         since_at = since_at // span_us * span_us
-        with self._link.read() as tx:
-            wanted = {"since_at": since_at, "queue": queue, "task": task}
-            rows = tx.all("figure_rows", step_us=step_us, span_us=span_us, n=0, **wanted)
-            return [FigurePoint(at, Figure(tuple(counts))) for at, _, _, *counts in rows]
+        wanted = {"since_at": since_at, "queue": queue, "task": task}
+        rows = self._rows("figure_rows", step_us=step_us, span_us=span_us, n=0, **wanted)
+        return [FigurePoint(at, Figure(tuple(counts))) for at, _, _, *counts in rows]
 
     def figure_sums(self, since_at: int | None = None, queue: str = "") -> list[FigureSum]:
         with self._link.read() as tx:
             return sums(tx, since_at, queue)
 
     def event_counts(self) -> dict[str, int]:
-        with self._link.read() as tx:
-            return {event: int(n) for event, n in tx.all("event_counts")}
+        return {event: int(n) for event, n in self._rows("event_counts")}
 
     def depths(self, since_at: int, queue: str = "") -> list[DepthRow]:
-        with self._link.read() as tx:
-            return [DepthRow(*row) for row in tx.all("depth_points", since_at=since_at // MINUTE * MINUTE, queue=queue)]
+        return [DepthRow(*row) for row in self._rows("depth_points", since_at=since_at // MINUTE * MINUTE, queue=queue)]
 
 
 def sums(tx: Tx, since_at: int | None, queue: str = "") -> list[FigureSum]:
     """What was counted by queue and task, from minutes where these go back so far, from hours where not."""
-    step_us, since_at = (0, 0) if since_at is None else _steps(since_at, int(tx.all("session_now")[0][0]))
+    step_us, since_at = (0, 0) if since_at is None else _steps(since_at, now_in(tx))
     wanted = {"since_at": since_at, "queue": queue, "task": ""}
     rows = tx.all("figure_rows", step_us=step_us, span_us=ALL_TIMES_US, n=1, **wanted)
     found: _Rows = {(queue_of, task): counts for _, queue_of, task, *counts in rows}

@@ -13,7 +13,8 @@ from relet.job.health import HEALTHY, STALE_TURNS, UNSEEN_US, HealthPause, Healt
 from relet.job.serving import NOBODY
 from relet.job.textsafe import storable
 from relet.job.uptime import IDLE
-from relet.store.engine.link import Link, Tx
+from relet.store.engine.contention import Verbs
+from relet.store.engine.link import Tx, now_in
 from relet.store.limits.queues import all_queues
 from relet.store.measured.figures import by_queue, sums, tallies
 from relet.store.measured.outages import (
@@ -31,12 +32,11 @@ from relet.store.port.metrics import ALL, HealthChange, HealthReport, HealthRow,
 from relet.store.port.rows import SessionRow
 
 QUEUE, WORKER = "queue:", "worker:"
+_NEVER_ILL = HealthRow(HEALTHY, None)
 
 
-class HealthVerbs:
+class HealthVerbs(Verbs):
     """The verbs of health, over any link."""
-
-    _link: Link
 
     def judge_health(self, rules: Rules) -> list[HealthChange]:
         with self._link.write() as tx:
@@ -73,7 +73,7 @@ class HealthVerbs:
         if standing == (HEALTHY if before is None else before.standing):
             return None
         with self._link.write() as tx:
-            return _write(tx, subject, before, standing, int(tx.all("session_now")[0][0]))
+            return _write(tx, subject, before, standing, now_in(tx))
 
 
 def confirm(tx: Tx, rules: Rules) -> bool:
@@ -82,46 +82,32 @@ def confirm(tx: Tx, rules: Rules) -> bool:
     return bool(tx.all("look_again", n=STALE_TURNS, because=IDLE, **spans))
 
 
-class HealthReading:
+class HealthReading(Verbs):
     """What people see of it, over any link."""
-
-    _link: Link
 
     def health_report(self, rules: Rules, cap: int = 100_000) -> HealthReport:
         with self._link.read() as tx:
             now, looked_at, _ = glance(tx)
-            sessions = session_rows(tx, 0)
-            rows = _rows(tx)
+            sessions, rows = session_rows(tx, 0), _rows(tx)
             recent, ever = tallies(tx, now, rules.window_us), by_queue(sums(tx, None))
-            queues = {row.name: row for row in all_queues(tx, cap)}
-            names = sorted({*queues, *ever, *(name.removeprefix(QUEUE) for name in rows if name.startswith(QUEUE))})
-            return HealthReport(
-                now,
-                looked_at,
-                rows.get(ALL, HealthRow(HEALTHY, None)),
-                tuple(
-                    QueueHealthRow(
-                        name,
-                        rows.get(f"{QUEUE}{name}", HealthRow(HEALTHY, None)),
-                        queues[name].ready if name in queues else 0,
-                        queues[name].running if name in queues else 0,
-                        recent.get(name, HealthTally()),
-                        ever.get(name, Figure()),
-                    )
-                    for name in names
-                ),
-                tuple(_worker(row, rows) for row in sessions if row.live),
-                sum(row.ended_at is None for row in sessions),
-            )
+            counts = {row.name: (row.ready, row.running) for row in all_queues(tx, cap)}
+
+        def of_queue(name: str) -> QueueHealthRow:
+            health, runs = rows.get(f"{QUEUE}{name}", _NEVER_ILL), recent.get(name, HealthTally())
+            return QueueHealthRow(name, health, *counts.get(name, (0, 0)), runs, ever.get(name, Figure()))
+
+        names = sorted({*counts, *ever, *(name.removeprefix(QUEUE) for name in rows if name.startswith(QUEUE))})
+        queues, workers = tuple(map(of_queue, names)), tuple(_worker(row, rows) for row in sessions if row.live)
+        unheard = sum(row.ended_at is None for row in sessions)
+        return HealthReport(now, looked_at, rows.get(ALL, _NEVER_ILL), queues, workers, unheard)
 
     def health_changes(self, subject: str, since_at: int) -> list[HealthChange]:
-        with self._link.read() as tx:
-            rows = tx.all("health_turns", subject=subject, since_at=since_at)
-            return [HealthChange(subject, at, bool(healthy), because) for at, healthy, because in rows]
+        rows = self._rows("health_turns", subject=subject, since_at=since_at)
+        return [HealthChange(subject, at, bool(healthy), because) for at, healthy, because in rows]
 
 
 def _worker(row: SessionRow, rows: Mapping[str, HealthRow]) -> WorkerHealthRow:
-    found = rows.get(f"{WORKER}{row.worker}", HealthRow(HEALTHY, None))
+    found = rows.get(f"{WORKER}{row.worker}", _NEVER_ILL)
     return WorkerHealthRow(row.worker, found, row.held, row.slots, HealthTally(row.done, row.failed))
 
 

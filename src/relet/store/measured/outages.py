@@ -18,7 +18,8 @@ from relet.job.serving import AS_TOLD, NOBODY, SOON_US, UNHEARD, UNSERVED, Servi
 from relet.job.uptime import Outage
 from relet.runtime.clock import DAY, MINUTE, SECOND
 from relet.runtime.forksafe import cached_property
-from relet.store.engine.link import Link, Params, Row, Tx
+from relet.store.engine.contention import Verbs
+from relet.store.engine.link import Params, Row, Tx, now_in
 from relet.store.limits.queues import oldest_by_queue
 from relet.store.port.metrics import Hindrance, WatchedQueue
 
@@ -50,7 +51,7 @@ class Glance(NamedTuple):
 
 def glance(tx: Tx, *, hold: bool = False) -> Glance:
     """`hold`: something will be written."""
-    now, looked = int(tx.all("session_now")[0][0]), tx.all("look_hold") if hold else tx.all("done_at", what="health")
+    now, looked = now_in(tx), tx.all("look_hold") if hold else tx.all("done_at", what="health")
     if not looked:
         return Glance(now, None)
     looked_at, steady = int(looked[0][0]), tx.all("look_steady")
@@ -248,10 +249,8 @@ def _is_kept(outage: Outage, ended_at: int) -> bool:
     return outage.planned or (outage.felt and ended_at - outage.began_at >= SOON_US)
 
 
-class Outages:
+class Outages(Verbs):
     """The verb of those who have lived through one, over any link."""
-
-    _link: Link
 
     def explain(self, worker: str, hindrances: Sequence[Hindrance]) -> None:
         with self._link.write() as tx:
@@ -299,10 +298,8 @@ def outages_by_queue(tx: Tx, since_at: int) -> dict[str, list[Outage]]:
     return found
 
 
-class OutageReading:
+class OutageReading(Verbs):
     """What people see of it, over any link."""
-
-    _link: Link
 
     def watched_queues(self, since_at: int) -> tuple[int, list[WatchedQueue]]:
         with self._link.read() as tx:

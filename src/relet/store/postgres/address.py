@@ -100,10 +100,8 @@ def _shown(url: str) -> str:
     parts = urlsplit(url)
     credentials, at, hosts = parts.netloc.rpartition("@")
     user = credentials.partition(":")[0]
-    known = {
-        *_OWN,
-        *(option.keyword.decode() for option in Conninfo.get_defaults()),
-    }  # a slip of `password` is a secret, too
+    # A slip of `password` is a secret, too.
+    known = {*_OWN, *(option.keyword.decode() for option in Conninfo.get_defaults())}
     query = [
         (key, value if key in known else "...")
         for key, value in parse_qsl(parts.query, keep_blank_values=True)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
-from typing import Any, Literal, TypeVar
+from contextlib import closing, contextmanager, suppress
+from typing import Any, Literal, NamedTuple, TypeVar
 
 import psycopg
 from psycopg import Notify
@@ -12,7 +12,7 @@ from psycopg.abc import PQGen
 from psycopg.errors import Diagnostic
 
 from relet.errors import SettingsError
-from relet.runtime.clock import SECOND, SystemClock
+from relet.runtime.clock import MS, SECOND, SystemClock, pause, secret
 from relet.store.postgres.address import Address
 from relet.store.postgres.failures import DeadlinePassed
 
@@ -97,14 +97,13 @@ class DeadlineConnection(psycopg.Connection[tuple[Any, ...]]):
             self.deadline_us = DEADLINE_US
 
 
-class Opened:
+class Opened(NamedTuple):
     """An open connection and what was learned about the server."""
 
-    def __init__(self, connection: DeadlineConnection, *, pooled: bool, isolated: bool) -> None:
-        self.connection = connection
-        self.pooled = pooled
-        self.isolated = isolated
-        """A statement that is its own transaction has another isolation than ours, unless that is set with it."""
+    connection: DeadlineConnection
+    pooled: bool
+    isolated: bool
+    """A statement that is its own transaction has another isolation than ours, unless that is set with it."""
 
 
 def connect(address: Address, heard: Callable[[Notify], None], warned: Callable[[Diagnostic], None]) -> Opened:
@@ -125,9 +124,7 @@ def connect(address: Address, heard: Callable[[Notify], None], warned: Callable[
     except BaseException:
         connection.close()
         raise
-    return Opened(
-        connection, pooled=pooled, isolated=pooled and isolation != ISOLATION["default_transaction_isolation"]
-    )
+    return Opened(connection, pooled, pooled and isolation != ISOLATION["default_transaction_isolation"])
 
 
 def probe(address: Address, wanted: Literal["any", "read-write"]) -> DeadlineConnection:
@@ -151,3 +148,54 @@ def _refuse_old(version: int, shown: str) -> None:
             f"PostgreSQL store {shown}: the server is PostgreSQL {version // 10_000}; Relet needs {OLDEST} or newer. "
             "Nothing was written. Use a newer server."
         )
+
+
+_POOLER_US = SECOND
+"""How long another connection, and then the notification, are waited for."""
+SWEEPS = 20
+"""So often it is tried to come back to the server's connection that was told to listen."""
+
+
+def stays(address: Address, connection: DeadlineConnection) -> bool:
+    """Whether the server's connection behind this one is ours for good. False also if that cannot be found out.
+
+    Behind a pooler in session mode it is; in transaction mode it is not, and nothing may be left on it. The pooler does not say
+    which it is. So it is tried: only a connection that stays is told what happens while it is idle."""
+    with suppress(psycopg.Error), closing(DeadlineConnection.connect(address.conninfo, autocommit=True)) as other:
+        other.deadline_us = _POOLER_US  # where each client keeps a connection, there may be none left for this one
+        mine = _server_process(connection)
+        if _server_process(other) == mine:
+            return False  # it was given to somebody else
+        return _hears(connection, other, mine)
+    return False
+
+
+def _server_process(connection: DeadlineConnection, first: str = "") -> int:
+    """The server's process behind a connection just now, and behind this statement."""
+    cursor = connection.execute(f"{first}select pg_backend_pid()".encode())
+    while cursor.nextset():
+        pass
+    return int((cursor.fetchone() or (0,))[0])
+
+
+def _hears(connection: DeadlineConnection, other: DeadlineConnection, mine: int) -> bool:
+    """Whether a notification of another connection reaches this one while it is idle."""
+    word, heard = secret(9), list[str]()
+    connection.add_notify_handler(hear := lambda notify: heard.append(notify.payload))
+    listening = _server_process(connection, "listen relet_probe; ")
+    try:
+        if listening != mine:
+            return False
+        other.execute(f"notify relet_probe, '{word}'".encode())
+        until = _CLOCK.steady() + _POOLER_US
+        while word not in heard and _CLOCK.steady() < until:
+            pause(MS)
+            connection.pgconn.consume_input()
+            while note := connection.pgconn.notifies():
+                heard.append(note.extra.decode())
+        return word in heard
+    finally:
+        connection.remove_notify_handler(hear)
+        for _ in range(SWEEPS):
+            if _server_process(connection, "unlisten relet_probe; ") == listening:
+                break

@@ -11,11 +11,9 @@ from psycopg.errors import Diagnostic
 from relet.runtime.clock import MS, SECOND, SystemClock, jitter, pause
 from relet.store.connections.connectivity import Absence
 from relet.store.postgres.address import Address
-from relet.store.postgres.connection import Opened, connect, settle_in
+from relet.store.postgres.connection import Opened, connect, settle_in, stays
 from relet.store.postgres.failures import translate
-from relet.store.postgres.hosts import Hosts, hosts_of
-from relet.store.postgres.pooler import stays
-from relet.store.postgres.timeline import UNKNOWN, restart_leases, timeline_of
+from relet.store.postgres.hosts import UNKNOWN, Hosts, hosts_of, restart_leases, timeline_of
 from relet.store.postgres.wire import Wire
 
 LOOK_US = 2 * SECOND

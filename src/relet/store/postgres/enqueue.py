@@ -8,14 +8,14 @@ from functools import cache
 import msgspec
 
 from relet.job.after import in_order, inside
-from relet.job.job import Flag, NewBatch, NewJob, encode_options
+from relet.job.job import Flag, NewBatch, NewJob
 from relet.job.taken import Way, way_of
 from relet.store.dependencies import lines
-from relet.store.engine.drive import drive
 from relet.store.engine.link import Row
+from relet.store.engine.script import drive
 from relet.store.engine.statements import load
 from relet.store.jobs.enqueue import Stand, aside, members, refusal, refuse_orphans
-from relet.store.jobs.fresh import batch_row, edge_rows, row
+from relet.store.jobs.fresh import CHUNK, Arrays, batch_row, by_flags, edge_rows, is_timed, row
 from relet.store.jobs.unique import Untied, conflict, holder_of, wanted
 from relet.store.jobs.unique import keyed as script
 from relet.store.limits.shares import has_share, lines_of, pointer_of, shared
@@ -24,9 +24,7 @@ from relet.store.postgres.arrays import ids, integers, texts
 from relet.store.postgres.link import PostgresTx, prepare
 from relet.store.postgres.wire import Prepared
 
-CHUNK = 2_000
-"""Jobs per statement: while the server writes one, the next is made."""
-_NO_RUN_AT = -(2**63)
+_ARRAYS = Arrays(ids, texts, integers)
 
 
 @cache
@@ -40,23 +38,21 @@ def bulk(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], *, repeatable: boo
     """Write these jobs with a pointer each. Raises Refused (a closed queue).
 
     If some may be here already, it must be `repeatable`, and leaves those alone; else it raises AlreadyThere for them."""
-    delayed = any(map(_timed, jobs))
+    delayed = any(map(is_timed, jobs))
     if len(jobs) == 1 and not delayed and not repeatable:
-        closed = tx.all("enqueue_one", **row(jobs[0]))
+        _refuse(tx.all("enqueue_one", **row(jobs[0])))
     else:
-        closed = write(tx, *composed(schema, jobs, repeatable=repeatable), _chunks(jobs))
-    if closed:
-        raise turned_away(closed[0])
+        write(tx, *composed(schema, jobs, repeatable=repeatable), len(jobs))
 
 
 class SharedQueue(Exception):
     """The queue is shared by tenants, and these jobs were about to be written without shares."""
 
 
-def turned_away(row: Row) -> Exception:
-    """Why nothing was written."""
-    name, by, reason = row
-    return SharedQueue(name) if by is None else refusal(name, by, reason)
+def _refuse(closed: Sequence[Row]) -> None:
+    """Raise why nothing was written, if a statement has named a queue."""
+    for name, by, reason in closed:
+        raise SharedQueue(name) if by is None else refusal(name, by, reason)
 
 
 def with_shares(tx: PostgresTx, jobs: Sequence[NewJob]) -> Sequence[NewJob]:
@@ -72,26 +68,23 @@ Extra = Callable[[Sequence[NewJob]], dict[str, object]]
 
 def composed(schema: str, jobs: Sequence[NewJob], *, repeatable: bool) -> tuple[Prepared, Iterator[Values]]:
     """The statement for these jobs, and its values for one chunk of them after the other, made when they are asked for."""
-    delayed = any(map(_timed, jobs))
+    delayed = any(map(is_timed, jobs))
     statement = _statement(schema, "part_due" if delayed else "part_ready", repeatable)
-    return statement, _values(statement, jobs, _due if delayed else None)
+    return statement, _values(statement, jobs, _ARRAYS.due if delayed else None)
 
 
-def write(tx: PostgresTx, statement: Prepared, values: Iterator[Values], chunks: int) -> list[Row]:
-    """Run it for each chunk; returns the rows of closed queues."""
-    if chunks == 1:
-        return tx.execute(statement, next(values)).rows
-    return [closed for result in tx.stream(statement, values, chunks) for closed in result.rows]
-
-
-def _chunks(jobs: Sequence[NewJob]) -> int:
-    return -(-len(jobs) // CHUNK)
+def write(tx: PostgresTx, statement: Prepared, values: Iterator[Values], jobs: int) -> None:
+    """Run it for each chunk of so many jobs. Raises Refused and SharedQueue."""
+    if jobs <= CHUNK:
+        _refuse(tx.execute(statement, next(values)).rows)
+    else:
+        _refuse([closed for result in tx.stream(statement, values, -(-jobs // CHUNK)) for closed in result.rows])
 
 
 def _values(statement: Prepared, jobs: Sequence[NewJob], extra: Extra | None) -> Iterator[Values]:
     for start in range(0, len(jobs), CHUNK):
         chunk = jobs[start : start + CHUNK]
-        params = _columns(chunk) | {"flags": int(chunk[0].flags)}
+        params = _ARRAYS.columns(chunk)
         yield statement.values(params if extra is None else params | extra(chunk))
 
 
@@ -103,7 +96,7 @@ def flagged(
     Answers for those that are not simply created. Raises as `bulk`, UniqueConflict and NotFound."""
     drive(tx, refuse_orphans(jobs, batches))
     plain = [job for job in jobs if job.options.unique is None and not job.waits]
-    for group in _groups(job for job in plain if not has_share(job)):
+    for group in by_flags(job for job in plain if not has_share(job)):
         bulk(tx, schema, group, repeatable=repeatable)
     unique = [job for job in jobs if job.options.unique is not None]
     if any(job.after for job in unique):  # of two with one key the parent gets it, or the child would wait for itself
@@ -135,24 +128,21 @@ def _write_shared(
 
 def bulk_shared(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], *, repeatable: bool) -> None:
     """As `bulk`, for jobs with shares. Those with a time are scheduled, and get their places when it has come."""
-    now = sorted((job for job in jobs if not _timed(job)), key=lambda job: pointer_of(job)[1:])
+    now = sorted((job for job in jobs if not is_timed(job)), key=lambda job: pointer_of(job)[1:])
     pointers: tuple[tuple[str, Extra, list[list[NewJob]]], ...] = (
-        ("part_later", _due, _groups(job for job in jobs if _timed(job))),
+        ("part_later", _ARRAYS.due, by_flags(job for job in jobs if is_timed(job))),
         ("part_placed", _placed, [now] if now else []),
     )
     for part, extra, groups in pointers:
         statement = _statement(schema, part, repeatable)
         for group in groups:
-            closed = write(tx, statement, _values(statement, group, extra), _chunks(group))
-            if closed:
-                raise turned_away(closed[0])
+            write(tx, statement, _values(statement, group, extra), len(group))
 
 
 def bulk_ordered(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], *, repeatable: bool) -> None:
     """As `bulk`, for jobs that are due at once, and wait for nothing but their turn in a line."""
     statement = _statement(schema, "part_ordered", repeatable)
-    if closed := write(tx, statement, _values(statement, jobs, _lined), _chunks(jobs)):
-        raise turned_away(closed[0])
+    write(tx, statement, _values(statement, jobs, _lined), len(jobs))
 
 
 def _lined(jobs: Sequence[NewJob]) -> dict[str, object]:
@@ -162,10 +152,6 @@ def _lined(jobs: Sequence[NewJob]) -> dict[str, object]:
         "sorted_ids": ids([job_id for job_id, _ in by_id]),
         "nth_integers": integers([nth for _, nth in by_id]),
     }
-
-
-def _timed(job: NewJob) -> bool:
-    return job.delay_us > 0 or job.run_at is not None
 
 
 def _placed(jobs: Sequence[NewJob]) -> dict[str, object]:
@@ -209,12 +195,10 @@ def _write_children(
         known |= {batch for batch, job_ids in members(jobs, batches, answers).items() if job_ids}
     stand = Stand(jobs, answers)
     placed_children = [stand.placed(job) for job in children]
-    for group in _groups(placed_children):
+    for group in by_flags(placed_children):
         # Those with a key are new, or they would not be here.
         statement = _statement(schema, "part_waiting", repeatable and not group[0].flags & Flag.UNIQUE)
-        closed = write(tx, statement, _values(statement, group, lambda chunk: _waiting(chunk, known)), _chunks(group))
-        if closed:
-            raise turned_away(closed[0])
+        write(tx, statement, _values(statement, group, lambda chunk: _waiting(chunk, known)), len(group))
     edges = [row for job in placed_children for row in edge_rows(job)]
     for start in range(0, len(edges), CHUNK):
         tx.many("enqueue_edge", edges[start : start + CHUNK])
@@ -223,58 +207,9 @@ def _write_children(
 def _waiting(jobs: Sequence[NewJob], known: Collection[bytes]) -> dict[str, object]:
     """How many edges each has, and whether all its parents come with it. Who has none is told of its gates by a tie."""
     ordered = sorted(jobs, key=lambda job: job.id)
-    return _due(jobs) | {
+    return _ARRAYS.due(jobs) | {
         "edge_integers": integers([len(job.after) for job in ordered]),
         "told_integers": integers([int(bool(job.after) and inside(job, known)) for job in ordered]),
-    }
-
-
-def _groups(jobs: Iterable[NewJob]) -> list[list[NewJob]]:
-    """By their flags, which go once per statement."""
-    found: dict[int, list[NewJob]] = {}
-    for job in jobs:
-        found.setdefault(job.flags, []).append(job)
-    return list(found.values())
-
-
-def _columns(jobs: Sequence[NewJob]) -> dict[str, object]:
-    """The jobs as arrays; what they all have in common goes once."""
-    first = jobs[0]
-    same_task = all(job.task == first.task for job in jobs)
-    same_queue = all(job.queue == first.queue for job in jobs)
-    same_priority = all(job.priority == first.priority for job in jobs)
-    return {
-        "name_texts": texts([first.queue] if same_queue else sorted({job.queue for job in jobs})),
-        "new_ids": ids([job.id for job in jobs]),
-        "task": first.task,
-        "task_texts": texts(() if same_task else [job.task for job in jobs]),
-        "queue": first.queue,
-        "queue_texts": texts(() if same_queue else [job.queue for job in jobs]),
-        "priority": first.priority,
-        "priority_integers": integers(() if same_priority else [job.priority for job in jobs]),
-        "args": "",
-        "args_texts": texts([job.args for job in jobs]),
-        "options_texts": _optional([encode_options(job.options) for job in jobs]),
-        "needs_texts": _optional([_needs(job) for job in jobs]),
-        "trace_texts": _optional([job.trace for job in jobs]),
-    }
-
-
-def _optional(values: Sequence[str | None]) -> bytes:
-    return texts(values if any(value is not None for value in values) else ())
-
-
-def _needs(job: NewJob) -> str | None:
-    return msgspec.json.encode(job.needs).decode() if job.needs else None
-
-
-def _due(jobs: Sequence[NewJob]) -> dict[str, object]:
-    ordered = sorted(jobs, key=lambda job: job.id)
-    return {
-        "sorted_ids": ids([job.id for job in ordered]),
-        "run_integers": integers([_NO_RUN_AT if job.run_at is None else job.run_at for job in ordered]),
-        "delay_integers": integers([job.delay_us for job in ordered]),
-        "no_run_at": _NO_RUN_AT,
     }
 
 
@@ -304,7 +239,7 @@ def keyed(tx: PostgresTx, schema: str, jobs: Sequence[NewJob]) -> tuple[dict[byt
             answers[job.id] = Enqueued(holder, holder == job.id)
         else:
             late.append(job)
-    for winners in _groups(job for job in takers if job.id in answers and answers[job.id].created and not aside(job)):
+    for winners in by_flags(job for job in takers if job.id in answers and answers[job.id].created and not aside(job)):
         # Not repeatable: a job that came by an earlier call since `bulk_known`, and may have ended, must not leave its key.
         bulk(tx, schema, winners, repeatable=False)
     return (answers | _met(tx, late), known | {job.id for job in late}) if late else (answers, known)

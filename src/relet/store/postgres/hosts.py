@@ -1,4 +1,4 @@
-"""Which host of a URL is the primary: the writable one with the highest timeline.
+"""Which host of a URL is the primary: the writable one with the highest timeline, which rises with each promotion.
 
 libpq takes the first writable host, asking one after the other. So a silent host delays every connection, and a deposed
 primary that still runs gets all of them. Here all hosts are asked at once, and a process remembers the answers.
@@ -7,18 +7,19 @@ primary that still runs gets all of them. Here all hosts are asked at once, and 
 from __future__ import annotations
 
 import os
-from contextlib import closing
-from functools import lru_cache
+from collections.abc import Generator
+from contextlib import closing, contextmanager
+from functools import cache, lru_cache
 from threading import Condition, Thread
 from typing import NoReturn
 
 import psycopg
 
 from relet.runtime.clock import MS, SECOND, Clock, SystemClock
+from relet.store.engine.statements import folder, for_postgres, parse
 from relet.store.postgres.address import Address
-from relet.store.postgres.connection import probe
-from relet.store.postgres.failures import translate
-from relet.store.postgres.timeline import UNKNOWN, timeline_of
+from relet.store.postgres.connection import DeadlineConnection, probe
+from relet.store.postgres.failures import lost, translate
 
 GRACE_US = 500 * MS
 """How long the other hosts are waited for once one is writable. An answer that comes later still counts."""
@@ -26,6 +27,10 @@ REFRESH_US = 60 * SECOND
 """How often all are asked while nothing fails: reads from a deposed primary never do."""
 MEMORY_US = 2 * REFRESH_US
 """How long a timeline that no host shows any more rules out lower ones. Not for ever: pg_upgrade starts again at 1."""
+
+UNKNOWN = 0
+"""The timeline of a server that does not tell it, as some hosted variants of PostgreSQL do not."""
+_CONTENDED = ("40", "55P03", "57014")
 
 
 class Hosts:
@@ -130,3 +135,43 @@ def primary_of(address: Address) -> Address:
 def reason_of(error: Exception) -> str:
     """Why a connection failed, without libpq's repetition of the address and its advice."""
     return " ".join(str(error).partition("\n")[0].rpartition("failed: ")[2].split()) or type(error).__name__
+
+
+@cache
+def statement(name: str, schema: str = "relet") -> bytes:
+    """One of `failover.sql`, for a bare connection."""
+    return for_postgres(parse(folder("sql").joinpath("postgres", "failover.sql").read_text())[name], schema).encode()
+
+
+def timeline_of(connection: DeadlineConnection) -> int:
+    """The timeline on which this server writes now. Raises psycopg.Error."""
+    with _if_supported():
+        return _number(connection, statement("timeline_now"))
+    return UNKNOWN
+
+
+def restart_leases(connection: DeadlineConnection, schema: str, timeline: int) -> None:
+    """Once after each promotion, give every open session a whole lease by the new primary's clock. Raises psycopg.Error.
+
+    Their deadlines are readings of another machine's clock. Without this, a clock that is ahead would take the jobs of
+    live workers away, and one that is behind would leave those of dead ones waiting."""
+    if timeline == UNKNOWN:
+        return
+    with _if_supported():
+        if _number(connection, statement("timeline_known", schema)) != timeline:
+            adopt = statement("timeline_adopt", schema).replace(b":n", b"%d" % timeline)
+            connection.execute(b"set transaction isolation level read committed; " + adopt)
+
+
+def _number(connection: DeadlineConnection, sql: bytes) -> int:
+    return int(connection.execute(sql).fetchall()[0][0])
+
+
+@contextmanager
+def _if_supported() -> Generator[None]:
+    """Skip the block where the function, the schema or the right to write is missing: such a connection ends no lease."""
+    try:
+        yield
+    except psycopg.Error as error:
+        if lost(error) or (error.sqlstate or "").startswith(_CONTENDED):
+            raise

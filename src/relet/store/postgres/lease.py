@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from relet.errors import Contended
 from relet.store.engine.link import Tx
-from relet.store.limits.breakers import tripped
-from relet.store.port.records import Renewed, RunControl
+from relet.store.jobs import recovery
+from relet.store.port.records import Renewed
 from relet.store.port.store import Known
 from relet.store.postgres.arrays import ids, integers
 from relet.store.postgres.link import PostgresLink
@@ -17,18 +17,10 @@ LOOK_MS = 2_000
 
 def look(tx: Tx, session_id: bytes, known: Known = None) -> Renewed:
     """What stands, of the known claims or of all, and what people ask."""
-    state = tx.all("session_state", session_id=session_id)
-    if not state:
-        return Renewed(live=False, now=int(tx.all("session_now")[0][0]))
-    verb, now, live, some = state[0]
     if known is None:
-        held = tx.all("session_held", session_id=session_id)
-    else:
-        known_ids, epochs = ids([job_id for job_id, _ in known]), integers([epoch for _, epoch in known])
-        held = tx.all("session_known", session_id=session_id, known_ids=known_ids, epoch_integers=epochs)
-    controls = tuple(RunControl(*row) for row in tx.all("session_controls", session_id=session_id))
-    stand = tuple((job_id, epoch) for job_id, epoch in held)
-    return Renewed(bool(live), now, stand, controls, verb, tripped(tx) if some else ())
+        return recovery.look(tx, session_id)
+    known_ids, epochs = ids([job_id for job_id, _ in known]), integers([epoch for _, epoch in known])
+    return recovery.look(tx, session_id, "session_known", known_ids=known_ids, epoch_integers=epochs)
 
 
 def look_idle(link: PostgresLink, session_id: bytes) -> Renewed | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import cache
 from typing import TYPE_CHECKING
 
@@ -187,10 +187,8 @@ class PostgresLink(Contact):
                 pass
             raise
 
-    @contextmanager
-    def read(self) -> Generator[PostgresTx]:
-        with self._transaction("begin isolation level repeatable read read only", self._limit(), writes=False) as tx:
-            yield tx
+    def read(self) -> AbstractContextManager[PostgresTx]:
+        return self._transaction("begin isolation level repeatable read read only", self._limit(), writes=False)
 
     @contextmanager
     def lasting(self) -> Generator[PostgresTx]:
@@ -223,27 +221,19 @@ class PostgresLink(Contact):
         left = max(1, (self._read_until - _CLOCK.steady()) // MS)
         return f"set local statement_timeout = {left}"
 
-    @contextmanager
-    def alone(self) -> Generator[PostgresTx]:
+    def alone(self) -> AbstractContextManager[PostgresTx]:
         """For exactly one statement, which is its own transaction: while it runs, its commit may be on its way."""
-        if self._lasting is not None:
-            with self._part(self._lasting) as tx:
-                yield tx
-            return
-        with self.translated():
-            wire = self.ready(writes=True)
-            self.committing = True
-            yield PostgresTx(wire, self._statements, self.cipher, alone=True)
+        return self._single(writes=True) if self._lasting is None else self._part(self._lasting)
+
+    def glance(self) -> AbstractContextManager[PostgresTx]:
+        return self._single(writes=False) if self._lasting is None else self._part(self._lasting)
 
     @contextmanager
-    def glance(self) -> Generator[PostgresTx]:
-        """For exactly one statement that only reads: one round trip."""
-        if self._lasting is not None:
-            with self._part(self._lasting) as tx:
-                yield tx
-            return
+    def _single(self, *, writes: bool) -> Generator[PostgresTx]:
         with self.translated():
-            yield PostgresTx(self.ready(writes=False), self._statements, self.cipher, alone=True)
+            wire = self.ready(writes=writes)
+            self.committing = writes
+            yield PostgresTx(wire, self._statements, self.cipher, alone=True)
 
     @contextmanager
     def _transaction(self, begin: str, limit: str = "", *, writes: bool = True) -> Generator[PostgresTx]:

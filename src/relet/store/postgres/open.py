@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 from relet.store.connections.connectivity import Absence
 from relet.store.engine.migrate import Report
 from relet.store.postgres.address import Address
@@ -23,8 +25,5 @@ def open_postgres(url: str, absence: Absence | None = None) -> PostgresStore:
 
 def migrate_postgres(url: str, report: Report | None = None) -> int:
     """Bring the schema at `url` to the present version; returns the number of steps that were missing."""
-    link = PostgresLink(Address.parse(url))
-    try:
+    with closing(PostgresLink(Address.parse(url))) as link:
         return migrate(link, report)
-    finally:
-        link.close()

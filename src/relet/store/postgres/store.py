@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import cast
 
 from msgspec.structs import asdict, replace
@@ -14,20 +15,20 @@ from relet.job.job import Claim, Flag, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.store.dependencies.consequences import IN_LINE
 from relet.store.engine.contention import Reconnecting, repeated
-from relet.store.engine.link import Row, Tx
+from relet.store.engine.link import Row, Tx, now_in
 from relet.store.flows.recording import write_records
+from relet.store.jobs.fresh import CHUNK, is_timed
 from relet.store.jobs.turn import hold_claims, write_notes
 from relet.store.measured.costs import write_spend
+from relet.store.measured.figures import count_runs
 from relet.store.measured.health import confirm
-from relet.store.measured.ran import count_runs
 from relet.store.port.insights import Insights
 from relet.store.port.records import Beat, Enqueued, Lane, LimitedQueue, Meanwhile, Notes, Renewed, Turned, Want
 from relet.store.port.store import Bell, Effects, Known, StoreTransaction
-from relet.store.postgres.arrays import integers, texts
+from relet.store.postgres.arrays import ids, integers, texts
 from relet.store.postgres.bell import Doze, PostgresBell
 from relet.store.postgres.effects import PostgresEffects
 from relet.store.postgres.enqueue import (
-    CHUNK,
     SharedQueue,
     TakenForMore,
     bulk,
@@ -40,10 +41,9 @@ from relet.store.postgres.failures import AlreadyThere
 from relet.store.postgres.insights import PostgresInsights
 from relet.store.postgres.lease import look, look_for_all, look_idle
 from relet.store.postgres.link import PostgresLink, PostgresTx
-from relet.store.postgres.overlap import Overlap
 from relet.store.postgres.returned_steps import fit_one_statement, fused_with_steps
-from relet.store.postgres.tidy import make_room, prune_rows, retire, sweep
-from relet.store.postgres.turn import Fused, all_plain, fused, settle_in_line, settle_special
+from relet.store.postgres.tidy import make_room, retire, sweep
+from relet.store.postgres.turn import Fused, Overlap, all_plain, answered, fused, settle_in_line, settle_special
 from relet.store.relational.store import RelationalStore
 
 _FAIR, _ORDERED = int(Flag.FAIR), int(Flag.ORDERED)
@@ -56,7 +56,6 @@ class PostgresStore(RelationalStore):
 
     def __init__(self, link: PostgresLink) -> None:
         super().__init__(link)
-        self._link = link
         self._schema = link.address.schema
         self._bell: PostgresBell | None = None
         self._doze = Doze()
@@ -96,7 +95,13 @@ class PostgresStore(RelationalStore):
         make_room(self._link, finished_older_us)
         forgotten = retire(self._link, finished_older_us)
         sweep(self._link, limit)
-        return forgotten + prune_rows(self._link, finished_older_us, dead_older_us, limit)
+        return forgotten + super().prune(finished_older_us, dead_older_us, limit)
+
+    def _erase(self, tx: Tx, job_ids: Sequence[bytes]) -> int:
+        if job_ids:
+            job_ids = [job_id for (job_id,) in tx.all("erase_hold", gone_ids=ids(job_ids))]
+            tx.run("erase_jobs", gone_ids=ids(job_ids))
+        return len(job_ids)
 
     def renew(self, session_id: bytes, lease_us: int, beat: Beat, known: Known = None) -> Renewed:
         with self._link.alone() as tx:
@@ -110,9 +115,8 @@ class PostgresStore(RelationalStore):
             found = look(tx, session_id, known)
         if found.live or not self._link.pooled:
             return found
-        with (
-            self._link.read() as tx
-        ):  # a pooler may have held the question over a failover, before leases were restarted
+        # A pooler may have held the question over a failover, before leases were restarted.
+        with self._link.read() as tx:
             return look(tx, session_id, known)
 
     def confirm_health(self, rules: Rules) -> bool:
@@ -215,7 +219,7 @@ class PostgresStore(RelationalStore):
             used = write_notes(tx, session_id, notes)
             if all_plain(settles) and not notes.limit_pauses and not used:
                 done = fused(tx, self._schema, session_id, settles, want)
-                answers = _with_missing(tx, session_id, settles, done.missing)
+                answers = answered(settles, done.missing, partial(settle_special, tx, session_id))
                 if done.missing:  # else the one statement has counted them
                     count_runs(tx, settles, answers)
             else:  # All of them: whoever draws consequences of one has to hold the pointers of the others already.
@@ -240,13 +244,13 @@ class PostgresStore(RelationalStore):
         """What the one statement passed by: claims that are gone, and those that have got flags since they were made."""
         with self._link.write() as tx:
             tx.all("session_hold", session_id=session_id)
-            answers = _with_missing(tx, session_id, settles, done.missing)
+            answers = answered(settles, done.missing, partial(settle_special, tx, session_id))
             count_runs(tx, settles, answers)
             return self._turned(tx, done, answers)
 
     @staticmethod
     def _turned(tx: Tx, done: Fused, answers: tuple[SettleAnswer, ...]) -> Turned:
-        now = int(tx.all("session_now")[0][0]) if done.now is None else done.now
+        now = now_in(tx) if done.now is None else done.now
         return Turned(done.live, now, answers, done.claims, done.limited, walk_us=done.walk_us)
 
     def _claim(
@@ -266,17 +270,6 @@ def _way(jobs: Sequence[NewJob]) -> Callable[..., None] | None:
     if any(job.after for job in jobs):
         return None
     kinds = {int(job.flags) for job in jobs}
-    if kinds in ({_FAIR}, {_ORDERED}) and not any(job.delay_us > 0 or job.run_at is not None for job in jobs):
+    if kinds in ({_FAIR}, {_ORDERED}) and not any(map(is_timed, jobs)):
         return bulk_shared if _FAIR in kinds else bulk_ordered
     return bulk if kinds <= {0} else None
-
-
-def _with_missing(
-    tx: PostgresTx, session_id: bytes, settles: Sequence[Settle], missing: Sequence[int]
-) -> tuple[SettleAnswer, ...]:
-    """One answer per settle, in order: accepted, but for the missing ones, for which more has to be written."""
-    answers = [SettleAnswer.ACCEPTED] * len(settles)
-    others = settle_special(tx, session_id, [settles[place] for place in missing])
-    for place, answer in zip(missing, others, strict=True):
-        answers[place] = answer
-    return tuple(answers)

@@ -16,8 +16,7 @@ from relet.store.port.nodes import NodeRole, NodeRow, Survey
 from relet.store.postgres.address import Address
 from relet.store.postgres.connection import DeadlineConnection, probe
 from relet.store.postgres.failures import lost
-from relet.store.postgres.hosts import reason_of
-from relet.store.postgres.timeline import statement, timeline_of
+from relet.store.postgres.hosts import reason_of, statement, timeline_of
 
 _CLOCK = SystemClock()
 _COUNTED = re.compile(r"\s*(?:first|any)?\s*(\d+)\s*\((.*)\)\s*")

@@ -6,8 +6,6 @@ from contextlib import suppress
 
 from relet.errors import Contended
 from relet.runtime.clock import SECOND
-from relet.store.jobs.tidy import forget_the_rest, forget_undo_jobs
-from relet.store.postgres.arrays import ids
 from relet.store.postgres.link import PostgresLink
 
 PATIENCE_US = 600 * SECOND
@@ -36,16 +34,3 @@ def sweep(link: PostgresLink, limit: int) -> None:
     """Remove some of the history that dropped days have left."""
     with link.write() as tx:
         tx.all("sweep_retired", limit=limit)
-
-
-def prune_rows(link: PostgresLink, finished_older_us: int, dead_older_us: int, limit: int) -> int:
-    """Delete what no dropped day takes along: at most `limit` jobs. Returns how many."""
-    with link.write() as tx:
-        forget_undo_jobs(tx, dead_older_us, limit)
-        old = tx.all("prune_finished", older_us=finished_older_us, limit=limit)
-        old += tx.all("prune_dead", older_us=dead_older_us, limit=limit - len(old))
-        if old:
-            old = tx.all("erase_hold", gone_ids=ids([job_id for (job_id,) in old]))
-            tx.run("erase_jobs", gone_ids=ids([job_id for (job_id,) in old]))
-        forget_the_rest(tx, finished_older_us, limit)
-        return len(old)

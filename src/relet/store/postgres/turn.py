@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from functools import cache
 from itertools import chain, starmap
 from operator import attrgetter
@@ -11,19 +12,21 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from msgspec.structs import replace
 
+from relet.errors import OutcomeUnknown, StoreError
 from relet.job.job import Claim, Counters, Flag
 from relet.job.limits import rule_name
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
+from relet.runtime.clock import SECOND, Clock
 from relet.store.dependencies.consequences import Moved, in_line_of, let_next_go
-from relet.store.engine.drive import drive
 from relet.store.engine.link import Row
+from relet.store.engine.script import drive
 from relet.store.engine.statements import load
 from relet.store.jobs.turn import write_settles
-from relet.store.measured.ran import count_runs, counted
-from relet.store.port.records import LimitedQueue, LimitPause, Want
+from relet.store.measured.figures import count_runs, counted
+from relet.store.port.records import LimitedQueue, LimitPause, Meanwhile, Want
 from relet.store.postgres.arrays import ids, integers, texts
-from relet.store.postgres.link import PostgresTx, prepare
+from relet.store.postgres.link import PostgresLink, PostgresTx, prepare
 from relet.store.postgres.wire import Prepared
 
 if TYPE_CHECKING:
@@ -31,6 +34,11 @@ if TYPE_CHECKING:
 
 MANY = 100
 """Claims that are wanted, from which one walk finds their jobs sooner than a lookup for each."""
+
+LARGE = 100
+"""Settles, and claims that are wanted, from which a second statement and its commit pay."""
+REST_US = 60 * SECOND
+"""The second connection is closed when it was not needed for so long, and not tried for so long after it has failed."""
 
 _FRESH = Counters()
 _JOB, _SEQ = attrgetter("job_id"), attrgetter("seq")
@@ -209,8 +217,7 @@ def settle_in_line(
         drive(tx, let_next_go(settles))
         return (SettleAnswer.ACCEPTED,) * len(settles)
     moves = [Moved(one.job_id, one.flags, _SUCCEEDED) for place, one in enumerate(settles) if place not in missing]
-    others = iter(write_settles(tx, session_id, [settles[place] for place in sorted(missing)], moves))
-    answers = tuple([next(others) if place in missing else SettleAnswer.ACCEPTED for place in range(len(settles))])
+    answers = answered(settles, sorted(missing), lambda rest: write_settles(tx, session_id, rest, moves))
     count_runs(tx, settles, answers)
     return answers
 
@@ -223,10 +230,17 @@ def settle_special(
         (settle for settle in settles if settle.to is State.SUCCEEDED), key=lambda settle: (settle.job_id, settle.epoch)
     )
     accepted, moves = _win(tx, session_id, won) if won else (set[tuple[bytes, int]](), [])
-    missing = _missing(settles, accepted)
+    return answered(
+        settles, _missing(settles, accepted), lambda rest: write_settles(tx, session_id, rest, moves, pauses)
+    )
+
+
+def answered(
+    settles: Sequence[Settle], missing: Sequence[int], write: Callable[[list[Settle]], Sequence[SettleAnswer]]
+) -> tuple[SettleAnswer, ...]:
+    """One answer per settle, in order: accepted, but for those at the missing places, for which more has to be written."""
     answers = [SettleAnswer.ACCEPTED] * len(settles)
-    others = write_settles(tx, session_id, [settles[place] for place in missing], moves, pauses)
-    for place, answer in zip(missing, others, strict=True):
+    for place, answer in zip(missing, write([settles[place] for place in missing]), strict=True):
         answers[place] = answer
     return tuple(answers)
 
@@ -242,3 +256,68 @@ def _win(tx: PostgresTx, session_id: bytes, settles: Sequence[Settle]) -> tuple[
     )
     moves = [Moved(job_id, flags, State.SUCCEEDED) for job_id, _, flags, _ in rows]
     return {(job_id, epoch) for job_id, epoch, *_ in rows}, moves
+
+
+class Overlap:
+    """Runs the turns of one store that need no transaction around their statement: a large one on two connections at once.
+
+    One statement is one process of the server, and that process bounds how fast a worker drains a backlog. Settles and claims
+    touch different rows, and neither needs the other, unless a queue is limited.
+    """
+
+    def __init__(self, link: PostgresLink, clock: Clock) -> None:
+        self._first = link
+        self._second = PostgresLink(link.address)
+        self._clock = clock
+        self._used_at = self._failed_at = -(2**62)
+
+    def turn(
+        self, session_id: bytes, settles: Sequence[Settle], want: Want | None, meanwhile: Meanwhile = None
+    ) -> Fused:
+        """Raises StoreError. After OutcomeUnknown either half may be written, or both."""
+        large = want is not None and min(len(settles), want.limit) >= LARGE and not want.limited
+        if not (large and self._connected()):
+            if self._clock.steady() - self._used_at > REST_US:
+                self.close()
+            return _alone(self._first, session_id, settles, want, meanwhile)
+        settled: Future[Fused] = Future()
+
+        def settle() -> None:
+            try:
+                settled.set_result(_alone(self._second, session_id, settles, None, meanwhile))
+            except Exception as error:  # noqa: BLE001  raised below, when the claim has been answered
+                settled.set_exception(error)
+
+        try:
+            return replace(_alone(self._first, session_id, (), want, settle), missing=settled.result(0).missing)
+        except Exception as error:
+            self._failed_at = self._clock.steady()  # the repeat is one statement, whose error says what was written
+            raise OutcomeUnknown(f"A part of the turn may have been written. {error}") from error
+
+    def _connected(self) -> bool:
+        """Whether the second connection can be used now. A server that has none to spare costs speed only."""
+        now = self._clock.steady()
+        if self._first.lasts or now - self._failed_at < REST_US:
+            return False
+        self._second.cipher, self._used_at = self._first.cipher, now
+        try:
+            self._second.ready(writes=True)
+        except StoreError:
+            self._failed_at = now
+            return False
+        return True
+
+    def close(self) -> None:
+        """Close the second connection; the next large turn opens it again."""
+        self._second.close()
+
+
+def _alone(
+    link: PostgresLink, session_id: bytes, settles: Sequence[Settle], want: Want | None, meanwhile: Meanwhile = None
+) -> Fused:
+    with link.alone() as tx:
+        tx.wire.meanwhile = meanwhile
+        try:
+            return fused(tx, link.address.schema, session_id, settles, want)
+        finally:
+            tx.wire.meanwhile = None

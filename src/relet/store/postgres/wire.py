@@ -125,16 +125,9 @@ class Wire:
 
     def execute_alone(self, statement: Prepared, values: Sequence[bytes | None]) -> StatementResult:
         """Run one statement that is its own transaction. Behind a pooler its settings go with it, in the same round trip."""
-        if self._keep:
-            return self.execute(statement, values)
-        commands: deque[Callable[[], None]] = deque(
-            [
-                *(partial(self._pg.send_query_params, sql, [], None, [], Format.BINARY) for sql in self._first),
-                partial(self._send, statement, values),
-                self._pg.pipeline_sync,
-            ]
+        return (
+            self.execute(statement, values) if self._keep else self._alone(partial(self._send, statement, values))[-1]
         )
-        return [self._result(answer) for answer in self._pipeline(commands)][-1]
 
     def both_alone(
         self, first: Prepared, first_values: Sequence[bytes | None], second: Prepared, values: Sequence[bytes | None]
@@ -144,13 +137,12 @@ class Wire:
         for statement in (first, second):
             if self._keep and statement.name not in self._kept:
                 self._prepare(statement)
-        commands: deque[Callable[[], None]] = deque()
-        if not self._keep:
-            commands += [partial(self._pg.send_query_params, sql, [], None, [], Format.BINARY) for sql in self._first]
-        commands.append(partial(self._send, first, first_values))
-        commands.append(partial(self._send, second, values))
-        commands.append(self._pg.pipeline_sync)
-        return [self._result(answer) for answer in self._pipeline(commands)][-2:]
+        return self._alone(partial(self._send, first, first_values), partial(self._send, second, values))[-2:]
+
+    def _alone(self, *sends: Callable[[], None]) -> list[StatementResult]:
+        first = () if self._keep else self._first
+        settings = [partial(self._pg.send_query_params, sql, [], None, [], Format.BINARY) for sql in first]
+        return [self._result(answer) for answer in self._pipeline(deque([*settings, *sends, self._pg.pipeline_sync]))]
 
     def begin(self, sql: str, limit: str = "") -> None:
         """Open a transaction; behind a pooler with its settings, for the server may be one that has not seen them. `limit` is a

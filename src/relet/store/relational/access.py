@@ -7,20 +7,15 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from relet.errors import StoreError
-from relet.runtime.clock import Clock
-from relet.store.engine.contention import repeated
-from relet.store.engine.link import Link, Row
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Row, now_in
 from relet.store.port.access import AuditRow, OnceRow, TokenRow, VisitRow
 from relet.store.port.page import LAST_ID, page_size
 
 
-class AccessVerbs:
+class AccessVerbs(Verbs):
     """Tokens, sign-ins, the audit log, and requests that count once."""
 
-    _link: Link
-    real: Clock
-
-    @repeated
     def add_token(
         self,
         token_id: str,
@@ -32,23 +27,21 @@ class AccessVerbs:
         by: str,
         expires_at: int | None,
     ) -> None:
-        with self._link.write() as tx:
-            tx.run(
-                "token_add",
-                token_id=token_id,
-                label=name,
-                kind=kind,
-                hash=hash_,
-                role=role,
-                scopes=json.dumps(list(scopes)),
-                by=by,
-                expires_at=expires_at,
-            )
+        self._run(
+            "token_add",
+            token_id=token_id,
+            label=name,
+            kind=kind,
+            hash=hash_,
+            role=role,
+            scopes=json.dumps(list(scopes)),
+            by=by,
+            expires_at=expires_at,
+        )
 
     @repeated
     def tokens(self) -> list[TokenRow]:
-        with self._link.read() as tx:
-            return [_token(row) for row in tx.all("token_rows")]
+        return [_token(row) for row in self._rows("token_rows")]
 
     @repeated
     def revoke_token(self, token_id: str, by: str) -> bool:
@@ -61,7 +54,7 @@ class AccessVerbs:
     def find_token(self, hash_: str) -> TokenRow | None:
         with self._link.read() as tx:
             rows = tx.all("token_by_hash", hash=hash_, kind="token")
-            now = int(tx.all("session_now")[0][0])
+            now = now_in(tx)
         if not rows:
             return None
         found = _token(rows[0])
@@ -79,45 +72,36 @@ class AccessVerbs:
             tx.run("visit_add", hash=visit, token_id=token.id, csrf=csrf, lasts_us=lasts_us)
             return True
 
-    @repeated
     def open_visit(self, hash_: str, token_id: str, csrf: str, lasts_us: int) -> None:
-        with self._link.write() as tx:
-            tx.run("visit_add", hash=hash_, token_id=token_id, csrf=csrf, lasts_us=lasts_us)
+        self._run("visit_add", hash=hash_, token_id=token_id, csrf=csrf, lasts_us=lasts_us)
 
     @repeated
     def find_visit(self, hash_: str) -> VisitRow | None:
-        with self._link.read() as tx:
-            rows = tx.all("visit_by_hash", hash=hash_)
-            return VisitRow(rows[0][0], _token(rows[0][1:])) if rows else None
+        rows = self._rows("visit_by_hash", hash=hash_)
+        return VisitRow(rows[0][0], _token(rows[0][1:])) if rows else None
 
-    @repeated
     def end_visit(self, hash_: str) -> bool:
-        with self._link.write() as tx:
-            return tx.run("visit_end", hash=hash_) == 1
+        return self._run("visit_end", hash=hash_) == 1
 
-    @repeated
     def begin_audit(
         self, audit_id: bytes, who: str, role: str, via: str, act: str, subject: str, asked: str, reason: str
     ) -> None:
-        with self._link.write() as tx:
-            tx.run(
-                "audit_begin",
-                id=audit_id,
-                who=who,
-                role=role,
-                via=via,
-                act=act,
-                subject=subject,
-                asked=asked,
-                reason=reason,
-            )
+        self._run(
+            "audit_begin",
+            id=audit_id,
+            who=who,
+            role=role,
+            via=via,
+            act=act,
+            subject=subject,
+            asked=asked,
+            reason=reason,
+        )
 
-    @repeated
     def end_audit(
         self, audit_id: bytes, outcome: str | None, done: int | None, was: str | None, became: str | None
     ) -> None:
-        with self._link.write() as tx:
-            tx.run("audit_end", id=audit_id, outcome=outcome, done=done, was=was, became=became)
+        self._run("audit_end", id=audit_id, outcome=outcome, done=done, was=was, became=became)
 
     @repeated
     def audits(
@@ -130,8 +114,7 @@ class AccessVerbs:
 
     @repeated
     def common_secret(self, name: str, fresh: str) -> str:
-        with self._link.read() as tx:
-            known = tx.all("common_secret", label=name)
+        known = self._rows("common_secret", label=name)
         if not known:
             with self._link.write() as tx:
                 tx.run("common_secret_make", label=name, secret=fresh)
@@ -144,15 +127,11 @@ class AccessVerbs:
             ours = tx.run("once_begin", scope=scope, key=key, request=request, job_id=job_id, hold_us=hold_us)
             return OnceRow(*tx.all("once_row", scope=scope, key=key)[0], ours=ours == 1)
 
-    @repeated
     def leave_once(self, scope: str, key: str) -> None:
-        with self._link.write() as tx:
-            tx.run("once_leave", scope=scope, key=key)
+        self._run("once_leave", scope=scope, key=key)
 
-    @repeated
     def end_once(self, scope: str, key: str, status: int, answer: str) -> None:
-        with self._link.write() as tx:
-            tx.run("once_end", scope=scope, key=key, n=status, answer=answer)
+        self._run("once_end", scope=scope, key=key, n=status, answer=answer)
 
     @repeated
     def prune_doors(self, audit_before: bytes, once_older_us: int, limit: int) -> int:

@@ -2,20 +2,32 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from relet.runtime.clock import Clock
-from relet.store.engine.contention import repeated
-from relet.store.engine.link import Link
+import msgspec
+
+from relet.errors import UsageError
+from relet.job.envelope import key_of
+from relet.store.engine.arguments import set_arguments
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Link, Tx
+from relet.store.engine.options import options_of
+from relet.store.engine.script import drive
+from relet.store.engine.secret_columns import JOB, TABLES, SecretColumn, Table
 from relet.store.port.encryption import Encryption, Scanned
 from relet.store.port.page import LAST_ID, page_size
 
+if TYPE_CHECKING:
+    from relet.store.engine.cipher import Cipher
 
-class EncryptionVerbs:
+PAGE = 200
+
+
+class EncryptionVerbs(Verbs):
     """See `relet.store.port.encryption.EncryptionPort`."""
-
-    _link: Link
-    real: Clock
 
     def use_keys(self, setting: str) -> None:
         from relet.store.engine.cipher import Cipher
@@ -28,14 +40,83 @@ class EncryptionVerbs:
 
     @repeated
     def scan_values(self, after: str, *, rotate: bool) -> Scanned:
-        from relet.store.relational.rotation import scan
 
-        return scan(self._link, after, rotate=rotate)
+        return _scan(self._link, after, rotate=rotate)
 
     def find_encrypted(self, terms: Sequence[str], before: bytes | None, window: int) -> list[bytes]:
         if self._link.cipher is None or not terms:
             return []
         wanted = [self._link.cipher.keys.hashes(term) for term in terms]
-        with self._link.read() as tx:
-            rows = tx.all("stored_search", before=before or LAST_ID, limit=page_size(window))
+        rows = self._rows("stored_search", before=before or LAST_ID, limit=page_size(window))
         return [job_id for job_id, args in rows if all(any(one in args for one in hashes) for hashes in wanted)]
+
+
+class _Value(NamedTuple):
+    row: dict[str, Any]
+    """The primary key, as parameters."""
+    column: SecretColumn
+    stored: str
+    secret: str
+
+
+def _scan(link: Link, after: str, *, rotate: bool) -> Scanned:
+    """A page a transaction. Each value names its key, so a rotation has no state to lose: one that is killed is started again."""
+    place, start = _position(after) if after else (0, TABLES[0].least_key)
+    table, cipher = TABLES[place], link.cipher
+    with link.read() as tx:
+        rows = tx.each(f"stored_{table.name}", [{**start, "limit": PAGE}])
+    values = [
+        _Value(dict(zip(start, row, strict=False)), column, stored, secret)
+        for row in rows
+        for column, stored in zip(table.columns, row[len(start) :], strict=True)
+        if (secret := column.secret_of(stored)) is not None
+    ]
+    counts, done = Counter(key_of(one.secret) for one in values), list[_Value]()
+    if rotate and cipher is not None and (stale := [one for one in values if _is_stale(cipher, one.secret)]):
+        with link.write() as tx:
+            done = _rotate_jobs(tx, cipher, stale) if table is JOB else _rotate(tx, cipher, table, stale)
+        counts.subtract(key_of(one.secret) for one in done)
+        counts[cipher.current] += len(done)
+    following = (place, rows[-1][: len(start)]) if len(rows) == PAGE else (place + 1, ())
+    return Scanned(counts, len(done), msgspec.msgpack.encode(following).hex() if following[0] < len(TABLES) else None)
+
+
+def _position(after: str) -> tuple[int, dict[str, Any]]:
+    """The place of a table, and the primary key behind which to go on."""
+    with suppress(ValueError, IndexError, msgspec.MsgspecError):
+        place, key = msgspec.msgpack.decode(bytes.fromhex(after), type=tuple[int, list[Any]])
+        least = TABLES[place].least_key
+        if not key:
+            return place, least
+        if all(type(part) is type(low) for part, low in zip(key, least.values(), strict=True)):
+            return place, dict(zip(least, key, strict=True))
+    raise UsageError("after: this is not the `next` of an earlier answer. Nothing was done.")
+
+
+def _is_stale(cipher: Cipher, secret: str) -> bool:
+    """It is not of the current key, and can be read."""
+    return key_of(secret) != cipher.current and key_of(cipher.keys.decrypt(secret)) is None
+
+
+def _rotate(tx: Tx, cipher: Cipher, table: Table, stale: Sequence[_Value]) -> list[_Value]:
+    def anew(secret: str) -> str:
+        return cipher.keys.encrypt(cipher.keys.decrypt(secret))
+
+    done: list[_Value] = []
+    for column in table.columns:
+        values = [one for one in stale if one.column is column]
+        rows = [{**one.row, "old": one.stored, "new": column.changed(one.stored, anew)} for one in values]
+        written = tx.many(f"rotate_{table.name}_{column.name}", rows) if rows else []
+        done += [one for one, count in zip(values, written, strict=True) if count]
+    return done
+
+
+def _rotate_jobs(tx: Tx, cipher: Cipher, stale: Sequence[_Value]) -> list[_Value]:
+    """Their arguments are read again under the lock: a call with the same unique key may have changed them."""
+    held = tx.each("rekey_lock", [{"job_id": one.row["id"]} for one in stale])
+    if not held:
+        return []
+    rows = tx.each("stored_arguments", [{"job_id": job_id} for (job_id,) in held])
+    anew = {job: cipher.arguments(cipher.keys.decrypt(args), options_of(options)) for job, args, options, _ in rows}
+    drive(tx, set_arguments(anew))
+    return [one for one in stale if one.row["id"] in anew]

@@ -14,8 +14,8 @@ from relet.job.textsafe import storable
 from relet.runtime.clock import Clock
 from relet.store.dependencies.consequences import consequences, tell_children
 from relet.store.engine.contention import repeated
-from relet.store.engine.drive import drive
 from relet.store.engine.link import Link, Tx
+from relet.store.engine.script import drive
 from relet.store.flows.delivery import check, forget_events, keep_event, tell, tell_untold, wake
 from relet.store.flows.reading import flows_among
 from relet.store.flows.recording import write_records

@@ -13,7 +13,7 @@ from relet.store.jobs.listing import JobReading, OrderReading
 from relet.store.jobs.muting import MutedReading
 from relet.store.limits.breakers import BreakerReading
 from relet.store.limits.budgets import BudgetReading
-from relet.store.limits.keyed_limit_reading import KeyedLimitReading
+from relet.store.limits.keyed_limit_rules import KeyedLimitReading
 from relet.store.limits.queues import QueueReading, oldest_ready
 from relet.store.measured.costs import CostReading
 from relet.store.measured.figures import FigureReading

@@ -2,21 +2,15 @@
 
 from __future__ import annotations
 
-from relet.runtime.clock import Clock
-from relet.store.engine.contention import repeated
-from relet.store.engine.link import Link
+from relet.store.engine.contention import Verbs, repeated
 from relet.store.port.leadership import Seat
 
 
-class LeadershipVerbs:
+class LeadershipVerbs(Verbs):
     """The verbs of seats, over any link."""
 
-    _link: Link
-    real: Clock
-
     def seat(self, name: str) -> Seat:
-        with self._link.read() as tx:
-            found = tx.all("seat_look", seat=name)
+        found = self._rows("seat_look", seat=name)
         if not found:
             return Seat()
         term, since, holder, worker, rank, lapsed, heir, best = found[0]

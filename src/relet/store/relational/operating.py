@@ -5,7 +5,6 @@ from __future__ import annotations
 from relet.job.customer import PARKED_US
 from relet.job.textsafe import storable
 from relet.runtime.clock import DAY
-from relet.store.engine.contention import repeated
 from relet.store.jobs.bulk import BulkReading, BulkVerbs, forget_bulk
 from relet.store.jobs.holds import HoldReading, HoldVerbs
 from relet.store.jobs.undoing import UndoingVerbs
@@ -17,15 +16,11 @@ KEEP_CAUSES_US = 90 * DAY
 class OperatingVerbs(BulkVerbs, UndoingVerbs, HoldVerbs, CauseVerbs):
     """See `relet.store.port.operating.OperatingPort`."""
 
-    @repeated
     def save_view(self, name: str, query: str, by: str) -> None:
-        with self._link.write() as tx:
-            tx.run("view_put", key=storable(name), query=storable(query), by=storable(by))
+        self._run("view_put", key=storable(name), query=storable(query), by=storable(by))
 
-    @repeated
     def delete_view(self, name: str) -> bool:
-        with self._link.write() as tx:
-            return tx.run("view_delete", key=storable(name)) > 0
+        return self._run("view_delete", key=storable(name)) > 0
 
     def mark_release(self, name: str) -> None:
         with self._link.write() as tx:
@@ -42,13 +37,10 @@ class OperatingReading(BulkReading, HoldReading, CauseReading):
     """See `relet.store.port.operating.OperatingInsights`."""
 
     def views(self) -> list[tuple[str, str, str]]:
-        with self._link.read() as tx:
-            return tx.all("view_rows")
+        return self._rows("view_rows")
 
     def releases(self, since_at: int) -> list[tuple[str, int]]:
-        with self._link.read() as tx:
-            return tx.all("deployment_rows", since_at=since_at)
+        return self._rows("deployment_rows", since_at=since_at)
 
     def head(self, queue: str, limit: int) -> list[tuple[bytes, str, str | None]]:
-        with self._link.read() as tx:
-            return tx.all("queue_head", queue=queue, limit=limit)
+        return self._rows("queue_head", queue=queue, limit=limit)

@@ -15,10 +15,9 @@ from relet.store.dependencies.consequences import consequences
 from relet.store.dependencies.line_verbs import OrderVerbs
 from relet.store.dependencies.tie import DependencyVerbs
 from relet.store.engine.contention import repeated
-from relet.store.engine.drive import drive
-from relet.store.engine.link import Link, Tx
+from relet.store.engine.link import Link, Tx, now_in
+from relet.store.engine.script import drive
 from relet.store.flows.recording import write_records
-from relet.store.jobs.awaited import AwaitedVerbs
 from relet.store.jobs.effects import RelationalEffects
 from relet.store.jobs.enqueue import script
 from relet.store.jobs.recovery import SessionVerbs
@@ -27,13 +26,11 @@ from relet.store.jobs.turn import write_notes, write_settles
 from relet.store.jobs.unique import is_untied
 from relet.store.limits.breakers import BreakerVerbs
 from relet.store.limits.budgets import BudgetVerbs
-from relet.store.limits.keyed_limit_rules import KeyedLimitVerbs
 from relet.store.limits.shares import ShareVerbs
 from relet.store.measured.costs import write_spend
-from relet.store.measured.figures import FigureVerbs
+from relet.store.measured.figures import FigureVerbs, count_runs
 from relet.store.measured.health import HealthVerbs
 from relet.store.measured.outages import Outages
-from relet.store.measured.ran import count_runs
 from relet.store.port.insights import Insights
 from relet.store.port.records import Enqueued, Lane, LimitedQueue, Meanwhile, Notes, Turned, Want
 from relet.store.port.store import Bell, Effects, StoreTransaction
@@ -57,7 +54,6 @@ class RelationalStore(
     ChoreVerbs,
     DependencyVerbs,
     ContinuousVerbs,
-    KeyedLimitVerbs,
     OrderVerbs,
     EncryptionVerbs,
     ScheduleVerbs,
@@ -70,7 +66,6 @@ class RelationalStore(
     HealthVerbs,
     Outages,
     AccessVerbs,
-    AwaitedVerbs,
     FlowVerbs,
     ABC,
 ):
@@ -97,7 +92,7 @@ class RelationalStore(
 
     def now(self) -> int:
         with self._link.glance() as tx:
-            return int(tx.all("session_now")[0][0])
+            return now_in(tx)
 
     def enqueue(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
         if not (jobs or batches):
@@ -166,7 +161,7 @@ class RelationalStore(
     def lane_ends(self, lanes: Sequence[Lane]) -> list[int]:
         with self._link.read() as tx:
             ends = [tx.all("lane_end", queue=lane.queue, rank=lane.rank)[0][0] for lane in lanes]
-            return [lane.after if end is None else end for lane, end in zip(lanes, ends, strict=True)]
+        return [lane.after if end is None else end for lane, end in zip(lanes, ends, strict=True)]
 
     def ranks(self, queues: Sequence[str]) -> list[tuple[str, int]]:
         with self._link.glance() as tx:

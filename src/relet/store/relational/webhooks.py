@@ -11,11 +11,10 @@ import msgspec
 
 from relet.errors import Refused
 from relet.job.job import NewJob, Options
-from relet.job.textsafe import clip, storable
+from relet.job.textsafe import kept_text, storable
 from relet.job.webhook import ALL, GIVE_UP_US, LIMIT, QUEUE, TASK, Format, Secret, Webhook, breaker_of, rotated
-from relet.runtime.clock import Clock
-from relet.store.engine.contention import repeated
-from relet.store.engine.link import Link, Row, Tx
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Row, Tx, now_in
 from relet.store.engine.options import options_of
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.port.page import ANY_TEXT, FIRST_ID, LAST_ID, id_behind, page_size
@@ -29,11 +28,8 @@ CUT_OFF = "on its way, or cut off: nobody knows yet whether it arrived"
 _SECRETS = msgspec.json.Decoder(tuple[Secret, ...])
 
 
-class WebhookVerbs(ABC):
+class WebhookVerbs(Verbs, ABC):
     """The verbs of webhooks."""
-
-    _link: Link
-    real: Clock
 
     @abstractmethod
     def _tie_new(self, jobs: Sequence[NewJob]) -> None:
@@ -90,19 +86,18 @@ class WebhookVerbs(ABC):
             found = tx.all("webhook_rows", webhook=webhook)
             if not found:
                 return False
-            now = int(tx.all("session_now")[0][0])
+            now = now_in(tx)
             secrets = rotated(_row(found[0]).secrets, secret, now, keep_us)
             return tx.run("webhook_secrets", webhook=webhook, secrets=_encoded(secrets), by=storable(by)) > 0
 
     # ── what has happened ─────────────────────────────────────────────────────────────────────────────────────────
     def news(self) -> WebhookNews:
-        with self._link.read() as tx:
-            return WebhookNews(*map(bool, tx.all("outbox_news", queue=QUEUE)[0]))
+        return WebhookNews(*map(bool, self._rows("outbox_news", queue=QUEUE)[0]))
 
     def tell_news(self, ids: Callable[[int], list[bytes]], limit: int) -> int:
         with self._link.write() as tx:
             taken = sorted(tx.all("outbox_take", limit=limit))
-            rows = [row for row in map(_addressed(tx), taken) if row is not None]
+            rows = [row for one in taken if (row := _addressed(tx, one))]
             named = [{**row, "id": job_id} for row, job_id in zip(rows, ids(len(rows)), strict=True)]
             jobs = _send(tx, named)
         self._tie_new(jobs)
@@ -113,7 +108,7 @@ class WebhookVerbs(ABC):
         with self._link.write() as tx:
             if not tx.all("webhook_rows", webhook=webhook):
                 return False
-            now = int(tx.all("session_now")[0][0])
+            now = now_in(tx)
             about = {"job_id": None, "epoch": 0, "at": now, "details": "{}"}
             jobs = _send(tx, [{"id": delivery_id, "webhook": webhook, "url": "", "event": event, **about}])
         self._tie_new(jobs)
@@ -157,21 +152,20 @@ class WebhookVerbs(ABC):
             if not held:
                 return None
             webhook: str = held[0][1]
-            texts = {"answer": _kept(attempt.answer), "error": _kept(attempt.error)}
+            texts = {"answer": kept_text(attempt.answer, ANSWER_CHARS), "error": kept_text(attempt.error, ANSWER_CHARS)}
             tx.run("delivery_tried", id=delivery_id, n=n, took_us=attempt.took_us, status=attempt.status, **texts)
             if not attempt.error:
                 tx.run("delivery_arrived", id=delivery_id)
                 tx.run("webhook_worked", webhook=webhook)
                 return None
             found = tx.all("webhook_failed", webhook=webhook, error=texts["error"])
-            return _standing(found[0]) if found else None
+            return next((WebhookHealth(bool(on), int(n), int(now) - int(since)) for on, n, since, now in found), None)
 
     def prune_deliveries(self, older_us: int, limit: int) -> int:
         with self._link.write() as tx:
             rows = [{"id": delivery} for (delivery,) in tx.all("prune_deliveries", older_us=older_us, limit=limit)]
-            if rows:
-                for name in ("erase_delivery_attempts", "erase_delivery"):
-                    tx.many(name, rows)
+            for name in ("erase_delivery_attempts", "erase_delivery"):
+                tx.many(name, rows)
             return len(rows)
 
 
@@ -181,23 +175,18 @@ def _delivery(tx: Tx, delivery_id: bytes) -> DeliveryRow | None:
     return DeliveryRow(*rows[0]) if rows else None
 
 
-class WebhookReading:
+class WebhookReading(Verbs):
     """What people and workers see of webhooks."""
 
-    _link: Link
-
     def origin(self) -> str:
-        with self._link.read() as tx:
-            return str(tx.all("origin")[0][0])
+        return str(self._rows("origin")[0][0])
 
     def webhooks(self) -> list[WebhookRow]:
-        with self._link.read() as tx:
-            return [_row(row) for row in tx.all("webhook_rows", webhook="")]
+        return [_row(row) for row in self._rows("webhook_rows", webhook="")]
 
     def webhook(self, webhook: str) -> WebhookRow | None:
-        with self._link.read() as tx:
-            found = tx.all("webhook_rows", webhook=webhook) if webhook else []
-            return _row(found[0]) if found else None
+        found = self._rows("webhook_rows", webhook=webhook) if webhook else []
+        return _row(found[0]) if found else None
 
     def deliveries(
         self,
@@ -208,17 +197,15 @@ class WebhookReading:
         limit: int = 50,
     ) -> list[DeliveryRow]:
         wanted = {"webhook": webhook, "state": state, "job_id": job_id, "before": before or LAST_ID, "least": FIRST_ID}
-        with self._link.read() as tx:
-            rows = tx.all("delivery_rows", **wanted, limit=page_size(limit))
-            return [DeliveryRow(*row) for row in rows]
+        rows = self._rows("delivery_rows", **wanted, limit=page_size(limit))
+        return [DeliveryRow(*row) for row in rows]
 
     def delivery(self, delivery_id: bytes) -> DeliveryRow | None:
         with self._link.read() as tx:
             return _delivery(tx, delivery_id)
 
     def delivery_attempts(self, delivery_id: bytes) -> list[TryRow]:
-        with self._link.read() as tx:
-            return [TryRow(*row) for row in tx.all("delivery_attempts", id=delivery_id)]
+        return [TryRow(*row) for row in self._rows("delivery_attempts", id=delivery_id)]
 
 
 def hearers(tx: Tx, event: str, queue: str, task: str) -> list[str]:
@@ -252,25 +239,12 @@ def _row(row: Row) -> WebhookRow:
     return WebhookRow(Webhook(name, url, *listed, format=form), _SECRETS.decode(secrets), bool(active), *rest)
 
 
-def _standing(row: Row) -> WebhookHealth:
-    active, failures, since, now = row
-    return WebhookHealth(bool(active), int(failures), int(now) - int(since))
-
-
-def _kept(text: str) -> str:
-    return storable(clip(text, ANSWER_CHARS))
-
-
-def _addressed(tx: Tx) -> Callable[[Row], dict[str, Any] | None]:
+def _addressed(tx: Tx, row: Row) -> dict[str, Any] | None:
     """What has happened as a message, with the address that its job names, if one does; None: there is no such job any more."""
-
-    def addressed(row: Row) -> dict[str, Any] | None:
-        _, webhook, event, job_id, epoch, at, details = row
-        url = "" if webhook else _address(tx, job_id)
-        about = {"job_id": job_id, "epoch": epoch, "at": at, "details": details}
-        return {"webhook": webhook, "url": url, "event": event, **about} if webhook or url else None
-
-    return addressed
+    _, webhook, event, job_id, epoch, at, details = row
+    url = "" if webhook else _address(tx, job_id)
+    about = {"job_id": job_id, "epoch": epoch, "at": at, "details": details}
+    return {"webhook": webhook, "url": url, "event": event, **about} if webhook or url else None
 
 
 def _address(tx: Tx, job_id: bytes) -> str:

@@ -10,7 +10,7 @@ from relet.job.envelope import needs_for
 from relet.job.firing import DUE, KEPT_UP, FiringPlan, ScheduleFacts, ScheduleProgress, look
 from relet.job.job import After, Fired, NewJob, ParentEnd
 from relet.job.schedule import Mode
-from relet.store.engine.link import Tx
+from relet.store.engine.link import Tx, now_in
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.port.records import Firing, FiringRound
 from relet.store.port.rows import ScheduleRow
@@ -41,7 +41,7 @@ class _Planned(NamedTuple):
 
 def look_at(tx: Tx, names: Sequence[str], ids: MakeIds) -> tuple[FiringRound, list[NewJob]]:
     """Look at these schedules, which are held; returns what came of it, and the jobs."""
-    now = int(tx.all("session_now")[0][0])
+    now = now_in(tx)
     planned, unreadable = _plans(tx, in_full(tx, bare(tx, names)), now)
     _write(tx, planned, now)
     jobs = fire(tx, [run for each in planned for run in _runs(each)], ids)
@@ -54,8 +54,7 @@ def look_at(tx: Tx, names: Sequence[str], ids: MakeIds) -> tuple[FiringRound, li
 def disabled(tx: Tx) -> tuple[tuple[str, str], ...]:
     """Those that failures have disabled, of which nobody was told before."""
     found = tx.all("schedule_untold")
-    if found:
-        tx.many("schedule_told", [{"schedule": name} for name, _ in found])
+    tx.many("schedule_told", [{"schedule": name} for name, _ in found])
     return tuple((name, reason or "") for name, reason in found)
 
 
@@ -119,8 +118,7 @@ def _write(tx: Tx, planned: Sequence[_Planned], now: int) -> None:
     done = successes(tx, {name for schedule in fired for name in schedule.depends_on})
     seen = [{"schedule": schedule.name, "seen": seen_now(schedule, done)} for schedule in fired]
     for statement, rows in (("schedule_went_on", ahead), ("firing_new", passed), ("schedule_fired", seen)):
-        if rows:
-            tx.many(statement, rows)
+        tx.many(statement, rows)
 
 
 def _moves(row: ScheduleRow, plan: FiringPlan, now: int) -> bool:

@@ -10,21 +10,20 @@ import msgspec
 from relet.errors import UsageError
 from relet.job.firing import MADE_UP, ScheduleProgress
 from relet.job.schedule import Mode, Schedule, ScheduleKind
-from relet.store.engine.link import Link, Row, Tx
+from relet.store.engine.contention import Verbs
+from relet.store.engine.link import Row, Tx
 from relet.store.port.page import ANY_TEXT, page_size
 from relet.store.port.rows import FiringRow, ScheduleCountsRow, ScheduleRow
 
 LATEST_AT = 2**62
 
 
-class ScheduleReading:
+class ScheduleReading(Verbs):
     """Schedules as people see them."""
-
-    _link: Link
 
     def schedules(self, kind: str = "") -> list[ScheduleRow]:
         with self._link.read() as tx:
-            return in_full(tx, rows_of(tx.all("schedule_rows", schedule=ANY_TEXT, kind=kind)))
+            return in_full(tx, [_row(row) for row in tx.all("schedule_rows", schedule=ANY_TEXT, kind=kind)])
 
     def schedule(self, schedule: str) -> ScheduleRow | None:
         with self._link.read() as tx:
@@ -39,9 +38,8 @@ class ScheduleReading:
 
     def firings(self, schedule: str, before: int | None = None, limit: int = 50) -> list[FiringRow]:
         older = LATEST_AT if before is None else before
-        with self._link.read() as tx:
-            found = tx.all("firing_page", schedule=schedule, older_at=older, limit=page_size(limit))
-            return [FiringRow(*row) for row in found]
+        found = self._rows("firing_page", schedule=schedule, older_at=older, limit=page_size(limit))
+        return [FiringRow(*row) for row in found]
 
 
 def one(tx: Tx, name: str) -> ScheduleRow | None:
@@ -53,7 +51,7 @@ def one(tx: Tx, name: str) -> ScheduleRow | None:
 def bare(tx: Tx, names: Iterable[str]) -> list[ScheduleRow]:
     """The rows of these schedules, without what other rows tell of them."""
     wanted = [{"schedule": name, "kind": ANY_TEXT} for name in names if name]
-    return rows_of(tx.each("schedule_rows", wanted)) if wanted else []
+    return [_row(row) for row in tx.each("schedule_rows", wanted)]
 
 
 def in_full(tx: Tx, rows: Sequence[ScheduleRow]) -> list[ScheduleRow]:
@@ -99,11 +97,6 @@ def definition_of(text: str) -> Schedule:
         return msgspec.json.decode(text, type=Schedule)
     except msgspec.MsgspecError as error:
         raise UsageError(f"A schedule of the store cannot be read (is it of a later version?): {error}") from None
-
-
-def rows_of(rows: Iterable[Row]) -> list[ScheduleRow]:
-    """Rows as the statement gives them."""
-    return [_row(row) for row in rows]
 
 
 def _row(row: Row) -> ScheduleRow:

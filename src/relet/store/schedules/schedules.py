@@ -29,9 +29,9 @@ from relet.job.firing import (
 from relet.job.job import NewJob
 from relet.job.schedule import Mode, Schedule, ScheduleKind
 from relet.job.textsafe import storable
-from relet.runtime.clock import SECOND, Clock
-from relet.store.engine.contention import repeated
-from relet.store.engine.link import Link, Tx
+from relet.runtime.clock import SECOND
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Tx, now_in
 from relet.store.measured.workers import session_rows
 from relet.store.port.records import Backfillable, Backfilled, Declared, FiringRound, TakenRoutine, TriggerAnswer
 from relet.store.port.rows import ScheduleRow
@@ -42,26 +42,23 @@ MOST_MADE_UP = 1_000
 """Runs that one call makes up for."""
 
 
-class ScheduleVerbs(ABC):
+class ScheduleVerbs(Verbs, ABC):
     """The verbs of schedules."""
-
-    _link: Link
-    real: Clock
 
     def declare_schedules(self, schedules: Sequence[Schedule], by: str) -> Declared:
         changed, taken, refused = 0, list[TakenRoutine](), list[tuple[str, str]]()
         for schedule in sorted(schedules, key=lambda each: each.name):
             try:
-                put = _Put(False) if self._is_as(schedule) else self._put(schedule, by)
+                put = Declared(0) if self._is_as(schedule) else self._put(schedule, by)
             except Refused as refusal:
                 refused.append((schedule.name, str(refusal)))
                 continue
             changed += put.changed
-            taken += [] if put.taken is None else [put.taken]
+            taken += put.taken
         return Declared(changed, tuple(taken), tuple(refused))
 
     def put_schedule(self, schedule: Schedule, by: str) -> bool:
-        return self._put(schedule, by).changed
+        return self._put(schedule, by).changed > 0
 
     @repeated
     def _is_as(self, schedule: Schedule) -> bool:
@@ -71,19 +68,19 @@ class ScheduleVerbs(ABC):
         return bool(found) and _same(found[0], schedule)
 
     @repeated
-    def _put(self, schedule: Schedule, by: str) -> _Put:
+    def _put(self, schedule: Schedule, by: str) -> Declared:
         with self._link.write() as tx:
-            now = int(tx.all("session_now")[0][0])
+            now = now_in(tx)
             tx.all("schedule_hold", schedule=schedule.name)
             found = bare(tx, [schedule.name])
             if found and _same(found[0], schedule):
-                return _Put(False)
+                return Declared(0)
             if not found:
                 _make(tx, schedule, by, now)
-                return _Put(True)
+                return Declared(1)
             _refuse_other_kind(found[0], schedule)
             _change(tx, found[0], schedule, by, now)
-            return _Put(True, _taken_over(tx, found[0], schedule))
+            return Declared(1, _taken_over(tx, found[0], schedule))
 
     @repeated
     def delete_schedule(self, schedule: str) -> bool:
@@ -99,19 +96,15 @@ class ScheduleVerbs(ABC):
                 )
             return tx.run("schedule_delete", schedule=schedule) > 0
 
-    @repeated
     def pause_schedule(self, schedule: str, by: str, reason: str) -> bool:
-        with self._link.write() as tx:
-            return tx.run("schedule_pause", schedule=schedule, by=storable(by), reason=storable(reason)) > 0
+        return self._run("schedule_pause", schedule=schedule, by=storable(by), reason=storable(reason)) > 0
 
     @repeated
     def resume_schedule(self, schedule: str) -> bool:
         return self._go_on(schedule, "schedule_resume")
 
-    @repeated
     def disable_schedule(self, schedule: str, by: str, reason: str) -> bool:
-        with self._link.write() as tx:
-            return tx.run("schedule_disable", schedule=schedule, by=storable(by), reason=storable(reason)) > 0
+        return self._run("schedule_disable", schedule=schedule, by=storable(by), reason=storable(reason)) > 0
 
     @repeated
     def enable_schedule(self, schedule: str) -> bool:
@@ -122,7 +115,7 @@ class ScheduleVerbs(ABC):
             found = _held(tx, name)
             if found is None:
                 return False
-            now = int(tx.all("session_now")[0][0])
+            now = now_in(tx)
             ahead = _from_now(found, now)
             return tx.run(statement, schedule=name, settled_at=ahead.settled_until, next_at=ahead.next_at) > 0
 
@@ -149,13 +142,13 @@ class ScheduleVerbs(ABC):
     @repeated
     def trigger_schedule(self, schedule: str, by: str, job_id: bytes, *, force: bool = False) -> TriggerAnswer:
         with self._link.write() as tx:
-            found = _known(tx, schedule)
+            found = _known(_held(tx, schedule), schedule)
             if tx.all("firing_of", job_id=job_id):  # the call is repeated
                 return TriggerAnswer(job_id)
             refusal = found.unreadable or _never(found) or ("" if force else _refusal(found))
             if refusal:
                 return TriggerAnswer(None, refusal)
-            now = int(tx.all("session_now")[0][0])
+            now = now_in(tx)
             run = PlannedRun(found, _free(tx, found.definition, now), 0, f"triggered by {storable(by)}")
             jobs = fire(tx, [run], lambda _: [job_id])
             seen = seen_now(found.definition, successes(tx, found.definition.depends_on))
@@ -168,7 +161,7 @@ class ScheduleVerbs(ABC):
         self, schedule: str, start_at: int, end_at: int, by: str, ids: MakeIds, limit: int = MOST_MADE_UP
     ) -> Backfilled:
         with self._link.write() as tx:
-            found, now = _known(tx, schedule), int(tx.all("session_now")[0][0])
+            found, now = _known(_held(tx, schedule), schedule), now_in(tx)
             _check_backfill(found, start_at, end_at, now)
             plan = _to_make_up(tx, found.definition, start_at, end_at, limit)
             runs = [PlannedRun(found, at, 0, f"{MADE_UP}{storable(by)}") for at in plan.fire]
@@ -179,23 +172,14 @@ class ScheduleVerbs(ABC):
 
     def to_make_up(self, schedule: str, start_at: int, end_at: int, limit: int = MOST_MADE_UP) -> Backfillable:
         with self._link.read() as tx:
-            found = one(tx, schedule)
-            if found is None:
-                raise _no_schedule(schedule)
-            _check_backfill(found, start_at, end_at, int(tx.all("session_now")[0][0]))
+            found = _known(one(tx, schedule), schedule)
+            _check_backfill(found, start_at, end_at, now_in(tx))
             plan = _to_make_up(tx, found.definition, start_at, end_at, limit)
         return Backfillable(plan.fire, plan.had, plan.next_at)
 
     @abstractmethod
     def _tie_new(self, jobs: Sequence[NewJob]) -> None:
         """Let those that come after others be known to these."""
-
-
-class _Put(msgspec.Struct, frozen=True):
-    """What came of putting a schedule."""
-
-    changed: bool
-    taken: TakenRoutine | None = None
 
 
 def _refuse_other_kind(row: ScheduleRow, schedule: Schedule) -> None:
@@ -214,12 +198,12 @@ def _refuse_other_kind(row: ScheduleRow, schedule: Schedule) -> None:
     )
 
 
-def _taken_over(tx: Tx, row: ScheduleRow, schedule: Schedule) -> TakenRoutine | None:
+def _taken_over(tx: Tx, row: ScheduleRow, schedule: Schedule) -> tuple[TakenRoutine, ...]:
     """Whether live workers know the task that it ran so far, and it runs another one now: they declare it, too."""
     before = row.definition.task
     if schedule.kind is not ScheduleKind.ROUTINE or before in ("", schedule.task) or not _knowing(tx, before):
-        return None
-    return TakenRoutine(schedule.name, schedule.task, before, row.changed_by)
+        return ()
+    return (TakenRoutine(schedule.name, schedule.task, before, row.changed_by),)
 
 
 def _knowing(tx: Tx, task: str) -> list[str]:
@@ -325,15 +309,10 @@ def _held(tx: Tx, name: str) -> ScheduleRow | None:
     return one(tx, name) if tx.all("schedule_hold", schedule=name) else None
 
 
-def _known(tx: Tx, name: str) -> ScheduleRow:
-    row = _held(tx, name)
+def _known(row: ScheduleRow | None, name: str) -> ScheduleRow:
     if row is None:
-        raise _no_schedule(name)
+        raise NotFound(f"There is no schedule {name!r}. List them with: relet schedules ls; relet routines ls")
     return row
-
-
-def _no_schedule(name: str) -> NotFound:
-    return NotFound(f"There is no schedule {name!r}. List them with: relet schedules ls; relet routines ls")
 
 
 def _to_make_up(tx: Tx, schedule: Schedule, start_at: int, end_at: int, limit: int) -> MadeUp:

@@ -10,7 +10,7 @@ from relet.job.surroundings import Pause
 from relet.job.why.limited import LimitLine
 from relet.job.why.schedule import LastFiring, Needed, ScheduleSituation
 from relet.job.why.words import NAMED
-from relet.store.engine.link import Tx
+from relet.store.engine.link import Tx, now_in
 from relet.store.jobs.listing import find
 from relet.store.jobs.why_facts import closing_of, line_of, pause_of, tripped
 from relet.store.limits.queues import settings_of
@@ -31,7 +31,7 @@ def schedule_situation_of(tx: Tx, name: str) -> ScheduleSituation | None:
     live = _runs(tx, row)
     return ScheduleSituation(
         schedule=row.definition,
-        now=int(tx.all("session_now")[0][0]),
+        now=now_in(tx),
         progress=row.progress,
         unreadable=row.unreadable,
         disabled=_hold(row.disabled_at, row.disabled_by, row.disable_reason),

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import sqlite3
 import sys
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol, Self
+from functools import partial
+from typing import Any, Self
 
 import apsw
 
@@ -24,47 +26,47 @@ STEPS = 10_000
 """Of SQLite's virtual machine, between two looks at the time: less than a millisecond."""
 
 
-class Driver(Protocol):
+class Driver(ABC):
     """One open connection in autocommit mode."""
 
-    @property
-    def raw(self) -> Any:
-        """The library's own connection."""
-        ...
-
-    @property
-    def library(self) -> tuple[int, ...]:
-        """The version of the SQLite library behind it."""
-        ...
+    raw: Any
+    """The library's own connection."""
+    library: tuple[int, ...]
+    """The version of the SQLite library behind it."""
+    changes: Callable[[], int]
+    """Rows written by the last statement."""
+    _cursor: Any
 
     def execute(self, sql: str, values: Sequence[Any] = ()) -> list[Row]:
         """Run one statement and fetch everything."""
-        ...
-
-    def changes(self) -> int:
-        """Rows written by the last statement."""
-        ...
+        return self._cursor.execute(sql, values).fetchall()
 
     def execute_each(self, sql: str, rows: Sequence[Sequence[Any]]) -> list[int]:
         """Run one statement for each row of values; rows written by each."""
-        ...
+        execute, changes = self._cursor.execute, self.changes
+        counts: list[int] = []
+        for values in rows:
+            execute(sql, values)
+            counts.append(changes())
+        return counts
 
+    @abstractmethod
     def query_each(self, sql: str, rows: Sequence[Sequence[Any]]) -> list[Row]:
         """Run one query for each row of values; all rows found, in order."""
-        ...
 
     def watch(self, over: Callable[[], bool] | None) -> None:
         """Ask this every few thousand steps, and interrupt the statement when it says yes. None: no more."""
-        ...
+        self.raw.set_progress_handler(over, STEPS)
 
     def in_transaction(self) -> bool:
         """True between begin and commit or rollback."""
-        ...
+        return self.raw.in_transaction
 
     def close(self) -> None:
         """Close it; harmless when repeated."""
-        ...
+        self.raw.close()
 
+    @abstractmethod
     def abandon(self) -> None:
         """Let go of a connection that this process has inherited by a fork, without a word to the file.
 
@@ -72,10 +74,9 @@ class Driver(Protocol):
         locks for its own and gets none for a new one: then whoever is the last to close deletes the log into which this
         process writes on, and with it what was acknowledged.
         """
-        ...
 
 
-class ApswDriver:
+class ApswDriver(Driver):
     """apsw: a recent SQLite, whatever the system ships."""
 
     library: tuple[int, ...] = tuple(int(part) for part in apsw.sqlite_lib_version().split(".")[:3])
@@ -86,35 +87,10 @@ class ApswDriver:
         # The plan of a statement depends on its text alone. Without this, many a statement is prepared anew each time that
         # it is used, in case that another value of a parameter would give another plan.
         self.raw.config(apsw.SQLITE_DBCONFIG_ENABLE_QPSG, 1)
-        self._cursor: Any = self.raw.cursor()
-
-    def execute(self, sql: str, values: Sequence[Any] = ()) -> list[Row]:
-        found: list[Row] = self._cursor.execute(sql, values).fetchall()
-        return found
-
-    def changes(self) -> int:
-        return self.raw.changes()
-
-    def execute_each(self, sql: str, rows: Sequence[Sequence[Any]]) -> list[int]:
-        execute, changes = self._cursor.execute, self.raw.changes
-        counts: list[int] = []
-        for values in rows:
-            execute(sql, values)
-            counts.append(changes())
-        return counts
+        self._cursor, self.changes = self.raw.cursor(), self.raw.changes
 
     def query_each(self, sql: str, rows: Sequence[Sequence[Any]]) -> list[Row]:
-        found: list[Row] = self._cursor.executemany(sql, rows).fetchall()
-        return found
-
-    def watch(self, over: Callable[[], bool] | None) -> None:
-        self.raw.set_progress_handler(over, STEPS)
-
-    def in_transaction(self) -> bool:
-        return self.raw.in_transaction
-
-    def close(self) -> None:
-        self.raw.close()
+        return self._cursor.executemany(sql, rows).fetchall()
 
     def abandon(self) -> None:
         self.raw.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
@@ -135,10 +111,15 @@ def _named(values: Sequence[Any]) -> dict[str, Any]:
     return {str(number): value for number, value in enumerate(values, 1)}
 
 
+def _changes(cursor: sqlite3.Cursor) -> int:
+    count = cursor.rowcount  # -1 also for a write that begins with `with`
+    return count if count >= 0 else cursor.execute("select changes()").fetchall()[0][0]
+
+
 _CURSOR = _ByNumber if (3, 12) <= sys.version_info < (3, 12, 4) else sqlite3.Cursor
 
 
-class StdlibDriver:
+class StdlibDriver(Driver):
     """The standard library's sqlite3: for a file that the application itself opens that way."""
 
     library: tuple[int, ...] = sqlite3.sqlite_version_info
@@ -156,33 +137,10 @@ class StdlibDriver:
         if sys.version_info >= (3, 12):
             self.raw.setconfig(sqlite3.SQLITE_DBCONFIG_ENABLE_QPSG, True)  # as above
         self._cursor = _CURSOR(self.raw)
-
-    def execute(self, sql: str, values: Sequence[Any] = ()) -> list[Row]:
-        found: list[Row] = self._cursor.execute(sql, values).fetchall()
-        return found
-
-    def changes(self) -> int:
-        count = self._cursor.rowcount  # -1 also for a write that begins with `with`
-        return count if count >= 0 else self.execute("select changes()")[0][0]
-
-    def execute_each(self, sql: str, rows: Sequence[Sequence[Any]]) -> list[int]:
-        counts: list[int] = []
-        for values in rows:
-            self._cursor.execute(sql, values)
-            counts.append(self.changes())
-        return counts
+        self.changes = partial(_changes, self._cursor)
 
     def query_each(self, sql: str, rows: Sequence[Sequence[Any]]) -> list[Row]:
         return [found for values in rows for found in self._cursor.execute(sql, values)]
-
-    def watch(self, over: Callable[[], bool] | None) -> None:
-        self.raw.set_progress_handler(over, STEPS)
-
-    def in_transaction(self) -> bool:
-        return self.raw.in_transaction
-
-    def close(self) -> None:
-        self.raw.close()
 
     def abandon(self) -> None:
         if sys.version_info >= (3, 12):

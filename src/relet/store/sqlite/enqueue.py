@@ -16,7 +16,7 @@ from relet.job.job import Flag, NewJob, encode_options
 from relet.job.taken import Way, way_of
 from relet.store.dependencies import lines
 from relet.store.dependencies.line_verbs import advance
-from relet.store.engine.drive import drive
+from relet.store.engine.script import drive
 from relet.store.jobs.unique import conflict, holder_of, wanted
 from relet.store.limits.shares import has_share, pointer_of, take_places
 from relet.store.port.records import Enqueued

@@ -87,18 +87,14 @@ class SqliteLink:
                 raise translate(error, self.url, committing=False) from error
         return self._driver
 
-    @contextmanager
-    def write(self) -> Generator[SqliteTx]:
-        with self._transaction("begin immediate") as tx:
-            yield tx
+    def write(self) -> AbstractContextManager[SqliteTx]:
+        return self._transaction("begin immediate")
 
     def glance(self) -> AbstractContextManager[SqliteTx]:
         return self.read()
 
-    @contextmanager
-    def read(self) -> Generator[SqliteTx]:
-        with self._transaction(self._begin_read) as tx:
-            yield tx
+    def read(self) -> AbstractContextManager[SqliteTx]:
+        return self._transaction(self._begin_read)
 
     @contextmanager
     def lasting(self) -> Generator[SqliteTx]:

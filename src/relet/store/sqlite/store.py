@@ -12,8 +12,8 @@ from relet.job.job import Claim, Flag, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.store.dependencies.consequences import IN_LINE, in_line_of, let_next_go
-from relet.store.engine.drive import drive
 from relet.store.engine.link import Tx
+from relet.store.engine.script import drive
 from relet.store.jobs.enqueue import refuse_closed, write_batches
 from relet.store.jobs.turn import end_each, fence_of, write_settles
 from relet.store.limits.shares import shared
@@ -26,9 +26,8 @@ from relet.store.sqlite.enqueue import at_once, write_fresh
 from relet.store.sqlite.insights import SqliteInsights
 from relet.store.sqlite.limits import WantedLimits, note_freed
 from relet.store.sqlite.link import SqliteLink
-from relet.store.sqlite.turn import USUAL, claims_of, finish, take, takeable
+from relet.store.sqlite.turn import NARROW, USUAL, claim_wide, claims_of, finish, take, takeable
 from relet.store.sqlite.tx import ConstraintViolated, SqliteTx
-from relet.store.sqlite.wide import NARROW, claim_wide
 
 _UNIQUE, _COUNTED = int(Flag.UNIQUE), int(Flag.COUNTED)
 _SPECIAL = ~(USUAL | _COUNTED | IN_LINE)

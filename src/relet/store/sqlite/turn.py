@@ -7,7 +7,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from itertools import groupby
+from operator import itemgetter
 from typing import Any
+
+import msgspec
 
 from relet.job.job import Claim, Counters, Flag
 from relet.store.engine.link import Row
@@ -17,6 +21,9 @@ from relet.store.sqlite.tx import SqliteTx
 _FRESH = Counters()
 USUAL = int(Flag.UNIQUE | Flag.FAIR | Flag.FLOW)
 """Flags for which nothing follows from a success, once the unique key is given back."""
+
+NARROW = 64
+"""Up to so many lanes are claimed from one by one, which is faster where a lane has many jobs."""
 
 Ending = tuple[bytes, int, str | None]
 """Job, epoch, result of a claim that has succeeded."""
@@ -75,3 +82,17 @@ def claims_of(lane: Lane, rows: Sequence[Row], now: int) -> list[Claim]:
             Counters(attempt, crashes, suspicions, releases) if attempt or crashes or suspicions or releases else _FRESH
         ]
     ]
+
+
+def claim_wide(tx: SqliteTx, session_id: bytes, want: Want, now: int) -> list[Claim]:
+    """ready -> running, in the order of the lanes, none of which is of a limited queue: three statements for hundreds of
+    them, instead of up to four for each."""
+    lanes = list({lane[:2]: lane for lane in want.lanes}.values())
+    taken = tx.all("claim_wide", lanes=msgspec.json.encode(lanes).decode(), limit=want.limit, **takeable(want, now))
+    rows = [row for row in taken if row[12] is not None]  # a pointer whose job was deleted by hand is let to nobody
+    tx.each_row("wide_running", [row[1:2] for row in rows], session_id, now, now)
+    tx.each_row("wide_taken", [row[1:2] for row in taken])
+    claims: list[Claim] = []
+    for place, some in groupby(rows, itemgetter(0)):
+        claims += claims_of(lanes[int(place)], [row[1:] for row in some], now)
+    return claims
