@@ -7,9 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from relet.errors import UsageError
-from relet.job.costs import ONE, amount_of, decimal_of, model_of, start_of, tenant_of, total_of
+from relet.job.costs import ONE, amount_of, decimal_of, model_of, money_text, start_of, tenant_of, total_of
 from relet.job.job import Options
-from relet.job.money import money_text
 from relet.runtime.clock import DAY, HOUR
 
 AMOUNTS = st.decimals(0, 10**15, allow_nan=False, allow_infinity=False, places=12)

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from relet.clock import SystemClock
+from relet.job.costs import Sums
 from relet.job.job import Claim, Counters
-from relet.job.money import Sums
 from relet.runtime.log import LogEdge
 from relet.store.port.records import JobUsage
 from relet.work.ledger import Ledger

@@ -26,8 +26,7 @@ from relet.job.budget import rule_of as rule_of_budget
 from relet.job.duration import Duration
 from relet.job.ids import as_uuid
 from relet.job.inbound import KnownBy, Style
-from relet.job.limits import rule_of
-from relet.job.shares import tenant_of, weight_of
+from relet.job.limits import rule_of, tenant_of, weight_of
 from relet.job.uptime import OBJECTIVE
 from relet.operations.python import do
 from relet.runtime.clock import Clock, Ids

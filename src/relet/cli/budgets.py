@@ -9,7 +9,7 @@ from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
-from relet.job.money import money_text
+from relet.job.costs import money_text
 from relet.operations import budgets
 from relet.operations.budgets import ShownBudget
 from relet.records.costs import BudgetInfo

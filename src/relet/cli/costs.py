@@ -8,7 +8,7 @@ from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.table import Column
-from relet.job.money import money_text
+from relet.job.costs import money_text
 from relet.operations import costs
 from relet.records.costs import NAMES, TIMES, Cost
 

@@ -9,7 +9,7 @@ from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
-from relet.job.money import spent_text
+from relet.job.costs import spent_text
 from relet.operations import customers
 from relet.records.operating import HoldInfo
 from relet.records.words import clock

@@ -12,9 +12,8 @@ from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
-from relet.job.costs import summed, unit_of
+from relet.job.costs import spent_text, summed, unit_of
 from relet.job.duration import format_us
-from relet.job.money import spent_text
 from relet.job.state import State
 from relet.operations import jobs
 from relet.records.jobs import AttemptInfo, BondInfo, JobInfo, UsageEntry

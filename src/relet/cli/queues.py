@@ -14,8 +14,8 @@ from relet.cli.parser import Parser, Verbs, add_change_flags, near
 from relet.cli.table import Column
 from relet.errors import NotFound
 from relet.job.breaker import queue_breaker
+from relet.job.limits import weight_of
 from relet.job.names import queue_name
-from relet.job.shares import weight_of
 from relet.operations import queues
 from relet.operations.doctor.problems import open_breakers
 from relet.operations.kept import rule_and_kept

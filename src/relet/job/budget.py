@@ -11,9 +11,8 @@ from typing import Literal, NamedTuple, TypedDict
 import msgspec
 
 from relet.errors import UsageError
-from relet.job.costs import ONE, Spent, amount_of, start_of, total_of
+from relet.job.costs import ONE, Spent, amount_of, money_text, start_of, total_of
 from relet.job.moment import from_at, to_at
-from relet.job.money import money_text
 from relet.job.names import checked_name, queue_name
 from relet.job.textsafe import shown
 from relet.runtime.clock import DAY, HOUR

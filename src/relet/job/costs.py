@@ -1,4 +1,4 @@
-"""What runs consume, as exact numbers, and what sums of it are kept by. Pure.
+"""What runs consume, as exact numbers and in words for people, and what sums of it are kept by. Pure.
 
 An amount is kept with its job as it was told, and added up in whole steps of 10^-12: with so many digits the price of one token
 is exact. Sums are integers of any length here, and two columns in the store.
@@ -6,15 +6,14 @@ is exact. Sums are integers of any length here, and two columns in the store.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from decimal import ROUND_HALF_EVEN, Context, Decimal, InvalidOperation
+from collections.abc import Iterable, Mapping
+from decimal import ROUND_HALF_EVEN, ROUND_HALF_UP, Context, Decimal, InvalidOperation
 from typing import Any, NamedTuple
 
 import msgspec
 
 from relet.errors import UsageError
 from relet.job.job import Options
-from relet.job.money import Sums
 from relet.job.textsafe import shown
 from relet.runtime.clock import DAY, HOUR
 
@@ -33,6 +32,9 @@ TOKENS, UNPRICED = "tokens", "unpriced tokens"
 _EXACT = Context(prec=80)
 _LABEL_BYTES = 400
 """So much of a name sums are kept by: with all the others it has to fit into one key of an index, in any script."""
+
+_SIGNS = {"USD": "$", "EUR": "€", "GBP": "£"}
+_PLACES = 4
 
 
 class Spent(NamedTuple):
@@ -113,3 +115,53 @@ def tenant_of(options: Options) -> str:
 def start_of(at: int, step_us: int) -> int:
     """When the hour or the day began, in UTC."""
     return at - at % step_us
+
+
+def money_text(amount: Decimal, unit: str) -> str:
+    """ "$0.0125", "12.50 CHF", "37,500 tokens": money with two places at least, and four of what is not zero at most."""
+    sign = _SIGNS.get(unit)
+    if sign is not None:
+        return f"{sign}{_money(amount)}"
+    if is_money(unit):
+        return f"{_money(amount)} {unit}"
+    whole = amount == amount.to_integral_value(context=_EXACT)
+    return f"{amount:,.0f} {unit}" if whole else f"{_plain(amount)} {unit}"
+
+
+def is_money(unit: str) -> bool:
+    """Whether it is the code of a currency."""
+    return len(unit) == 3 and unit.isascii() and unit.isupper()
+
+
+def spent_text(sums: Mapping[str, Decimal]) -> str:
+    """ "2,500 tokens | $0.0125": what was counted, then what it cost."""
+    words = [money_text(amount, unit) for unit, amount in sums.items()]
+    return " | ".join(sorted(words, key=_is_money))
+
+
+class Sums(dict[str, Decimal]):
+    """Sums by their units, that read as people read them."""
+
+    def __str__(self) -> str:
+        return spent_text(self)
+
+
+def _is_money(words: str) -> bool:
+    return not words[0].isdigit() or words[-3:].isupper()
+
+
+def _money(amount: Decimal) -> str:
+    """Small sums keep four digits that say something: $0.0000025 is not $0.00."""
+    places = _PLACES if amount == 0 or amount.adjusted() >= -1 else _PLACES - 1 - amount.adjusted()
+    text = format(_rounded(amount, places), ",f")
+    whole, _, part = text.partition(".")
+    return f"{whole}.{part.rstrip('0').ljust(2, '0')}"
+
+
+def _plain(amount: Decimal) -> str:
+    places = max(2, 2 - amount.adjusted())
+    return format(_rounded(amount, places), ",f").rstrip("0").rstrip(".")
+
+
+def _rounded(amount: Decimal, places: int) -> Decimal:
+    return amount.quantize(Decimal(1).scaleb(-places), ROUND_HALF_UP, _EXACT)

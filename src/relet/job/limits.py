@@ -1,4 +1,4 @@
-"""Limits: how many jobs may run at once, and how many may start in a time. Pure.
+"""Limits: how many jobs may run at once, how many may start in a time, and how many of each tenant. Pure.
 
 A rate such as "50/min" lets at most 50 jobs start in any minute: not only from second 0 to second 60, but between any two
 moments that are a minute apart. What has started is counted in steps of a sixtieth of the window. A job may start when the
@@ -8,6 +8,8 @@ window and one step more after it was used.
 Times are microseconds since the epoch, of the store's clock.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
@@ -16,7 +18,7 @@ import msgspec
 
 from relet.errors import UsageError
 from relet.job.duration import exact_us, to_us
-from relet.job.names import checked_name
+from relet.job.names import checked_name, unique_key
 from relet.job.textsafe import shown
 from relet.runtime.clock import DAY, SECOND
 
@@ -279,3 +281,25 @@ def implied(name: str) -> QueueRule | None:
 def rule_name(queue: str) -> str:
     """The name of a queue's rule."""
     return QUEUE + queue
+
+
+MOST_WEIGHT = 1_000
+
+NOBODY = ""
+"""The tenant of jobs that name none, in a queue that others share."""
+
+
+def weight_of(weight: object) -> int:
+    """A tenant's weight: how many jobs it may start while one of weight 1 starts one. Raises UsageError.
+
+    Places are given by start-time fair queueing (Goyal, Vin, Cheng 1996): see docs/decisions/0014-places-by-start-tags.md."""
+    if not isinstance(weight, int) or isinstance(weight, bool) or not 1 <= weight <= MOST_WEIGHT:
+        raise UsageError(
+            f"weight={weight!r}: a weight is a whole number from 1 to {MOST_WEIGHT:,}. Nothing was changed."
+        )
+    return weight
+
+
+def tenant_of(text: str) -> str:
+    """`text`, if it can name a tenant, as `fair_by` renders it; "" names jobs without one. Raises UsageError."""
+    return NOBODY if text == NOBODY else unique_key(text)

@@ -6,10 +6,9 @@ from collections.abc import Callable
 
 import msgspec
 
-from relet.job.costs import decimal_of
+from relet.job.costs import decimal_of, money_text
 from relet.job.limits import QueueRule
 from relet.job.moment import time_text
-from relet.job.money import money_text
 from relet.job.webhook import LIMIT, MOST_AT_ONCE
 from relet.maintain.chores import MOST_BATCHES
 from relet.runtime.clock import MS, SECOND, Ids

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from relet.job.limits import QueueRule
+from relet.job.limits import QueueRule, tenant_of, weight_of
 from relet.job.moment import ends_at
 from relet.job.names import queue_name
-from relet.job.shares import tenant_of, weight_of
 from relet.operations import bulk
 from relet.operations.kept import rule_and_kept
 from relet.operations.operation import Input, Invocation, Name, Note, act, query

@@ -9,11 +9,11 @@ from decimal import Decimal
 from typing import Any, cast
 from urllib.parse import quote, urlsplit
 
+from relet.job.costs import money_text
 from relet.job.customer import NAMES
 from relet.job.duration import format_us
 from relet.job.localtime import zone_of
 from relet.job.moment import from_at
-from relet.job.money import money_text
 from relet.job.priority import priority_name
 from relet.records import words
 from relet.records.shown import compact

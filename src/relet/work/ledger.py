@@ -7,9 +7,8 @@ from collections import Counter, defaultdict
 from threading import Lock
 from uuid import UUID
 
-from relet.job.costs import decimal_of, total_of, unit_of
+from relet.job.costs import Sums, decimal_of, total_of, unit_of
 from relet.job.job import Claim, ClaimKey
-from relet.job.money import Sums
 from relet.runtime.events import Emitter
 from relet.store.port.records import JobUsage
 

@@ -12,8 +12,7 @@ from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
 from relet.job.state import State
 from relet.store.port.records import LogLine, Notes
-from relet.store.postgres.store import PostgresStore
-from relet.store.postgres.tidy import retire
+from relet.store.postgres.store import PostgresStore, retire
 from tests.store.hands import Worker, decide, put
 from tests.store.postgres.conftest import Raw
 

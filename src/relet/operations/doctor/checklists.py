@@ -8,12 +8,10 @@ from pathlib import Path
 from shlex import quote
 
 from relet.job.cause import Cause, grouped
-from relet.job.costs import summed
+from relet.job.costs import Sums, summed
 from relet.job.duration import format_us
 from relet.job.figures import Came
-from relet.job.money import Sums
-from relet.job.serving import AS_TOLD
-from relet.job.uptime import OBJECTIVE
+from relet.job.uptime import AS_TOLD, OBJECTIVE
 from relet.operations.doctor.findings import Findings, Patient, bad, note, ok, warning
 from relet.operations.doctor.health import health_of, uptimes
 from relet.records.costs import Cost

@@ -11,8 +11,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from relet.job.budget import BudgetRule, Use, by_budget, decode_rule, encode_rule, spend
-from relet.job.costs import ONE, Spent, decimal_of
-from relet.job.money import money_text
+from relet.job.costs import ONE, Spent, decimal_of, money_text
 from relet.job.textsafe import storable
 from relet.runtime.clock import DAY
 from relet.store.engine.contention import Verbs, repeated

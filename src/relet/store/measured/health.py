@@ -10,9 +10,8 @@ from collections.abc import Iterator, Mapping
 from relet.job import webhook
 from relet.job.figures import Figure
 from relet.job.health import HEALTHY, STALE_TURNS, UNSEEN_US, HealthPause, HealthState, HealthTally, Rules, judge
-from relet.job.serving import NOBODY
 from relet.job.textsafe import storable
-from relet.job.uptime import IDLE
+from relet.job.uptime import IDLE, NOBODY
 from relet.store.engine.contention import Verbs
 from relet.store.engine.link import Tx, now_in
 from relet.store.limits.queues import all_queues

@@ -1,6 +1,6 @@
 """When nobody could work for a queue: looked for with the health of everything, and kept as intervals.
 
-`relet.job.serving` says what counts. Whoever looks is a worker, so a time in which nobody has looked is known by what is left of
+`relet.job.uptime` says what counts. Whoever looks is a worker, so a time in which nobody has looked is known by what is left of
 it: sessions that have ended or were not renewed, jobs that wait, and what workers tell who have lived through it (`explain`). A
 worker that comes looks before it may claim: afterwards nobody could see what had waited.
 """
@@ -14,8 +14,7 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from relet.job.health import STALE_TURNS, HealthPause
-from relet.job.serving import AS_TOLD, NOBODY, SOON_US, UNHEARD, UNSERVED, ServingWorker, change, trouble
-from relet.job.uptime import Outage
+from relet.job.uptime import AS_TOLD, NOBODY, SOON_US, UNHEARD, UNSERVED, Outage, ServingWorker, change, trouble
 from relet.runtime.clock import DAY, MINUTE, SECOND
 from relet.runtime.forksafe import cached_property
 from relet.store.engine.contention import Verbs

@@ -8,8 +8,7 @@ import msgspec
 from relet.job.duration import format_us
 from relet.job.figures import Figure
 from relet.job.health import UNSEEN_US, HealthState, HealthTally, Rules
-from relet.job.serving import UNHEARD
-from relet.job.uptime import Outage
+from relet.job.uptime import UNHEARD, Outage
 
 
 class FigureNews(NamedTuple):

@@ -13,6 +13,7 @@ from relet.errors import Contended, OutcomeUnknown, StoreError
 from relet.job.health import Rules
 from relet.job.job import Claim, Flag, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
+from relet.runtime.clock import SECOND
 from relet.store.dependencies.consequences import IN_LINE
 from relet.store.engine.contention import Reconnecting, repeated
 from relet.store.engine.link import Row, Tx, now_in
@@ -42,11 +43,14 @@ from relet.store.postgres.insights import PostgresInsights
 from relet.store.postgres.lease import look, look_for_all, look_idle
 from relet.store.postgres.link import PostgresLink, PostgresTx
 from relet.store.postgres.returned_steps import fit_one_statement, fused_with_steps
-from relet.store.postgres.tidy import make_room, retire, sweep
 from relet.store.postgres.turn import Fused, Overlap, all_plain, answered, fused, settle_in_line, settle_special
 from relet.store.relational.store import RelationalStore
 
 _FAIR, _ORDERED = int(Flag.FAIR), int(Flag.ORDERED)
+
+
+RETIRE_US = 600 * SECOND
+"""Counting a day of jobs, and dropping it, may take so long. Nobody waits for it but the one who asked."""
 
 
 class PostgresStore(RelationalStore):
@@ -91,10 +95,11 @@ class PostgresStore(RelationalStore):
         return tx.all("promote_due", limit=limit)
 
     def prune(self, finished_older_us: int, dead_older_us: int, limit: int) -> int:
-        """As the port says, but whole days go at once, and then `limit` does not count."""
-        make_room(self._link, finished_older_us)
+        """As the port says, but the partitions of a day are dropped whole, and then `limit` does not count."""
+        _make_room(self._link, finished_older_us)
         forgotten = retire(self._link, finished_older_us)
-        sweep(self._link, limit)
+        with self._link.write() as tx:
+            tx.all("sweep_retired", limit=limit)  # some of the history that dropped days have left
         return forgotten + super().prune(finished_older_us, dead_older_us, limit)
 
     def _erase(self, tx: Tx, job_ids: Sequence[bytes]) -> int:
@@ -273,3 +278,21 @@ def _way(jobs: Sequence[NewJob]) -> Callable[..., None] | None:
     if kinds in ({_FAIR}, {_ORDERED}) and not any(map(is_timed, jobs)):
         return bulk_shared if _FAIR in kinds else bulk_ordered
     return bulk if kinds <= {0} else None
+
+
+def _make_room(link: PostgresLink, older_us: int) -> None:
+    """Make the partitions of the days to come. Until there are, their jobs go to the default one, and work as well.
+
+    None is made for a day that ended longer ago than `older_us`: it would be dropped at once."""
+    with suppress(Contended), link.write() as tx:
+        tx.connection.execute(b"set local lock_timeout = '1s'")
+        tx.all("ensure_partitions", older_us=older_us)
+
+
+def retire(link: PostgresLink, older_us: int) -> int:
+    """Drop the oldest day, if it ended so long ago; how many jobs were forgotten. Busy tables: none, next time."""
+    with suppress(Contended), link.write() as tx, tx.connection.patience(RETIRE_US):
+        tx.connection.execute(b"set local statement_timeout = 0")
+        forgotten: int | None = tx.all("retire", older_us=older_us)[0][0]
+        return forgotten or 0
+    return 0

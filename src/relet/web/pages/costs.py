@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import NamedTuple
 
-from relet.job.money import is_money, money_text
+from relet.job.costs import is_money, money_text
 from relet.records.costs import BudgetInfo, Cost
 from relet.records.record import Record
 from relet.records.shown import Said

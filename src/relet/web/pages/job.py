@@ -17,7 +17,7 @@ from msgspec.structs import asdict
 
 from relet.errors import NotFound
 from relet.job.cause import cause_key
-from relet.job.money import spent_text
+from relet.job.costs import spent_text
 from relet.operations.jobs import ShownJob
 from relet.records.jobs import AttemptInfo, JobInfo, UsageEntry
 from relet.records.record import Record

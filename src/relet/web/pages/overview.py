@@ -6,8 +6,8 @@ from collections import defaultdict
 from collections.abc import Sequence
 from decimal import Decimal
 
+from relet.job.costs import is_money, money_text
 from relet.job.figures import Figure
-from relet.job.money import is_money, money_text
 from relet.job.webhook import QUEUE as MESSAGES
 from relet.operations.doctor.health import health_of
 from relet.operations.status import status_of
