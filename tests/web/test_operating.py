@@ -237,3 +237,11 @@ def test_a_token_for_queues_alone_still_purges(closed_site: TestClient, app: App
     name, fields = purge_form(site)
     assert "You cannot undo this" in do(site, name, **fields).text
     assert "1 job of email cancelled" in do(site, name, **fields | {"back": f"{BASE}/queues"}, sure="yes").text
+
+
+def test_a_list_says_that_it_leaves_out_webhook_deliveries(open_site: TestClient, app: App):
+    assert "are left out" not in open_site.get(f"{BASE}/jobs").text
+    app.webhooks.add("https://hooks.example.com/a", events=["job.dead"], name="alerts")
+    assert "state%3Aready%20internal%3Atrue" in open_site.get(f"{BASE}/jobs?q=state:ready").text
+    assert "are left out" not in open_site.get(f"{BASE}/jobs?q=internal:true").text
+    app.webhooks["alerts"].delete()

@@ -160,7 +160,7 @@ def _change_some(doing: BulkRun, row: BulkRow, token: bytes) -> bool:
     change, (former, *outcomes) = (verb.do, _DO) if row.state == "running" else (verb.undo, _UNDO)
     assert change is not None, "only such an action is undone"
     items = store.insights.bulk_items(row.id, former, AT_ONCE)
-    for jobs in _portions(store, items, alone=verb.alone):
+    for jobs in _portions(store, row.id, items, alone=verb.alone):
         with store.fence_bulk(row, token) as record:
             if record is None:
                 return True
@@ -169,14 +169,18 @@ def _change_some(doing: BulkRun, row: BulkRow, token: bytes) -> bool:
     return len(items) == AT_ONCE
 
 
-def _portions(store: Store, items: Sequence[BulkItem], *, alone: bool) -> Iterator[Found]:
+def _portions(store: Store, action_id: bytes, items: Sequence[BulkItem], *, alone: bool) -> Iterator[Found]:
     """Items with their jobs, as many as go into one transaction."""
+    if alone or not items:
+        yield from ([(store.insights.job(item.job_id), item)] for item in items)
+        return
+    rows = store.insights.bulk_jobs(action_id, items[0].outcome, items[0].job_id, items[-1].job_id)
     portion, size = Found(), 0
     for item in items:
-        row = store.insights.job(item.job_id)
+        row = rows.get(item.job_id)
         portion.append((row, item))
         size += len(row.args) if row else 0
-        if alone or size > MOST_CHARS or item is items[-1]:
+        if size > MOST_CHARS or item is items[-1]:
             yield portion
             portion, size = Found(), 0
 

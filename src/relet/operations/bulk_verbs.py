@@ -102,10 +102,11 @@ def _unless(state: State | None, *fitting: State) -> str:
 
 def _cancel(doing: BulkRun, jobs: Jobs) -> list[str]:
     met = doing.store.cancel_many([row.id for row, _ in jobs], doing.reason, doing.by, doing.request.grace_us)
+    now = doing.store.insights.bulk_jobs(doing.id, "pending", jobs[0][0].id, jobs[-1][0].id)
 
     def why_not(job_id: bytes) -> str:
         """The first cancel of a job gives it its reason, and only that one is undone: two undos would bring it back twice."""
-        row = doing.store.insights.job(job_id)
+        row = now.get(job_id)
         if row and any(doing.reason in (text or "") for text in (row.error, row.cancel_asked)):
             return ""
         return _unless(met[job_id], *WAITS, State.RUNNING) or "it was being cancelled already"
@@ -115,7 +116,7 @@ def _cancel(doing: BulkRun, jobs: Jobs) -> list[str]:
 
 def _restore(doing: BulkRun, row: JobRow, was: Was) -> str:
     """An end is final, for others have been told of it: the job comes back as a copy."""
-    if doing.store.insights.steps(row.id):
+    if row.epoch and doing.store.insights.steps(row.id):
         return "it is a flow that had started, and a copy would repeat its steps"
     return _unless(row.state, State.CANCELLED) or _copy(doing, row, was)
 

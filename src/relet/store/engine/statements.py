@@ -8,7 +8,7 @@ A file is a list of blocks:
 
 Portable files stand in `sql/`; an engine's own files, in its folder beside them, replace statements of the same name.
 Tables are written `relet.job`: a schema on PostgreSQL, a prefix (`relet_job`) on SQLite.
-Parameters are written `:name`.
+Parameters are written `:name`. `relet.job_rows()` stands for the block of that name.
 """
 
 from __future__ import annotations
@@ -50,7 +50,8 @@ def load(engine: str) -> dict[str, str]:
     found = rotation_statements() | backup_statements()
     for text in texts:
         found.update(parse(text))
-    return found
+    job_rows = found.pop("job_rows")
+    return {name: sql.replace("relet.job_rows()", job_rows) for name, sql in found.items()}
 
 
 class MadeOnUse(dict[str, T]):

@@ -9,8 +9,10 @@ from relet.job.textsafe import storable
 from relet.runtime.clock import Clock
 from relet.store.engine.contention import repeated
 from relet.store.engine.link import Link, Tx
+from relet.store.jobs.listing import job_row
 from relet.store.port.operating import OPEN, BulkItem, BulkRow
 from relet.store.port.page import FIRST_ID, LAST_ID, page_size
+from relet.store.port.rows import JobRow
 
 
 class BulkVerbs:
@@ -85,6 +87,11 @@ class BulkReading:
         with self._link.read() as tx:
             rows = tx.all("bulk_items", id=action_id, outcome=outcome, past=after or FIRST_ID, limit=page_size(limit))
             return [BulkItem(*row) for row in rows]
+
+    def bulk_jobs(self, action_id: bytes, outcome: str, first: bytes, last: bytes) -> dict[bytes, JobRow]:
+        with self._link.read() as tx:
+            rows = tx.all("bulk_jobs", id=action_id, outcome=outcome, least=first, before=last)
+            return {row[0]: job_row(row) for row in rows}
 
     def bulk_counts(self, action_id: bytes) -> dict[str, int]:
         with self._link.read() as tx:

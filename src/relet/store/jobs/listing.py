@@ -16,7 +16,6 @@ MOST_ATTEMPTS = 1_000
 MOST_USAGE = 10_000
 COUNTED = 10_000
 ANY_STATE = "any"
-THIS_ONE = "this"
 
 
 class JobReading(Verbs):
@@ -29,7 +28,7 @@ class JobReading(Verbs):
     def jobs(self, wanted: JobFilter) -> list[JobRow]:
         if wanted.stuck_us is not None and wanted.state not in (None, State.RUNNING):
             return []
-        page = [_job(row) for row in self._rows("insight_jobs", **_conditions(wanted))]
+        page = [job_row(row) for row in self._rows("insight_jobs", **_conditions(wanted))]
         return sorted(page, key=lambda job: job.id, reverse=True)
 
     def window(self, before: bytes | None, count: int, state: State | None = None) -> bytes | None:
@@ -64,8 +63,8 @@ class JobReading(Verbs):
 
 def find(tx: Tx, job_id: bytes) -> JobRow | None:
     """One job, in an open transaction."""
-    rows = tx.all("insight_jobs", **{**_conditions(JobFilter()), "state": THIS_ONE, "job_id": job_id})
-    return _job(rows[0]) if rows else None
+    rows = tx.all("insight_job", job_id=job_id)
+    return job_row(rows[0]) if rows else None
 
 
 def _conditions(wanted: JobFilter) -> dict[str, Any]:
@@ -80,14 +79,14 @@ def _conditions(wanted: JobFilter) -> dict[str, Any]:
         "stuck_us": wanted.stuck_us if wanted.stuck_us is not None else -1,
         "resolved": -1 if wanted.resolved is None else int(wanted.resolved),
         "text_like": contains(wanted.mentions),
-        "job_id": LAST_ID,
         "before": wanted.before or LAST_ID,
         "least": wanted.least or FIRST_ID,
         "limit": page_size(wanted.limit),
     }
 
 
-def _job(row: Row) -> JobRow:
+def job_row(row: Row) -> JobRow:
+    """A row of a statement that ends with `job_rows`."""
     found = JobRow(*row)
     return found._replace(state=State(found.state))
 

@@ -6,6 +6,7 @@ from typing import NamedTuple, Protocol
 
 from relet.job.cause import CauseHistory
 from relet.job.customer import CustomerHold
+from relet.store.port.rows import JobRow
 
 OPEN = ("selecting", "running", "undoing")
 """The states of a bulk action that has work left. The others are "done", "stopped" and "undone"."""
@@ -137,6 +138,10 @@ class OperatingInsights(Protocol):
 
     def bulk_items(self, action_id: bytes, outcome: str, limit: int, after: bytes | None = None) -> list[BulkItem]:
         """A page of its jobs with this outcome, the oldest first."""
+        ...
+
+    def bulk_jobs(self, action_id: bytes, outcome: str, first: bytes, last: bytes) -> dict[bytes, JobRow]:
+        """Its jobs with this outcome from one id to another, as they are now."""
         ...
 
     def bulk_counts(self, action_id: bytes) -> dict[str, int]:

@@ -2,7 +2,7 @@
 
 -- name: insight_jobs
 -- A page of jobs, newest first: the ids before `before` and not before `least`, found by the table of the state that is wanted (each by its
--- primary key, backwards; on ready by index ready_job), then looked up whole, each by primary keys. Or one job by its id.
+-- primary key, backwards; on ready by index ready_job), then looked up whole, each by primary keys.
 -- Of the parts of `page`, all but one are ruled out by `state` before they read anything. '' stands for any text.
 -- (Pointers are put in order before the join, so that no engine walks the jobs instead. The page is put in order by the
 -- caller, for the same reason.)
@@ -14,8 +14,6 @@ with fitting as not materialized (
            or j.args like '%\%' escape '!' or j.options like '%\%' escape '!' or j.args like '{ "$encrypted"%')
 ),
 page(id) as materialized (
-    select j.id from relet.job j where :state = 'this' and j.id = :job_id
-    union all
     select id from (
         select j.id from fitting j
         where :state = 'any' and j.id < :before and j.id >= :least
@@ -88,6 +86,15 @@ page(id) as materialized (
           and (:worker = '' or p.session_id in (select w.id from relet.session w where w.worker = :worker))
         order by p.job_id desc limit :limit) ended
 )
+relet.job_rows();
+
+-- name: insight_job
+-- One job by its id.
+with page(id) as materialized (select j.id from relet.job j where j.id = :job_id)
+relet.job_rows();
+
+-- name: job_rows
+-- The end of a statement that has found ids as `page`: their jobs, each looked up by primary keys.
 select j.id, j.task, j.queue, j.priority,
        case when h.job_id is not null then 'waiting'
             when s.job_id is not null then 'scheduled'

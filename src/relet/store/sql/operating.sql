@@ -43,6 +43,13 @@ on conflict (action_id, job_id) do update set outcome = excluded.outcome, was = 
 select i.job_id, i.outcome, i.was, i.why from relet.bulk_item i
 where i.action_id = :id and i.outcome = :outcome and i.job_id > :past order by i.job_id limit :limit;
 
+-- name: bulk_jobs
+-- The jobs of those between two ids (index bulk_item_outcome).
+with page(id) as materialized (
+    select i.job_id from relet.bulk_item i
+    where i.action_id = :id and i.outcome = :outcome and i.job_id >= :least and i.job_id <= :before)
+relet.job_rows();
+
 -- name: bulk_counts
 -- By index bulk_item_outcome.
 select i.outcome, count(*) from relet.bulk_item i where i.action_id = :id group by i.outcome;

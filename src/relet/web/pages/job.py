@@ -49,7 +49,7 @@ def gather(look: Look) -> Facts:
     job_id = look.places["id"]
     found: ShownJob = look.read("jobs.show", id=job_id)
     job, attempts = found.job, [one for one in found.attempts if one.outcome != "wait"]  # the steps show its waits
-    args = shown(job)["args"]
+    args, row = shown(job)["args"], look.call.store.insights.job(job.id.bytes)
     return {
         **asdict(found),
         **flow_facts(found),
@@ -63,16 +63,16 @@ def gather(look: Look) -> Facts:
         "editable": json.dumps(args, ensure_ascii=False, indent=2) if isinstance(args, dict) else None,
         "copies": copies(job, args),
         "spent": _spent(found.usage),
-        "trace": _trace(look, job_id),
+        "trace": _trace(look, row and row.options),
+        "waited_us": row and row.waited_us,
     }
 
 
-def _trace(look: Look, job_id: str) -> tuple[str, str]:
+def _trace(look: Look, options: str | None) -> tuple[str, str]:
     """The trace of whoever enqueued it, and where it is shown, if it is said where."""
-    row = look.call.store.insights.job(UUID(job_id).bytes)
     carrier: dict[str, str] = {}
     with suppress(msgspec.MsgspecError):
-        carrier = msgspec.json.decode((options_of(row.options).trace if row else None) or "{}", type=dict[str, str])
+        carrier = msgspec.json.decode(options_of(options).trace or "{}", type=dict[str, str])
     parts = carrier.get("traceparent", "").split("-")
     if len(parts) < 4:
         return "", ""

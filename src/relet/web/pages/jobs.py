@@ -66,6 +66,7 @@ def gather(look: Look) -> Facts:
         "hints": list(hints(typed(look), {} if found["jobs"] or found["wrong"] else _names(look))),
         "verbs": _verbs(look, asked, state) if look.may("bulk.start") else {},
         "again": look.asked("before") is not None,
+        "hidden": "internal" in conditions(look).keys() - asked.fields and bool(look.call.store.insights.webhooks()),
         "views": look.read("views.list").views if look.may("views.list") else [],
         "tasks": _tasks(look) if look.may("jobs.enqueue") and look.may("tasks.list") else [],
     }
