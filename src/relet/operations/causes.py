@@ -19,6 +19,8 @@ from relet.runtime.clock import HOUR
 
 MOST_FAILURES = 10_000
 
+Keys = Annotated[list[Name], msgspec.Meta(min_length=1, max_length=100)]
+
 
 class ListCauses(Input):
     """Of which dead letters."""
@@ -51,27 +53,23 @@ class MutedList(Record, frozen=True):
     muted: list[MutedCause]
 
 
-class SomeCauses(Input):
-    """Causes by their keys, see `GET /dead/causes`."""
+class MuteCauses(Input):
+    """Causes to be muted, by their keys: see `GET /dead/causes`."""
 
-    causes: Annotated[list[Name], msgspec.Meta(min_length=1, max_length=100)]
-
-
-class MuteCauses(SomeCauses):
-    """Causes to be muted."""
-
+    causes: Keys
     note: Note = ""
 
 
-class UnmuteCauses(SomeCauses):
+class SomeCauses(Input):
     """Causes to be unmuted."""
 
+    causes: Keys
     reopen: bool = False
     """Also reopen the dead letters that muting has resolved."""
 
 
 class MuteOut(Record, frozen=True):
-    """What became of it."""
+    """How many causes were muted or unmuted."""
 
     causes: int
     jobs: int
@@ -130,7 +128,7 @@ def muted(call: Invocation, _given: Input) -> MutedList:
 
 @act("dead.mute", "/dead/mute")
 def mute(call: Invocation, given: MuteCauses) -> MuteOut:
-    """Mute causes: their dead letters wait for nobody. Those that are there are resolved now, later ones as they come."""
+    """Mute causes: resolve their dead letters now, and later ones as they come."""
     done = jobs = 0
     for cause in dict.fromkeys(given.causes):
         found = call.store.mute(cause, call.by, given.note)
@@ -143,8 +141,8 @@ def mute(call: Invocation, given: MuteCauses) -> MuteOut:
 
 
 @act("dead.unmute", "/dead/unmute")
-def unmute(call: Invocation, given: UnmuteCauses) -> MuteOut:
-    """Let dead letters of these causes wait for somebody again, from now on; with `reopen`, also those that muting resolved."""
+def unmute(call: Invocation, given: SomeCauses) -> MuteOut:
+    """Unmute causes: later dead letters stay unresolved. With `reopen`, reopen those that muting has resolved."""
     found = [call.store.unmute(cause, reopen=given.reopen) for cause in dict.fromkeys(given.causes)]
     call.trace.done = len(found) - found.count(None)
     return MuteOut(call.trace.done, sum(filter(None, found)))

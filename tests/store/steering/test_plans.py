@@ -6,15 +6,17 @@ from importlib.resources import files
 
 import pytest
 
-from relet.store.engine.statements import for_sqlite, parameters, parse
+from relet.store.engine.statements import for_sqlite, load, parameters, parse
 from relet.store.sqlite.store import SqliteStore
 from tests.store.beds import memory_bed
 
 SQL = files("relet.store").joinpath("sql")
+LOADED = load("sqlite")
 STATEMENTS = {
-    name: text
+    name: LOADED[name]
     for file in ("steer.sql", "dead.sql", "insights.sql", "figures.sql", "breakers.sql", "costs.sql", "budgets.sql")
-    for name, text in parse(SQL.joinpath(file).read_text()).items()
+    for name in parse(SQL.joinpath(file).read_text())
+    if name in LOADED
 }
 
 WALKED = {
