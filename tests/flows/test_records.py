@@ -1,6 +1,7 @@
 """The records of many flows in one turn."""
 
 import pytest
+from msgspec.structs import replace
 
 from relet.job.job import Flag
 from relet.job.steps import StepKind, StepRow, StepState
@@ -35,6 +36,8 @@ def test_each_record_gets_its_own_answer(bed: Bed, tries: int):
     assert [one.row and one.row.key for one in answers] == ["a", None, None, "d", "e"]
     assert [one.cancel for one in answers] == [None, None, None, "not wanted", None]
     stored = [row for job in (overtaken, cancelled, usual) for row in store.insights.steps(job)]
-    assert {row.key: row for row in stored} == {one.row.key: one.row for one in answers if one.row}
+    assert all(row.ended_at for row in stored)
+    told = [replace(one.row, ended_at=None) for one in answers if one.row]
+    assert {replace(row, ended_at=None) for row in stored} == set(told)
     assert bed.rows("select flags from relet.running order by job_id") == [(0,), (Flag.FLOW,), (Flag.FLOW,)]
     assert bed.rows("select count(*) from relet.flow") == [(2,)]

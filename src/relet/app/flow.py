@@ -37,11 +37,13 @@ K = TypeVar("K", bound=Key)
 class FlowRunVerbs(Protocol):
     """The verbs of one run of a flow. Those of a plain flow block, and never suspend."""
 
-    async def step(
+    def step(
         self, what: object, name: str | None, key: str, undo: AnyTask | None, retry: Retry | int | None
-    ) -> Any: ...
+    ) -> Coroutine[Any, Any, Any]: ...
 
-    async def run(self, calls: list[tuple[str, Call[Any]]], name: str | None, undo: AnyTask | None) -> list[Any]: ...
+    async def results(
+        self, calls: list[tuple[str, Call[Any]]], name: str | None, undo: AnyTask | None
+    ) -> list[Any]: ...
 
     async def sleep(self, until: datetime | Duration, key: str) -> None: ...
 
@@ -81,7 +83,7 @@ class FlowContext(Context):
         if not isinstance(calls, Mapping):  # pyright: ignore[reportUnnecessaryIsInstance]  a list is the usual slip
             raise UsageError("run_all takes calls by their keys: flow.run_all({item.id: task.call(item.id) for …}).")
         scope = self if key is None else self.under(key)
-        results = await self._verbs.run([(scope._key(each), call) for each, call in calls.items()], name, None)
+        results = await self._verbs.results([(scope._key(each), call) for each, call in calls.items()], name, None)
         return dict(zip(calls, results, strict=True))
 
 
@@ -112,7 +114,7 @@ class Flow(FlowContext):
         self, call: Call[R], /, *, key: Key | None = None, name: str | None = None, undo: Task[[R], Any] | None = None
     ) -> R:
         """Enqueue `call` as a child job, exactly once, and wait for its result. Raises JobFailed and JobCancelled."""
-        return completed(self._verbs.run([(self._key(key), call)], name, undo))[0]
+        return completed(self._verbs.results([(self._key(key), call)], name, undo))[0]
 
     def run_all(self, calls: Mapping[K, Call[R]], /, *, key: Key | None = None, name: str | None = None) -> dict[K, R]:
         """Enqueue the calls as one batch, wait until all have ended, and return their results under the same keys. Raises
@@ -190,7 +192,7 @@ class AsyncFlow(FlowContext):
         self, call: Call[R], /, *, key: Key | None = None, name: str | None = None, undo: Task[[R], Any] | None = None
     ) -> R:
         """See `Flow.run`."""
-        return (await self._verbs.run([(self._key(key), call)], name, undo))[0]
+        return (await self._verbs.results([(self._key(key), call)], name, undo))[0]
 
     async def run_all(
         self, calls: Mapping[K, Call[R]], /, *, key: Key | None = None, name: str | None = None

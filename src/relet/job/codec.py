@@ -150,7 +150,8 @@ class Codec:
 
     def decode_result(self, text: str) -> Any:
         """What the function returned, by the hint of its result. Raises `PayloadError`."""
-        readable(text, "The result")
+        if text.startswith(PREFIX):
+            readable(text, "The result")
         return self._decode(self._result_decoder, text, self._of_result, None, consequence=STAYS)
 
     def check_args(self, text: str) -> None:

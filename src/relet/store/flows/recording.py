@@ -71,15 +71,13 @@ def _write_rows(tx: Tx, records: Sequence[StepRecord], now: int) -> list[StepRow
     others: list[tuple[StepRow, str]] = []
     for one in records:
         row = one.row
-        if one.delay_us is not None:
-            row = replace(row, due_at=now + one.delay_us)
-        if row.state is not _OPEN:
-            row = replace(row, ended_at=now)
-        rows.append(row)
         if has_just_returned(one):
-            done.append(_done(row))
+            done.append(asdict(row))
         else:
+            due_at = row.due_at if one.delay_us is None else now + one.delay_us
+            row = replace(row, due_at=due_at, ended_at=row.ended_at if row.state is _OPEN else now)
             others.append((row, _STATEMENTS[one.writing]))
+        rows.append(row)
     if done:
         tx.many("step_done", done)
     if others and (waits := _write_others(tx, others)):
@@ -105,20 +103,6 @@ def _write_others(tx: Tx, rows: Sequence[tuple[StepRow, str]]) -> dict[Row, Step
         return {}
     tx.each("step_answer_event", waits)
     return {row[:4]: step_of(row) for row in tx.each("step_one", waits)}
-
-
-def _done(row: StepRow) -> dict[str, Any]:
-    return {
-        "job_id": row.job_id,
-        "round": row.round,
-        "name": row.name,
-        "key": row.key,
-        "seq": row.seq,
-        "started_at": row.started_at,
-        "ended_at": row.ended_at,
-        "task": row.task,
-        "value": row.value,
-    }
 
 
 def _params(row: StepRow) -> dict[str, Any]:

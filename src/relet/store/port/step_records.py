@@ -52,7 +52,8 @@ class Recorded(msgspec.Struct, frozen=True, gc=False):
     """The answer to a record."""
 
     row: StepRow | None = None
-    """As it stands in the store. None: the claim does not stand, and nothing was written."""
+    """As it stands in the store; a step that has returned may lack `ended_at`.
+    None: the claim does not stand, and nothing was written."""
     now: int = 0
     cancel: str | None = None
     """The reason, if someone has asked to cancel the job."""

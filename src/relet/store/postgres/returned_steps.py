@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import attrgetter, itemgetter
 
 from msgspec.structs import replace
 
@@ -13,6 +14,20 @@ from relet.store.port.step_records import Recorded, StepRecord
 from relet.store.postgres.arrays import ids, integers, texts
 from relet.store.postgres.link import PostgresTx
 from relet.store.postgres.turn import Fused, fused
+
+_COLUMNS = {
+    "job_ids": ("row.job_id", ids),  # first: in this order claims are locked
+    "name_texts": ("row.name", texts),
+    "key_texts": ("row.key", texts),
+    "epoch_integers": ("epoch", integers),
+    "first_integers": ("first", integers),
+    "round_integers": ("row.round", integers),
+    "seq_integers": ("row.seq", integers),
+    "started_at_integers": ("row.started_at", integers),
+    "task_texts": ("row.task", texts),
+    "value_texts": ("row.value", texts),
+}
+_FIELDS = attrgetter(*(field for field, _ in _COLUMNS.values()))
 
 
 def fit_one_statement(notes: Notes, want: Want | None) -> bool:
@@ -34,27 +49,14 @@ def fused_with_steps(
     return done, [
         FENCED
         if fenced and (one.row.job_id, one.epoch) in fenced
-        else Recorded(replace(one.row, ended_at=now), now, cancels.get(one.row.job_id))
+        else Recorded(one.row, now, cancels.get(one.row.job_id))
         for one in notes.records
     ]
 
 
-def _params(tx: PostgresTx, session_id: bytes, records: Sequence[StepRecord]) -> dict[str, object]:
-    records = sorted(records, key=lambda one: one.row.job_id)  # the order in which claims are locked
-    rows = [one.row for one in records]
-    values = [row.value for row in rows]
+def _params(tx: PostgresTx, session_id: bytes, records: Sequence[StepRecord]) -> dict[str, bytes]:
+    *columns, values = zip(*sorted(map(_FIELDS, records), key=itemgetter(0)), strict=True)
     if tx.cipher is not None:
         values = [tx.cipher.parameters("step_done", {"value": value})["value"] for value in values]
-    return {
-        "session_id": session_id,
-        "job_ids": ids([row.job_id for row in rows]),
-        "epoch_integers": integers([one.epoch for one in records]),
-        "first_integers": integers([one.first for one in records]),
-        "round_integers": integers([row.round for row in rows]),
-        "name_texts": texts([row.name for row in rows]),
-        "key_texts": texts([row.key for row in rows]),
-        "seq_integers": integers([row.seq for row in rows]),
-        "started_at_integers": integers([row.started_at for row in rows]),
-        "task_texts": texts([row.task for row in rows]),
-        "value_texts": texts(values),
-    }
+    arrays = zip(_COLUMNS.items(), (*columns, values), strict=True)
+    return {"session_id": session_id} | {name: pack(column) for (name, (_, pack)), column in arrays}

@@ -1,15 +1,15 @@
 -- Flows: their records, their undo jobs, and how people read them. Flag 512 marks a job with records, 1024 an undo job.
 
 -- name: step_fence
--- The claim, held until the commit; and whether someone has asked to cancel the job.
+-- The claim, which stands until the commit; and whether someone has asked to cancel the job. PostgreSQL has its own, with a lock.
 select r.job_id, r.epoch, relet.now_us(),
        (select c.reason from relet.control c where c.job_id = r.job_id and c.verb = 'cancel')
-from relet.running r where r.job_id = :job_id and r.session_id = :session_id and r.epoch = :epoch
-for update of r;
+from (values (:job_id, :session_id, :epoch)) w cross join relet.running r
+where r.job_id = w.column1 and +r.session_id = w.column2 and r.epoch = w.column3;
 
 -- name: flow_begin
 insert into relet.flow (job_id, round, since_at, released)
-select j.id, 1, j.created_at, 0 from relet.job j where j.id = :job_id
+select j.id, 1, j.created_at, 0 from (values (:job_id)) w cross join relet.job j where j.id = w.column1
 on conflict do nothing;
 
 -- name: flow_flag
@@ -36,7 +36,8 @@ where relet.step.state = 'open';
 -- The same for most records: a step without an undo has returned in its first try.
 insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, tries, doubt, task, value,
                         error_kind, error, stack, pending)
-values (:job_id, :round, :name, :key, :seq, 'step', 'done', :started_at, :ended_at, 0, 0, :task, :value, '', '', '', 0)
+select column1, column2, column3, column4, column5, 'step', 'done', column6, relet.now_us(), 0, 0, column7, column8, '', '', '', 0
+from (values (:job_id, :round, :name, :key, :seq, :started_at, :task, :value)) where true
 on conflict (job_id, round, name, key) do update
 set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, task = excluded.task, value = excluded.value
 where relet.step.state = 'open';

@@ -16,7 +16,6 @@ class BetweenSteps:
     def __init__(self, run: Run, journal: Journal) -> None:
         self._run = run
         self._journal = journal
-        self.held: list[Note] = []
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._run, name)
@@ -24,14 +23,8 @@ class BetweenSteps:
     def note(self, note: Note) -> None:
         """Costs always wait, to be written with the next record."""
         if self._journal.unasked or isinstance(note, JobUsage):
-            self.held.append(note)
+            self._journal.held.append(note)
         else:
-            self._run.note(note)
-
-    def passed(self, *, new: bool) -> None:
-        """The code has come to a verb, or to its end: for the first time, or again."""
-        held, self.held = self.held, []
-        for note in held if new else ():
             self._run.note(note)
 
     def begin_effects(self) -> NoReturn:

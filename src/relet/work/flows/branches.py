@@ -7,21 +7,19 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import partial
-from threading import get_ident
 from typing import Any, TypeVar
 
 from relet.app import App
 from relet.app.awaited import wait_by
-from relet.errors import StoreError, UsageError
+from relet.errors import StoreError
 from relet.job.outcome import Ended, Outcome
-from relet.job.steps import StepKind, StepRow, StepState
+from relet.job.steps import StepKey, StepKind, StepRow, StepState
 from relet.runtime.clock import SECOND
 from relet.store.connections.within import RUNNING
 from relet.store.port.step_records import Recorded, StepRecord
 from relet.work.flows.journal import Journal
 from relet.work.flows.tries import TIMED_OUT, StepTry
-from relet.work.flows.waiting import OTHER_THREAD, Waiter
+from relet.work.flows.waiting import Waiter
 from relet.work.run import Run
 
 T = TypeVar("T")
@@ -42,7 +40,7 @@ _FLOW: ContextVar[LoopWaiter | None] = ContextVar("relet_flow", default=None)
 
 def _own_flow() -> LoopWaiter | None:
     """The flow whose own code this is. Tasks that a step starts are no branches."""
-    return None if isinstance(RUNNING.get(None), StepTry) else _FLOW.get()
+    return None if type(RUNNING.get(None)) is StepTry else _FLOW.get()
 
 
 def onlooker() -> None:
@@ -56,8 +54,8 @@ class _OfLoop:
 
     def __init__(self, former: Callable[..., Branch] | None) -> None:
         self._former = former
-        self._answers: deque[tuple[Branch, object]] = deque()
-        self._woken = False
+        self.answers: deque[tuple[Branch, object]] = deque()
+        self.woken = False
 
     @classmethod
     def of(cls, loop: asyncio.AbstractEventLoop) -> _OfLoop:
@@ -66,23 +64,15 @@ class _OfLoop:
             loop.set_task_factory(found := cls(found))
         return found
 
-    def answer(self, future: Branch, value: object) -> None:
-        """From any thread."""
-        self._answers.append((future, value))
-        if not self._woken:
-            self._woken = True
-            with suppress(RuntimeError):  # the loop is closed
-                future.get_loop().call_soon_threadsafe(self._hand_out)
-
-    def _hand_out(self) -> None:
-        self._woken = False
-        while self._answers:
-            future, value = self._answers.popleft()
+    def hand_out(self) -> None:
+        self.woken, answers = False, self.answers
+        while answers:
+            future, value = answers.popleft()
             if not future.done():
                 future.set_result(value)
 
     def __call__(self, loop: asyncio.AbstractEventLoop, coro: Any, /, **given: Any) -> Any:
-        task = self._former(loop, coro, **given) if self._former else asyncio.Task[Any](coro, loop=loop, **given)
+        task: Branch = self._former(loop, coro, **given) if self._former else asyncio.Task(coro, loop=loop, **given)
         if (flow := _own_flow()) is not None:
             flow.adopt(task)
         return task
@@ -93,8 +83,7 @@ class LoopWaiter(Waiter):
 
     def __init__(self, run: Run, app: App, journal: Journal, *, alone: bool) -> None:
         """`alone`: nothing else happens while it runs, as in a test; so there is no use in staying for an answer."""
-        super().__init__()
-        self._run = run
+        super().__init__(run)
         self._app = app
         self._journal = journal
         self._alone = alone
@@ -103,26 +92,23 @@ class LoopWaiter(Waiter):
         self._parents: dict[Branch, Branch | None] = {}
         self._live: set[Branch] = set()
         self._parked: dict[Branch | None, tuple[asyncio.Future[None], Sequence[StepRow]]] = {}
-        self._shielded: set[Branch] = set()
-        self._spared: set[Branch] = set()
+        self._shielded: dict[Branch, bool] = {}
+        """Tries that go on when their branch is cancelled, and whether they do when the flow is."""
         self._threads: asyncio.Semaphore | None = None
         self.onlookers: set[Branch | None] = set()
-        self._verbs = 0
-        """Verbs that have begun and not ended, parked or at work."""
-        self._news = asyncio.Event()
-        self._unwinding = self._warned = self._stuck = False
+        self._news: asyncio.Future[None] = self._loop.create_future()
+        self._unwinding = self._warned = False
         self._look_at = self._loop.time() + LOOK_S
 
-    def __enter__(self) -> None:
-        if get_ident() != self._thread:
-            raise UsageError(OTHER_THREAD)
-        self._verbs += 1
-        self._stuck = False
-
-    def __exit__(self, *_error: object) -> None:
+    def __exit__(self, _kind: object, _error: object, _traceback: object) -> None:
         self._verbs -= 1
         if self._parked or self.over:
-            self._news.set()
+            self._tell()
+
+    def _tell(self) -> None:
+        """There is news for `_watch`."""
+        if not self._news.done():
+            self._news.set_result(None)
 
     @property
     def threads(self) -> asyncio.Semaphore:
@@ -140,9 +126,8 @@ class LoopWaiter(Waiter):
 
     def _ended(self, task: Branch) -> None:
         self._live.discard(task)
-        self._shielded.discard(task)
-        self._spared.discard(task)
-        self._news.set()
+        self._shielded.pop(task, None)
+        self._tell()
 
     def branch_errors(self) -> list[BaseException]:
         errors = (task.exception() for task in self._parents if task.done() and not task.cancelled())
@@ -176,15 +161,15 @@ class LoopWaiter(Waiter):
     async def _watch(self) -> None:
         """Until the flow has ended or can leave. Steps that are under way end first."""
         while True:
-            self._news.clear()
+            timer = self._loop.call_later(self._patience(), self._tell) if self._parked else None
+            await self._news
+            self._news = self._loop.create_future()
+            if timer is not None:
+                timer.cancel()
             if self._parked:
                 await self._look()
             if self._idle and (self.over or self.halted or await self._all_wait()):
                 return
-            timer = self._loop.call_later(self._patience(), self._news.set) if self._parked else None
-            await self._news.wait()
-            if timer is not None:
-                timer.cancel()
 
     @property
     def _idle(self) -> bool:
@@ -199,7 +184,7 @@ class LoopWaiter(Waiter):
             return False
         for _ in range(PASSES if len(self._parents) > 1 else 0):
             await asyncio.sleep(0)
-        if self._news.is_set() or not self._idle:
+        if self._news.done() or not self._idle:
             return False
         return not self._elsewhere() or self._run.leaving is not None or (self._alone and self._warned)
 
@@ -254,11 +239,12 @@ class LoopWaiter(Waiter):
         """Cancel all branches. Of a flow that is cancelled, steps with an undo may end first."""
         self.over = self._unwinding = True
         stop = self._run.stop
-        spared = self._spared if stop is not None and stop.ended is Ended.CANCEL else set[Branch]()
+        spares = stop is not None and stop.ended is Ended.CANCEL
         try:
-            while left := self._live | self._shielded:
-                for task in left - spared:
-                    task.cancel()
+            while left := self._live.union(self._shielded):
+                for task in left:
+                    if not (spares and self._shielded.get(task)):
+                        task.cancel()
                 await asyncio.wait(left)
         finally:
             for task in self._shielded:
@@ -271,16 +257,24 @@ class LoopWaiter(Waiter):
             raise asyncio.CancelledError
         me, woken = asyncio.current_task(), self._loop.create_future()
         self._parked[me] = woken, rows
-        self._news.set()
+        self._tell()
         try:
             await woken
         finally:
             del self._parked[me]
 
-    def send(self, journal: Journal, record: StepRecord) -> Awaitable[Recorded | None]:
-        answer: asyncio.Future[Recorded | None] = self._loop.create_future()
-        journal.send(record, partial(self._shared.answer, answer))
+    def send(self, record: StepRecord) -> Awaitable[Recorded | None]:
+        self._send(record, answer := self._loop.create_future())
         return answer
+
+    def _answered(self, key: StepKey, answer: Recorded | None) -> None:
+        if (future := self._sent.pop(key, None)) is not None:
+            shared = self._shared
+            shared.answers.append((future, answer))
+            if not shared.woken:
+                shared.woken = True
+                with suppress(RuntimeError):  # the loop is closed
+                    self._loop.call_soon_threadsafe(shared.hand_out)
 
     async def blocking(self, verb: Callable[[], T]) -> T:
         return await self._app.threads.run(verb)
@@ -302,9 +296,7 @@ class LoopWaiter(Waiter):
 
     async def to_its_end(self, work: Coroutine[Any, Any, T], *, spared: bool) -> T:
         task = asyncio.Task(work, loop=self._loop)
-        self._shielded.add(task)
-        if spared:
-            self._spared.add(task)
+        self._shielded[task] = spared
         task.add_done_callback(self._ended)
         return await asyncio.shield(task)
 

@@ -16,7 +16,7 @@ from relet.errors import StoreUnavailable, UsageError
 from relet.job.job import Claim, ClaimKey, Counters
 from relet.job.outcome import Ended, Left
 from relet.job.raised import gives_up, verdict_in
-from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
+from relet.job.steps import FOREVER_US, StepRow, StepState
 from relet.job.textsafe import describe
 from relet.store.engine.options import options_of
 from relet.store.port.flows import FlowFilter, FlowRow
@@ -24,9 +24,7 @@ from relet.store.port.records import Note
 from relet.store.port.rows import JobRow
 from relet.store.port.step_records import Writing
 from relet.work.flows.driver import FlowDriver
-from relet.work.flows.journal import Journal
-from relet.work.flows.recorder import Recorder
-from relet.work.flows.waiting import Waiter
+from relet.work.flows.verbs import StepVerbs
 from relet.work.registry import Known
 from relet.work.run import Nowhere, Run
 
@@ -114,25 +112,16 @@ async def _replay(app: App, driver: FlowDriver, run: Run) -> Checked:
     return flow.findings(app, error)
 
 
-class _DryRecorder(Recorder):
+class _DryRecorder(StepVerbs):
     """Stops each branch before it does or begins anything."""
 
-    def __init__(self, run: Run, journal: Journal, waiter: Waiter) -> None:
-        super().__init__(run, journal, waiter)
-        self._next: list[StepRow] = []
-        self._new: set[str] = set()
+    _next: tuple[StepRow, ...] = ()
 
     def may_begin(self) -> bool:
         return False
 
-    def ask(self, kind: StepKind, name: str, key: str, task: str | None = None) -> tuple[StepRow, bool]:
-        row, new = super().ask(kind, name, key, task)
-        if new:
-            self._new.add(row.label)
-        return row, new
-
     async def before(self, rows: Sequence[StepRow]) -> None:
-        self._next += rows
+        self._next += tuple(rows)
         await self.waiter.park(())
 
     async def save(self, row: StepRow, delay_us: int | None = None, writing: Writing = Writing.SAVE) -> StepRow:  # noqa: ARG002  nothing is written
@@ -152,7 +141,7 @@ class _DryRecorder(Recorder):
             goes_on,
             waits=tuple(row.label for row in self.waiter.awaited or ()),
             unasked=tuple(row.label for row in unasked),
-            inserted=tuple(label for label in goes_on if skips and label in self._new),
+            inserted=tuple(row.label for row in self._next if skips and row.seq > self.journal.found),
             unknown=tuple(sorted({row.undo for row in rows.values() if row.undo and row.undo not in app.tasks})),
             error=error,
         )

@@ -16,6 +16,7 @@ from relet.job.raised import causes
 from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
 from relet.runtime.clock import MS, Rng, jitter
 from relet.store.connections.within import RUNNING
+from relet.work.flows.between import BetweenSteps
 from relet.work.flows.branches import LoopWaiter
 from relet.work.flows.journal import Journal
 from relet.work.flows.recorder import OUTAGES, Recorder, store_away
@@ -53,13 +54,13 @@ class FlowDriver:
 
         return run_flow if self._task.is_async else run_plain_flow
 
-    def recorder(self, run: Run, kind: type[Recorder] = Recorder) -> Recorder:
+    def recorder(self, run: Run, kind: type[StepVerbs] = StepVerbs) -> StepVerbs:
         """For one run, in its own thread."""
         journal = Journal(run, self._app)
-        waiter = LoopWaiter(run, self._app, journal, alone=self._alone) if self._task.is_async else ThreadWaiter()
-        return kind(run, journal, waiter)
+        waiter = LoopWaiter(run, self._app, journal, alone=self._alone) if self._task.is_async else ThreadWaiter(run)
+        return kind(run, journal, waiter, self._workshop, self._rng)
 
-    async def run(self, flow: Recorder, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    async def run(self, flow: StepVerbs, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """What the function returns or raises, or `Left`."""
         try:
             if flow.run.claim.epoch > 1 or self._undoes:
@@ -81,18 +82,19 @@ class FlowDriver:
         _returned(flow)
         return value
 
-    def _body(self, flow: Recorder, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Callable[[], Any]:
-        verbs, run, task = StepVerbs(flow, self._workshop, self._rng), flow.run, self._task
+    def _body(self, flow: StepVerbs, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Callable[[], Any]:
+        run, task = flow.run, self._task
         if self._undoes:
-            return Undo(verbs).run if task.is_async else lambda: completed(Undo(verbs).run())
+            return Undo(flow).run if task.is_async else lambda: completed(Undo(flow).run())
         kind = AsyncFlow if task.is_async else Flow
-        run.show_as(context := kind(run.facts, cast("RunLink", flow.between), verbs, run.claim.created_at))
+        between = cast("RunLink", BetweenSteps(run, flow.journal))
+        run.show_as(context := kind(run.facts, between, flow, run.claim.created_at))
         fn = task.fn if task.is_async else whole(task.fn)
         return lambda: fn(context, *args, **kwargs)
 
 
 def _returned(flow: Recorder) -> None:
-    flow.between.passed(new=True)
+    flow.journal.passed(new=True)
     if flow.journal.unasked:
         unasked = [row.label for key, row in flow.journal.rows.items() if key in flow.journal.unasked]
         flow.run.warn(
@@ -103,7 +105,7 @@ def _returned(flow: Recorder) -> None:
 
 async def _ended_with(flow: Recorder, error: Exception) -> None:
     """Mark what it dies of, for a retry to open again. What it has caught stays as it is."""
-    flow.between.passed(new=True)
+    flow.journal.passed(new=True)
     if flow.failures and flow.run.is_final(error) and (rows := _uncaught(flow, error) + _unraised(flow)):
         await flow.blame(rows)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
@@ -12,15 +12,13 @@ from relet.job.job import NewBatch, NewJob, Options, encode_options
 from relet.job.steps import StepKey, StepKind, StepRow, StepState
 from relet.runtime.clock import SECOND
 from relet.store.port.flows import FlowRow
+from relet.store.port.records import Note
 from relet.store.port.step_records import Recorded, StepRecord, Writing
 from relet.work.run import Run
 
 MOST_RECORDS = 10_000
 MOST_CHARS = 16_000_000
 """Of all results of a round: they are read each time the flow comes back."""
-
-Answer = Callable[[Recorded | None], None]
-"""Called once, from any thread; with None if the turn was refused for what was in it."""
 
 _CALLS = (StepKind.STEP, StepKind.RUN)
 _OPEN, _SAVE, _SHOW = StepState.OPEN, Writing.SAVE, Writing.SHOW
@@ -29,14 +27,18 @@ _LAG_US = 60 * SECOND
 
 
 class Journal:
-    """Used by the flow's thread or event loop; answers arrive from any thread."""
+    """Used by the flow's thread or event loop."""
 
     def __init__(self, run: Run, app: App) -> None:
         self.rows: dict[StepKey, StepRow] = {}
         self.unasked: set[StepKey] = set()
         """Rows that were found, and that this run has not come to."""
+        self.held: list[Note] = []
+        """What its code has said since the last verb, while that may have been said before."""
         self.flow: FlowRow | None = None
         self.round = 1
+        self.found = 0
+        """Rows with a higher `seq` are new in this run."""
         self.trying = 0
         """Tries of steps that are under way."""
         self._run = run
@@ -47,8 +49,6 @@ class Journal:
         self._has_undo = run.known.spec.flow == "undo"
         self._steady = app.clock.steady
         self._shift = run.claim.claimed_at - self._steady()
-        self._sent: dict[StepKey, Answer] = {}
-        run.on_recorded, run.on_wake = self._answered, self._stop_waiting
 
     def now(self) -> int:
         """The store's time, or a little before it."""
@@ -69,7 +69,7 @@ class Journal:
         for row in rows:
             self.keep(replace(row, doubt=1) if row.under_way else row)
         self.unasked = set(self.rows)
-        self._seq = rows[-1].seq if rows else 0
+        self._seq = self.found = rows[-1].seq if rows else 0
         self._warned = self._exceeds(10)
 
     def read(self, keys: Sequence[StepKey]) -> list[StepRow]:
@@ -88,6 +88,8 @@ class Journal:
             self._seq = seq = self._seq + 1
             job_id, now = self._run.claim.job_id, self._steady() + self._shift
             self.rows[name, key] = row = StepRow(job_id, self.round, name, key, seq, kind, _OPEN, now, task=task)
+            if self.held:
+                self.passed(new=True)
             return row, True
         if (name, key) not in self.unasked:
             raise UsageError(
@@ -99,7 +101,14 @@ class Journal:
                 f"{row.label!r} is recorded as a {row.kind}, and is a {kind} now. Give it another name or key."
             )
         self.unasked.remove((name, key))
+        self.passed(new=False)
         return row, False
+
+    def passed(self, *, new: bool) -> None:
+        """The code has come to a verb, or to its end: for the first time, or again."""
+        held, self.held = self.held, []
+        for note in held if new else ():
+            self._run.note(note)
 
     def keep(self, row: StepRow) -> StepRow:
         """This is how the row stands now."""
@@ -130,7 +139,7 @@ class Journal:
     # ── writing ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def record(
-        self, row: StepRow, writing: Writing = Writing.SAVE, delay_us: int | None = None, *, own: int = 0
+        self, row: StepRow, delay_us: int | None = None, writing: Writing = Writing.SAVE, own: int = 0
     ) -> StepRecord:
         """The record that writes this row. `own`: how many of the tries under way are of this row."""
         claim = self._run.claim
@@ -148,17 +157,6 @@ class Journal:
         """Tell those who watch that a try of this row begins."""
         run = self._run
         run.host.note(StepRecord(run.claim.epoch, row, _SHOW, None, not self._known))
-
-    def send(self, record: StepRecord, answer: Answer) -> None:
-        """Hand a record to the next turn."""
-        run, row = self._run, record.row
-        if run.at_record is None or run.at_record(row, False):
-            self._sent[row.name, row.key] = answer
-            run.host.note(record)
-            if run.stop is not None:
-                self._stop_waiting()
-        else:
-            answer(Recorded())
 
     def write(
         self, records: Sequence[StepRecord], jobs: Sequence[NewJob] = (), batches: Sequence[NewBatch] = ()
@@ -187,13 +185,3 @@ class Journal:
     def passes(self, record: StepRecord) -> bool:
         """False: a test kills the worker before this record is written."""
         return self._run.at_record is None or self._run.at_record(record.row, False)
-
-    def _answered(self, key: StepKey, answer: Recorded | None) -> None:
-        if (sent := self._sent.pop(key, None)) is not None:
-            sent(answer)
-
-    def _stop_waiting(self) -> None:
-        """A run that was told to end waits for no answer. Its records still go before its settle."""
-        if self._run.stop is not None:
-            for key in tuple(self._sent):
-                self._answered(key, Recorded())

@@ -6,18 +6,17 @@ from collections.abc import Sequence
 from typing import NoReturn
 from uuid import UUID
 
-from relet.errors import JobCancelled, JobFailed, OutcomeUnknown, ReletError, StepFailed, UsageError
+from relet.errors import JobCancelled, JobFailed, OutcomeUnknown, ReletError, StepFailed
 from relet.job.job import NewBatch, NewJob
 from relet.job.outcome import Cancel, Ended, Outcome
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.job.textsafe import describe
-from relet.runtime.clock import SECOND
-from relet.store.connections.within import RUNNING
+from relet.runtime.clock import SECOND, Rng
 from relet.store.port.step_records import Recorded, StepRecord, Writing
 from relet.work.calls import AWAY
-from relet.work.flows.between import BetweenSteps
 from relet.work.flows.journal import Journal
 from relet.work.flows.waiting import Waiter
+from relet.work.flows.work import Workshop
 from relet.work.run import Run
 
 OUTAGES = (*AWAY, OutcomeUnknown)
@@ -32,11 +31,12 @@ def store_away(error: BaseException) -> Outcome:
 class Recorder:
     """One for each run of a flow."""
 
-    def __init__(self, run: Run, journal: Journal, waiter: Waiter) -> None:
+    def __init__(self, run: Run, journal: Journal, waiter: Waiter, workshop: Workshop, rng: Rng) -> None:
         self.run = run
         self.journal = journal
         self.waiter = waiter
-        self.between = BetweenSteps(run, journal)
+        self.workshop = workshop
+        self.rng = rng
         self.failures: list[tuple[BaseException, Sequence[StepRow]]] = []
         """What verbs have raised, and the failed rows behind each."""
 
@@ -62,20 +62,10 @@ class Recorder:
         if not self.may_go_on():
             await self.waiter.halt()
 
-    def ask(self, kind: StepKind, name: str, key: str, task: str | None = None) -> tuple[StepRow, bool]:
-        """The row of a verb, and whether it is new. Only if the run may go on."""
-        asked = self.journal.ask(kind, name, key, task)
-        if self.between.held:
-            self.between.passed(new=asked[1])
-        return asked
-
-    def verb(self) -> Waiter:
-        """To go around a verb. Raises UsageError within a step."""
-        if RUNNING.get(self.run) is not self.run:
-            raise UsageError(
-                "A step has called a verb of its flow. Call verbs from the flow itself, or from a helper that is no step."
-            )
-        return self.waiter
+    async def ask(self, kind: StepKind, name: str, key: str) -> tuple[StepRow, bool]:
+        """The row of a verb, and whether it is new. Returns only if the run may go on."""
+        await self.go_on()
+        return self.journal.ask(kind, name, key)
 
     async def before(self, rows: Sequence[StepRow]) -> None:  # noqa: ARG002  `flows check` stops here
         """The work of these rows is about to be done."""
@@ -95,36 +85,37 @@ class Recorder:
 
     async def save(self, row: StepRow, delay_us: int | None = None, writing: Writing = Writing.SAVE) -> StepRow:
         """Write a row with the worker's next turn; returns it as it stands."""
-        record = self.journal.record(row, writing, delay_us)
-        answer = await self.waiter.send(self.journal, record)
-        if answer is None:  # alone, so that a record which the store refuses fails no flow but its own
-            await self.save_apart([record])
-        else:
-            self.written(record, answer)
-        return self.journal.rows[row.name, row.key]
+        return await self.write(self.journal.record(row, delay_us, writing))
+
+    async def write(self, record: StepRecord) -> StepRow:
+        """After a turn that was refused it goes alone, so that a culprit fails no flow but its own."""
+        answer = await self.waiter.send(record)
+        return await self.save_apart([record]) if answer is None else self.written(record, answer)
 
     async def save_apart(
         self, records: Sequence[StepRecord], jobs: Sequence[NewJob] = (), batches: Sequence[NewBatch] = ()
-    ) -> None:
-        """Write records in a transaction of their own, with these jobs."""
+    ) -> StepRow:
+        """Write records in a transaction of their own, with these jobs; returns the first row as it stands."""
         try:
             first, *others = await self.waiter.blocking(lambda: self.journal.write(records, jobs, batches))
         except OUTAGES as error:
-            return self.halt(store_away(error))
+            self.halt(store_away(error))
+            first, others = Recorded(), []
         for row in filter(None, (answer.row for answer in others)):
             self.journal.keep(row)
         return self.written(records[0], first)
 
     async def blame(self, rows: Sequence[StepRow]) -> None:
         """The flow dies of these rows. Not with a turn, which locks the rows of child jobs that end in it after its records."""
-        await self.save_apart([self.journal.record(row, Writing.BLAME) for row in rows])
+        await self.save_apart([self.journal.record(row, None, Writing.BLAME) for row in rows])
 
-    def written(self, record: StepRecord, answer: Recorded) -> None:
-        """The store has answered."""
+    def written(self, record: StepRecord, answer: Recorded) -> StepRow:
+        """The store has answered; returns the row as it stands."""
         if not self.journal.written(record, answer):
             self.halt(LOST)
         elif answer.cancel is not None:
             self.halt(Outcome(Ended.CANCEL, error=answer.cancel))
+        return answer.row or self.journal.rows[record.row.name, record.row.key]
 
     def halt(self, outcome: Outcome) -> None:
         """The run comes to this, unless it was halted before."""

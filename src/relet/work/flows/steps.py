@@ -12,6 +12,7 @@ from relet.job.outcome import Ended, Outcome
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.runtime.clock import Rng
+from relet.store.port.step_records import StepRecord
 from relet.work.flows.recorder import Recorder
 from relet.work.flows.tries import StepTry
 from relet.work.flows.work import StepWork
@@ -28,21 +29,15 @@ Undoes = Callable[[], dict[str, Any]]
 """Gives the fields of a row by which any worker can undo it."""
 
 
-async def perform(
-    flow: Recorder, work: StepWork, name: str, key: str, rng: Rng, undoes: Undoes | None = None
-) -> StepRow:
-    """The row of a step, done or failed."""
-    with flow.verb():
+async def perform(flow: Recorder, work: StepWork, name: str, key: str, undoes: Undoes | None = None) -> Any:
+    """The result of a step. Raises what it has failed with."""
+    with flow.waiter:
         if not flow.may_go_on():
             await flow.waiter.halt()
         task = work.call and work.call.task.name
-        row, new = flow.ask(_STEP, name, key, task)
-        if row.state is not _OPEN:
-            return row
-        if row.child_id is not None:  # it was a `run` before a deploy
-            return (await flow.wait([row]))[0]
-        if undoes or not new:
-            row = replace(row, kind=_STEP, **(undoes() if undoes else {"task": task}))
+        row, new = flow.journal.ask(_STEP, name, key, task)
+        if (undoes or not new) and row.state is _OPEN:
+            row = await _as_asked(flow, row, task, undoes)
         while row.state is _OPEN:
             if row.due_at is not None:
                 await flow.wait([row])
@@ -50,15 +45,25 @@ async def perform(
             if not flow.may_begin():
                 await flow.before([row])
             elif row.undo is None and (work.known.is_async or not flow.run.known.is_async):
-                row = await _try(flow, row, work, rng)
+                row, record = await _try(flow, row, work)
+                row = row if record is None else await flow.write(record)
             else:
-                row = await _try_to_its_end(flow, row, work, rng)
+                row = await _try_to_its_end(flow, row, work)
             if not flow.may_go_on():
                 await flow.waiter.halt()
-        return row
+    if row.state is not _DONE:
+        flow.fail([row])
+    return work.known.codec.decode_result(row.value or "null")
 
 
-async def _try_to_its_end(flow: Recorder, row: StepRow, work: StepWork, rng: Rng) -> StepRow:
+async def _as_asked(flow: Recorder, row: StepRow, task: str | None, undoes: Undoes | None) -> StepRow:
+    """An open row, as today's code has it."""
+    if row.child_id is not None:  # it was a `run` before a deploy
+        return (await flow.wait([row]))[0]
+    return replace(row, kind=_STEP, **(undoes() if undoes else {"task": task}))
+
+
+async def _try_to_its_end(flow: Recorder, row: StepRow, work: StepWork) -> StepRow:
     """Of a step with an undo, or in a thread. No cancel stops that: without a record, it would be done again at each wake-up."""
 
     async def attempt() -> StepRow:
@@ -68,17 +73,19 @@ async def _try_to_its_end(flow: Recorder, row: StepRow, work: StepWork, rng: Rng
             await flow.save(row)
             if not flow.may_begin():
                 return await flow.save(row, 0)
-        return await _try(flow, row, work, rng)
+        tried, record = await _try(flow, row, work)
+        return tried if record is None else await flow.write(record)
 
     async with nullcontext() if work.known.is_async else flow.waiter.threads:
         return await flow.waiter.to_its_end(attempt(), spared=row.undo is not None)
 
 
-async def _try(flow: Recorder, row: StepRow, work: StepWork, rng: Rng) -> StepRow:
+async def _try(flow: Recorder, row: StepRow, work: StepWork) -> tuple[StepRow, StepRecord | None]:
+    """The row as it stands, and the record of this try if that has yet to be written."""
     journal = flow.journal
     if row.undo is None:
         journal.show(row)
-    step = StepTry(flow.run, journal, work, row, rng)
+    step = StepTry(flow.run, journal, work, row, flow.rng)
     journal.trying += 1
     try:
         outcome = await flow.waiter.call(step)
@@ -86,14 +93,13 @@ async def _try(flow: Recorder, row: StepRow, work: StepWork, rng: Rng) -> StepRo
         journal.trying -= 1
         step.let_go()
     if step.recorded is not None:
-        flow.written(*step.recorded)
-        return step.recorded[1].row or row
+        return flow.written(*step.recorded), None
     if outcome.ended is _SUCCESS:
-        return await flow.save(replace(row, state=_DONE, value=outcome.result))
+        return row, journal.record(replace(row, state=_DONE, value=outcome.result))
     if outcome.ended is Ended.RELEASE or (step.stop is None and step.asked() is not None):
         flow.halt(outcome)  # not the step's own end: it stays under way
-        return row
-    return await flow.save(*_after(step, outcome, rng))
+        return row, None
+    return row, journal.record(*_after(step, outcome, flow.rng))
 
 
 def _after(step: StepTry, outcome: Outcome, rng: Rng) -> tuple[StepRow, int | None]:

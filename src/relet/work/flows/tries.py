@@ -13,10 +13,11 @@ from uuid import UUID, uuid5
 
 from msgspec.structs import replace
 
+from relet.app.awaited import FINISHED, finished
 from relet.context import Context
 from relet.context.run_info import Facts
 from relet.errors import UsageError, Verdict
-from relet.job.job import Counters
+from relet.job.job import Claim, Counters
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, SettleAnswer
 from relet.job.steps import StepRow, StepState
@@ -41,25 +42,36 @@ def idempotency_key(row: StepRow) -> str:
 
 
 class StepTry(Run):
-    """The lease, the log and the word to stop are those of its flow."""
+    """The lease, the log and the word to stop are those of its flow. Most tries only return: all else is made when it is used."""
 
+    stop = effects = _facts = None
+    began = 0
     error_kind = ""
     has_returned = False
     recorded: tuple[StepRecord, Recorded] | None = None
     """Its record, if that went with its own transaction."""
+    _decided: Lock | None = None
+    """In a thread of its own. Taken once: by its own end, or by whoever abandons it."""
 
-    def __init__(self, flow: Run, journal: Journal, work: StepWork, row: StepRow, rng: Rng) -> None:
-        # With options, the policy is asked for (`_policy`) and not taken from the task.
-        claim = replace(flow.claim, task=work.known.task.name, counters=Counters(row.tries), options="{}")
-        super().__init__(claim, work.known, flow.session_id, flow.host, flow.executor)
+    def __init__(self, flow: Run, journal: Journal, work: StepWork, row: StepRow, rng: Rng) -> None:  # pyright: ignore[reportMissingSuperCall]  no runner knows it
+        self.known = work.known
+        self.session_id = flow.session_id
+        self.host = flow.host
         self.row = row
-        self.timeout_s = None if work.timeout_us is None else work.timeout_us / SECOND
         self._flow = flow
         self._journal = journal
         self._work = work
         self._rng = rng
-        self._decided = Lock()
-        """Taken once: by its own end, or by whoever abandons it."""
+
+    @property
+    def claim(self) -> Claim:  # pyright: ignore[reportIncompatibleVariableOverride]  nobody sets that of a try
+        """With options, the policy is asked for (`_policy`) and not taken from the task."""
+        return replace(self._flow.claim, task=self.task.name, counters=Counters(self.row.tries), options="{}")
+
+    @property
+    def timeout_s(self) -> float | None:
+        """How long it may take."""
+        return None if self._work.timeout_us is None else self._work.timeout_us / SECOND
 
     # ── running it ────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -81,6 +93,7 @@ class StepTry(Run):
         """The same in a thread of its own, which can be abandoned."""
         outcome: Future[Outcome] = Future()
         outcome.set_running_or_notify_cancel()
+        self._decided = Lock()
 
         def serve() -> None:
             try:
@@ -97,12 +110,11 @@ class StepTry(Run):
 
     async def call_on_loop(self) -> Outcome:
         """Run an async function within its timeout, and end its transaction."""
-        token, limit = RUNNING.set(self), None if self.timeout_s is None else asyncio.timeout(self.timeout_s)
+        token = RUNNING.set(self)
         try:
-            value = await (self._begin() if limit is None else self._within(limit))
-            outcome = self.returned(value)
+            value = await (self._begin() if self._work.timeout_us is None else self._within_timeout())
+            outcome = self.returned(value if type(value) in FINISHED else await finished(value))
         except (Exception, SystemExit) as error:  # noqa: BLE001  whatever a step raises is its outcome
-            self.stop = TIMED_OUT if limit and limit.expired() else None
             outcome = self._failed(error)
         except BaseException:
             if self.effects is not None:
@@ -112,13 +124,18 @@ class StepTry(Run):
             RUNNING.reset(token)
         return outcome if self.effects is None else await ended(lambda: self._end(outcome))
 
-    async def _within(self, limit: asyncio.Timeout) -> Any:
-        async with limit:
-            return await self._begin()
+    async def _within_timeout(self) -> Any:
+        limit = asyncio.timeout(self.timeout_s)
+        try:
+            async with limit:
+                return await finished(self._begin())
+        except (Exception, SystemExit):
+            self.stop = TIMED_OUT if limit.expired() else None
+            raise
 
     def abandon(self, stop: RunStop) -> Outcome | None:
         """Its thread goes on, but commits nothing. None: too late, it is ending just now."""
-        if not self._decided.acquire(blocking=False):
+        if not self._decides():
             return None
         self.stop = stop
         if self.brought is not None:
@@ -143,8 +160,11 @@ class StepTry(Run):
         self.error_kind = type(error).__name__
         return self.raised(error)
 
+    def _decides(self) -> bool:
+        return self._decided is None or self._decided.acquire(blocking=False)
+
     def _end(self, outcome: Outcome) -> Outcome:
-        if self._decided.acquire(blocking=False):
+        if self._decides():
             return self.conclude(outcome, self._rng)[0]
         self.undo()
         return outcome
@@ -170,10 +190,14 @@ class StepTry(Run):
     # ── what its context asks ─────────────────────────────────────────────────────────────────────────────────────
 
     def _known_facts(self) -> Facts:
-        return replace(self._flow.facts, task=self.claim.task, attempt=self.row.tries + 1)
+        return replace(self._flow.facts, task=self.task.name, attempt=self.row.tries + 1)
 
     def _new_context(self) -> Context:
         return _StepContext(self.facts, self, lambda: self._work.idempotency_key or idempotency_key(self.row))
+
+    def let_go(self) -> None:
+        if self._facts is not None:
+            self._over, self._context, self._turned_away = True, None, None
 
     def note(self, note: Note) -> None:
         self._flow.note(note)

@@ -4,21 +4,22 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
 
 from relet.app.task import AnyTask, Call
-from relet.errors import NotFound, PayloadError
+from relet.errors import JobCancelled, JobFailed, NotFound, PayloadError, StepFailed
 from relet.job.envelope import readable
 from relet.job.ids import id_text
-from relet.job.outcome import Reject
+from relet.job.outcome import Cancel, Reject
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.work.flows.recorder import OUTAGES, store_away
 from relet.work.flows.steps import perform
 from relet.work.flows.tries import idempotency_key
 from relet.work.flows.verbs import StepVerbs
-from relet.work.flows.work import name_of, queue_option
+from relet.work.flows.work import StepWork, name_of, queue_option
 from relet.work.verdicts import UNFIT
 
 CANCELLED = 500
@@ -28,10 +29,9 @@ CANCELLED = 500
 class Undo:
     """One run of an undo job."""
 
-    def __init__(self, verbs: StepVerbs) -> None:
-        self._verbs = verbs
-        self._flow = verbs.flow
-        self._app = verbs.workshop.app
+    def __init__(self, flow: StepVerbs) -> None:
+        self._flow = flow
+        self._app = flow.workshop.app
         self._failed: list[StepRow] = []
 
     async def run(self) -> None:
@@ -49,7 +49,7 @@ class Undo:
             raise error
 
     async def _rows(self) -> list[StepRow]:
-        with self._flow.verb():
+        with self._flow.waiter:
             try:
                 return await self._flow.waiter.blocking(self._read_and_cancel)
             except OUTAGES as error:
@@ -87,11 +87,16 @@ class Undo:
         call = _call(task, f"{{{json.dumps(next(iter(task.codec.signature.parameters), ''))}:{result}}}")
         name = name_of(task.fn, None)
         if queue_option(task):
-            (undone,) = await self._verbs.run_jobs([(row.label, call)], name)
+            (undone,) = await self._flow.run_jobs([(row.label, call)], name)
         else:
-            undone = await perform(self._flow, self._verbs.workshop.of_call(call), name, row.label, self._verbs.rng)
+            undone = await self._step(self._flow.workshop.of_call(call), name, row.label)
         if undone.state is StepState.FAILED and undone.error_kind != "Cancel":
             self._failed.append(undone)
+
+    async def _step(self, work: StepWork, name: str, key: str) -> StepRow:
+        with suppress(StepFailed, JobFailed, JobCancelled, Cancel, PayloadError):  # the row says all that counts
+            await perform(self._flow, work, name, key)
+        return self._flow.journal.rows[name, key]
 
     async def _result(self, row: StepRow) -> str | None:
         """What the step or job has returned, as JSON; None: it has had no effect."""
@@ -106,8 +111,8 @@ class Undo:
             return None
         # Nobody knows whether it has happened. With the same key it has, once, when this succeeds.
         key = idempotency_key(row) if row.child_id is None else id_text(row.child_id)
-        work = replace(self._verbs.workshop.of_call(_call(task, row.args or "{}")), idempotency_key=key)
-        again = await perform(self._flow, work, "repeat", row.label, self._verbs.rng)
+        work = replace(self._flow.workshop.of_call(_call(task, row.args or "{}")), idempotency_key=key)
+        again = await self._step(work, "repeat", row.label)
         if again.state is StepState.FAILED and again.error_kind not in ("Reject", "Cancel"):
             self._failed.append(again)
         return again.value
@@ -116,9 +121,8 @@ class Undo:
         """As it stands now: somebody may have retried one that was dead."""
         if row.has_succeeded and ("await", row.label) not in self._flow.journal.rows:
             return row
-        with self._flow.verb():
-            await self._flow.go_on()
-            mine, new = self._flow.ask(StepKind.RUN, "await", row.label)
+        with self._flow.waiter:
+            mine, new = await self._flow.ask(StepKind.RUN, "await", row.label)
             if new:
                 await self._flow.save(replace(mine, task=row.task, child_id=row.child_id))
             (ended,) = await self._flow.wait([mine])

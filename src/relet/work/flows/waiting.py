@@ -13,13 +13,15 @@ from typing import Any, NoReturn, TypeVar
 from relet.app.awaited import whole
 from relet.errors import UsageError
 from relet.job.outcome import Outcome
-from relet.job.steps import StepRow
+from relet.job.steps import StepKey, StepRow
+from relet.store.connections.within import RUNNING
 from relet.store.port.step_records import Recorded, StepRecord
-from relet.work.flows.journal import Journal
 from relet.work.flows.tries import TIMED_OUT, StepTry
+from relet.work.run import Run
 
 T = TypeVar("T")
 
+WITHIN_STEP = "A step has called a verb of its flow. Call verbs from the flow itself, or from a helper that is no step."
 OTHER_THREAD = (
     "A verb of a flow was called from another thread. For steps side by side, write the flow `async def` and use "
     "asyncio.gather, or use flow.run_all."
@@ -33,21 +35,50 @@ class Leaving(BaseException):
 class Waiter(ABC):
     """Runs the function of a flow until it ends or has to wait. As a context manager it goes around each verb."""
 
-    def __init__(self) -> None:
+    def __init__(self, run: Run) -> None:
         self.halted: Outcome | None = None
         """What the run comes to, whatever its function does from now on. Nothing more begins."""
         self.awaited: Sequence[StepRow] | None = None
         """What it has left for. None: it has not left."""
         self.over = False
         """Its function has ended, or is being unwound."""
+        self._run = run
         self._thread = get_ident()
+        self._verbs = 0
+        """Verbs that have begun and not ended, parked or at work."""
+        self._stuck = False
+        """At the last look it awaited something else than a verb, and none has begun since."""
+        self._sent: dict[StepKey, Any] = {}
+        """Who waits for the answer to each record."""
+        run.on_recorded, run.on_wake = self._answered, self._stop_waiting
 
     def __enter__(self) -> None:
+        if RUNNING.get(self._run) is not self._run:
+            raise UsageError(WITHIN_STEP)
         if get_ident() != self._thread:
             raise UsageError(OTHER_THREAD)
+        self._verbs += 1
+        self._stuck = False
 
-    def __exit__(self, *_error: object) -> None:
-        return None
+    def __exit__(self, _kind: object, _error: object, _traceback: object) -> None:
+        self._verbs -= 1
+
+    def _send(self, record: StepRecord, waiting: object) -> None:
+        run, row = self._run, record.row
+        self._sent[row.name, row.key] = waiting
+        if run.at_record is not None and not run.at_record(row, False):
+            return self._answered((row.name, row.key), Recorded())
+        run.host.note(record)
+        return None if run.stop is None else self._stop_waiting()
+
+    def _stop_waiting(self) -> None:
+        """A run that was told to end waits for no answer. Its records still go before its settle."""
+        for key in tuple(self._sent) if self._run.stop is not None else ():
+            self._answered(key, Recorded())
+
+    @abstractmethod
+    def _answered(self, key: StepKey, answer: Recorded | None) -> None:
+        """From any thread. None: the turn was refused for what was in it."""
 
     @property
     def threads(self) -> AbstractAsyncContextManager[None]:
@@ -76,7 +107,7 @@ class Waiter(ABC):
         """Wait for these open rows: returns when one may be answered or due, unless the flow leaves meanwhile."""
 
     @abstractmethod
-    def send(self, journal: Journal, record: StepRecord) -> Awaitable[Recorded | None]:
+    def send(self, record: StepRecord) -> Awaitable[Recorded | None]:
         """Hand a record to the next turn, and wait for its answer."""
 
     @abstractmethod
@@ -109,10 +140,13 @@ class ThreadWaiter(Waiter):
             self.awaited, self.over = rows, True
         raise Leaving
 
-    async def send(self, journal: Journal, record: StepRecord) -> Recorded | None:
-        answers: SimpleQueue[Recorded | None] = SimpleQueue()
-        journal.send(record, answers.put)
+    async def send(self, record: StepRecord) -> Recorded | None:
+        self._send(record, answers := SimpleQueue[Recorded | None]())
         return answers.get()
+
+    def _answered(self, key: StepKey, answer: Recorded | None) -> None:
+        if (answers := self._sent.pop(key, None)) is not None:
+            answers.put(answer)
 
     async def blocking(self, verb: Callable[[], T]) -> T:
         return verb()

@@ -92,7 +92,8 @@ class Workshop:
         known = self._known.get(task.name)
         if known is None:
             hooks = [hook for hook in task.around.runs if task.name in hook.tasks]
-            fn = wrapped(_whole(task.fn, is_async=task.is_async), hooks, is_async=task.is_async)
+            fn = task.fn if task.is_async and not hooks else (whole_async if task.is_async else whole)(task.fn)
+            fn = wrapped(fn, hooks, is_async=task.is_async)
             known = self._known[task.name] = Known(task, fn)
         policy = known.policy if said.max_attempts is None else replace(known.policy, max_attempts=said.max_attempts)
         return StepWork(known, known.fn, policy, said.timeout_us or task.spec.timeout_us, call)
@@ -120,7 +121,7 @@ class Workshop:
             codec = self._codec(name, _result_hint(fn, name, hint))
             task = Task[..., Any](self.app, fn, name, spec_of(name, codec.signature, {}), codec)
             known = self._known[key] = Known(task, fn)
-        return StepWork(known, _whole(fn, is_async=known.is_async), known.policy)
+        return StepWork(known, fn if known.is_async else whole(fn), known.policy)
 
     def undo(self, undo: object, call: Call[Any] | None) -> dict[str, Any]:
         """What a row must hold so that any worker can undo it. Raises UsageError."""
@@ -179,10 +180,6 @@ def queue_option(task: AnyTask) -> str:
             if field not in _FIT_A_STEP and value != getattr(plain, field) and (field, value) != ("executor", "thread"):
                 return "requires" if field == "needs" else field.removesuffix("_us")
     return ""
-
-
-def _whole(fn: Callable[..., Any], *, is_async: bool) -> Callable[..., Any]:
-    return whole_async(fn) if is_async else whole(fn)
 
 
 def _unbound(fn: Callable[..., Any]) -> Callable[..., Any]:

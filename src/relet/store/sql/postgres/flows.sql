@@ -30,9 +30,10 @@ where relet.step.state = 'open';
 -- name: step_done
 insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, tries, doubt, task, value,
                         error_kind, error, stack, pending)
-select w.job_id, w.round, w.name, w.key, w.seq, 'step', 'done', w.started_at, w.ended_at, 0, 0, w.task, w.value, '', '', '', 0
-from unnest(:job_ids, :round_integers, :name_texts, :key_texts, :seq_integers, :started_at_integers, :ended_at_integers,
-            :task_texts, :value_texts) as w(job_id, round, name, key, seq, started_at, ended_at, task, value)
+select w.job_id, w.round, w.name, w.key, w.seq, 'step', 'done', w.started_at, (select relet.now_us()), 0, 0, w.task, w.value,
+       '', '', '', 0
+from unnest(:job_ids, :round_integers, :name_texts, :key_texts, :seq_integers, :started_at_integers, :task_texts, :value_texts)
+    as w(job_id, round, name, key, seq, started_at, task, value)
 on conflict (job_id, round, name, key) do update
 set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, task = excluded.task, value = excluded.value
 where relet.step.state = 'open';
