@@ -26,16 +26,20 @@ from relet.store.port.step_records import StepRecord
 from relet.work.loop import new_loop
 
 KILLS = 3
+ROUNDS = 7
+"""Of plain jobs beside sleeping flows, and beside none. One drain differs from the next by a tenth and more."""
 OF_A_SLEEPER = ("job", "scheduled", "flow", "step", "attempt")
 """The tables in which a flow has a row when it has run to its sleep."""
 
 
 def flow_figures(ground: Ground, scale: int) -> Iterator[Figure]:
-    """All of them. A store with sleeping flows and one without take turns at plain jobs, three times."""
+    """All of them. A store with sleeping flows and one without take turns at plain jobs; each goes first in every other round."""
     sleepers, empty = 10_000 * scale**2, ground.fresh()
     crowded = _with_sleepers(ground, sleepers)
-    turns = [[drain_jobs(ground, url, raw.jobs(5_000 * scale)) for url in (crowded, empty)] for _ in range(3)]
-    beside, plain = (Drain(*map(statistics.median, zip(*each, strict=True))) for each in zip(*turns, strict=True))
+    orders = [(crowded, empty)[:: (-1) ** number] for number in range(min(ROUNDS, 2 * scale))]
+    rounds = [{url: drain_jobs(ground, url, raw.jobs(5_000 * scale)) for url in order} for order in orders]
+    plain = Drain(*map(statistics.median, zip(*(each[empty] for each in rounds), strict=True)))
+    shares = sorted(each[crowded].rate / each[empty].rate for each in rounds)
     flows = _flows(ground, ground.fresh(), steps, 600 * scale, State.SUCCEEDED)
     rate, cpu_us, engine = flows.rate * STEPS, flows.worker_us / STEPS, ground.engine
     server = f"server {flows.server_us / STEPS:.1f} µs, for a plain job {plain.server_us:.1f}" if ground.server else ""
@@ -43,9 +47,8 @@ def flow_figures(ground: Ground, scale: int) -> Iterator[Figure]:
     yield Figure(engine, "worker's CPU a step", cpu_us, "µs", cpu_us / plain.worker_us, "a plain job", server)
     bare_us = _bare_us(ground, 10 + 3 * scale)
     yield Figure(engine, "CPU a step of a bare loop", bare_us, "µs", bare_us / plain.worker_us, "a plain job")
-    yield Figure(
-        engine, f"drain beside {sleepers:,} sleeping flows", beside.rate, "jobs/s", beside.rate / plain.rate, "none"
-    )
+    share, note = statistics.median(shares), f"{len(shares)} rounds, from {shares[0]:.2f} to {shares[-1]:.2f}"
+    yield Figure(engine, f"drain beside {sleepers:,} sleeping flows", share * plain.rate, "jobs/s", share, "none", note)
     again = [killed(ground, f"flow{number}", hold_in_flow) for number in range(min(scale, KILLS))]
     yield Figure(engine, "step of a killed process runs again", max(again), "s", note=f"worst of {len(again)}")
 

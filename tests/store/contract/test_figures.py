@@ -139,6 +139,15 @@ def test_the_last_look_of_a_minute_is_kept_for_a_day(store: Store, other: Store,
     assert store.insights.depths(0) == []
 
 
+def test_very_many_scheduled_jobs_are_counted_once_a_minute(store: Store, bed: Bed) -> None:
+    bed.advance(MINUTE - store.now() % MINUTE)
+    for _ in range(3):
+        put(store, *news(2, delay_us=HOUR))
+        assert store.take_depth(5 * SECOND, cap=20)
+        bed.advance(30 * SECOND)
+    assert [row.scheduled for row in store.insights.depths(0)] == [2, 6]
+
+
 def test_a_clock_that_was_set_back_stops_nothing(store: Store, bed: Bed) -> None:
     assert store.take_depth(5 * SECOND)
     bed.jump(-HOUR)

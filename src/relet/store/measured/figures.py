@@ -94,7 +94,11 @@ class FigureVerbs(Verbs):
             if not tx.run("done_claim", what="depth", every_us=every_us):
                 return False
         with self._link.read() as tx:  # apart, for counting may take long, and a writer would keep others waiting
-            now, queues = now_in(tx), all_queues(tx, cap)
+            now = now_in(tx)
+            known = [DepthRow(*row) for row in tx.all("depth_points", since_at=now // MINUTE * MINUTE, queue="")]
+            if sum(row.scheduled + row.waiting for row in known if row.at <= now) >= cap // 10:
+                return True  # to count so many takes a tenth of a second and more: once a minute is enough
+            queues = all_queues(tx, cap)
         self._put_depth(queues, now)
         return True
 

@@ -157,7 +157,8 @@ class MetricsPort(Protocol):
         ...
 
     def take_depth(self, every_us: int, cap: int = 100_000) -> bool:
-        """Write down how many jobs each queue has, unless somebody has done so within `every_us`: False. Counts stop at `cap`."""
+        """Write down how many jobs each queue has, unless somebody has done so within `every_us`: False. Counts stop at `cap`.
+        If a tenth as many are scheduled or waiting, only the first look of a minute counts them."""
         ...
 
     def judge_health(self, rules: Rules) -> list[HealthChange]:
