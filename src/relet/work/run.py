@@ -156,7 +156,7 @@ class Run(RunLine):
                 _LOG.warning(
                     "task %s does not say what it returns: %s. Give it a return hint.", self.claim.task, change
                 )
-            return Outcome(Ended.SUCCESS, result=result)
+            return Outcome(_SUCCESS, result)
         except PayloadError as error:
             return unfit(error)
         except BaseException as error:  # noqa: BLE001  encoding calls the user's own classes

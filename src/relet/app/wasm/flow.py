@@ -89,28 +89,9 @@ class DurableCommand(ModuleCommand):
         verbs = _Verbs(flow, sandbox, self._tasks)
         return {
             **Timers(sandbox.aborted, verbs.clock).imports(),
-            (WASI, "random_get"): HostFunction(_Random(flow, sandbox).fill, "i32 i32"),
+            (WASI, "random_get"): HostFunction(verbs.random, "i32 i32"),
             ("relet", "call"): HostFunction(verbs.call),
         }
-
-
-class _Random:
-    """The same random bytes in each run of a flow: their seed is a step."""
-
-    def __init__(self, flow: Flow, sandbox: Sandbox) -> None:
-        self._flow = flow
-        self._sandbox = sandbox
-        self._seed = b""
-        self._calls = itertools.count()
-
-    def fill(self, memory: Memory, address: int, length: int) -> int:
-        buffer = memory.at(address, length)
-        self._seed = self._seed or self._sandbox.in_caller(self._recorded_seed)
-        buffer[:] = hashlib.shake_256(b"%b:%d" % (self._seed, next(self._calls))).digest(length)
-        return SUCCESS
-
-    def _recorded_seed(self) -> bytes:
-        return self._flow.step(random_seed)["secret"].encode()
 
 
 def random_seed() -> dict[str, str]:
@@ -125,10 +106,20 @@ class _Verbs:
         self._flow = flow
         self._sandbox = sandbox
         self._tasks = tasks
-        self._answer = b""
+        self._answer = self._seed = b""
+        self._draws = itertools.count()
 
     def clock(self) -> int:
         return to_at(self._time, name="now")
+
+    def random(self, memory: Memory, address: int, length: int) -> int:
+        """The same bytes in each run of a flow: their seed is a step."""
+        buffer = memory.at(address, length)
+        self._seed = self._seed or self._sandbox.in_caller(
+            lambda: bytes(self._flow.step(random_seed)["secret"], "utf8")
+        )
+        buffer[:] = hashlib.shake_256(b"%b:%d" % (self._seed, next(self._draws))).digest(length)
+        return SUCCESS
 
     def call(self, memory: Memory, request: int, length: int, answer: int, capacity: int) -> int:
         """An answer that does not fit is kept, and an empty request fetches it."""

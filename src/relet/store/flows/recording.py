@@ -15,12 +15,7 @@ from relet.store.flows.reading import step_of
 from relet.store.flows.undo import enqueue_undo
 from relet.store.port.step_records import Recorded, StepRecord, Writing
 
-_STATEMENTS = {
-    Writing.SAVE: "step_write",
-    Writing.SHOW: "step_write",
-    Writing.BLAME: "step_blame",
-    Writing.REFUSE: "step_refuse",
-}
+_STATEMENTS = {Writing.BLAME: "step_blame", Writing.REFUSE: "step_refuse"}
 FENCED = Recorded()
 _STEP, _WAIT, _OPEN, _DONE, _SAVE = StepKind.STEP, StepKind.WAIT, StepState.OPEN, StepState.DONE, Writing.SAVE
 _ADDRESS = attrgetter("job_id", "round", "name", "key")
@@ -76,7 +71,7 @@ def _write_rows(tx: Tx, records: Sequence[StepRecord], now: int) -> list[StepRow
         else:
             due_at = row.due_at if one.delay_us is None else now + one.delay_us
             row = replace(row, due_at=due_at, ended_at=row.ended_at if row.state is _OPEN else now)
-            others.append((row, _STATEMENTS[one.writing]))
+            others.append((row, _STATEMENTS.get(one.writing, "step_write")))
         rows.append(row)
     if done:
         tx.many("step_done", done)

@@ -65,21 +65,8 @@ def check(app: App, task: str = "") -> Iterator[Checked]:
             yield Checked(job.id, job.task, error="its task is no flow any more, and would begin anew")
         else:
             driver = drivers.get(job.task) or drivers.setdefault(job.task, FlowDriver(found, alone=True))
-            claim = Claim(
-                job.id,
-                job.epoch + 1,
-                job.task,
-                job.queue,
-                0,
-                0,
-                0,
-                Counters(),
-                job.args,
-                job.options,
-                job.created_at,
-                now,
-                None,
-            )
+            stored = job.args, job.options, job.created_at
+            claim = Claim(job.id, job.epoch + 1, job.task, job.queue, 0, 0, 0, Counters(), *stored, now, None)
             replay = _replay(app, driver, Run(claim, Known(found, found.fn), b"", _Nobody(now), Nowhere()))
             yield Context().run(by_itself if found.is_async else completed, replay)
 

@@ -16,9 +16,8 @@ from relet.job.raised import causes
 from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
 from relet.runtime.clock import MS, Rng, jitter
 from relet.store.connections.within import RUNNING
-from relet.work.flows.between import BetweenSteps
 from relet.work.flows.branches import LoopWaiter
-from relet.work.flows.journal import Journal
+from relet.work.flows.journal import BetweenSteps, Journal
 from relet.work.flows.recorder import OUTAGES, Recorder, store_away
 from relet.work.flows.undo import Undo
 from relet.work.flows.verbs import StepVerbs

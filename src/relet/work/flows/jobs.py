@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import nullcontext
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -51,15 +52,8 @@ async def _write(flow: Recorder, app: App, rows: Sequence[StepRow], calls: Seque
     jobs = [_child(job, batch, flow.run.claim.job_id) for job in jobs_of(calls, app.ids.jobs(len(calls)))]
     _refuse_same_key(jobs)
     _refuse_deadlock(jobs, flow.run.claim.job_id, flow.run.options.order)
-    fresh: dict[str, Any] = {
-        "batch_id": batch.id,
-        "due_at": None,
-        "tries": 0,
-        "error_kind": "",
-        "error": "",
-        "stack": "",
-    }
-    records = [flow.journal.record(replace(row, child_id=job.id, **fresh)) for row, job in zip(rows, jobs, strict=True)]
+    fresh = partial(replace, batch_id=batch.id, due_at=None, tries=0, error_kind="", error="", stack="")
+    records = [flow.journal.record(fresh(row, child_id=job.id)) for row, job in zip(rows, jobs, strict=True)]
     with app.tracing.sending(jobs) if app.tracing else nullcontext(jobs) as traced:
         await flow.save_apart(records, traced, [batch])
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any, NoReturn
 
 from msgspec.structs import replace
 
@@ -12,7 +13,7 @@ from relet.job.job import NewBatch, NewJob, Options, encode_options
 from relet.job.steps import StepKey, StepKind, StepRow, StepState
 from relet.runtime.clock import SECOND
 from relet.store.port.flows import FlowRow
-from relet.store.port.records import Note
+from relet.store.port.records import JobUsage, Note
 from relet.store.port.step_records import Recorded, StepRecord, Writing
 from relet.work.run import Run
 
@@ -185,3 +186,28 @@ class Journal:
     def passes(self, record: StepRecord) -> bool:
         """False: a test kills the worker before this record is written."""
         return self._run.at_record is None or self._run.at_record(record.row, False)
+
+
+class BetweenSteps:
+    """The `RunLink` of a flow's own code, which runs again each time the flow comes back. It holds notes back until the next verb
+    shows whether they are new."""
+
+    def __init__(self, run: Run, journal: Journal) -> None:
+        self._run = run
+        self._journal = journal
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._run, name)
+
+    def note(self, note: Note) -> None:
+        """Costs always wait, to be written with the next record."""
+        if self._journal.unasked or isinstance(note, JobUsage):
+            self._journal.held.append(note)
+        else:
+            self._run.note(note)
+
+    def begin_effects(self) -> NoReturn:
+        """Refused: it would last until the flow ends."""
+        raise UsageError(
+            "A flow has no transaction of its own. Open ctx.transaction() in a step: it commits with the step's record."
+        )

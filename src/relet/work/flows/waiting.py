@@ -21,12 +21,6 @@ from relet.work.run import Run
 
 T = TypeVar("T")
 
-WITHIN_STEP = "A step has called a verb of its flow. Call verbs from the flow itself, or from a helper that is no step."
-OTHER_THREAD = (
-    "A verb of a flow was called from another thread. For steps side by side, write the flow `async def` and use "
-    "asyncio.gather, or use flow.run_all."
-)
-
 
 class Leaving(BaseException):
     """Unwinds a plain flow that leaves its worker. To catch it changes nothing: every later verb raises it again."""
@@ -54,9 +48,14 @@ class Waiter(ABC):
 
     def __enter__(self) -> None:
         if RUNNING.get(self._run) is not self._run:
-            raise UsageError(WITHIN_STEP)
+            raise UsageError(
+                "A step has called a verb of its flow. Call verbs from the flow itself, or from a helper that is no step."
+            )
         if get_ident() != self._thread:
-            raise UsageError(OTHER_THREAD)
+            raise UsageError(
+                "A verb of a flow was called from another thread. For steps side by side, write the flow `async def` and use "
+                "asyncio.gather, or use flow.run_all."
+            )
         self._verbs += 1
         self._stuck = False
 

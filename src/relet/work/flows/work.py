@@ -89,12 +89,10 @@ class Workshop:
     def of_call(self, call: Call[Any]) -> StepWork:
         """Hooks that name its task go around it; those for all tasks are around the flow already."""
         task, said = call.task, call.task.said.travels
-        known = self._known.get(task.name)
-        if known is None:
+        if (known := self._known.get(task.name)) is None:
             hooks = [hook for hook in task.around.runs if task.name in hook.tasks]
-            fn = task.fn if task.is_async and not hooks else (whole_async if task.is_async else whole)(task.fn)
-            fn = wrapped(fn, hooks, is_async=task.is_async)
-            known = self._known[task.name] = Known(task, fn)
+            fn = whole(task.fn) if not task.is_async else whole_async(task.fn) if hooks else task.fn
+            known = self._known[task.name] = Known(task, wrapped(fn, hooks, is_async=task.is_async))
         policy = known.policy if said.max_attempts is None else replace(known.policy, max_attempts=said.max_attempts)
         return StepWork(known, known.fn, policy, said.timeout_us or task.spec.timeout_us, call)
 
