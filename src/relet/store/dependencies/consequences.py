@@ -90,7 +90,7 @@ def consequences(
             yield Step("undo_abandoned", [{"job_id": job_id} for job_id in undos])
         closed, failing = yield from _count([moved for moved in ended if moved.flags & Flag.BATCH])
         parents = {moved.job_id: moved.to.value for moved in ended if moved.flags & Flag.PARENT}
-        found = yield from tell_children(parents | closed, failing, crowds)
+        found = (yield from tell_children(parents | closed, failing, crowds)) if parents or closed or failing else []
     yield from _tell_schedules(fired)
     if notable:
         yield Step("outbox_notify", [{"job_id": job_id, "event": f"job.{to}"} for job_id, _, to in sorted(notable)])
@@ -166,6 +166,8 @@ def lock_children(children: Iterable[bytes], name: str = "waiting_lock") -> Step
 
 def resolve(edges: Sequence[Row], flags: dict[bytes, int]) -> Steps[list[Moved]]:
     """Draw the consequences of edges (child, parent, need, outcome) that were resolved just now: see `tell_children`."""
+    if not edges:
+        return []
     done = Counter(child for child, *_ in edges)
     late = done.keys() - flags.keys()
     if late:  # their edges were committed since we looked
@@ -187,9 +189,9 @@ def let_go(children: Mapping[bytes, int]) -> Steps[list[Moved]]:
     limits or shares are returned: they have yet to pass, or to get a place."""
     plain = [child for child in sorted(children) if not children[child] & (_FAIR | _GATED)]
     fair = yield from newly_shared(plain)
-    rows = [{"job_id": child} for child in plain if child not in fair]
-    for name in ("free_scheduled", "free_ready", "free_waiting"):
-        yield Step(name, rows)
+    if rows := [{"job_id": child} for child in plain if child not in fair]:
+        for name in ("free_scheduled", "free_ready", "free_waiting"):
+            yield Step(name, rows)
     special = [child for child in children if children[child] & (_FAIR | _GATED)]
     return [Moved(child, children[child], State.WAITING) for child in (*special, *sorted(fair))]
 

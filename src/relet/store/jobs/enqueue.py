@@ -37,7 +37,8 @@ def script(jobs: Sequence[NewJob], batches: Sequence[NewBatch] = (), *, lent: bo
     first = [job for job in jobs if not aside(job)]
     plain = [job for job in first if job.options.unique is None]
     unique = [job for job in first if job.options.unique is not None]
-    yield from _plain(plain)
+    if plain:
+        yield from _plain(plain)
     answers = {job.id: Enqueued(job.id, True) for job in plain}
     unique.sort(key=lambda job: (job.task, job.options.unique or ""))
     for job in unique:

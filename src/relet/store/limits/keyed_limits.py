@@ -245,9 +245,9 @@ def _write(decision: Decision) -> Steps[LetIn]:
     fair |= yield from newly_shared(comer.job_id for comer in decision.passed if not comer.fair)
     plain = [comer for comer in decision.passed if comer.job_id not in fair]
     for name, gone in (("free_put_off", decision.deferred), ("free_ready", plain)):
-        rows = [{"job_id": comer.job_id} for comer in gone]
-        yield Step(name, rows)
-        yield Step("free_waiting", rows)
+        if rows := [{"job_id": comer.job_id} for comer in gone]:
+            yield Step(name, rows)
+            yield Step("free_waiting", rows)
     lined = [
         {"job_id": comer.job_id, "limit_name": name, "key": key, "line_place": comer.order[0]}
         for comer, (name, key) in sorted(decision.lined, key=lambda lined: lined[0].job_id)

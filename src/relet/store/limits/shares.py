@@ -121,7 +121,7 @@ def free_shared(children: Iterable[bytes]) -> Steps[None]:
 def newly_shared(children: Iterable[bytes]) -> Steps[set[bytes]]:
     """Of these jobs, which become ready and name no tenant, those whose queue has tenants by now."""
     rows = [{"job_id": child} for child in sorted(children)]
-    return {job_id for (job_id,) in (yield Step("share_mark", rows, fetch=True))}
+    return {job_id for (job_id,) in (yield Step("share_mark", rows, fetch=True))} if rows else set()
 
 
 class ShareVerbs(Verbs):
