@@ -45,18 +45,13 @@ def _one(_engine: str) -> int:
     return 1
 
 
-@pytest.mark.parametrize("known", range(9, 16))
+@pytest.mark.parametrize("known", range(9, 19))
 def test_a_process_of_an_earlier_release_that_starts_again_is_let_in(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, known: int
 ):
     """While hosts are upgraded one after the other. None of the steps since 9 has changed what a writer has to know."""
     url = f"sqlite:///{tmp_path}/relet.db"
-    with monkeypatch.context() as release:
-        release.setattr(
-            migration, "pending", lambda engine, version: [s for s in steps(engine) if version < s.version <= 16]
-        )
-        release.setattr(migration, "newest", lambda _: 16)
-        open_store(url).close()
+    open_store(url).close()
     monkeypatch.setattr(migration, "newest", lambda _: known)
     monkeypatch.setattr("relet.store.engine.migrate.newest", lambda _: known)
     store = open_store(url)

@@ -178,11 +178,7 @@ def _slower(store: Callable[[], Store], us: int, row: JobRow) -> bool:
 
 
 def _waited(store: Callable[[], Store], us: int, row: JobRow) -> bool:
-    """Where older code has not stored the wait, it counts from the enqueue."""
-    if (
-        row.started_at is not None
-        and (row.started_at - row.created_at if row.waited_us is None else row.waited_us) >= us
-    ):
+    if row.waited_us is not None and row.waited_us >= us:
         return True
     return any(one.waited_us is not None and one.waited_us >= us for one in _earlier(store, row))
 

@@ -128,7 +128,7 @@ class AttemptInfo(Record, frozen=True):
     @classmethod
     def of(cls, row: AttemptRow) -> AttemptInfo:
         """The record of a row."""
-        waited = None if row.waited_us is None else max(0, row.waited_us) / SECOND
+        waited = None if row.waited_us is None else row.waited_us / SECOND
         return cls._from(row, claim=row.epoch, seconds=row.took_us / SECOND, wait_seconds=waited)
 
 

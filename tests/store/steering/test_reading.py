@@ -253,8 +253,8 @@ def test_history_has_every_ended_claim_and_the_success(bed: Bed, store: Store) -
     worker.end(claim)
     then = BEGINNING + 10 * SECOND
     assert store.insights.attempts(job_id) == [
-        AttemptRow(job_id, 1, worker.id, "w1", BEGINNING, BEGINNING, "failure", "no", "line 1", 0),
-        AttemptRow(job_id, 2, worker.id, "w1", then, then, "success", "", "", 0),
+        AttemptRow(job_id, 1, worker.id, "w1", BEGINNING, BEGINNING, "failure", "no", "line 1", BEGINNING),
+        AttemptRow(job_id, 2, worker.id, "w1", then, then, "success", "", "", then),
     ]
 
 

@@ -6,20 +6,16 @@ from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 
 from relet.job.textsafe import storable
-from relet.runtime.clock import Clock
-from relet.store.engine.contention import repeated
-from relet.store.engine.link import Link, Tx
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Tx
 from relet.store.jobs.listing import job_row
 from relet.store.port.operating import OPEN, BulkItem, BulkRow
 from relet.store.port.page import FIRST_ID, LAST_ID, page_size
 from relet.store.port.rows import JobRow
 
 
-class BulkVerbs:
+class BulkVerbs(Verbs):
     """The verbs, over any link."""
-
-    _link: Link
-    real: Clock
 
     @repeated
     def begin_bulk(self, action_id: bytes, request: str, by: str) -> None:
@@ -69,10 +65,8 @@ def forget_bulk(tx: Tx, older_us: int, limit: int) -> bool:
     return bool(old)
 
 
-class BulkReading:
+class BulkReading(Verbs):
     """The reading, over any link."""
-
-    _link: Link
 
     def bulk_actions(self, limit: int, only: bytes | None = None) -> list[BulkRow]:
         with self._link.read() as tx:
@@ -80,8 +74,7 @@ class BulkReading:
             return [BulkRow(*row) for row in rows]
 
     def open_bulk_actions(self) -> list[bytes]:
-        with self._link.read() as tx:
-            return [action_id for (action_id,) in tx.all("bulk_open")]
+        return [action_id for (action_id,) in self._rows("bulk_open")]
 
     def bulk_items(self, action_id: bytes, outcome: str, limit: int, after: bytes | None = None) -> list[BulkItem]:
         with self._link.read() as tx:

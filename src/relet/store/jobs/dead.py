@@ -17,13 +17,12 @@ from relet.job.job import Flag, Options
 from relet.job.redact import Redactor
 from relet.job.state import State
 from relet.job.textsafe import storable
-from relet.runtime.clock import Clock
 from relet.store.dependencies import lines
 from relet.store.dependencies.consequences import DELETED, Moved, consequences, let_go, tell_children
 from relet.store.dependencies.tie import tell_whole_crowds
 from relet.store.engine.arguments import set_arguments
-from relet.store.engine.contention import repeated
-from relet.store.engine.link import Link, Params, Tx
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Params, Tx
 from relet.store.engine.options import lifted, options_of
 from relet.store.engine.script import Steps, drive
 from relet.store.flows.reading import flows_among
@@ -41,11 +40,8 @@ _ASKS = int(Flag.GATED | Flag.FAIR)
 _REDACTOR = Redactor()
 
 
-class DeadVerbs:
+class DeadVerbs(Verbs):
     """The verbs on dead letters, over any link."""
-
-    _link: Link
-    real: Clock
 
     @repeated
     def retry_dead(self, job_id: bytes, args: str | None, by: str) -> bool:
@@ -219,14 +215,11 @@ def _take_unique(tx: Tx, job_id: bytes, task: str, options: str | None) -> int:
     )
 
 
-class DeadReading:
+class DeadReading(Verbs):
     """The dead letters as people see them."""
 
-    _link: Link
-
     def dead_letter(self, job_id: bytes) -> DeadRow | None:
-        with self._link.read() as tx:
-            return next((_row(row) for row in tx.all("dead_letter", job_id=job_id)), None)
+        return next((_row(row) for row in self._rows("dead_letter", job_id=job_id)), None)
 
     def dead(self, wanted: DeadFilter) -> list[DeadRow]:
         before, size = wanted.before or LAST_ID, page_size(wanted.limit)
@@ -244,12 +237,10 @@ class DeadReading:
             return int(tx.all("dead_count", cap=cap, **_conditions(wanted))[0][0])
 
     def failures(self, task: str = "", queue: str = "", cap: int = 10_000) -> list[tuple[bytes, str, str, int]]:
-        with self._link.read() as tx:
-            return tx.all("dead_failures", task=task, queue=queue, cap=cap)
+        return self._rows("dead_failures", task=task, queue=queue, cap=cap)
 
     def dead_stats(self, cap: int = 100_000) -> list[tuple[str, int, int]]:
-        with self._link.read() as tx:
-            return [(queue, int(total), int(resolved)) for queue, total, resolved in tx.all("dead_stats", cap=cap)]
+        return [(queue, int(total), int(resolved)) for queue, total, resolved in self._rows("dead_stats", cap=cap)]
 
 
 def _by_error(wanted: DeadFilter) -> bool:

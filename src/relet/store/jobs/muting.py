@@ -5,20 +5,16 @@ from __future__ import annotations
 from relet.errors import Refused
 from relet.job.cause import UNREADABLE, Cause, grouped
 from relet.job.textsafe import storable
-from relet.runtime.clock import Clock
-from relet.store.engine.contention import repeated
-from relet.store.engine.link import Link, Tx
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Tx
 from relet.store.port.rows import MutedRow
 
 LOOKED_AT = 10_000
 """So many unresolved dead letters are looked at, the newest first; as many as causes are made of."""
 
 
-class MutingVerbs:
+class MutingVerbs(Verbs):
     """The verbs on muted causes, over any link."""
-
-    _link: Link
-    real: Clock
 
     @repeated
     def mute(self, cause: str, by: str, notes: str) -> int | None:
@@ -53,10 +49,8 @@ class MutingVerbs:
             return sum(_resolve(tx, cause, row.muted_by, row.notes) for cause, row in causes)
 
 
-class MutedReading:
+class MutedReading(Verbs):
     """The muted causes as people see them."""
-
-    _link: Link
 
     def muted(self) -> list[MutedRow]:
         with self._link.read() as tx:

@@ -14,7 +14,8 @@ from relet.job.state import State
 from relet.store.dependencies.consequences import Moved, consequences
 from relet.store.engine.arguments import set_arguments
 from relet.store.engine.backup_rows import COLUMNS
-from relet.store.engine.link import Link, Tx
+from relet.store.engine.contention import Verbs
+from relet.store.engine.link import Tx
 from relet.store.engine.options import options_of
 from relet.store.engine.script import drive
 from relet.store.jobs.reorder import CANCELLED, WAITS
@@ -23,10 +24,8 @@ from relet.store.port.operating import DeadLetterFacts
 _TOLD = int(Flag.NOTIFY | Flag.FIRED)
 
 
-class UndoingVerbs:
+class UndoingVerbs(Verbs):
     """The verbs, over any link."""
-
-    _link: Link
 
     def bury_again(self, letters: Sequence[tuple[bytes, DeadLetterFacts]]) -> list[bytes]:
         left, moves = dict(letters), list[Moved]()
@@ -47,8 +46,7 @@ class UndoingVerbs:
         return [moved.job_id for moved in moves]
 
     def back_up(self, job_id: bytes) -> str:
-        with self._link.read() as tx:
-            return msgspec.json.encode({table: tx.all(f"backup_{table}", job_id=job_id) for table in COLUMNS}).decode()
+        return msgspec.json.encode({table: self._rows(f"backup_{table}", job_id=job_id) for table in COLUMNS}).decode()
 
     def restore(self, job_id: bytes, backup: str) -> bool:
         rows = {table: [_row(table, cells) for cells in found] for table, found in msgspec.json.decode(backup).items()}

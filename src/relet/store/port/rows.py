@@ -90,8 +90,13 @@ class JobRow(NamedTuple):
     message: str | None
     cancel_asked: str | None
     """The reason, when someone asked to cancel it and it still runs."""
-    waited_us: int | None = None
-    """How long it was ready before the claim of `started_at`. None: older code has claimed it."""
+    ready_at: int | None = None
+    """Since when it had been ready at `started_at`. None: older code has claimed it."""
+
+    @property
+    def waited_us(self) -> int | None:
+        """Until `started_at`; from the enqueue, if it is not known when it was ready."""
+        return None if self.started_at is None else max(0, self.started_at - (self.ready_at or self.created_at))
 
 
 class AttemptRow(msgspec.Struct, frozen=True):
@@ -106,8 +111,13 @@ class AttemptRow(msgspec.Struct, frozen=True):
     outcome: str
     error: str
     stack: str
-    waited_us: int | None = None
-    """How long the job was ready before this claim. None: older code has claimed it."""
+    ready_at: int | None = None
+    """Since when the job had been ready. None: older code has claimed it."""
+
+    @property
+    def waited_us(self) -> int | None:
+        """From then until the claim. Nothing, where the clock was set back between."""
+        return None if self.ready_at is None else max(0, self.started_at - self.ready_at)
 
     @property
     def took_us(self) -> int:

@@ -9,19 +9,16 @@ from relet.job import webhook
 from relet.job.cause import Cause, CauseHistory, continued, grouped
 from relet.job.envelope import PREFIX
 from relet.job.textsafe import storable
-from relet.runtime.clock import DAY, Clock
-from relet.store.engine.contention import repeated
-from relet.store.engine.link import Link, Tx
+from relet.runtime.clock import DAY
+from relet.store.engine.contention import Verbs, repeated
+from relet.store.engine.link import Tx
 from relet.store.jobs.listing import find
 from relet.store.jobs.muting import LOOKED_AT
 from relet.store.relational.webhooks import hearers
 
 
-class CauseVerbs:
+class CauseVerbs(Verbs):
     """The verbs, over any link."""
-
-    _link: Link
-    real: Clock
 
     def track_causes(self) -> None:
         with self._link.read() as tx:
@@ -69,10 +66,8 @@ def _histories(tx: Tx, causes: Sequence[str]) -> dict[str, CauseHistory]:
     return {row[0]: CauseHistory(*row) for row in tx.each("cause_row", [{"cause": cause} for cause in causes])}
 
 
-class CauseReading:
+class CauseReading(Verbs):
     """The reading, over any link."""
-
-    _link: Link
 
     def cause_news(self) -> tuple[int, int]:
         with self._link.glance() as tx:

@@ -115,7 +115,7 @@ select j.id, j.task, j.queue, j.priority,
        -- Of a job that waits again, why its last run ended.
        case when f.outcome = 'succeeded' then null else coalesce(d.error, f.error, a.error) end,
        u.percent, u.message, c.reason,
-       coalesce(u.waited_us, f.waited_us, case when d.job_id is not null then a.waited_us end)
+       coalesce(u.ready_at, f.ready_at, case when d.job_id is not null then a.ready_at end)
 from page
 cross join relet.job j -- in this order, whatever SQLite guesses
 left join relet.waiting h on h.job_id = j.id
@@ -159,12 +159,12 @@ order by j.id desc;
 
 -- name: insight_attempts
 -- The newest claims that ended, the successful one included; both by primary key.
-select job_id, epoch, session_id, worker, started_at, ended_at, outcome, error, stack, waited_us
-from (select a.job_id, a.epoch, a.session_id, w.worker, a.started_at, a.ended_at, a.outcome, a.error, a.stack, a.waited_us
+select job_id, epoch, session_id, worker, started_at, ended_at, outcome, error, stack, ready_at
+from (select a.job_id, a.epoch, a.session_id, w.worker, a.started_at, a.ended_at, a.outcome, a.error, a.stack, a.ready_at
       from relet.attempt a left join relet.session w on w.id = a.session_id
       where a.job_id = :job_id
       union all
-      select f.job_id, f.epoch, f.session_id, w.worker, f.started_at, f.finished_at, 'success', '', '', f.waited_us
+      select f.job_id, f.epoch, f.session_id, w.worker, f.started_at, f.finished_at, 'success', '', '', f.ready_at
       from relet.finished f left join relet.session w on w.id = f.session_id
       where f.job_id = :job_id and f.outcome = 'succeeded') ended
 order by epoch desc limit :limit;

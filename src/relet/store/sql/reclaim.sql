@@ -20,15 +20,15 @@ select r.job_id, r.flags, r.suspicions, r.claimed_at from relet.running r where 
 for update;
 
 -- name: reclaim_attempts
-insert into relet.attempt (job_id, epoch, session_id, waited_us, started_at, ended_at, outcome, error, stack)
-select r.job_id, r.epoch, r.session_id, r.waited_us, r.claimed_at, relet.now_us(), :ended, :cause, ''
+insert into relet.attempt (job_id, epoch, session_id, ready_at, started_at, ended_at, outcome, error, stack)
+select r.job_id, r.epoch, r.session_id, r.ready_at, r.claimed_at, relet.now_us(), :ended, :cause, ''
 from relet.running r where r.session_id = :session_id
 on conflict do nothing;
 
 -- name: reclaim_cancelled
 -- A cancel that reached nobody alive is honoured now.
-insert into relet.finished (job_id, outcome, session_id, epoch, attempt, waited_us, started_at, finished_at, result, error)
-select r.job_id, 'cancelled', r.session_id, r.epoch, r.attempt, r.waited_us, r.claimed_at, relet.now_us(), null, c.reason
+insert into relet.finished (job_id, outcome, session_id, epoch, attempt, ready_at, started_at, finished_at, result, error)
+select r.job_id, 'cancelled', r.session_id, r.epoch, r.attempt, r.ready_at, r.claimed_at, relet.now_us(), null, c.reason
 from relet.running r join relet.control c on c.job_id = r.job_id
 where r.session_id = :session_id and c.verb = 'cancel'
 returning job_id;

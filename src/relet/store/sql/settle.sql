@@ -16,14 +16,14 @@ for update;
 
 -- name: settle_attempt
 -- History: how this claim ended. Not written for a success, which has its row in `finished`.
-insert into relet.attempt (job_id, epoch, session_id, waited_us, started_at, ended_at, outcome, error, stack)
-select r.job_id, r.epoch, r.session_id, r.waited_us, r.claimed_at, relet.now_us(), :ended, :error, :stack
+insert into relet.attempt (job_id, epoch, session_id, ready_at, started_at, ended_at, outcome, error, stack)
+select r.job_id, r.epoch, r.session_id, r.ready_at, r.claimed_at, relet.now_us(), :ended, :error, :stack
 from relet.running r where r.job_id = :job_id and r.session_id = :session_id and r.epoch = :epoch;
 
 -- name: settle_finished
 -- running -> succeeded or cancelled.
-insert into relet.finished (job_id, outcome, session_id, epoch, attempt, waited_us, started_at, finished_at, result, error)
-select r.job_id, :state, r.session_id, r.epoch, :attempt, r.waited_us, r.claimed_at, relet.now_us(), :result, :error
+insert into relet.finished (job_id, outcome, session_id, epoch, attempt, ready_at, started_at, finished_at, result, error)
+select r.job_id, :state, r.session_id, r.epoch, :attempt, r.ready_at, r.claimed_at, relet.now_us(), :result, :error
 from relet.running r where r.job_id = :job_id and r.session_id = :session_id and r.epoch = :epoch;
 
 -- name: settle_dead

@@ -90,7 +90,7 @@ def claim_wide(tx: SqliteTx, session_id: bytes, want: Want, now: int) -> list[Cl
     lanes = list({lane[:2]: lane for lane in want.lanes}.values())
     taken = tx.all("claim_wide", lanes=msgspec.json.encode(lanes).decode(), limit=want.limit, **takeable(want, now))
     rows = [row for row in taken if row[12] is not None]  # a pointer whose job was deleted by hand is let to nobody
-    tx.each_row("wide_running", [row[1:2] for row in rows], session_id, now, now)
+    tx.each_row("wide_running", [row[1:2] for row in rows], session_id, now)
     tx.each_row("wide_taken", [row[1:2] for row in taken])
     claims: list[Claim] = []
     for place, some in groupby(rows, itemgetter(0)):

@@ -83,22 +83,21 @@ def _spans(insights: Insights, job: JobRow) -> Iterator[TimelineSpan]:
     at = attempts[-MOST - 1].ended_at if len(attempts) > MOST else job.created_at
     for one in attempts[-MOST:]:
         failed = "dead" if job.state is State.DEAD and one.epoch == job.epoch else "retrying"
-        yield from _before(at, one.started_at, one.waited_us)
+        yield from _before(at, one.ready_at, one.started_at)
         yield TimelineSpan(
             one.started_at, one.ended_at, _STATES.get(one.outcome, failed), f"attempt {one.epoch}, {one.outcome}"
         )
         at = one.ended_at
     if job.state is State.RUNNING and job.started_at:
-        yield from _before(at, job.started_at, job.waited_us)
+        yield from _before(at, job.ready_at, job.started_at)
         yield TimelineSpan(job.started_at, None, "running", f"attempt {job.epoch}, running")
     elif job.ended_at is None or job.ended_at > at:
         yield TimelineSpan(at, job.ended_at, "waiting", "waited")
 
 
-def _before(since: int, started_at: int, waited_us: int | None) -> Iterator[TimelineSpan]:
+def _before(since: int, ready_at: int | None, started_at: int) -> Iterator[TimelineSpan]:
     """The time before an attempt. Only its last part is the wait time of the figures."""
-    ready_at = since if waited_us is None else started_at - waited_us
-    if ready_at - since > _AT_ONCE_US:
+    if ready_at is not None and since + _AT_ONCE_US < ready_at <= started_at:
         yield TimelineSpan(since, ready_at, "scheduled", "delayed or held back")
         since = ready_at
     yield TimelineSpan(since, started_at, "waiting", "waited")

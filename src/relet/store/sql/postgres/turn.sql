@@ -26,10 +26,10 @@ gone as (
       and coalesce(r.session_id = (select me.id from me), false)
       -- Those with other flags than these are passed by: more than this has to be written for them.
       and r.flags & ~(:flags) = 0
-    returning r.job_id, r.epoch, r.attempt, r.claimed_at, r.waited_us, r.flags, r.queue, r.counted),
+    returning r.job_id, r.epoch, r.attempt, r.claimed_at, r.ready_at, r.flags, r.queue, r.counted),
 done as (
-    insert into relet.finished (job_id, outcome, session_id, epoch, attempt, waited_us, started_at, finished_at, result)
-    select g.job_id, 'succeeded', :session_id, g.epoch, g.attempt, g.waited_us, g.claimed_at, (select me.now from me),
+    insert into relet.finished (job_id, outcome, session_id, epoch, attempt, ready_at, started_at, finished_at, result)
+    select g.job_id, 'succeeded', :session_id, g.epoch, g.attempt, g.ready_at, g.claimed_at, (select me.now from me),
            -- A subscript would walk the texts before it.
            (select to_jsonb(:result_texts)) ->> (width_bucket(g.job_id, :settle_ids) - 1)
     from gone g)
@@ -87,9 +87,9 @@ taken as (
               r.attempt, r.crashes, r.suspicions, r.releases, r.ready_at),
 held as (
     insert into relet.running (job_id, session_id, epoch, queue, rank, flags, attempt, crashes, suspicions, releases, claimed_at,
-                               waited_us)
+                               ready_at)
     select t.job_id, me.id, t.epoch, t.queue, t.rank, t.flags, t.attempt, t.crashes, t.suspicions, t.releases, me.now,
-           me.now - t.ready_at
+           t.ready_at
     from me cross join taken t)
 
 -- name: part_settle_none
@@ -157,9 +157,9 @@ taken as (
               r.attempt, r.crashes, r.suspicions, r.releases, r.ready_at),
 held as (
     insert into relet.running (job_id, session_id, epoch, queue, rank, flags, attempt, crashes, suspicions, releases, claimed_at,
-                               waited_us, counted)
+                               ready_at, counted)
     select t.job_id, me.id, t.epoch, t.queue, t.rank, t.stored, t.attempt, t.crashes, t.suspicions, t.releases, me.now,
-           me.now - t.ready_at, case when t.flags & 32 <> 0 then 1 end
+           t.ready_at, case when t.flags & 32 <> 0 then 1 end
     from me cross join taken t),
 started as materialized (
     select m.queue, (select count(*) from taken t where t.queue = m.queue) as units from room m),
@@ -248,10 +248,10 @@ with gone as (
     delete from relet.running r
     using unnest(:settle_ids, :epoch_integers, :result_texts) as e(job_id, epoch, result)
     where r.job_id = e.job_id and r.epoch = e.epoch and r.session_id is not distinct from :session_id
-    returning r.job_id, r.session_id, r.epoch, r.attempt, r.claimed_at, r.waited_us, r.flags, r.queue, r.counted, e.result),
+    returning r.job_id, r.session_id, r.epoch, r.attempt, r.claimed_at, r.ready_at, r.flags, r.queue, r.counted, e.result),
 done as (
-    insert into relet.finished (job_id, outcome, session_id, epoch, attempt, waited_us, started_at, finished_at, result)
-    select g.job_id, 'succeeded', g.session_id, g.epoch, g.attempt, g.waited_us, g.claimed_at, (select relet.now_us()), g.result
+    insert into relet.finished (job_id, outcome, session_id, epoch, attempt, ready_at, started_at, finished_at, result)
+    select g.job_id, 'succeeded', g.session_id, g.epoch, g.attempt, g.ready_at, g.claimed_at, (select relet.now_us()), g.result
     from gone g),
 keys as (
     delete from relet.unique_key k

@@ -26,9 +26,9 @@ limit :limit;
 -- ready -> running: all places of the lane from the first to the last; if some between them are passed by, those in `seqs`.
 /* replayable */
 insert into relet.running (job_id, session_id, epoch, queue, rank, flags, attempt, crashes, suspicions, releases, claimed_at,
-                           waited_us, counted)
+                           ready_at, counted)
 select r.job_id, :session_id, r.epoch + 1, r.queue, r.rank, r.flags, r.attempt, r.crashes, r.suspicions, r.releases, :claimed_at,
-       :claimed_at - r.ready_at, :counted
+       r.ready_at, :counted
 from relet.ready r
 where r.queue = :queue and r.rank = :rank and r.seq between :first and :last
   and (:seqs is null or r.seq in (select value from json_each(:seqs)));
@@ -91,8 +91,8 @@ on conflict (scope, key) do nothing;
 -- than these, for more than this has to be written for those: how many rows are written says how many did.
 /* replayable */
 with e(job_id, epoch, result) as (values (?, ?, ?))
-insert into relet.finished (job_id, outcome, session_id, epoch, attempt, waited_us, started_at, finished_at, result)
-select r.job_id, 'succeeded', r.session_id, r.epoch, r.attempt, r.waited_us, r.claimed_at, ?, e.result
+insert into relet.finished (job_id, outcome, session_id, epoch, attempt, ready_at, started_at, finished_at, result)
+select r.job_id, 'succeeded', r.session_id, r.epoch, r.attempt, r.ready_at, r.claimed_at, ?, e.result
 from e cross join relet.running r
 where r.job_id = e.job_id and r.epoch = e.epoch and r.session_id = ? and r.flags & ~? = 0;
 

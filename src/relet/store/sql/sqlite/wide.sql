@@ -16,11 +16,11 @@ where r.queue = json_extract(l.value, '$[0]') and r.rank = json_extract(l.value,
 limit :limit;
 
 -- name: wide_running
--- By place: rows of job_id; then session_id, and claimed_at twice.
+-- By place: rows of job_id; then session_id, claimed_at.
 with e(job_id) as (values (?))
 insert into relet.running (job_id, session_id, epoch, queue, rank, flags, attempt, crashes, suspicions, releases, claimed_at,
-                           waited_us)
-select r.job_id, ?, r.epoch + 1, r.queue, r.rank, r.flags, r.attempt, r.crashes, r.suspicions, r.releases, ?, ? - r.ready_at
+                           ready_at)
+select r.job_id, ?, r.epoch + 1, r.queue, r.rank, r.flags, r.attempt, r.crashes, r.suspicions, r.releases, ?, r.ready_at
 from e cross join relet.ready r where r.job_id = e.job_id;
 
 -- name: wide_taken
