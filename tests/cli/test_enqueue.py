@@ -10,6 +10,7 @@ import pytest
 
 from relet.job.state import State
 from relet.records.jobs import EnqueuedJob
+from relet.store.port.rows import JobFilter
 from tests.cli.conftest import Cli, Shop
 from tests.cli.schema_check import conforms
 
@@ -176,6 +177,12 @@ def test_waiting_ends_with_124_when_nobody_works(cli: Cli, shop: Shop) -> None:
     assert ran.out == ""
     assert "start one: relet worker -q default" in ran.err
     assert "relet jobs why" in ran.err
+
+
+def test_the_timeout_of_waiting_is_not_that_of_the_job(cli: Cli, shop: Shop) -> None:
+    assert cli("enqueue", "greet", "x", "--max-attempts", "2", "--wait", "--timeout", "0.01").status == 124
+    (job,) = shop.store.insights.jobs(JobFilter())
+    assert job.options == '{"max_attempts":2}'
 
 
 def test_run_runs_the_task_here_and_prints_its_result(cli: Cli, shop: Shop) -> None:

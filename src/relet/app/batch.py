@@ -24,7 +24,7 @@ from relet.job.duration import Duration
 from relet.job.ids import as_uuid
 from relet.job.job import NewBatch, ParentEnd
 from relet.operations import batches
-from relet.operations.perform import walked
+from relet.operations.pages import walked
 from relet.operations.python import do, listed
 from relet.records.jobs import BatchInfo
 

@@ -17,7 +17,7 @@ from relet.errors import DefinitionError, UsageError
 from relet.job.breaker import Breaker
 from relet.job.duration import Duration, to_bytes, to_us
 from relet.job.job import MAX_CRASHES, OnConflict, Options
-from relet.job.keys import KeyTemplate, searchable
+from relet.job.keys import KeyTemplate
 from relet.job.moment import to_at
 from relet.job.names import label_name, queue_name
 from relet.job.nearest import nearest
@@ -25,6 +25,7 @@ from relet.job.priority import NORMAL, Priority, to_priority
 from relet.job.raised import OUTAGE_ATTEMPTS
 from relet.job.requirements import Scalar, tokens
 from relet.job.retry import Retry
+from relet.job.searchable import searchable
 from relet.job.webhook import checked_url
 
 Executor = Literal["auto", "thread", "process", "remote"]

@@ -14,7 +14,7 @@ from relet.cli.output import Output
 from relet.cli.parser import Parser, Verbs, count
 from relet.cli.table import Column
 from relet.operations import batches
-from relet.operations.perform import walked
+from relet.operations.pages import walked
 from relet.records.jobs import BatchInfo
 from relet.records.words import ago, clock
 

@@ -79,11 +79,8 @@ def run(at: CommandHost, args: Namespace, out: Output) -> None:
     at.makes_store = True
     at.app, at.settings = code_here(args, out)
     call = call_of(at.app, args, out)
-    options: dict[str, Any] = {
-        "rerun": args.rerun or None,
-        "tags": _tags(args),
-        "timeout": None,
-    }  # --timeout is that of --wait
+    options: dict[str, Any] = {"rerun": args.rerun or None, "tags": _tags(args)}
+    options["timeout"] = None  # --timeout limits --wait, not the job
     options["after"] = [_parent(at.store, text) for text in args.after] or None
     made = at.pass_on(enqueue, by_name=at.app is None, **call, **options)
     if args.wait:
@@ -176,7 +173,8 @@ def _print_job(at: CommandHost, job: Job[Any], out: Output) -> None:
 
 def _warn_unserved(at: CommandHost, job: Job[Any], out: Output) -> None:
     """Waiting for ever for want of a worker should not be a riddle."""
-    from relet.records.workers import RemoteTasks, WorkerInfo
+    from relet.records.remote import RemoteTasks
+    from relet.records.workers import WorkerInfo
 
     info = job.info()
     if not any(WorkerInfo.of(session).serves(info.queue) for session in at.store.insights.sessions()):

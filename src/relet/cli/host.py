@@ -14,7 +14,8 @@ from relet.cli.output import Output
 from relet.cli.target import names_store, opened, resolved
 from relet.job.duration import to_us
 from relet.operations.operation import Host, Invocation, Operation, Trace
-from relet.operations.perform import ListPage, perform, taken, walked
+from relet.operations.pages import ListPage, walked
+from relet.operations.perform import perform, taken
 from relet.operations.visitor import Role, Visitor, user_name
 from relet.runtime.clock import Clock, Ids, SystemClock
 from relet.runtime.forksafe import cached_property

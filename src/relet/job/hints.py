@@ -1,4 +1,4 @@
-"""Which type hints a payload can follow, and what has to be checked for each.
+"""Which type hints a payload can follow, what has to be checked for each, and their JSON Schemas.
 
 A hint is carried if what arrives can only be what was sent. Hence unions of types that look alike in JSON
 (`UUID | str`) are refused when the task is defined; a value that would not survive the way is refused when it is sent

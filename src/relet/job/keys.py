@@ -9,10 +9,9 @@ refused.
 from __future__ import annotations
 
 import inspect
-import json
 import re
 import string
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum
@@ -116,25 +115,6 @@ def hashed(value: object, hash_key: str) -> str:
     except ValueError as flaw:
         raise UsageError(f"The value cannot be a part of a key, because it {flaw}.") from None
     return hmac.digest(hash_key.encode(), text.encode(errors="surrogatepass"), "sha256").hex()[:_DIGEST_CHARS]
-
-
-def searchable(given: Sequence[str], signature: inspect.Signature, task: str) -> tuple[str, ...]:
-    """Paths to the arguments by which an encrypted job is found, such as "user.id": fields of a key. Raises DefinitionError."""
-    paths = (given,) if isinstance(given, str) else tuple(given)
-    for path in paths:
-        KeyTemplate.parse(f"{{{path}}}", signature, task)
-    return paths
-
-
-def terms_of(args: str, paths: Sequence[str]) -> Iterator[str]:
-    """`user.id=42`, as people search for it, for each of these paths that has a value in the JSON of the arguments."""
-    arguments = json.loads(args)
-    for path in paths:
-        value: Any = arguments
-        for name in path.split("."):
-            value = cast("dict[str, Any]", value).get(name) if isinstance(value, dict) else None
-        if value is not None:
-            yield f"{path}={value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)}"
 
 
 def _parse(text: str, signature: inspect.Signature, task_name: str) -> KeyTemplate:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, Protocol, TypeVar, cast
-from uuid import UUID
+from typing import Any, TypeVar, cast
 
 import msgspec
 
@@ -22,8 +21,6 @@ ASKED_CHARS = 4_000
 REASON_CHARS = 1_000
 
 _REDACTOR = Redactor()
-PAGE = 500
-"""The most items that are asked for in one page."""
 
 
 class Forbidden(ReletError):
@@ -119,33 +116,3 @@ def _json(value: Any) -> str | None:
     if value is None:
         return None
     return clip(_REDACTOR.json(msgspec.json.encode(shown(value)).decode()), ASKED_CHARS)
-
-
-class ListPage(Protocol):
-    """A page of a list."""
-
-    @property
-    def next(self) -> UUID | None:
-        """The cursor of the next page; None on the last page."""
-        ...
-
-
-P = TypeVar("P", bound=ListPage)
-
-
-def walked(
-    ask: Callable[..., P],
-    items: Callable[[P], Sequence[T]],
-    cursor: str = "before",
-    /,
-    limit: int | None = None,
-    **given: Any,
-) -> Iterator[T]:
-    """Yield the first `limit` items of a list, by default all. `ask` takes `given` and returns one page; its argument named
-    `cursor` says where the page begins."""
-    while limit is None or limit > 0:
-        page = ask(**given, limit=PAGE if limit is None else min(limit, PAGE))
-        yield from items(page)
-        if page.next is None:
-            return
-        given[cursor], limit = page.next, None if limit is None else limit - len(items(page))

@@ -13,7 +13,8 @@ from uuid import UUID
 
 from relet.job.moment import to_at
 from relet.operations.operation import AnyOperation, Host, Invocation, Operation, Trace
-from relet.operations.perform import ListPage, perform, taken, walked
+from relet.operations.pages import ListPage, walked
+from relet.operations.perform import perform, taken
 from relet.operations.visitor import Role, Visitor
 
 P = TypeVar("P", bound=ListPage)

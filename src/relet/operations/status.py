@@ -14,8 +14,9 @@ from relet.operations.doctor.problems import open_breakers, problems
 from relet.operations.operation import Input, Invocation, query
 from relet.records.queues import CAP, QueueInfo
 from relet.records.record import Record
+from relet.records.remote import RemoteTasks
 from relet.records.status import ScheduleCounts, Status, TaskInfo, Who
-from relet.records.workers import RemoteTasks, WorkerInfo
+from relet.records.workers import WorkerInfo
 from relet.store.port.store import Store
 
 

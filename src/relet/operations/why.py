@@ -15,7 +15,7 @@ from relet.job.why.jobs import JobSituation, explain
 from relet.operations.choice import OneJob, job_of
 from relet.operations.operation import Invocation, query
 from relet.records.jobs import WhyJob
-from relet.records.workers import RemoteTasks
+from relet.records.remote import RemoteTasks
 from relet.store.port.insights import Insights
 
 

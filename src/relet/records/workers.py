@@ -1,11 +1,8 @@
-"""A worker process, the leases that it holds, and which tasks only remote workers run."""
+"""A worker process, and the leases that it holds."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from datetime import datetime
-from shlex import quote
-from typing import Any
 from uuid import UUID
 
 from msgspec import field
@@ -14,8 +11,7 @@ from relet.job import surroundings
 from relet.job.moment import from_at_or_none
 from relet.records.record import Record, words_of
 from relet.records.shown import Said
-from relet.runtime.clock import DAY, SECOND
-from relet.store.port.insights import Insights
+from relet.runtime.clock import SECOND
 from relet.store.port.records import Reclaimed
 from relet.store.port.rows import LeaseRow, SessionRow
 
@@ -23,7 +19,6 @@ NO_PID = 0
 """Marks the session of a remote worker. Its host is that of the server at which it was opened."""
 
 _ASKED = {"drain": "draining", "stop": "stopping"}
-LATELY_US = 7 * DAY
 
 
 class WorkerInfo(Record, frozen=True):
@@ -145,28 +140,3 @@ class RecoveredWorker(Record, frozen=True):
     def of(cls, row: Reclaimed) -> RecoveredWorker:
         """The record of an answer."""
         return cls(UUID(bytes=row.session_id), row.worker, row.returned, row.dead, row.cancelled)
-
-
-class RemoteTasks:
-    """The tasks whose jobs `relet worker` would not help. A task's declaration tells, if it is among `declared`; else the kind
-    of worker that had it last."""
-
-    def __init__(self, insights: Insights, declared: Mapping[str, Any] | None = None) -> None:
-        self._insights = insights
-        self._declared: Mapping[str, Any] = declared or {}
-        self._seen: dict[str, bool] | None = None
-
-    def __contains__(self, task: str) -> bool:
-        if task in self._declared:
-            return bool(self._declared[task].spec.executor == "remote")
-        if self._seen is None:
-            rows = reversed(self._insights.sessions(LATELY_US))
-            self._seen = {name: row.pid == NO_PID for row in rows for name in words_of(row.tasks)}
-        return self._seen.get(task, False)
-
-    def remedy(self, queue: str) -> str:
-        """What gets the first job of an unserved queue running."""
-        for _, task, _ in self._insights.head(queue, 1):
-            if task in self:
-                return f"start a remote worker for {task}"
-        return f"relet worker -q {quote(queue)}"

@@ -1,4 +1,5 @@
-"""A log file for each slot, turned over by size and by day. Old ones are compressed, and go when there are too many.
+"""A log file for each slot: written, turned over by size and by day, and read. Old ones are compressed, and go when there are
+too many.
 
     web-1.log            what is written now
     web-1.log.17.gz      what was before it: the higher the number, the newer

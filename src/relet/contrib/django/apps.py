@@ -1,4 +1,4 @@
-"""What happens when Django starts, and after `migrate`."""
+"""What happens when Django starts, after `migrate`, and in its system checks."""
 
 from __future__ import annotations
 

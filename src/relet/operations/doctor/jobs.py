@@ -11,9 +11,10 @@ from relet.job.nearest import nearest
 from relet.operations.doctor.findings import Findings, Patient, bad, note, ok, warning
 from relet.operations.doctor.problems import problems_of_queues
 from relet.records.queues import QueueInfo
+from relet.records.remote import RemoteTasks
 from relet.records.status import Finding
 from relet.records.words import ago, at_of, clock, plural
-from relet.records.workers import RemoteTasks, WorkerInfo
+from relet.records.workers import WorkerInfo
 from relet.runtime.clock import DAY, HOUR, SECOND
 from relet.store.port.rows import JobFilter
 

@@ -9,9 +9,10 @@ from relet.job.duration import format_us
 from relet.job.health import STALE_TURNS
 from relet.records.breakers import BreakerStatus
 from relet.records.queues import CAP, QueueInfo
+from relet.records.remote import RemoteTasks
 from relet.records.status import ProblemInfo, Status
 from relet.records.words import at_of, plural
-from relet.records.workers import RemoteTasks, WorkerInfo
+from relet.records.workers import WorkerInfo
 from relet.runtime.clock import SECOND
 from relet.store.port.rows import ScheduleCountsRow
 from relet.store.port.store import Store

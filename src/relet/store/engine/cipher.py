@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from relet.job.envelope import NEED, PREFIX, needs_for
 from relet.job.job import NewJob, Options
-from relet.job.keys import terms_of
+from relet.job.searchable import terms_of
 from relet.job.settlement import Settle
 from relet.store.engine.keyring import keyring_of
 from relet.store.engine.secret_columns import READ_MEMBERS, TABLES, SecretColumn

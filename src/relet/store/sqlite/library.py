@@ -8,14 +8,11 @@ opens a file: then all that apsw has open of it is closed, between two transacti
 
 from __future__ import annotations
 
-import fcntl
 import os
-import select
 import sqlite3
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Protocol
@@ -27,6 +24,7 @@ from relet.runtime.clock import MS, pause
 from relet.store.connections.asker import who
 from relet.store.engine.link import VainWait
 from relet.store.sqlite.caller import caller_writes, listen_to_pools
+from relet.store.sqlite.forked import Forks
 
 PATIENCE_S = 5.0
 """So long an `sqlite3.connect` waits for transactions that are under way: as long as `sqlite3` itself waits for a lock."""
@@ -201,53 +199,3 @@ def _has_open(connection: apsw.Connection, wanted: os.stat_result) -> bool:
         except (OSError, apsw.Error):  # in memory, or closed
             return False
     return False
-
-
-SHARED = (0x40000002, 510)
-"""The bytes of a database file that the shared lock covers (SQLite, os_unix.c: SHARED_FIRST, SHARED_SIZE)."""
-
-IN_USE = (128, 1)
-"""That of the index of its log by which one sees that the index is in use (UNIX_SHM_DMS)."""
-
-_FORK_S = 1.0
-
-
-class Forks:
-    """Lets the children of this process hold what they seem to hold.
-
-    A child inherits the connections of its parent, but none of the locks on their files. SQLite believes that the child, too,
-    holds the shared lock by which every connection to a file in WAL mode is seen. So whoever else is the last to close the file
-    would delete the log into which the child writes on. The child takes these locks at once, and its parent waits for that.
-    """
-
-    def __init__(self, files: Callable[[], Iterable[str]]) -> None:
-        """`files` says which files others than apsw have open."""
-        self._files = files
-        self._here: tuple[int, int] | None = None
-        os.register_at_fork(before=self._before, after_in_parent=self._in_parent, after_in_child=self._in_child)
-
-    def _before(self) -> None:
-        self._here = os.pipe() if tuple(self._files()) else None
-
-    def _in_parent(self) -> None:
-        if self._here is not None:
-            (ready, done), self._here = self._here, None
-            os.close(done)
-            select.select([ready], [], [], _FORK_S)  # readable at the end: the child has closed it, or has ended
-            os.close(ready)
-
-    def _in_child(self) -> None:
-        if self._here is not None:
-            for file in self._files():
-                _hold(file, *SHARED)
-                _hold(f"{file}-shm", *IN_USE)
-            for end in self._here:
-                os.close(end)
-            self._here = None
-
-
-def _hold(file: str, start: int, length: int) -> None:
-    """Take a shared lock for this process. The descriptor stays open: to close it would be to give up all locks on the file."""
-    with suppress(OSError):
-        descriptor = os.open(file, os.O_RDWR)
-        fcntl.lockf(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB, length, start)

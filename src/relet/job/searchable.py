@@ -1,0 +1,29 @@
+"""Arguments by which a job is found although they are encrypted. Pure."""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections.abc import Iterator, Sequence
+from typing import Any, cast
+
+from relet.job.keys import KeyTemplate
+
+
+def searchable(given: Sequence[str], signature: inspect.Signature, task: str) -> tuple[str, ...]:
+    """Paths to arguments, such as "user.id", checked like the fields of a key. Raises DefinitionError."""
+    paths = (given,) if isinstance(given, str) else tuple(given)
+    for path in paths:
+        KeyTemplate.parse(f"{{{path}}}", signature, task)
+    return paths
+
+
+def terms_of(args: str, paths: Sequence[str]) -> Iterator[str]:
+    """`user.id=42`, as people search for it, for each of these paths that has a value in the JSON of the arguments."""
+    arguments = json.loads(args)
+    for path in paths:
+        value: Any = arguments
+        for name in path.split("."):
+            value = cast("dict[str, Any]", value).get(name) if isinstance(value, dict) else None
+        if value is not None:
+            yield f"{path}={value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)}"

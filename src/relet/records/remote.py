@@ -1,0 +1,38 @@
+"""Which jobs wait for a remote worker: `relet worker` would not help them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from shlex import quote
+from typing import Any
+
+from relet.records.record import words_of
+from relet.records.workers import NO_PID
+from relet.runtime.clock import DAY
+from relet.store.port.insights import Insights
+
+LATELY_US = 7 * DAY
+
+
+class RemoteTasks:
+    """A task's declaration tells, if it is among `declared`; else the kind of worker that had it last."""
+
+    def __init__(self, insights: Insights, declared: Mapping[str, Any] | None = None) -> None:
+        self._insights = insights
+        self._declared: Mapping[str, Any] = declared or {}
+        self._seen: dict[str, bool] | None = None
+
+    def __contains__(self, task: str) -> bool:
+        if task in self._declared:
+            return bool(self._declared[task].spec.executor == "remote")
+        if self._seen is None:
+            rows = reversed(self._insights.sessions(LATELY_US))
+            self._seen = {name: row.pid == NO_PID for row in rows for name in words_of(row.tasks)}
+        return self._seen.get(task, False)
+
+    def remedy(self, queue: str) -> str:
+        """What gets the first job of an unserved queue running."""
+        for _, task, _ in self._insights.head(queue, 1):
+            if task in self:
+                return f"start a remote worker for {task}"
+        return f"relet worker -q {quote(queue)}"
