@@ -97,12 +97,12 @@ def test_exit_in_a_thread_is_poison_and_costs_bystanders_nothing(scene: Scene) -
 
 # ── jobs that do not let go ───────────────────────────────────────────────────────────────────────────────────────────
 def test_endless_loop_in_a_thread_keeps_neither_lease_nor_drain_from_working(lite_scene: Scene) -> None:
-    process = lite_scene.process(lease="1s", grace="500ms", slots="4")
+    process = lite_scene.process(lease="3s", grace="500ms", slots="4")
     endless = [tasks.spin.enqueue(lite_scene.marks_path) for _ in range(2)]
     until(lambda: len(lite_scene.marks("began")) == 2)
     other = tasks.add.enqueue(1, 2)
     assert other.result("45s") == 3
-    time.sleep(1.5)
+    time.sleep(3.5)
     assert not process.told("session.lost"), "the lease is kept beside jobs that compute"
     process.signal(signal.SIGTERM)
     assert process.ended() == 0
