@@ -47,9 +47,11 @@ def dashboard_figures(ground: Ground, scale: int) -> Iterator[Figure]:
     url = ground.filled[scale] = _filled(ground, scale)
     with ground.opened(url) as store:
         paths = pages(store)
-    if ground.server is not None:  # or autovacuum tidies up after the filling, and the first page is charged for it
+    if ground.server is not None:  # or it tidies up after the filling, and pages are charged for that
         with psycopg.connect(url, autocommit=True) as connection:
             connection.execute("vacuum analyze")
+            connection.execute("checkpoint")
+    os.sync()
     with served(ground, url) as (server, port):
         yield from page_figures(ground, server, port, paths, f"a page over {(ENDED + READY) * scale:,} jobs")
         yield Figure(ground.engine, "web server's memory", psutil.Process(server).memory_info().rss / 2**20, "MB RSS")

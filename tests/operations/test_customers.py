@@ -9,6 +9,7 @@ import pytest
 from relet import App
 from relet.clock import HOUR, SECOND, ManualClock
 from relet.errors import NotFound, UsageError
+from relet.job.customer import field_values
 from relet.maintain.operating import TrackCauses
 from relet.operations import bulk_actions
 from tests.app.work import work_off
@@ -120,3 +121,9 @@ def test_a_cause_alerts_once_when_new_and_once_when_it_comes_back_with_its_note(
     assert alerts_after_a_failure() == ["cause.returned", "cause.new"]
     (back,) = app.dead.causes()
     assert (back.first_seen_at, back.returned_at, back.note) == (first.first_at, back.first_at, "ask the bank")
+
+
+def test_arguments_that_cannot_be_read_hide_the_values_of_no_other_job():
+    args = ['{"shop":{"id":7},"org":"a"}', "{", '{"shop":3,"client_id":1.5}', "[]"]
+    assert field_values("args.shop.id", args, [None] * 4) == ["7", "", "", ""]
+    assert field_values("customer", args, [None, '{"fair":"gold"}', None, None]) == ["a", "gold", "1.5", ""]

@@ -245,3 +245,16 @@ def test_a_list_says_that_it_leaves_out_webhook_deliveries(open_site: TestClient
     assert "state%3Aready%20internal%3Atrue" in open_site.get(f"{BASE}/jobs?q=state:ready").text
     assert "are left out" not in open_site.get(f"{BASE}/jobs?q=internal:true").text
     app.webhooks["alerts"].delete()
+
+
+def test_the_customers_of_a_cause_are_those_of_its_filter(open_site: TestClient, app: App):
+    for tenant, queue in (("gold", "email"), ("gold", "email"), ("tin", "other")):
+        app.enqueue_by_name("mail.send", {"to": "bad"}, queue=queue, tags={"tenant": tenant})
+    work_off(app)
+
+    def named(query: str) -> list[tuple[str, str]]:
+        page = open_site.get(f"{BASE}/dead?cause={app.dead.causes()[0].key}&{query}").text
+        return re.findall(r'customer%3A\w+">(\w+) <b>(\d+)</b>', page)
+
+    assert named("since=1h&error=MAILBOX") == [("gold", "2"), ("tin", "1")]
+    assert (named("queue=other"), named("error=disk")) == ([("tin", "1")], [])

@@ -1,7 +1,6 @@
 """Whose job it is, and holds: customers that are paused or throttled. Pure."""
 
-from collections.abc import Callable, Iterable
-from functools import lru_cache
+from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple, cast
 
 import msgspec
@@ -48,28 +47,22 @@ def argument(args: Any, path: Iterable[str], default: Any = None) -> Any:
 
 def field_value(field: str, args: str, options: str | None) -> str:
     """The value of a field in a job as it is stored. Empty: it has none, or one that is neither text nor a number."""
-    return field_reader(field)(args, options)
+    return field_values(field, (args,), (options,))[0]
 
 
-@lru_cache(maxsize=256)
-def field_reader(field: str) -> Callable[[str, str | None], str]:
-    """`field_value` of one field, for thousands of jobs."""
-    if not field.startswith(ARGS):
-        return _tenant if field == TENANT else _customer
-    first, *path = field.removeprefix(ARGS).split(".")
-    if path:
-        return lambda args, _: _text(argument(_decoded(args).get(first), path))
-    return lambda args, _: _text(_decoded(args).get(first))
+def field_values(field: str, args: Sequence[str], options: Sequence[str | None]) -> list[str]:
+    """The same of many jobs."""
+    if field.startswith(ARGS):
+        first, *path = field.removeprefix(ARGS).split(".")
+        found = [given.get(first) for given in _decoded(args)]
+        return list(map(_text, [argument(one, path) for one in found] if path else found))
+    tenants = [tenant_of(_options(one)) if one else "" for one in options]
+    if field == TENANT or all(tenants):
+        return tenants
+    return [tenant or _named(given) for tenant, given in zip(tenants, _decoded(args), strict=True)]
 
 
-def _tenant(_args: str, options: str | None) -> str:
-    return tenant_of(_options(options)) if options else ""
-
-
-def _customer(args: str, options: str | None) -> str:
-    if options and (tenant := tenant_of(_options(options))):
-        return tenant
-    given = _decoded(args)
+def _named(given: dict[str, Any]) -> str:
     for name in NAMES:
         if name in given and (text := _text(given[name])):
             return text
@@ -84,11 +77,11 @@ def _text(value: object) -> str:
     return msgspec.json.encode(value).decode() if isinstance(value, bool | float) else ""
 
 
-def _decoded(args: str) -> dict[str, Any]:
+def _decoded(args: Sequence[str]) -> list[dict[str, Any]]:
     try:
-        return _ARGUMENTS.decode(args)
+        return list(map(_ARGUMENTS.decode, args))
     except (msgspec.MsgspecError, RecursionError):
-        return {}
+        return [_decoded((one,))[0] for one in args] if len(args) > 1 else [{}]
 
 
 def _options(text: str | None) -> Options:

@@ -10,7 +10,7 @@ from itertools import chain, starmap
 from relet.errors import NotFound, UsageError
 from relet.job.cause import cause_key
 from relet.job.costs import unit_of
-from relet.job.customer import ARGS, CUSTOMER, TENANT, CustomerHold, checked_field, field_reader, hold_name
+from relet.job.customer import ARGS, CUSTOMER, TENANT, CustomerHold, checked_field, field_values, hold_name
 from relet.job.envelope import key_of
 from relet.job.limits import parse_rates, say_rates
 from relet.job.moment import ends_at
@@ -77,16 +77,17 @@ def ls(call: Invocation, given: ListCustomers) -> CustomerList:
     """Count waiting, running and dead jobs, and sum costs, by customer, tenant or any argument."""
     insights, since = call.store.insights, when(given.since, call.store.now(), name="since") or 0
     name, rows = checked_field(given.field), insights.customer_jobs(since, LOOKED_AT)
-    value_of = field_reader(name)
-    values = [value_of(row[2], row[3]) for row in rows]
-    jobs, seen = Counter(values), Counter(row[0] for row in rows)
+    values = field_values(name, [row[2] for row in rows], [row[3] for row in rows])
+    jobs, seen = Counter(values), Counter([row[0] for row in rows])
     spent, seen["costs"] = _spent(call, given, since) if call.visitor.may("costs.sum", Role.VIEWER) else ([], 0)
     amounts = defaultdict[str, Decimal](Decimal)
     for value, _, amount in spent:
         amounts[value] += amount
     held = {_value(one, chain(jobs, amounts)): HoldInfo.of(one) for one in insights.holds() if one.field == name}
     ranked = sorted({*jobs, *amounts, *held} - {""})
-    ranked.sort(key=lambda value: (value in held, jobs.get(value, 0), amounts.get(value, 0)), reverse=True)
+    for counts in (amounts, jobs):  # each sort keeps the order of the one before
+        ranked.sort(key=(dict.fromkeys(ranked, 0) | counts).__getitem__, reverse=True)
+    ranked.sort(key=held.__contains__, reverse=True)
     listed = {value: _Tally(jobs[value], held.get(value)) for value in ranked[: given.limit]}
     for value, (state, task, _, _, error) in zip(values, rows, strict=True):
         if value in listed:
@@ -135,10 +136,10 @@ def _spent(call: Invocation, given: ListCustomers, since: int) -> tuple[list[tup
         sums = costs.add_up.run(call, costs.SumCosts([TENANT], given.since)).costs
         return [(one.tenant or "", one.unit, one.amount) for one in sums], 0
     rows = call.store.insights.customer_usage(since, LOOKED_AT)
-    value_of = field_reader(given.field)
-    alike = Counter((value_of(args, options), kind, unit, amount) for args, options, kind, unit, amount in rows)
-    found = [(value, unit_of(kind, unit), n * Decimal(amount)) for (value, kind, unit, amount), n in alike.items()]
-    return found, len(rows)
+    values = field_values(given.field, [row[0] for row in rows], [row[1] for row in rows])
+    return [(value, unit_of(row[2], row[3]), Decimal(row[4])) for value, row in zip(values, rows, strict=True)], len(
+        rows
+    )
 
 
 @query("customers.holds", "/customers/holds")

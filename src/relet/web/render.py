@@ -26,6 +26,7 @@ DENSITY_COOKIE = "relet_density"
 ZONE_COOKIE = "relet_zone"
 THEMES = ("light", "dark")
 DENSITIES = ("comfortable", "compact")
+_OF_DICTS = frozenset(dir(dict))
 
 
 def page(request: Request, template: str, status: int = 200, /, **facts: Any) -> HTMLResponse:
@@ -102,10 +103,18 @@ def _in_zone(say: Callable[..., str]) -> Callable[..., str]:
     return said
 
 
+class _Templates(Environment):
+    def getattr(self, obj: Any, attribute: str) -> Any:
+        """Records come as dicts. Jinja would first look for an attribute, and fail, thousands of times for a page."""
+        if type(obj) is dict and attribute in obj and attribute not in _OF_DICTS:
+            return cast("dict[str, Any]", obj)[attribute]
+        return super().getattr(obj, attribute)
+
+
 @cache
 def templates() -> Environment:
     """All templates of the package."""
-    made = Environment(
+    made = _Templates(
         loader=PackageLoader("relet.web"),
         autoescape=True,
         auto_reload=False,  # else each page looks at the files of all its templates

@@ -51,6 +51,7 @@ WALKED = {
     "queue_waiting": {"relet_waiting"},
     "queue_dead": {"relet_dead"},
     "dead_count": {"d"},
+    "dead_unresolved": {"relet_dead"},
     "dead_stats": {"relet_dead"},
     "dead_failures": {"relet_dead"},
     "health_facts": {"relet_dead", "w", "u", "q"},

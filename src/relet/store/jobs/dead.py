@@ -38,6 +38,7 @@ _ASKS = int(Flag.GATED | Flag.FAIR)
 """Before such a job is ready, its limits let it in, or it gets a place."""
 
 _REDACTOR = Redactor()
+_UNRESOLVED = DeadFilter(resolved=False)
 
 
 class DeadVerbs(Verbs):
@@ -231,6 +232,8 @@ class DeadReading(Verbs):
             return [_row(row) for row in rows]
 
     def dead_count(self, wanted: DeadFilter, cap: int = 100_000) -> int:
+        if wanted == _UNRESOLVED:
+            return int(self._rows("dead_unresolved", cap=cap)[0][0])
         with self._link.read() as tx:
             if _by_error(wanted):
                 return sum(1 for _ in islice(_matching(tx, replace(wanted, before=None)), cap))
@@ -238,6 +241,9 @@ class DeadReading(Verbs):
 
     def failures(self, task: str = "", queue: str = "", cap: int = 10_000) -> list[tuple[bytes, str, str, int]]:
         return self._rows("dead_failures", task=task, queue=queue, cap=cap)
+
+    def dead_owners(self, task: str, queue: str, since_at: int, limit: int) -> list[tuple[str, str, str, str | None]]:
+        return self._rows("dead_owners", task=task, queue=queue, since_at=since_at, before=LAST_ID, limit=limit)
 
     def dead_stats(self, cap: int = 100_000) -> list[tuple[str, int, int]]:
         return [(queue, int(total), int(resolved)) for queue, total, resolved in self._rows("dead_stats", cap=cap)]

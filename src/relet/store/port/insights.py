@@ -150,6 +150,10 @@ class Insights(FlowInsights, OrderInsights, OperatingInsights, MetricsInsights, 
         made of, see `relet.job.cause`. At most `cap` are looked at."""
         ...
 
+    def dead_owners(self, task: str, queue: str, since_at: int, limit: int) -> list[tuple[str, str, str, str | None]]:
+        """(task, error, args, options) of the newest unresolved dead letters that failed since then. '' stands for any name."""
+        ...
+
     def muted(self) -> list[MutedRow]:
         """Muted causes, the latest word first."""
         ...

@@ -73,15 +73,29 @@ where d.job_id = :job_id;
 
 -- name: dead_errors
 -- Nothing but the tasks and errors of those that match.
-select d.job_id, j.task, d.error
-from relet.dead d join relet.job j on j.id = d.job_id
-where d.job_id < :before
-  and (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue) and (:reason = '' or d.reason = :reason)
+select d.job_id, coalesce(d.task, (select j.task from relet.job j where j.id = d.job_id), ''), d.error
+from relet.dead d
+where d.job_id < :before and (:reason = '' or d.reason = :reason)
+  and (:task = '' or :task = coalesce(d.task, (select j.task from relet.job j where j.id = d.job_id)))
+  and (:queue = '' or :queue = coalesce(d.queue, (select j.queue from relet.job j where j.id = d.job_id)))
   and (:failed_after < 0 or d.failed_at >= :failed_after) and (:failed_before < 0 or d.failed_at < :failed_before)
   and (:resolved = -1 or d.resolved = :resolved)
-  and (lower(d.error) like lower(:error_like) escape '!' or d.error like '{ "$encrypted"%')
+  and (:error_like = '%' or lower(d.error) like lower(:error_like) escape '!' or d.error like '{ "$encrypted"%')
 order by d.job_id desc
 limit :limit;
+
+-- name: dead_owners
+-- What says whose the newest unresolved ones are, and of which cause (primary key, backwards).
+select j.task, d.error, j.args, j.options
+from relet.dead d join relet.job j on j.id = d.job_id
+where d.job_id < :before and d.resolved = 0 and d.failed_at >= :since_at
+  and (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue)
+order by d.job_id desc
+limit :limit;
+
+-- name: dead_unresolved
+-- Up to a cap. Every page of the dashboard shows it.
+select count(*) from (select 1 from relet.dead where resolved = 0 limit :cap) found;
 
 -- name: dead_count
 -- As many as the same filter finds, up to a cap. Their jobs are looked up only for a task or a queue.

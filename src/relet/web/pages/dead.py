@@ -9,14 +9,15 @@ from uuid import UUID
 import msgspec
 
 from relet.job.cause import cause_key
-from relet.job.customer import CUSTOMER, field_value
+from relet.job.customer import CUSTOMER, field_values
 from relet.job.redact import Redactor
 from relet.operations.causes import MOST_FAILURES, CauseList
 from relet.operations.dead import DeadPage
-from relet.operations.matching import JobQuery, matcher_of
+from relet.operations.matching import shows
 from relet.records.dead import CauseInfo
 from relet.records.record import Record
 from relet.records.shown import Said
+from relet.records.words import when
 from relet.web.pages.page import Facts, Look, Page
 from relet.web.words import zoned
 
@@ -28,7 +29,7 @@ CAUSES = 100
 NAMED = 12
 """So many customers of a cause are named."""
 SAMPLED = 300
-"""They are looked for in so many dead letters, each of which is read whole."""
+"""They are looked for in so many dead letters."""
 
 _REDACTOR = Redactor()
 
@@ -63,7 +64,7 @@ def gather(look: Look) -> Facts:
         "filter": _filter(look),
         "matching": matching,
     }
-    facts |= _causes(look, cause, matching) if view == "causes" or (cause and view == "open") else {"causes": []}
+    facts |= _causes(look, cause) if view == "causes" or (cause and view == "open") else {"causes": []}
     return (
         facts
         if view == "causes"
@@ -71,20 +72,23 @@ def gather(look: Look) -> Facts:
     )
 
 
-def _causes(look: Look, only: str | None, matching: Facts) -> Facts:
+def _causes(look: Look, only: str | None) -> Facts:
     found: CauseList = look.read("dead.causes", **_filter(look), limit=MOST_FAILURES if only else CAUSES)
     causes = [one for one in found.causes if only in (None, one.key)]
     places = {one.key: place_of(look, one.newest) for one in causes[:PLACED]}
-    return {**msgspec.structs.asdict(found), "causes": causes, "places": places, "affected": _affected(look, matching)}
+    affected = _affected(look, causes[0].task if only and causes else "")
+    return {**msgspec.structs.asdict(found), "causes": causes, "places": places, "affected": affected}
 
 
-def _affected(look: Look, matching: Facts) -> dict[str, list[Affected]]:
-    """By cause, among the newest `SAMPLED` dead letters; those with the most first."""
-    store, found = look.call.store, defaultdict[str, Counter[str]](Counter)
-    matcher = matcher_of(lambda: store, msgspec.convert(matching, JobQuery, strict=False))
-    for row in filter(matcher.fits, store.insights.jobs(msgspec.structs.replace(matcher.wanted, limit=SAMPLED))):
-        if customer := field_value(CUSTOMER, row.args, row.options):
-            found[cause_key(row.task, row.error or "")][customer] += 1
+def _affected(look: Look, task: str) -> dict[str, list[Affected]]:
+    """By cause, among the newest `SAMPLED` dead letters of the filter; those with the most first."""
+    store, asked, found = look.call.store, _filter(look), defaultdict[str, Counter[str]](Counter)
+    since = when(asked["since"], store.now(), name="since") if "since" in asked else 0
+    rows = store.insights.dead_owners(asked.get("task", task), asked.get("queue", ""), since or 0, SAMPLED)
+    customers = field_values(CUSTOMER, [row[2] for row in rows], [row[3] for row in rows])
+    for customer, (of_task, error, *_) in zip(customers, rows, strict=True):
+        if customer and ("error" not in asked or shows(error, asked["error"])):
+            found[cause_key(of_task, error)][customer] += 1
     return {key: [Affected(*one) for one in counts.most_common(NAMED)] for key, counts in found.items()}
 
 
