@@ -11,6 +11,15 @@ def has_nodes(url: str) -> bool:
     return is_cluster(url) or is_postgres(url)
 
 
+def has_several_nodes(url: str) -> bool:
+    """Whether it may have more than one, as far as that can be told without asking any."""
+    if not is_postgres(url):
+        return is_cluster(url)
+    from relet.store.postgres.address import Address
+
+    return len(Address.parse(url).servers()) > 1
+
+
 def survey(url: str) -> Survey:
     """Ask every node now. One that does not answer is reported as down. Raises SettingsError."""
     if not has_nodes(url):

@@ -8,7 +8,7 @@ from relet.records.cluster import ClusterHealth
 from relet.records.status import Finding
 from relet.runtime.clock import SECOND
 from relet.store.schema import SchemaState
-from relet.store.survey import survey
+from relet.store.survey import has_several_nodes, survey
 
 SKEW_US = SECOND
 FEW_CONNECTIONS = 0.1
@@ -108,8 +108,8 @@ def _check_old_snapshot(patient: Patient) -> Findings:
 
 def check_nodes(patient: Patient) -> Findings:
     """One node may fail, and their clocks agree. Says nothing of a store that has only one."""
-    found = ClusterHealth.of(survey(patient.settings.url))
-    if len(found.nodes) == 1:
+    found = ClusterHealth.of(survey(patient.settings.url)) if has_several_nodes(patient.settings.url) else None
+    if found is None or len(found.nodes) == 1:
         return
     if found.may_fail:
         yield ok("nodes", found.summary)
