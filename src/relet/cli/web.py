@@ -13,8 +13,9 @@ from relet.cli.parser import Parser, add_store_flags, add_talk_flags
 
 NEEDED = ("starlette", "uvicorn", "jinja2", "prometheus_client")
 
-GC_THRESHOLD = 20_000
-"""A turn of a remote worker makes thousands of small objects; at the default of 700 they are looked through several times."""
+GC_THRESHOLDS = (20_000, 1, 50)
+"""A turn of a remote worker makes thousands of small objects; at the default of 700 they are looked through several times.
+Their survivors are looked through soon: ten rounds of them at once held up a page for 100 ms."""
 
 
 def configure(parser: Parser) -> None:
@@ -74,7 +75,7 @@ def run(args: Namespace, out: Output) -> None:
         try:
             app.open()
             gc.freeze()
-            gc.set_threshold(GC_THRESHOLD)
+            gc.set_threshold(*GC_THRESHOLDS)
             serve(app, place, edge, out.say, hand)
         finally:
             app.close()
