@@ -80,6 +80,7 @@ def run(argv: Sequence[str] | None) -> int:
 def _keep_what_is_imported() -> None:
     """Our modules live as long as the process: the garbage collector need not search them, now or at the exit."""
     gc.freeze()
+    gc.set_threshold(50_000)  # nor those of the store, which are imported later
     gc.enable()
 
 

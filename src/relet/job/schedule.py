@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from graphlib import CycleError, TopologicalSorter
 from typing import Literal, get_args
 
 import msgspec
@@ -99,6 +98,8 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
 def check_together(schedules: Mapping[str, Schedule]) -> None:
     """Raise DefinitionError if one of these depends on a name that is none of them, or in the end on itself, or if it blocks one
     that is none of them, or that always runs."""
+    from graphlib import CycleError, TopologicalSorter  # which few commands need
+
     for schedule in schedules.values():
         for name in (*schedule.depends_on, *schedule.blocks):
             if name not in schedules:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import re
-import traceback
 from collections.abc import Mapping
 from pathlib import Path
 from types import TracebackType
@@ -133,6 +132,8 @@ def _own_stack(error: BaseException) -> str:
 
 
 def _bare_stack(error: BaseException) -> str:
+    import traceback  # which few commands need
+
     frames = "".join(traceback.format_tb(_from_the_task(error.__traceback__), limit=-_FRAMES))
     return f"{frames and _HEADER}{frames}{clip(_headline(error), ERROR_CHARS)}\n"
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import getpass
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
@@ -72,6 +71,8 @@ class Visitor:
 
 def user_name() -> str:
     """The user of this process."""
+    import getpass  # which few commands need
+
     try:
         return getpass.getuser()
     except (KeyError, OSError, ImportError):
