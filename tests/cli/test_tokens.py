@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from relet.cli import main
 from relet.operations.tokens import hash_of
 from relet.records.access import TokenInfo
+from relet.runtime.clock import secret
 from tests.cli.conftest import Cli, Shop
 from tests.cli.schema_check import conforms
 
@@ -28,6 +30,13 @@ def test_only_the_text_of_a_token_goes_to_stdout(cli: Cli) -> None:
     assert made.out.strip().startswith("relet_")
     assert "not shown again" in made.err
     assert "forever" in cli("tokens", "ls").out
+
+
+def test_no_new_id_looks_like_a_flag_and_an_older_one_that_does_can_be_revoked(cli: Cli, shop: Shop) -> None:
+    assert not any(secret(6).startswith("-") for _ in range(2_000))
+    shop.store.add_token("-EKTr1VI", "ci", "token", hash_of("old"), "viewer", ("*",), "ann", None)
+    assert main(["tokens", "revoke", "--url", shop.url, "--", "-EKTr1VI"]) == 0
+    assert shop.store.find_token(hash_of("old")) is None
 
 
 def test_a_token_is_revoked(cli: Cli, shop: Shop) -> None:

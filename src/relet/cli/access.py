@@ -34,7 +34,9 @@ def configure(parser: Parser) -> None:
     )
     add.add_argument("--lasts", default="90d", metavar="DURATION", help='how long it is valid (90d), or "forever"')
     revoke = verbs.add("revoke", "revoke tokens, and end the sign-ins that were made with them", run_revoke)
-    revoke.add_argument("ids", nargs="+", metavar="ID", help="ids, as ls shows them")
+    revoke.add_argument(
+        "ids", nargs="+", metavar="ID", help="ids, as ls shows them; if one begins with -, write -- before them"
+    )
 
 
 def run_ls(at: CommandHost, _args: Namespace, out: Output) -> None:

@@ -155,5 +155,6 @@ def jitter() -> random.Random:
 
 
 def secret(count: int) -> str:
-    """`count` random bytes as text that may stand in a URL: for what nobody may guess."""
-    return urlsafe_b64encode(os.urandom(count)).rstrip(b"=").decode()
+    """`count` random bytes as text that may stand in a URL and on a command line: for what nobody may guess."""
+    text = urlsafe_b64encode(os.urandom(count)).rstrip(b"=").decode()
+    return secret(count) if text.startswith("-") else text
