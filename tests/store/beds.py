@@ -8,16 +8,22 @@ from typing import Any
 from uuid import UUID, uuid4
 
 import psycopg
+from psycopg.pq import TransactionStatus
 
 from relet.clock import ManualClock
 from relet.store.open import open_store
 from relet.store.port.store import Store
+from relet.store.postgres.connection import settle_in
+from relet.store.postgres.link import PostgresLink
+from relet.store.postgres.store import PostgresStore
 from relet.store.sqlite.driver import ApswDriver
 from relet.store.sqlite.open import _memory  # pyright: ignore[reportPrivateUsage]  tests look inside
 from tests.support.postgres import Databases
 from tests.support.sqlite import BEGINNING, made, put_database
 
 Row = tuple[Any, ...]
+SPARE = 3
+"""Connections to PostgreSQL that are kept from one test to the next."""
 
 
 class Bed(ABC):
@@ -136,9 +142,18 @@ class PostgresBed(Bed):
         self.name = databases.create_database(databases.template("clocked", _build))
         super().__init__(databases.url(self.name))
         self.raw = psycopg.connect(self.url, autocommit=True)
+        self._spare: list[PostgresLink] = []
 
     def _open(self) -> Store:
-        return open_store(self.url)
+        return PostgresStore(self._spare.pop()) if self._spare else open_store(self.url)
+
+    def close(self) -> None:
+        """A connection that is as it was made serves the next test, for to connect and to plan take longer than most tests."""
+        for store in self._stores:
+            if isinstance(store, PostgresStore) and len(self._spare) < SPARE and _reset(store.link):
+                self._spare.append(store.link)
+                store._link = PostgresLink(store.link.address)
+        super().close()
 
     def empty(self) -> None:
         """As it was made. Rows are deleted, for to truncate small tables takes far longer."""
@@ -165,6 +180,8 @@ class PostgresBed(Bed):
     def drop(self) -> None:
         """Close it for good."""
         self.close()
+        for link in self._spare:
+            link.close()
         self.raw.close()
         self._databases.drop_database(self.name)
 
@@ -206,6 +223,21 @@ class PostgresBed(Bed):
 
     def jump(self, us: int) -> None:
         self.rows(f"update relet.test_clock set wall = wall + {us}")
+
+
+def _reset(link: PostgresLink) -> bool:
+    """Take back what a test may have set on the server's side. False: it has done more to this connection."""
+    new, wire = vars(PostgresLink(link.address)), link.connected
+    if wire is None or wire.only_reads or vars(link).keys() != new.keys() or link._listening or link.lasts:
+        return False
+    if wire.connection.info.transaction_status != TransactionStatus.IDLE:
+        return False
+    try:
+        wire.command(b"reset all; discard temp; discard sequences; select pg_advisory_unlock_all()")
+        settle_in(wire.connection)
+    except psycopg.Error:
+        return False
+    return True
 
 
 def _build(url: str) -> None:
