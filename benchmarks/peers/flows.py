@@ -15,11 +15,14 @@ from pathlib import Path
 
 from benchmarks.peers.adapters.probe import STEPS
 from benchmarks.peers.environment import CACHE, Environment, install_requirements
-from benchmarks.peers.measure import Bench, drain_1
+from benchmarks.peers.measure import Bench, drain_1, drain_2
 from benchmarks.peers.report import conditions
 from benchmarks.peers.sides import Side
 from tests.support.pages import FIGURES, between_marks
 from tests.support.postgres import PostgresServer
+
+DRAINS = {"drain 1": drain_1, "drain 2": drain_2}
+"""By one worker process, and by two, which keep both cores busy."""
 
 SIDES = (
     Side(
@@ -68,10 +71,10 @@ def main() -> int:
         said = "; ".join(f"{name} {value}" for name, value in conditions(server, environment).items())
         bench = Bench(list(SIDES), environment, server, Path(home), args.seconds, note)
         for side in SIDES:
-            bench.found[side.name].pace["drain 1"] = 1  # begin with the fewest flows
+            bench.found[side.name].pace.update(dict.fromkeys(DRAINS, 1))  # begin with the fewest flows
         for number in range(args.rounds + 1):
             note(f"round {number} of {args.rounds}" if number else "warming up")
-            bench.round({"drain 1": drain_1})
+            bench.round(DRAINS)
         note(f"killing workers, and watching for {args.patience:g} s who continues their flows")
         bench.recovery(args.patience)
     if any(found.troubles for found in bench.found.values()):
@@ -94,18 +97,21 @@ def _parsed() -> argparse.Namespace:
 
 def _table(bench: Bench, patience: float) -> str:
     lines = [
-        "| | steps/s, median (range) | from `kill -9` to the step on another worker | configuration |",
-        "|---|---|---|---|",
+        "| | steps/s of one worker process, median (range) | of two | from `kill -9` to the step on another worker | configuration |",
+        "|---|---|---|---|---|",
     ]
     for side in bench.sides:
         found = bench.found[side.name]
-        samples = found.samples["drain 1"]
-        rates = [flows * STEPS for flows in samples[1:] or samples]
-        rate = f"{statistics.median(rates):,.0f} ({min(rates):,.0f} to {max(rates):,.0f})"
+        rate = " | ".join(_rate(found.samples[drain]) for drain in DRAINS)
         again = f"not within {patience:g} s" if found.recovery is None else f"{found.recovery:.1f} s"
         version = bench.environment.version(side, side.packages[0])
         lines.append(f"| {side.title} {version} | {rate} | {again} | {side.configuration} |")
     return "\n".join(lines)
+
+
+def _rate(samples: list[float]) -> str:
+    rates = [flows * STEPS for flows in samples[1:] or samples]
+    return f"{statistics.median(rates):,.0f} ({min(rates):,.0f} to {max(rates):,.0f})"
 
 
 if __name__ == "__main__":
