@@ -33,8 +33,20 @@ from unittest import TestCase
 from relet.testing import relet_test
 from shop import app, bank, charge, place_order
 
+def setUpModule():
+    place_order(3)
+
+def tearDownModule():
+    place_order(4)
+
 class Orders(TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.first = place_order(5)
+        cls.addClassCleanup(place_order, 6)
+
     def test_an_order(self):
+        assert self.first.id in {job.id for job in app.jobs.list()}
         assert place_order(7).id in {job.id for job in app.jobs.list()}
         assert bank() == "real"
 
@@ -166,6 +178,15 @@ def charge(order_id: int) -> int:
 charge.enqueue(1)
 
 class Orders(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        with App("sqlite:///of-class.db") as own:
+            assert own.jobs.list() == []
+
+    @classmethod
+    def tearDownClass(cls):
+        charge.enqueue(4)
+
     def test_an_order(self):
         charge.enqueue(2)
         assert [job.args["order_id"] for job in app.jobs.list()] == [2]
@@ -203,7 +224,7 @@ def test_what_a_test_enqueues_does_not_reach_the_store_of_the_program(tmp_path: 
 def test_a_program_goes_on_with_its_store_before_and_after_its_tests(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(ONE_FILE)
     assert "[3, 1]" in run(tmp_path, "shop.py")
-    assert {file.name for file in tmp_path.glob("*.db")} == {"own.db", "shop.db"}
+    assert {file.name for file in tmp_path.glob("*.db")} == {"of-class.db", "own.db", "shop.db"}
 
 
 def test_jobs_of_a_django_project_under_test_go_with_its_rows(tmp_path: Path) -> None:

@@ -22,7 +22,9 @@ from relet.store.shared import SharedStore
 _TESTS = frozenset({"conftest", "test", "tests"})
 _OF_APP = ("relet.app.rehearsal", "relet.app.connect", "relet.app.enqueue", "relet.app.app")
 _RUNNERS = ("unittest", "_pytest")
-_CALLERS = ("unittest.case", "_pytest.python")
+_UNITTEST = ("unittest.case", "unittest.suite")
+"""The first calls tests, the second what sets up and tears down their classes and modules."""
+_CALLERS = (*_UNITTEST, "_pytest.python")
 _PLUGIN = "relet.contrib.pytest_plugin"
 PAGE = 500
 
@@ -58,12 +60,12 @@ def is_on_stack() -> bool:
     if "unittest.case" not in sys.modules:
         return False
     frames = sys._current_frames().values()  # pyright: ignore[reportPrivateUsage]  documented all the same
-    return any(_is_in(frame, "unittest.case") for frame in frames)
+    return any(_is_in(frame, _UNITTEST) for frame in frames)
 
 
-def _is_in(frame: FrameType | None, module: str) -> bool:
+def _is_in(frame: FrameType | None, modules: Sequence[str]) -> bool:
     while frame is not None:
-        if frame.f_globals.get("__name__") == module:
+        if frame.f_globals.get("__name__") in modules:
             return True
         frame = frame.f_back
     return False
@@ -97,7 +99,7 @@ def _is_test(frame: FrameType) -> bool:
     """By the name of its module. A program's own file may have tests in it: these are what a library for tests has called."""
     name = str(frame.f_globals.get("__name__"))
     if name == "__main__":
-        return frame.f_code.co_name != "<module>" and any(_is_in(frame, runner) for runner in _CALLERS)
+        return frame.f_code.co_name != "<module>" and _is_in(frame, _CALLERS)
     return any(part in _TESTS or part.startswith("test_") or part.endswith("_test") for part in name.split("."))
 
 
