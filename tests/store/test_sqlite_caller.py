@@ -1,6 +1,8 @@
 """Whose transaction a call waits for."""
 
+import asyncio
 import sqlite3
+import threading
 from contextlib import closing
 from pathlib import Path
 
@@ -19,6 +21,18 @@ def test_a_connection_of_this_thread_is_the_callers_if_it_writes_to_that_file(tm
     with closing(in_transaction(file)):
         assert caller.caller_writes(str(file), {})
         assert not caller.caller_writes(str(file.with_name("other.db")), {})
+
+
+def test_a_call_that_blocks_an_event_loop_waits_in_vain_for_a_connection_of_its_thread(tmp_path: Path) -> None:
+    """One that is awaited does not: another async task may end the transaction meanwhile."""
+    file = tmp_path.resolve() / "shop.db"
+    with closing(in_transaction(file)) as connection:
+        made = {id(connection): (str(file), threading.get_ident())}
+
+        async def view() -> tuple[bool, bool]:
+            return caller.caller_writes(str(file), made), await asyncio.to_thread(caller.caller_writes, str(file), made)
+
+        assert asyncio.run(view()) == (True, False)
 
 
 def test_no_statement_is_run_on_a_connection_that_other_threads_may_use(tmp_path: Path) -> None:

@@ -127,7 +127,8 @@ class OpenTransactions:
             "It is a transaction of this process: app.transaction(), or ctx.transaction() of a task, which lasts until its "
             "function ends. If that waits for this call, neither can end: call it in the same thread and context"
             if ours
-            else "Look for a program that holds a transaction open, then repeat the call"
+            else "If the code that calls this has a transaction open, give it: task.options(tx=connection). Otherwise look "
+            "for a program that holds a transaction open, then repeat the call"
         )
         return (
             f"SQLite store {waiting.url}: another connection has been writing for {WAIT_US // SECOND} s. "

@@ -46,6 +46,7 @@ def caller_writes(file: str, made: Mapping[int, tuple[str, int]]) -> bool:
 
     `made`: connections by their `id`, with their file and who has made them, as far as that is known."""
     me = who()
+    makers = (me, threading.get_ident())  # a call that blocks holds up its thread, in whichever async task it is made
     pooled = [_driver(ref) for ref, owner in _LENT.get() if owner == me]
     for found in gc.get_objects():
         if issubclass(type(found), sqlite3.Connection) and _writes(found):
@@ -53,7 +54,7 @@ def caller_writes(file: str, made: Mapping[int, tuple[str, int]]) -> bool:
             if path not in (None, file):
                 continue
             # Only then is it asked for its file: another thread may use or close any other one meanwhile.
-            is_mine = any(found is one for one in pooled) or (maker == me and _belongs_to_a_thread(found))
+            is_mine = any(found is one for one in pooled) or (maker in makers and _belongs_to_a_thread(found))
             if is_mine and (path or _file_of(found)) == file:
                 return True
     return False
