@@ -78,6 +78,16 @@ def test_only_what_was_agreed_to_is_changed(app: App) -> None:
     assert (agreed.state, later.state) == ("cancelled", "ready")
 
 
+def test_an_id_as_text_cancels_that_job_alone_and_other_text_none(app: App) -> None:
+    meant, other = app.enqueue_many([app.task(name="noop")(lambda: None).call()] * 2)
+    for slip in ("wrong month", ""):
+        with pytest.raises(UsageError, match="not a job id"):
+            app.jobs.cancel(slip)
+    assert app.jobs.cancel([]) == 0
+    assert app.jobs.cancel(str(meant.id)) == 1
+    assert (meant.state, other.state) == ("cancelled", "ready")
+
+
 def test_more_jobs_than_one_request_may_name_are_cancelled_by_id(app: App) -> None:
     made = app.enqueue_many([app.task(name="noop")(lambda: None).call()] * 501)
     assert app.jobs.cancel(made, dry_run=True) == 501
