@@ -346,3 +346,19 @@ def test_a_branch_that_pauses_keeps_the_flow_and_one_that_is_stuck_is_named(
     stuck.enqueue()
     t.run_until_idle()
     assert "awaits something else than the flow (" in bed.rows("select message from relet.log_line")[0][0]
+
+
+def test_a_function_that_is_a_step_under_two_names_is_told_by_each(app: App, t: Harness):
+    def pack(text: str) -> str:
+        return text or current().task
+
+    @app.task
+    def parcels(flow: Flow) -> None:
+        for name, text in (("first", ""), ("second", ""), ("third", "\0")):
+            flow.step(partial(pack, text), name=name, retry=1)
+
+    job = parcels.enqueue()
+    t.run_until_idle()
+    found = steps(app, job)
+    assert (found["first"].value, found["second"].value) == ('"first"', '"second"')
+    assert "the result of task 'third'" in found["third"].error

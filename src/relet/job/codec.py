@@ -15,6 +15,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
+from copy import copy
 from functools import partial
 from typing import Any, NoReturn, Union, get_args, get_origin
 
@@ -38,12 +39,10 @@ class Codec:
     """The prepared codec of one task. Safe to share between threads."""
 
     def __init__(self, task: str, signature: inspect.Signature, result: Any, max_bytes: int) -> None:
-        self.task = task
+        self._name(task)
         self.signature = signature
         """The parameters that a job carries, with their hints resolved."""
         self.max_bytes = max_bytes
-        self._of_arguments = f"the arguments of task {task!r}"
-        self._of_result = f"the result of task {task!r}"
         parameters = signature.parameters.values()
         needs = {p.name: _needs(task, f"parameter {p.name!r}", p.annotation) for p in parameters}
         self._cares = {name: need.care for name, need in needs.items()}
@@ -81,6 +80,17 @@ class Codec:
         except HintError as flaw:
             raise DefinitionError(f"task {name!r}: {flaw}.") from None
         return cls(name, _carried_signature(signature, skip_first, leave_out), _result_hint(result), max_bytes)
+
+    def renamed(self, task: str) -> Codec:
+        """The same codec, whose errors name this task."""
+        other = copy(self)
+        other._name(task)
+        return other
+
+    def _name(self, task: str) -> None:
+        self.task = task
+        self._of_arguments = f"the arguments of task {task!r}"
+        self._of_result = f"the result of task {task!r}"
 
     def encode_args(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         """The arguments of a call as JSON. Raises `PayloadError`, which names the task and the place."""

@@ -119,6 +119,8 @@ class Workshop:
             codec = self._codec(name, _result_hint(fn, name, hint))
             task = Task[..., Any](self.app, fn, name, spec_of(name, codec.signature, {}), codec)
             known = self._known[key] = Known(task, fn)
+        elif known.task.name != name:  # not kept: names may be made of ids
+            known = Known(Task[..., Any](self.app, fn, name, known.spec, known.codec.renamed(name)), fn)
         return StepWork(known, fn if known.is_async else whole(fn), known.policy)
 
     def undo(self, undo: object, call: Call[Any] | None) -> dict[str, Any]:
