@@ -231,6 +231,12 @@ def test_a_dead_job_whose_key_is_taken_stays(app: App) -> None:
     assert app.dead.get(dead.id).id == dead.id
 
 
+def test_dead_letters_are_not_all_deleted_without_a_filter(app: App) -> None:
+    with pytest.raises(UsageError, match="resolved=False"):
+        app.dead.delete_all()
+    assert app.dead.delete_all(resolved=False) == 0
+
+
 def test_a_dead_job_is_resolved_reopened_and_deleted(app: App, add: Task[[int], int]) -> None:
     job = add.enqueue(-1)
     work_off(app)

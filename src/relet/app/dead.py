@@ -15,7 +15,7 @@ from relet.app.awaited import whole
 from relet.app.base import Steered, Subject, refuse_slips, task_name_of
 from relet.app.options import check_names
 from relet.app.task import AnyTask
-from relet.errors import DefinitionError, NotFound, StoreError
+from relet.errors import DefinitionError, NotFound, StoreError, UsageError
 from relet.job.duration import Duration
 from relet.job.ids import as_uuid
 from relet.operations import causes, dead
@@ -120,7 +120,12 @@ class Dead(Subject):
         return self._all(dead.resolve_many, by, query, dry_run, note=note)
 
     def delete_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[DeadConditions]) -> int:
-        """Permanently delete the matching dead letters and their jobs; otherwise like `retry_all`."""
+        """Permanently delete the matching dead letters and their jobs; otherwise like `retry_all`. Raises UsageError without a
+        filter."""
+        if not query:
+            raise UsageError(
+                "app.dead.delete_all() needs a filter. Nothing was deleted. For all unresolved ones, write resolved=False."
+            )
         return self._all(dead.delete_many, by, query, dry_run)
 
     def resolve(self, job_id: UUID | str, *, by: str = "", note: str = "") -> None:
