@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
+from threading import Event
 
 import pytest
 
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
 from relet.store.open import open_store
+from relet.store.port.records import Notes
 from relet.store.schema import bring_up_to_date
 from relet.store.sqlite.store import SqliteStore
 from relet.store.sqlite.tx import ROWS
@@ -87,3 +91,32 @@ def test_a_pointer_whose_job_is_gone_is_let_to_nobody(store: SqliteStore) -> Non
     assert ids(claims) == [jobs[0], jobs[2]]
     assert sorted(job for job, _ in worker.renew().held) == sorted(ids(claims))
     assert Worker(store, "other").claim(10) == ()
+
+
+def test_the_callers_work_is_done_once_while_the_commit_is_all_that_is_left(store: SqliteStore) -> None:
+    worker, seen = Worker(store), list[object]()
+    put(store, *news(3))
+
+    def meanwhile() -> None:
+        driver = store.link.driver
+        seen.append((driver.in_transaction(), driver.execute("select count(*) from relet_running")))
+
+    store.turn(worker.id, (), Notes(), worker.want(3), meanwhile)
+    put(store, *news(1))
+    assert seen == [(True, [(3,)])]
+
+
+def test_the_callers_work_does_not_wait_for_another_writer(store: SqliteStore) -> None:
+    worker, holds, may_end = Worker(store), Event(), Event()
+    put(store, *news(3))
+
+    def write() -> bool:
+        with closing(open_store(store.url)) as other, other.link.write():
+            holds.set()
+            return may_end.wait(10)
+
+    with ThreadPoolExecutor() as pool:
+        was_told = pool.submit(write)
+        holds.wait()
+        assert len(store.turn(worker.id, (), Notes(), worker.want(3), may_end.set).claims) == 3
+    assert was_told.result()

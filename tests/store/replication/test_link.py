@@ -255,5 +255,5 @@ def test_no_method_of_the_store_has_two_write_blocks():
     texts = [text for file in files if "link.write()" in (text := file.read_text())]
     functions = [node for text in texts for node in ast.walk(ast.parse(text)) if isinstance(node, ast.FunctionDef)]
     blocks = {(one.name, ast.unparse(one).count("link.write()")) for one in functions}
-    assert ("turn", 1) in blocks
+    assert ("_turn", 1) in blocks
     assert [name for name, count in blocks if count > 1] == []

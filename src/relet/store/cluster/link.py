@@ -142,6 +142,7 @@ class ClusterLink(SqliteLink):
 
     @contextmanager
     def write(self) -> Generator[SqliteTx]:
+        self._use_wait()  # the log may be away for seconds
         with self._call(), super().write() if self.lasts else self._replicated() as tx:
             yield tx
 

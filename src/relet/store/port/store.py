@@ -185,7 +185,7 @@ class Store(
     ) -> Turned:
         """Write what has been said and what has ended, and claim what fits: one transaction, one commit. What runs came to (those
         with `Settle.ran`) is counted by it. An engine may commit hundreds of settles apart from the claim beside them: after
-        OutcomeUnknown either may be written, or both. `meanwhile` is called before the turn, or while a server runs it."""
+        OutcomeUnknown either may be written, or both. `meanwhile` is called before the turn waits for a server or a disk."""
         ...
 
     def claims(self, session_id: bytes, job_ids: Sequence[bytes]) -> tuple[Claim, ...]:

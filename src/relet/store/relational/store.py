@@ -32,7 +32,7 @@ from relet.store.measured.figures import FigureVerbs, count_runs
 from relet.store.measured.health import HealthVerbs
 from relet.store.measured.outages import Outages
 from relet.store.port.insights import Insights
-from relet.store.port.records import Enqueued, Lane, LimitedQueue, Meanwhile, Notes, Turned, Want
+from relet.store.port.records import Enqueued, Lane, LimitedQueue, Notes, Turned, Want
 from relet.store.port.store import Bell, Effects, StoreTransaction
 from relet.store.relational.access import AccessVerbs
 from relet.store.relational.encryption import EncryptionVerbs
@@ -117,11 +117,8 @@ class RelationalStore(
         with self._link.write() as tx:
             return drive(tx, script(jobs, batches))
 
-    def turn(
-        self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None, meanwhile: Meanwhile = None
-    ) -> Turned:
-        if meanwhile is not None:
-            meanwhile()
+    def _turn(self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None) -> Turned:
+        """The transaction of a turn."""
         with self._link.write() as tx:
             held = tx.all("session_hold", session_id=session_id)
             now = int(held[0][1] if held else tx.all("session_now")[0][0])

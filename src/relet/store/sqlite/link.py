@@ -13,6 +13,7 @@ from relet.runtime.clock import SECOND, Clock, SystemClock, jitter, pause
 from relet.runtime.events import ignore
 from relet.store.connections.open_transactions import WAIT_US, open_transactions
 from relet.store.engine.link import ENDED_EARLY, GaveWay
+from relet.store.port.records import Meanwhile
 from relet.store.sqlite.driver import ERRORS, Driver, busy, constraint, translate
 from relet.store.sqlite.library import LIBRARIES, SEARCH_US, LibraryUser
 from relet.store.sqlite.place import FilePlace
@@ -63,6 +64,8 @@ class SqliteLink:
         """Held for the length of a transaction: between two of them the connection may be closed by another thread."""
         self.asked: Callable[[], bool] | None = None
         """See `relet.store.port.store.Store.heed`."""
+        self.meanwhile: Meanwhile = None
+        """Called once, before the next wait: for another writer, or for the disk."""
         self._lasting: SqliteTx | None = None
         self._until: int | None = None
         self._delays: list[tuple[int, int]] = []
@@ -156,6 +159,7 @@ class SqliteLink:
             self._begin(driver, begin)
             tx = SqliteTx(driver, self._statements, self.clocks(), self.cipher)
             yield tx
+            self._use_wait()
             committing = True
             self._commit(driver)
         except BaseException as error:
@@ -239,6 +243,7 @@ class SqliteLink:
                 self._transactions.end(self)
                 if not busy(error):
                     raise
+                self._use_wait()
                 self._transactions.refuse_vain(self, error)
                 if self.asked is not None and self.asked():
                     raise GaveWay from None
@@ -249,6 +254,11 @@ class SqliteLink:
                 if now > deadline:
                     raise Contended(self._transactions.who_writes(self)) from error
             pause(self._rng.uniform(100, 300))
+
+    def _use_wait(self) -> None:
+        work, self.meanwhile = self.meanwhile, None
+        if work is not None:
+            work()
 
     def delays(self) -> list[tuple[int, int]]:
         """See `relet.store.port.store.Store`."""

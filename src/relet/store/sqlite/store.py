@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from functools import partial
 
 from msgspec.structs import replace
@@ -122,10 +123,13 @@ class SqliteStore(RelationalStore):
     def turn(
         self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None, meanwhile: Meanwhile = None
     ) -> Turned:
-        if want is None or want.durable or settles or notes or self._link.lasts:
-            return super().turn(session_id, settles, notes, want, meanwhile)
-        with self._link.unsynced():
-            return super().turn(session_id, settles, notes, want, meanwhile)
+        synced = want is None or want.durable or settles or notes or self._link.lasts
+        self._link.meanwhile = meanwhile
+        try:
+            with nullcontext() if synced else self._link.unsynced():
+                return self._turn(session_id, settles, notes, want)
+        finally:
+            self._link.meanwhile = None
 
     def _settle(self, tx: Tx, session_id: bytes, settles: Sequence[Settle]) -> tuple[SettleAnswer, ...]:
         assert isinstance(tx, SqliteTx)
