@@ -97,7 +97,7 @@ def _parsed() -> argparse.Namespace:
 
 def _table(bench: Bench, patience: float) -> str:
     lines = [
-        "| | steps/s of one worker process, median (range) | of two | from `kill -9` to the step on another worker | configuration |",
+        "| | steps/s, one process: median (range) | two | from `kill -9` to the step on another worker | configuration |",
         "|---|---|---|---|---|",
     ]
     for side in bench.sides:

@@ -2827,7 +2827,7 @@ _shtab_relet_tokens_revoke_options=(
   "--jsonl[print one JSON object per line]"
   "--quiet[print only data and errors]"
   "--no-color[print no colours, as with NO_COLOR]"
-  "(*):ids, as ls shows them:"
+  "(*):ids, as ls shows them\; if one begins with -, write -- before them:"
 )
 
 # guard to ensure default positional specs are added only once per session

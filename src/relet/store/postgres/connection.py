@@ -57,7 +57,6 @@ ORDINARY = "; ".join(f"set local {name} to default" for name in (LIMITS | PLAN))
 """Within one transaction, limits and plans as the server's administrator wants them."""
 STRICT = "; ".join(f"set local {name} = '{value}'" for name, value in (LIMITS | PLAN).items()).encode()
 """Within one transaction, as we do."""
-_SETTLE_IN = "; ".join(f"set {name} = '{value}'" for name, value in (LIMITS | PLAN | ISOLATION).items()).encode()
 _CLOCK = SystemClock()
 
 
@@ -139,7 +138,7 @@ def probe(address: Address, wanted: Literal["any", "read-write"]) -> DeadlineCon
 
 def settle_in(connection: DeadlineConnection) -> None:
     """Set what holds for all that is done on a connection that is ours alone."""
-    connection.execute(_SETTLE_IN)
+    connection.execute("; ".join(f"set {name} = '{to}'" for name, to in (LIMITS | PLAN | ISOLATION).items()).encode())
 
 
 def _refuse_old(version: int, shown: str) -> None:
