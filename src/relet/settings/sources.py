@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, cast
 
@@ -161,6 +162,7 @@ def _section(path: Path) -> Mapping[str, object] | None:
         raise SettingsError(str(error)) from None
 
 
+@lru_cache(maxsize=4)
 def _table_of(text: str, path: Path) -> Mapping[str, object] | None:
     import tomllib
 
