@@ -119,4 +119,5 @@ $(RUNTIME): $(MADE) pyproject.toml
 
 $(COMPLETE): $(MADE) pyproject.toml
 	$(call install,[test])
+	@env -u PYTHONDONTWRITEBYTECODE $(BIN)/python -m pytest --collect-only >/dev/null || true  # else each test process compiles them
 	@touch $(RUNTIME) $@

@@ -13,7 +13,8 @@ import pytest
 from relet.store.connections import connectivity
 from relet.store.postgres.open import migrate_postgres
 from tests.support.postgres import Databases, PostgresServer, PostgresUnavailable
-from tests.support.postgres_session import Session, session_databases
+from tests.support.postgres_session import OUTSIDE_URL, Session, session_databases
+from tests.support.reused import ReusedDatabase
 from tests.support.sqlite import put_database
 from tests.support.turns import EVERYTHING, resting
 
@@ -99,11 +100,29 @@ def pg_url(pg: Databases) -> Iterator[str]:
 
 
 @pytest.fixture
-def migrated_pg_url(pg: Databases) -> Iterator[str]:
-    """The URL of a fresh database with our tables."""
+def new_migrated_pg_url(pg: Databases) -> Iterator[str]:
+    """The URL of a new database with our tables, to which nobody else is connected."""
     name = pg.create_database(pg.template("migrated", migrate_postgres))
     yield pg.url(name)
     pg.drop_database(name)
+
+
+@pytest.fixture(scope="session")
+def reused(pg: Databases) -> Iterator[ReusedDatabase]:
+    """The database of this process."""
+    made = ReusedDatabase(pg, pg.template("migrated", migrate_postgres))
+    yield made
+    made.drop()
+
+
+@pytest.fixture
+def migrated_pg_url(request: pytest.FixtureRequest) -> Iterator[str]:
+    """The URL of an empty database with our tables."""
+    if os.environ.get(OUTSIDE_URL):  # where the tests may make no roles
+        yield request.getfixturevalue("new_migrated_pg_url")
+        return
+    with request.getfixturevalue("reused").lent() as url:
+        yield url
 
 
 @pytest.fixture

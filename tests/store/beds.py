@@ -3,6 +3,9 @@
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from functools import partial
+from hashlib import sha1
+from itertools import count
 from pathlib import Path
 from typing import Any
 from uuid import UUID, uuid4
@@ -13,9 +16,11 @@ from psycopg.pq import TransactionStatus
 from relet.clock import ManualClock
 from relet.store.open import open_store
 from relet.store.port.store import Store
+from relet.store.postgres.address import Address
 from relet.store.postgres.connection import settle_in
 from relet.store.postgres.link import PostgresLink
 from relet.store.postgres.store import PostgresStore
+from relet.store.postgres.wire import Prepared
 from relet.store.sqlite.driver import ApswDriver
 from relet.store.sqlite.open import _memory  # pyright: ignore[reportPrivateUsage]  tests look inside
 from tests.support.postgres import Databases
@@ -24,6 +29,9 @@ from tests.support.sqlite import BEGINNING, made, put_database
 Row = tuple[Any, ...]
 SPARE = 3
 """Connections to PostgreSQL that are kept from one test to the next."""
+SWEEP = 20
+_GROWN = """select oid::regclass::text from pg_class
+where relnamespace = 'relet'::regnamespace and relkind = 'r' and pg_relation_size(oid) > 16384"""
 
 
 class Bed(ABC):
@@ -142,7 +150,9 @@ class PostgresBed(Bed):
         self.name = databases.create_database(databases.template("clocked", _build))
         super().__init__(databases.url(self.name))
         self.raw = psycopg.connect(self.url, autocommit=True)
+        self._reader = PostgresLink(Address.parse(self.url))
         self._spare: list[PostgresLink] = []
+        self._emptied = count(1)
 
     def _open(self) -> Store:
         return PostgresStore(self._spare.pop()) if self._spare else open_store(self.url)
@@ -166,9 +176,10 @@ class PostgresBed(Bed):
             "bulk_action",
             "bulk_item",
         )  # not saved and restored
-        self.rows("; ".join(f"delete from relet.{table}" for table in tables))
+        self.all_rows([f"delete from relet.{table}" for table in tables])
         self.rows(f"update relet.test_clock set wall = {BEGINNING}, lease = 0")
         self.rows("select setval('relet.ready_seq', 1, false)")
+        self._sweep()
 
     @staticmethod
     def pid_of(store: Store) -> int:
@@ -180,7 +191,7 @@ class PostgresBed(Bed):
     def drop(self) -> None:
         """Close it for good."""
         self.close()
-        for link in self._spare:
+        for link in (self._reader, *self._spare):
             link.close()
         self.raw.close()
         self._databases.drop_database(self.name)
@@ -189,12 +200,23 @@ class PostgresBed(Bed):
         return fetch(self.raw.execute(sql.encode()))
 
     def all_rows(self, statements: Sequence[str]) -> list[list[Row]]:
-        with self.raw.pipeline():
-            cursors = [self.raw.execute(sql.encode()) for sql in statements]
-        return [fetch(cursor) for cursor in cursors]
+        """Below psycopg's cursors, which take several times as long as the server."""
+        if (wire := self._reader.connected) is None:
+            (wire := self._reader.wire).command(b"reset all")
+        known = [Prepared(sha1(sql.encode()).hexdigest().encode(), sql.encode(), (), ()) for sql in statements]
+        for one in known:
+            if one.name not in wire._kept:
+                wire._prepare(one)
+        return [result.rows for result in wire._alone(*(partial(wire._send, one, []) for one in known))]
+
+    def _sweep(self) -> None:
+        """Now and then: nobody else takes deleted rows out of its files, and each look at a table would walk them."""
+        if next(self._emptied) % SWEEP == 0 and (grown := self.rows(_GROWN)):
+            self.rows(f"vacuum {', '.join(table for (table,) in grown)}")
 
     def restore(self) -> None:
         self.rows("select relet.restore_saved()")
+        self._sweep()
 
     def save(self) -> None:
         super().save()

@@ -11,10 +11,11 @@ PATIENCE = 45.0
 PAUSE = 0.005
 
 
-def until(look: Callable[[], T | None], seconds: float = PATIENCE, pause: float = PAUSE) -> T:
-    """What `look` finds, as soon as it finds something."""
-    limit = time.monotonic() + seconds
+def until(look: Callable[[], T | None], seconds: float = PATIENCE, pause: float | None = None) -> T:
+    """What `look` finds, as soon as it finds something. Without a `pause`, it looks less often the longer that takes."""
+    began = time.monotonic()
     while not (found := look()):
-        assert time.monotonic() < limit, "it did not happen in time"
-        time.sleep(pause)
+        waited = time.monotonic() - began
+        assert waited < seconds, "it did not happen in time"
+        time.sleep(min(PAUSE + waited / 10, 10 * PAUSE) if pause is None else pause)
     return found

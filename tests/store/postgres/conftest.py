@@ -12,9 +12,9 @@ Raw = psycopg.Connection[tuple[object, ...]]
 
 
 @pytest.fixture
-def url(migrated_pg_url: str) -> str:
+def url(new_migrated_pg_url: str) -> str:
     """The URL of a fresh database with the present schema."""
-    return migrated_pg_url
+    return new_migrated_pg_url
 
 
 @pytest.fixture

@@ -1,0 +1,88 @@
+"""One database with our tables for test after test: to make and drop one takes longer than most of them."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from urllib.parse import urlsplit
+from uuid import uuid4
+
+import psycopg
+
+from tests.support.postgres import Databases
+
+USES = 50
+"""After so many tests, what they have left in its files makes it slower than a new one."""
+
+_CATALOGS = ("class", "proc", "trigger", "namespace", "constraint", "type", "rewrite", "extension", "default_acl")
+_SHAPE = "select " + ", ".join(
+    [
+        *(f"(select sum(xmin::text::int8) from pg_{name} where oid >= 16384)" for name in _CATALOGS),
+        "(select sum(xmin::text::int8) from pg_attribute where attrelid >= 16384)",
+        "(select sum(relpages + reltuples) from pg_class where oid >= 16384)",
+        "(select xmin::text from pg_database where datname = current_database())",
+        "(select array_agg(setconfig::text) from pg_db_role_setting)",
+    ]
+)
+"""Differs after any change of the schema or of a setting."""
+_OTHERS = "select pg_terminate_backend(pid) from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()"
+_TABLES = "select oid::regclass::text from pg_class where relnamespace = 'relet'::regnamespace and relkind = 'r'"
+_SEQUENCES = "select sequencename, coalesce(last_value, start_value), last_value is not null from pg_sequences"
+
+
+class ReusedDatabase:
+    """A test finds it as a new one. If the test before has changed more than rows, it is one."""
+
+    def __init__(self, databases: Databases, template: str) -> None:
+        self._databases = databases
+        self._template = template
+        self._role = _new_role(databases)
+        with psycopg.connect(databases.admin_url, autocommit=True) as admin:
+            admin.execute(f"create role {self._role} login superuser")
+        self._make()
+
+    @contextmanager
+    def lent(self) -> Iterator[str]:
+        """Its URL, for a role that is gone afterwards: what outlives a test cannot come back into the next."""
+        url = urlsplit(self._databases.url(self._name))
+        try:
+            yield url._replace(netloc=f"{self._role}@{url.hostname}:{url.port}").geturl()
+        finally:
+            if not self._emptied():
+                self.drop()
+                self._make()
+
+    def drop(self) -> None:
+        """Give the database up."""
+        self._own.close()
+        self._databases.drop_database(self._name)
+
+    def _make(self) -> None:
+        self._name, self._uses = self._databases.create_database(self._template), 0
+        own = self._own = psycopg.connect(self._databases.url(self._name), autocommit=True, prepare_threshold=0)
+        steps: list[str] = []
+        for (table,) in own.execute(_TABLES).fetchall():
+            steps.append(f"delete from {table};")
+            if rows := own.execute(f"select json_agg(t)::text from {table} t", prepare=False).fetchone()[0]:
+                steps.append(f"insert into {table} select * from json_populate_recordset(null::{table}, $r${rows}$r$);")
+        steps += [f"perform setval('relet.{name}', {n}, {used});" for name, n, used in own.execute(_SEQUENCES)]
+        own.execute(
+            f"create function pg_temp.empty() returns void language plpgsql as $$ begin {' '.join(steps)} end $$"
+        )
+        self._shape = own.execute(_SHAPE).fetchall()
+
+    def _emptied(self) -> bool:
+        own, self._uses = self._own, self._uses + 1
+        with suppress(psycopg.Error):
+            if self._uses < USES:
+                role = _new_role(self._databases)
+                own.execute(f"alter role {self._role} rename to {role}", prepare=False)
+                self._role = role
+                while own.execute(_OTHERS).fetchall():
+                    own.execute("select pg_sleep(0.001)")
+                if own.execute(_SHAPE).fetchall() == self._shape:
+                    own.execute("select pg_temp.empty()")
+                    return True
+        return False
+
+
+def _new_role(databases: Databases) -> str:
+    return f"{databases.prefix}_{uuid4().hex[:12]}"
