@@ -34,6 +34,10 @@ select 'default', 0, gen_random_uuid(), gen_random_uuid(), 0, 1, 1, 0, 0, 0, 0 f
 """
 WALK = re.compile(r"Scan(?: Backward)? using (?:job|finished)_other_pkey on (?!.*\n *(?:Index Cond|TID Cond))")
 """A part of all jobs, or of what has ended, read from its begin to its end."""
+BY_CLOCK = re.compile(
+    r"using (\w+) on .*\n(?: *Index Cond.*\n)? *Filter: .*?\((\w+) <=? \(+EXTRACT\(epoch FROM clock_timestamp"
+)
+"""An index, and a column that is compared with the clock row by row."""
 
 SETTLES = [Settle(Ids().job(), 1, Ended.SUCCESS, State.SUCCEEDED, flags=Flag.UNIQUE) for _ in range(3)]
 WANT = Want(10, (Lane("default", -1), Lane("other", 0)), ("t",), ("gpu=a",), 1_000_000)
@@ -133,6 +137,20 @@ def test_no_statement_walks_all_jobs_after_a_load(store: PostgresStore, raw: Raw
     walking = {name for name in whole if WALK.search(plan_of(store, store._link._statements[name])) is not None}
 
     assert walking == {"count_finished"}, "which counts up to a cap"
+
+
+def test_no_index_is_walked_past_the_present(store: PostgresStore, raw: Raw):
+    """The clock is volatile: it bounds a walk only as `(select relet.now_us())`."""
+    firsts = dict(raw.execute("select indexrelid::regclass::text, pg_get_indexdef(indexrelid, 1, true) from pg_index"))
+    walking = {
+        name
+        for name in load("postgres")
+        if not name.startswith("part_")
+        for index, column in BY_CLOCK.findall(plan_of(store, store._link._statements[name]))
+        if firsts[f"relet.{index}"] == column
+    }
+
+    assert walking == set()
 
 
 def test_a_claim_locks_no_more_rows_than_it_takes(

@@ -49,7 +49,7 @@ delete from relet.visit where token_id = :token_id;
 
 -- name: visit_prune
 delete from relet.visit where hash in (
-    select hash from relet.visit where expires_at < relet.now_us() order by expires_at limit :limit);
+    select hash from relet.visit where expires_at < (select relet.now_us()) order by expires_at limit :limit);
 
 -- name: token_prune
 -- Links that are over, and no sign-in goes on from.
@@ -105,4 +105,4 @@ update relet.once set held_until = null where scope = :scope and key = :key and 
 
 -- name: once_prune
 delete from relet.once where (scope, key) in (
-    select scope, key from relet.once where created_at < relet.now_us() - :older_us order by created_at limit :limit);
+    select scope, key from relet.once where created_at < (select relet.now_us()) - :older_us order by created_at limit :limit);

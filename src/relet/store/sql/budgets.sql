@@ -102,7 +102,7 @@ from relet.budget_use u where u.budget = :budget
 order by u.key limit :limit;
 
 -- name: budget_prune
-delete from relet.budget_use where until_at < relet.now_us() - :older_us;
+delete from relet.budget_use where until_at < (select relet.now_us()) - :older_us;
 
 -- name: budget_of_limit
 -- For why: budgets that are used up, with their keys.

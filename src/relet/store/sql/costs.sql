@@ -14,7 +14,7 @@ set whole = relet.spend.whole + excluded.whole + (relet.spend.part + excluded.pa
 where relet.spend.whole < 9000000000000000000;
 
 -- name: spend_prune
-delete from relet.spend where step_us = :step_us and at < relet.now_us() - :older_us;
+delete from relet.spend where step_us = :step_us and at < (select relet.now_us()) - :older_us;
 
 -- name: insight_spent
 -- By primary key. What is not asked for is "", and added up. A part is given in two, each of which can be added up nine million times.

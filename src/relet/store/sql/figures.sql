@@ -108,7 +108,7 @@ group by counted.queue;
 
 -- name: figure_prune
 -- By primary key.
-delete from relet.figure where step_us = :step_us and at < relet.now_us() - :older_us;
+delete from relet.figure where step_us = :step_us and at < (select relet.now_us()) - :older_us;
 
 -- name: done_claim
 -- One row: nobody has done it for so long, and now it is ours to do. (A time to come: the clock was set back.)
@@ -133,7 +133,7 @@ order by d.at, d.queue;
 
 -- name: depth_prune
 -- By primary key.
-delete from relet.depth where at < relet.now_us() - :older_us;
+delete from relet.depth where at < (select relet.now_us()) - :older_us;
 
 -- name: done_at
 select d.at from relet.done_last d where d.what = :what;
@@ -169,7 +169,7 @@ order by c.at;
 -- name: health_prune
 -- By index health_change_at; the last one of each subject stays.
 delete from relet.health_change
-where at < relet.now_us() - :older_us
+where at < (select relet.now_us()) - :older_us
   and at < (select max(c.at) from relet.health_change c where c.subject = relet.health_change.subject);
 
 -- name: workers_live

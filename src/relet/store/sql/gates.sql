@@ -131,7 +131,7 @@ where limit_name = :limit_name and key = :key and window_us = :window_us and not
 update relet.gate set next_at = nullif(:line_at, -1) where limit_name = :limit_name and key = :key;
 
 -- name: gate_due
-select g.limit_name, g.key from relet.gate g where g.next_at <= relet.now_us() order by g.next_at limit :limit;
+select g.limit_name, g.key from relet.gate g where g.next_at <= (select relet.now_us()) order by g.next_at limit :limit;
 
 -- name: gate_wake
 -- The rule, which is held, has changed: its lines are looked at.

@@ -84,7 +84,8 @@ select f.queue, f.task from relet.figure f where f.step_us = 0;
 -- name: queues_overdue
 -- Since when jobs are due that nobody has made ready, of the first thousand (index scheduled_due).
 select d.queue, min(d.run_at) from (
-    select s.queue, s.run_at from relet.scheduled s where s.run_at <= relet.now_us() order by s.run_at, s.job_id limit 1000) d
+    select s.queue, s.run_at from relet.scheduled s
+    where s.run_at <= (select relet.now_us()) order by s.run_at, s.job_id limit 1000) d
 group by d.queue;
 
 -- name: servers

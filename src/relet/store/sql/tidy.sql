@@ -18,15 +18,16 @@ insert into relet.waiting (job_id, queue, rank, task, needs, flags, epoch, attem
 select d.job_id, d.queue, d.rank, d.task, d.needs,
        d.flags | case when exists (select 1 from relet.queue q where q.name = d.queue and q.fair = 1) then 64 else 0 end,
        d.epoch, d.attempt, d.crashes, d.suspicions, d.releases, 0, 1, d.run_at
-from (select * from relet.scheduled where run_at <= relet.now_us() order by run_at, job_id limit :limit) d
+from (select * from relet.scheduled where run_at <= (select relet.now_us()) order by run_at, job_id limit :limit) d
 where d.flags & 68 <> 0 or exists (select 1 from relet.queue q where q.name = d.queue and q.fair = 1)
 returning queue, job_id, flags;
 
 -- name: promote_clear
 delete from relet.scheduled where job_id in (
     select d.job_id from relet.scheduled d
-    where d.run_at <= relet.now_us() and (exists (select 1 from relet.ready r where r.job_id = d.job_id)
-                                          or exists (select 1 from relet.waiting w where w.job_id = d.job_id)));
+    where d.run_at <= (select relet.now_us())
+      and (exists (select 1 from relet.ready r where r.job_id = d.job_id)
+           or exists (select 1 from relet.waiting w where w.job_id = d.job_id)));
 
 -- name: promote_next
 -- Or the next line before a gate that is to be looked at.
