@@ -26,7 +26,7 @@ from relet.store.port.step_records import StepRecord
 from relet.work.loop import new_loop
 
 KILLS = 3
-ROUNDS = 7
+ROUNDS = 15
 """Of plain jobs beside sleeping flows, and beside none. One drain differs from the next by a tenth and more."""
 OF_A_SLEEPER = ("job", "scheduled", "flow", "step", "attempt")
 """The tables in which a flow has a row when it has run to its sleep."""
