@@ -32,7 +32,7 @@ from relet.store.measured.figures import FigureVerbs, count_runs
 from relet.store.measured.health import HealthVerbs
 from relet.store.measured.outages import Outages
 from relet.store.port.insights import Insights
-from relet.store.port.records import Enqueued, Lane, LimitedQueue, Notes, Turned, Want
+from relet.store.port.records import Enqueued, Lane, LimitedQueue, Meanwhile, Notes, Turned, Want
 from relet.store.port.store import Bell, Effects, StoreTransaction
 from relet.store.relational.access import AccessVerbs
 from relet.store.relational.encryption import EncryptionVerbs
@@ -116,6 +116,12 @@ class RelationalStore(
         """Write them. Engines may have a shorter way for most."""
         with self._link.write() as tx:
             return drive(tx, script(jobs, batches))
+
+    @abstractmethod
+    def turn(
+        self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None, meanwhile: Meanwhile = None
+    ) -> Turned:
+        """Engines know when they wait."""
 
     def _turn(self, session_id: bytes, settles: Sequence[Settle], notes: Notes, want: Want | None) -> Turned:
         """The transaction of a turn."""
