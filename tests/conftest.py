@@ -37,10 +37,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--resting", action="store_true", help="run only the tests whose turn it is not today")
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
     """Begin the session that all xdist workers share."""
     if not hasattr(config, "workerinput"):
-        config.stash[SESSION] = Session()
+        config.stash[SESSION] = session = Session()
+        config.option.basetemp = config.option.basetemp or session.scratch
 
 
 @pytest.hookimpl(wrapper=True)

@@ -18,7 +18,7 @@ from tests.support.postgres import START_SECONDS, UNSYNCED, Databases, PostgresS
 
 OUTSIDE_URL = "RELET_TEST_POSTGRES_URL"
 PLACE = "RELET_TEST_SESSION"
-MEMORY, ROOM = "/dev/shm", 6 * 2**30
+MEMORY, ROOM = "/dev/shm", 10 * 2**30
 
 # Whatever becomes of the server's keeper, the shell reads to the end of the session and then tidies up.
 _KEEPER = """
@@ -37,6 +37,11 @@ class Session:
         (self._place / "prefix").write_text(f"relet_test_{uuid4().hex[:8]}")
         os.environ[PLACE] = str(self._place)
         self._start_keeper()
+
+    @property
+    def scratch(self) -> str | None:
+        """A folder in memory for the files of tests, if there is room: none of them takes away the power."""
+        return str(self._place / "t") if self._place.is_relative_to(MEMORY) else None
 
     def end(self) -> None:
         """End the server, drop what was made on an outside one, delete the files."""
