@@ -186,9 +186,9 @@ def test_a_viewer_finds_a_job_by_a_named_argument_only(app: App):
 @one_engine
 def test_without_the_key_no_ciphertext_is_taken_for_a_value(app: App):
     job = app.tasks["greet"].enqueue(WORD)
-    app.schedules.upsert("daily", app.tasks["greet"].call(WORD), every="1d")
+    app.schedules.upsert("rare", app.tasks["greet"].call(WORD), cron="0 0 29 2 *")  # an interval is due at once
     with App(app.url) as keyless, app.worker():
-        keyless.schedules["daily"].trigger()
+        keyless.schedules["rare"].trigger()
         until(lambda: [one.result for one in app.jobs.list()] == [f"hello {WORD}"] * 2, 60)
         assert all(one.encrypted_with for one in app.jobs.list())
         for read in (keyless.job(job.id).result, lambda: keyless.jobs.again(job.id)):
