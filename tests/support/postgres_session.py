@@ -18,7 +18,7 @@ from tests.support.postgres import START_SECONDS, UNSYNCED, Databases, PostgresS
 
 OUTSIDE_URL = "RELET_TEST_POSTGRES_URL"
 PLACE = "RELET_TEST_SESSION"
-MEMORY, ROOM = "/dev/shm", 10 * 2**30
+MEMORY, ROOM, SCRATCH_ROOM = "/dev/shm", 6 * 2**30, 4 * 2**30
 
 # Whatever becomes of the server's keeper, the shell reads to the end of the session and then tidies up.
 _KEEPER = """
@@ -32,7 +32,7 @@ class Session:
     """The test session of this process and its children; a child process finds it through the environment."""
 
     def __init__(self) -> None:
-        self._place = Path(tempfile.mkdtemp(prefix="relet-tests-", dir=_in_memory()))
+        self._place = Path(tempfile.mkdtemp(prefix="relet-tests-", dir=_in_memory(ROOM)))
         self._place.chmod(0o711)  # a server that runs as nobody must get through
         (self._place / "prefix").write_text(f"relet_test_{uuid4().hex[:8]}")
         os.environ[PLACE] = str(self._place)
@@ -41,7 +41,7 @@ class Session:
     @property
     def scratch(self) -> str | None:
         """A folder in memory for the files of tests, if there is room: none of them takes away the power."""
-        return str(self._place / "t") if self._place.is_relative_to(MEMORY) else None
+        return str(self._place / "t") if _in_memory(ROOM + SCRATCH_ROOM) else None
 
     def end(self) -> None:
         """End the server, drop what was made on an outside one, delete the files."""
@@ -68,13 +68,13 @@ class Session:
         os.close(reading)
 
 
-def _in_memory() -> str | None:
-    """A file system in memory with room for the server: there a database is made and dropped in half the processor time."""
+def _in_memory(room: int) -> str | None:
+    """A file system in memory with so many bytes free: there a database is made and dropped in half the processor time."""
     try:
         found = os.statvfs(MEMORY)
     except OSError:
         return None
-    return MEMORY if found.f_bavail * found.f_frsize >= ROOM and not found.f_flag & os.ST_NOEXEC else None
+    return MEMORY if found.f_bavail * found.f_frsize >= room and not found.f_flag & os.ST_NOEXEC else None
 
 
 def session_databases() -> Databases:
