@@ -68,6 +68,7 @@ check: $(COMPLETE)
 
 bench: $(COMPLETE)
 	$(BIN)/python -m benchmarks $(ARGS)
+	$(if $(filter-out --write,$(ARGS)),,$(BIN)/python -m benchmarks.peers.flows $(ARGS))
 
 bench-peers: $(COMPLETE)
 	$(BIN)/python -m benchmarks.peers $(ARGS)
