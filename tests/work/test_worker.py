@@ -1,5 +1,6 @@
 """A worker in this process, on a real store: every way to run, and every way to end."""
 
+import threading
 import time
 from typing import Any
 
@@ -568,6 +569,19 @@ def test_lost_lease_is_told_to_the_task(shop: Shop) -> None:
     until(lambda: shop.lines() == ["started"])
     shop.store.reclaim(shop.store.insights.sessions()[0].id, "by hand")
     until(lambda: {"told", "LeaseLost"} <= set(shop.lines()))
+
+
+def test_lost_lease_is_told_to_a_task_that_notices_it_first(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    seen = threading.Event()
+    monkeypatch.setattr(shop, "_emit", lambda event, /, **_: event == "lease.lost" and seen.wait(60))
+    shop.worker()
+    tasks.await_loss.enqueue(shop.ledger)
+    until(lambda: shop.lines() == ["started"])
+    shop.store.reclaim(shop.store.insights.sessions()[0].id, "by hand")
+    try:
+        until(lambda: "told" in shop.lines(), 15)
+    finally:
+        seen.set()
 
 
 def test_job_that_enqueues_itself_twice_is_stopped_by_the_backlogs_limit(shop: Shop) -> None:

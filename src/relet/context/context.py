@@ -118,7 +118,7 @@ class Lease:
             )
 
     def on_lost(self, callback: Callable[[], object]) -> None:
-        """Call `callback` once when the lease is lost, from another thread. It must be quick."""
+        """Call `callback` once when the lease is lost, usually from another thread. It must be quick."""
         self._line.on_lost(callback)
 
 

@@ -252,6 +252,8 @@ class RunLine(ABC):
         if self.on_recorded is not None:
             self.on_recorded = self.on_wake = None
         if self._facts is not None:
+            if self._on_lost and (self.lost() or self.lease_left_us() <= 0):  # it has noticed before it was told
+                self.tell_lost()
             self._over = True
             self.args, self._context, self._on_lost, self._turned_away = (), None, None, None
 
