@@ -143,9 +143,10 @@ class Libraries:
         with suppress(OSError):
             stat = Path(path).stat()
             for name, file in tuple(self._files.items()):
-                with suppress(OSError):
-                    if os.path.samestat(stat, Path(name).stat()):
-                        return file
+                if os.access(name, os.F_OK):  # no error is made for each of the files that a test run has left behind
+                    with suppress(OSError):
+                        if os.path.samestat(stat, Path(name).stat()):
+                            return file
         return None
 
 

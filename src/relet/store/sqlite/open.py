@@ -16,6 +16,7 @@ from relet.store.sqlite.bell import name_of
 from relet.store.sqlite.driver import ERRORS, ApswDriver, Driver, SharedDriver, StdlibDriver, busy, can_corrupt
 from relet.store.sqlite.library import LIBRARIES, SEARCH_US, LibraryUser
 from relet.store.sqlite.link import SqliteLink
+from relet.store.sqlite.memory import fill
 from relet.store.sqlite.migrate import migrate
 from relet.store.sqlite.place import FilePlace, made_alone
 from relet.store.sqlite.store import SqliteStore
@@ -77,6 +78,8 @@ def open_sqlite(url: str, clock: Clock, folder: Path | None = None) -> SqliteSto
     opener = _memory(StdlibDriver if stdlib else ApswDriver, options) if memory else _file(path, options, url)
     if memory:
         link = SqliteLink(url, opener, clock, shared_memory=True, where=f":memory:{options.get('name', '')}")
+        if not stdlib:
+            fill(link)
         migrate(link)
         return SqliteStore(link, lambda: name_of(None, options.get("name")))
     file = Path(path).absolute()

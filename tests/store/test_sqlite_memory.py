@@ -1,0 +1,35 @@
+"""A store in memory begins as a copy, and is a store of its own all the same."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from uuid import uuid4
+
+from relet.store.open import open_store
+from tests.store.hands import news, put
+
+
+def rows(store, sql):
+    return store.link.driver.execute(sql)
+
+
+def test_it_has_the_schema_of_a_file_and_a_name_of_its_own(tmp_path):
+    urls = ("sqlite:///:memory:", "sqlite:///:memory:", f"sqlite:///{tmp_path}/jobs.db")
+    with ExitStack() as stack:
+        stores = [stack.enter_context(closing(open_store(url))) for url in urls]
+
+        assert len({tuple(rows(store, "select name, sql from sqlite_master")) for store in stores}) == 1
+        assert len({rows(store, "select name from relet_origin")[0] for store in stores}) == len(stores)
+
+
+def test_who_opens_it_while_others_write_takes_nothing_away():
+    url = f"sqlite:///:memory:?name={uuid4().hex}"
+
+    def open_and_write(jobs):
+        store = open_store(url)
+        put(store, *jobs)
+        return store
+
+    with ThreadPoolExecutor(8) as pool, ExitStack() as stack:
+        stores = [stack.enter_context(closing(one)) for one in pool.map(open_and_write, [news(5) for _ in range(16)])]
+
+        assert rows(stores[0], "select count(*) from relet_job") == [(80,)]
