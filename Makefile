@@ -80,11 +80,13 @@ soak: $(COMPLETE)
 	$(BIN)/python -m tests.soak $(ARGS)
 
 # The first Python >= 3.11 that really runs: a version manager's shim may be on the path and still fail.
+# The system's comes first, if it can make environments: it is built with optimizations, and a version manager's mostly is not.
+SYSTEM = $(shell /usr/bin/python3 -c 'import ensurepip' 2>/dev/null && echo /usr/bin/python3)
 $(MADE):
 	@set -e; \
 	if [ ! -x $(BIN)/python ]; then \
 	  found=; \
-	  for candidate in $(PYTHON) python3.13 python3.12 python3.11 python3; do \
+	  for candidate in $(PYTHON) $(SYSTEM) python3.13 python3.12 python3.11 python3; do \
 	    if $$candidate -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then \
 	      found=$$candidate; break; \
 	    fi; \
