@@ -12,6 +12,7 @@ import pytest
 
 from relet.store.connections import connectivity
 from relet.store.postgres.open import migrate_postgres
+from tests.support import warm
 from tests.support.postgres import Databases, PostgresServer, PostgresUnavailable
 from tests.support.postgres_session import OUTSIDE_URL, Session, session_databases
 from tests.support.reused import ReusedDatabase
@@ -75,6 +76,12 @@ def pytest_unconfigure(config: pytest.Config) -> None:
     """End what the session started, whoever of its processes did."""
     if SESSION in config.stash:
         config.stash[SESSION].end()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def warm_parent() -> None:
+    """Before any test has changed the environment, or counted the children of this process."""
+    warm.parent()
 
 
 def _skip(reason: PostgresUnavailable) -> NoReturn:

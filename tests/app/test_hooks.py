@@ -19,6 +19,7 @@ from relet.errors import DefinitionError
 from relet.testing import Harness, relet_test
 from relet.work.libraries import RunLibraries
 from relet.work.registry import Known
+from tests.support.sqlite import put_database
 
 TENANT: ContextVar[str] = ContextVar("tenant", default="nobody")
 Said = list[Any]
@@ -26,6 +27,7 @@ Said = list[Any]
 
 @pytest.fixture
 def app(tmp_path: Path) -> Iterator[App]:
+    put_database(tmp_path / "jobs.db")
     with App(f"sqlite:///{tmp_path}/jobs.db") as made:
         yield made
 

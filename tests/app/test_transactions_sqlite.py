@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from relet import App, Context, Job, Task
 from relet.errors import NotFound, Refused, UniqueConflict, UsageError
 from tests.app.work import work_off
+from tests.support.sqlite import put_database
 
 
 @pytest.fixture
@@ -24,6 +25,8 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture(params=["sqlite", "sqlite+stdlib"])
 def app(request: pytest.FixtureRequest, path: Path) -> Iterator[App]:
+    if not path.exists():
+        put_database(path)
     with App(f"{request.param}:///{path}") as made:
         yield made
 

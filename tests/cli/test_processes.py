@@ -16,9 +16,8 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.support import warm
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.slow(sample=4)
 
 RELET = [sys.executable, "-m", "relet"]
 PATIENCE = 30.0
@@ -62,7 +61,7 @@ class Place:
         (folder / "tasks.py").write_text(TASKS)
 
     def run(self, *argv: str, **env: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
+        return warm.run(
             [*RELET, *argv],
             cwd=self.folder,
             env={**self.env, **env},
@@ -73,7 +72,7 @@ class Place:
         )
 
     def start(self, *argv: str, ready: bool = True, **env: str) -> subprocess.Popen[str]:
-        process = subprocess.Popen(
+        process = warm.Popen(
             [*RELET, *argv], cwd=self.folder, env={**self.env, **env}, stderr=subprocess.PIPE, text=True
         )
         self.running.append(process)
@@ -283,7 +282,7 @@ def test_top_draws_on_a_terminal_obeys_keys_and_gives_it_back(place: Place) -> N
     job_id = place.run("enqueue", "greet", "x").stdout.strip()
     master, slave = pty.openpty()
     env = {**place.env, "TERM": "xterm", "COLUMNS": "100"}
-    top = subprocess.Popen([*RELET, "top"], cwd=place.folder, env=env, stdin=slave, stdout=slave, stderr=slave)
+    top = warm.Popen([*RELET, "top"], cwd=place.folder, env=env, stdin=slave, stdout=slave, stderr=slave)
     os.close(slave)
     try:
         screen_until(master, "no worker is running")
@@ -322,7 +321,7 @@ def test_top_off_a_terminal_prints_one_picture(place: Place) -> None:
 
 
 def test_a_name_that_is_no_text_is_refused_without_a_traceback(place: Place) -> None:
-    raw = subprocess.run(
+    raw = warm.run(
         [*RELET, "queues", "pause", b"a\xff"],
         cwd=place.folder,
         env=place.env,

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import httpx2
 
+from tests.support import warm
 from tests.support.waiting import until
 
 PATIENCE = 100
@@ -37,7 +38,7 @@ class Folder:
         self._log = log = self.path / f"{len([*self.path.glob('*.log')])}.log"
         with log.open("wb") as out:
             how = {"cwd": self.path, "env": self.variables, "stdout": out, "stderr": out, "start_new_session": True}
-            process = subprocess.Popen([sys.executable, *words], stdin=subprocess.DEVNULL, **how)
+            process = warm.Popen([sys.executable, *words], stdin=subprocess.DEVNULL, **how)
         try:
             yield process
         finally:

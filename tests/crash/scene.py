@@ -21,6 +21,7 @@ from relet.work.worker import Worker
 from tests.crash import tasks
 from tests.store.beds import fetch
 from tests.store.invariants import check_invariants
+from tests.support import warm
 from tests.support.waiting import PATIENCE, until
 
 ROOT = Path(__file__).parents[2]
@@ -64,7 +65,7 @@ class Process:
         self.out = out
         self.err = out.with_suffix(".err")
         with out.open("wb") as stdout, self.err.open("wb") as stderr:
-            self.popen = subprocess.Popen(command, cwd=ROOT, stdout=stdout, stderr=stderr, **how)
+            self.popen = warm.Popen(command, cwd=ROOT, stdout=stdout, stderr=stderr, **how)
         self.pid = self.popen.pid
 
     def told(self, event: str) -> list[dict[str, Any]]:

@@ -20,14 +20,13 @@ from relet.store.open import open_store
 from relet.store.port.store import Store
 from tests.crash import tasks
 from tests.crash.scene import ROOT, Scene
+from tests.support import warm
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.slow(sample=4)
 
 
 def produce(url: str, count: int, *prefix: str) -> "subprocess.Popen[str]":
     command = [*prefix, sys.executable, "-m", "tests.crash.produce", url, str(count)]
-    return subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+    return warm.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
 def acknowledged(process: "subprocess.Popen[str]") -> list[str]:
@@ -102,7 +101,7 @@ open_store(sys.argv[1])
 @pytest.mark.parametrize("statement", [8, 13, 20, 35])
 def test_process_that_dies_while_it_makes_the_file_leaves_it_to_the_next(tmp_path: Path, statement: int) -> None:
     url = f"sqlite:///{tmp_path}/jobs.db"
-    died = subprocess.run([sys.executable, "-c", _DIES_WHILE_IT_MAKES_THE_FILE, url, str(statement)], check=False)
+    died = warm.run([sys.executable, "-c", _DIES_WHILE_IT_MAKES_THE_FILE, url, str(statement)], check=False)
     assert died.returncode == -signal.SIGKILL
     made = acknowledged(produce(url, 2))
     with closing(open_store(url)) as store:
@@ -323,7 +322,7 @@ except errors.StoreFull:
 def test_limit_on_the_size_of_files_is_a_full_store(tmp_path: Path) -> None:
     file = tmp_path / "jobs.db"
     url = f"sqlite:///{file}"
-    ran = subprocess.run(
+    ran = warm.run(
         [sys.executable, "-c", _WRITES_UNTIL_A_LIMIT, url, str(file)], capture_output=True, text=True, check=True
     )
     with closing(open_store(url)) as store:

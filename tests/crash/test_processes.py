@@ -15,7 +15,7 @@ from tests.crash.scene import Process, Scene
 from tests.support.standstill import stand_still
 from tests.support.waiting import PATIENCE, until
 
-pytestmark = pytest.mark.slow(sample=6)
+pytestmark = pytest.mark.by_turns(2)
 
 
 def standing_still(scene: Scene, processes: list[Process]) -> None:

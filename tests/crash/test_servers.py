@@ -30,8 +30,6 @@ from tests.support.postgres import PostgresServer
 from tests.support.proxy import BACKEND, FRONTEND, PostgresProxy
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow(sample=4)
-
 
 @contextmanager
 def through(scene: Scene, url: str) -> Iterator[None]:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 import sys
 from pathlib import Path
 
 from tests.docs.pages import ROOT, Program
+from tests.support import warm
 
 SECONDS = 180
 SOURCE = ROOT / "src"
@@ -28,7 +28,7 @@ def run(program: Program, directory: Path, pg_url: str | None = None) -> None:
         command, said = ["-m", "pytest", "-q", *plugins, "test_page.py"], ""
     else:
         command, said = ["-W", "error:::relet", str(PLAY)], _as_json(program, pg_url)
-    done = subprocess.run(
+    done = warm.run(
         [sys.executable, *command],
         input=said,
         cwd=directory,

@@ -11,6 +11,7 @@ import pytest
 
 from docs.made.records import PRINTED, kinds, members
 from relet.cli import main
+from tests.support.sqlite import put_database
 
 TASKS = """\
 from relet import App, Reject
@@ -69,6 +70,7 @@ def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capture
     monkeypatch.chdir(tmp_path)
     for name in ("RELET_URL", "RELET_APP"):
         monkeypatch.delenv(name, raising=False)
+    put_database(tmp_path / "jobs.db")
     (tmp_path / "json_shop.py").write_text(TASKS, "utf-8")
     (tmp_path / "relet.toml").write_text('app = "json_shop"\nurl = "sqlite:///jobs.db"\n', "utf-8")
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])

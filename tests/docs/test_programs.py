@@ -9,8 +9,6 @@ import pytest
 from tests.docs.pages import ROOT, Block, Program, blocks_of, pages, programs
 from tests.docs.programs import run
 
-pytestmark = pytest.mark.slow(sample=4)
-
 LANGUAGES = {"python", "console", "text", "toml", "sql", "go", "json", "js", "sh", "yaml", ""}
 
 

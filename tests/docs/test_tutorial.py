@@ -14,12 +14,9 @@ from pathlib import Path
 from time import monotonic
 from typing import Any
 
-import pytest
-
 from tests.docs.pages import ROOT, blocks_of
+from tests.support import warm
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.slow(sample=4)
 
 SECONDS = 60
 PAGE = ROOT / "docs" / "tutorial.md"
@@ -66,7 +63,7 @@ def shown() -> dict[str, list[list[str]]]:
 
 def relet(folder: Path, *words: str, talk: bool = True) -> str:
     """What a command that must succeed prints on a terminal; without its talk, stdout alone."""
-    done = subprocess.run(
+    done = warm.run(
         [sys.executable, "-m", "relet", *words],
         cwd=folder,
         env=_environment(),
@@ -83,7 +80,7 @@ def relet(folder: Path, *words: str, talk: bool = True) -> str:
 def worker(folder: Path, name: str) -> Iterator[subprocess.Popen[str]]:
     """A worker that lives as long as the block, unless it is killed."""
     command = [sys.executable, "-m", "relet", "worker", "--worker", name]
-    with subprocess.Popen(command, cwd=folder, env=_environment(), stderr=subprocess.PIPE, text=True) as process:
+    with warm.Popen(command, cwd=folder, env=_environment(), stderr=subprocess.PIPE, text=True) as process:
         try:
             yield process
         finally:

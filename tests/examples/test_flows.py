@@ -1,7 +1,6 @@
 """The four example flows: under a manual clock, and as their make targets run them."""
 
 import json
-import subprocess
 import sys
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -13,6 +12,7 @@ from examples.flows import agent, approval, documents, gateway, model, order
 from examples.flows.shows import SHOWS, write_documents
 from relet.errors import JobFailed
 from relet.testing import relet_test
+from tests.support import warm
 
 QUESTION = "Where is order 1042?"
 
@@ -104,5 +104,5 @@ def test_the_agent_asks_a_server_once_for_each_turn_and_stops_at_a_wrong_key(mon
 )
 def test_it_runs_on_a_real_worker(example, shared_url):
     command = [sys.executable, "-m", "examples.flows", example, "--url", shared_url]
-    ran = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
+    ran = warm.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
     assert (ran.returncode, ran.stdout.endswith("As expected.\n")) == (0, True), ran.stdout + ran.stderr

@@ -8,15 +8,12 @@ from pathlib import Path
 from uuid import uuid4
 
 import msgspec
-import pytest
 
 from examples.orchestrator.ledger import Run
 from examples.orchestrator.packages import Package, installed
 from examples.orchestrator.proof import met, unfounded
 from examples.orchestrator.report import Report, page, report_on
 from relet.app.routines import FiringInfo
-
-pytestmark = pytest.mark.slow(sample=4)
 
 ROOT = Path(__file__).parents[2]
 START = datetime(2026, 1, 1, tzinfo=UTC)

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import subprocess
 import sys
 import threading
 from collections.abc import Iterator
@@ -16,6 +15,7 @@ from relet.clock import SystemClock
 from relet.errors import StepFailed
 from tests.flows import served
 from tests.flows.looking import row, steps, undo_job
+from tests.support import warm
 from tests.support.sqlite import put_database
 from tests.support.waiting import until
 
@@ -71,7 +71,7 @@ def test_flows_end_and_are_undone_on_every_executor(shop: App, kinds: tuple[str,
 @pytest.mark.parametrize("kind", served.FLOWS)
 def test_a_flow_goes_on_after_its_worker_was_killed(shop: App, url: str, tmp_path: Path, kind: str):
     command = [sys.executable, "-c", "from tests.flows.served import serve; serve()"]
-    with subprocess.Popen(command, env={**os.environ, "RELET_URL": url}, cwd=Path(__file__).parents[2]) as parent:
+    with warm.Popen(command, env={**os.environ, "RELET_URL": url}, cwd=Path(__file__).parents[2]) as parent:
         try:
             for kill in KILLS:
                 count, approved = tmp_path / str(kill), kill <= BOUNDARIES

@@ -10,8 +10,6 @@ import pytest
 
 from tests.protocol.lease import Rules, explore
 
-pytestmark = pytest.mark.slow(sample=4)
-
 MODEL = Path(__file__).with_name("lease.pml")
 
 
@@ -67,7 +65,8 @@ class Spin:
     def errors(self, *defined: str, liveness: bool = False) -> int:
         """How many errors the verifier finds; it stops at the first."""
         self._run("spin", *[f"-D{name}" for name in defined], "-a", str(MODEL))
-        self._run("gcc", "-O1", "-w", *(["-DNFAIR=3"] if liveness else ["-DSAFETY", "-DNOCLAIM"]), "-o", "pan", "pan.c")
+        level = "-O1" if defined == ("FAULTS=2",) else "-O0"  # a fault is found sooner than the compiler is done
+        self._run("gcc", level, "-w", *(["-DNFAIR=3"] if liveness else ["-DSAFETY", "-DNOCLAIM"]), "-o", "pan", "pan.c")
         told = self._run("./pan", "-m100000", *(["-a", "-f"] if liveness else []))
         assert "max search depth too small" not in told
         return int(told.partition("errors: ")[2].split()[0])

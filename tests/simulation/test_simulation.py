@@ -1,7 +1,7 @@
 """Thousands of virtual hours of workers under faults: the real clerk, keeper, runner and chores over the real store.
 
 Every seed is one history: 200 of them, in about a minute on one core. 150 are always the same, the others are drawn anew.
-`make test` plays a fifth of both.
+`make test` plays a third of the former, and all of the latter.
 RELET_TEST_SCALE=10 plays ten times as many, other ones. A seed that fails is played again, with its log, by
 
     RELET_TEST_SEED=1234 python -m pytest tests/simulation -k one_seed
@@ -27,13 +27,12 @@ BEHIND = 1_000_000
 """Whatever the scale, seeds from here on are drawn."""
 
 
-@pytest.mark.by_turns(5)
+@pytest.mark.by_turns(3)
 @pytest.mark.parametrize("chunk", range(CHUNKS))
 def test_no_seed_breaks_an_invariant(chunk: int):
     no_violation(FIRST + chunk * CHUNK)
 
 
-@pytest.mark.by_turns(5)
 @pytest.mark.parametrize("chunk", range(DRAWN))
 def test_no_seed_drawn_for_this_run_breaks_an_invariant(chunk: int):
     drawn = 0 if os.environ.get("CI") else SystemRandom().randrange(10**9)  # CI tries the same examples every time
@@ -63,7 +62,6 @@ def test_a_seed_is_played_the_same_way_each_time():
     assert len(first.log) > 50
 
 
-@pytest.mark.slow(sample=4)
 def test_limits_hold_jobs_back_in_some_histories():
     logs = [simulate(seed).log for seed in range(0, 60, 3)]
 
@@ -100,7 +98,6 @@ def first_found(start: int, spoil: Spoil | None = None, make: Make | None = None
     return ""
 
 
-@pytest.mark.by_turns(2)
 @pytest.mark.parametrize("fault", STORES)
 def test_a_store_with_a_fault_is_found_out(fault: str):
     spoil, start = STORES[fault]
@@ -108,7 +105,6 @@ def test_a_store_with_a_fault_is_found_out(fault: str):
     assert first_found(start, spoil), f"the judge did not notice: {fault}"
 
 
-@pytest.mark.by_turns(2)
 @pytest.mark.parametrize("fault", WORKERS)
 def test_a_worker_with_a_fault_is_found_out(fault: str):
     make, start = WORKERS[fault]

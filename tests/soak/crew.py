@@ -14,6 +14,7 @@ import msgspec
 import psutil
 
 from tests.soak.ledger import PLACE
+from tests.support import warm
 
 ROOT = Path(__file__).parents[2]
 LEASE_S = 2.0
@@ -87,7 +88,7 @@ class Crew:
         self.started += 1
         log = self.place / f"{self.started:04}-{name}.log"
         with log.open("wb") as stderr:
-            process = subprocess.Popen(
+            process = warm.Popen(
                 [sys.executable, "-m", "relet", "worker", "-A", "tests.soak.tasks:app", "--url", self.url],
                 cwd=ROOT,
                 stdin=subprocess.DEVNULL,

@@ -22,6 +22,7 @@ from tests.soak.faults import Faults
 from tests.soak.judge import Ack, End, History, Run, Verdict, judge
 from tests.soak.reign import Regicide, Reign
 from tests.store.invariants import check_invariants
+from tests.support import warm
 from tests.support.postgres import PostgresServer
 
 PEACE_S = 90.0
@@ -81,7 +82,7 @@ def _players(soak: Soak, url: str, server: PostgresServer | None) -> tuple[Crew,
 def _producers(soak: Soak, url: str, complaints: list[str]) -> Generator[None]:
     """Two processes that enqueue until the block ends, and then see to what they have begun."""
     processes = [
-        subprocess.Popen(
+        warm.Popen(
             [sys.executable, "-m", "tests.soak.produce", f"producer-{n}", str(soak.seed + n), str(soak.rate)],
             cwd=ROOT,
             stdin=subprocess.PIPE,

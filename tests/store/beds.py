@@ -2,7 +2,6 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from contextlib import closing
 from functools import partial
 from hashlib import sha1
 from itertools import count
@@ -21,10 +20,8 @@ from relet.store.postgres.connection import settle_in
 from relet.store.postgres.link import PostgresLink
 from relet.store.postgres.store import PostgresStore
 from relet.store.postgres.wire import Prepared
-from relet.store.sqlite.driver import ApswDriver
-from relet.store.sqlite.open import _memory  # pyright: ignore[reportPrivateUsage]  tests look inside
 from tests.support.postgres import Databases
-from tests.support.sqlite import BEGINNING, made, put_database
+from tests.support.sqlite import BEGINNING, put_database
 
 Row = tuple[Any, ...]
 SPARE = 3
@@ -56,6 +53,7 @@ class Bed(ABC):
     def __init__(self, url: str) -> None:
         self.url = url
         self._stores: list[Store] = []
+        self._saved: set[str] = set()
 
     def open(self) -> Store:
         """Another connection."""
@@ -84,7 +82,15 @@ class Bed(ABC):
         """Remember what is in it."""
         self._saved_at = self._wall()
         for table in self.tables:
+            self._keep(table)
+
+    def _keep(self, table: str) -> None:
+        if table in self._saved:
+            self.rows(f"delete from relet.saved_{table}")
+            self.rows(f"insert into relet.saved_{table} select * from relet.{table}")
+        else:
             self.rows(f"create table relet.saved_{table} as select * from relet.{table}")
+            self._saved.add(table)
 
     def restore(self) -> None:
         """As it was when it was saved."""
@@ -176,9 +182,12 @@ class PostgresBed(Bed):
             "bulk_action",
             "bulk_item",
         )  # not saved and restored
-        self.all_rows([f"delete from relet.{table}" for table in tables])
-        self.rows(f"update relet.test_clock set wall = {BEGINNING}, lease = 0")
-        self.rows("select setval('relet.ready_seq', 1, false)")
+        anew = (
+            f"update relet.test_clock set wall = {BEGINNING}, lease = 0",
+            "select setval('relet.ready_seq', 1, false)",
+        )
+        deletions = ", ".join(f"d{n} as (delete from relet.{table})" for n, table in enumerate(dict.fromkeys(tables)))
+        self.all_rows([f"with {deletions} select 1", *anew])
         self._sweep()
 
     @staticmethod
@@ -220,7 +229,7 @@ class PostgresBed(Bed):
 
     def save(self) -> None:
         super().save()
-        self.rows("create table relet.saved_test_clock as select * from relet.test_clock")
+        self._keep("test_clock")
         tables = ("test_clock", *self.tables)
         # A function, so that the server plans each statement once; most tables are empty.
         empty = [f"if exists (select 1 from relet.{t}) then delete from relet.{t}; end if;" for t in tables]
@@ -287,11 +296,7 @@ def _plain(value: Any) -> Any:
 
 def memory_bed() -> Bed:
     """A named in-memory database of this process alone."""
-    name = uuid4().hex
-    with closing(_memory(ApswDriver, {"name": name})(None)) as driver:  # type: ignore[arg-type]  nobody else holds it
-        with driver.raw.backup("main", made(), "main") as copy:
-            copy.step()
-        return SqliteBed(f"sqlite:///:memory:?name={name}")
+    return SqliteBed(f"sqlite:///:memory:?name={uuid4().hex}")
 
 
 def file_bed(directory: Path, scheme: str = "sqlite") -> Bed:

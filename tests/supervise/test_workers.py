@@ -16,10 +16,8 @@ import pytest
 
 from relet import App, Job
 from relet.supervise.control import Reload, Restart
-from tests.support.up import Up, alive, free_port
+from tests.support.up import ColdUp, Up, alive, free_port
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.slow(sample=4)
 
 TASKS = """\
 import os, time
@@ -69,7 +67,7 @@ def port() -> int:
 def up(tmp_path_factory: pytest.TempPathFactory, port: int) -> Iterator[Up]:
     folder = tmp_path_factory.mktemp("workers")
     programs = {**PROGRAMS, "web": {"args": f"--port {port}"}}
-    with Up(folder, programs, tasks=TASKS) as up:
+    with ColdUp(folder, programs, tasks=TASKS) as up:
         for name in programs:
             up.until(name, "online")
         yield up

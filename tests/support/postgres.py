@@ -21,17 +21,21 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
 from typing import IO, Self
 from urllib.parse import urlsplit, urlunsplit
 from uuid import uuid4
+from zlib import crc32
 
 import psutil
 import psycopg
 from psycopg import sql
 
+PLACE = "RELET_TEST_SESSION"
+"""The variable that names the folder of a test session."""
 START_SECONDS = 60
 STOP_SECONDS = 30
 
@@ -55,6 +59,7 @@ UNSYNCED = {
     "checkpoint_timeout": "1h",
     "autovacuum": "off",
     "jit": "off",
+    "shared_preload_libraries": "plpgsql",
 }
 """For a server that is never killed, and whose databases live for a test: what it forgets with the power, no test can see, and a
 quarter of its processor time went into tidying."""
@@ -295,13 +300,26 @@ def _copied(binaries: Path, home: Path) -> Path:
 
 
 def _initialise(home: Path, launch: Launch, settings: Mapping[str, str]) -> None:
+    """A test session runs `initdb` about once, and copies what that has made."""
+    kept = Path(os.environ.get(PLACE, ""), f"initdb-{crc32(bytes(launch.binaries))}")
+    if PLACE not in os.environ or launch.user is not None:
+        _initdb(home, launch)
+    elif kept.exists():
+        shutil.copytree(kept, home / "data")
+    else:
+        _initdb(home, launch)
+        with suppress(OSError):  # another process has been faster
+            shutil.copytree(home / "data", kept.with_suffix(f".{os.getpid()}")).rename(kept)
+    with (home / "data" / "postgresql.conf").open("a") as conf:
+        conf.writelines(f"{name} = '{value}'\n" for name, value in settings.items())
+
+
+def _initdb(home: Path, launch: Launch) -> None:
     command = ["initdb", "-D", str(home / "data"), "-U", "postgres", "-A", "trust", "-E", "UTF8"]
     with tempfile.TemporaryFile() as output:
         if launch.popen([*command, "--locale=C", "--no-sync"], home, output).wait() != 0:
             output.seek(0)
             raise PostgresUnavailable(f"initdb failed: {output.read().decode(errors='replace').strip()}")
-    with (home / "data" / "postgresql.conf").open("a") as conf:
-        conf.writelines(f"{name} = '{value}'\n" for name, value in settings.items())
 
 
 def _answers(command: list[str], user: int | None = None) -> bool:

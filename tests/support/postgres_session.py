@@ -14,10 +14,9 @@ import time
 from pathlib import Path
 from uuid import uuid4
 
-from tests.support.postgres import START_SECONDS, UNSYNCED, Databases, PostgresServer, PostgresUnavailable
+from tests.support.postgres import PLACE, START_SECONDS, UNSYNCED, Databases, PostgresServer, PostgresUnavailable
 
 OUTSIDE_URL = "RELET_TEST_POSTGRES_URL"
-PLACE = "RELET_TEST_SESSION"
 MEMORY, ROOM, SCRATCH_ROOM = "/dev/shm", 6 * 2**30, 4 * 2**30
 
 # Whatever becomes of the server's keeper, the shell reads to the end of the session and then tidies up.

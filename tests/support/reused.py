@@ -25,11 +25,12 @@ _SHAPE = "select " + ", ".join(
 """Differs after any change of the schema or of a setting."""
 _OTHERS = "select pg_terminate_backend(pid) from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()"
 _TABLES = "select oid::regclass::text from pg_class where relnamespace = 'relet'::regnamespace and relkind = 'r'"
+_OWN_TABLES = _TABLES.replace("'relet'", "'public'")
 _SEQUENCES = "select sequencename, coalesce(last_value, start_value), last_value is not null from pg_sequences"
 
 
 class ReusedDatabase:
-    """A test finds it as a new one. If the test before has changed more than rows, it is one."""
+    """A test finds it as a new one. If the test before has done more than change rows and make tables in `public`, it is one."""
 
     def __init__(self, databases: Databases, template: str) -> None:
         self._databases = databases
@@ -78,6 +79,8 @@ class ReusedDatabase:
                 self._role = role
                 while own.execute(_OTHERS).fetchall():
                     own.execute("select pg_sleep(0.001)")
+                for (table,) in own.execute(_OWN_TABLES).fetchall():
+                    own.execute(f"drop table if exists {table} cascade", prepare=False)
                 if own.execute(_SHAPE).fetchall() == self._shape:
                     own.execute("select pg_temp.empty()")
                     return True

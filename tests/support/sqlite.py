@@ -6,9 +6,10 @@ from typing import Any
 
 from relet.clock import ManualClock
 from relet.store.open import open_store
+from relet.store.sqlite.memory import image
 
 BEGINNING = 1_700_000_000_000_000
-"""When it was made: long ago, for whoever opens a copy with a clock of the system."""
+"""Where the manual clocks of tests begin."""
 
 _WAL = b"\x02\x02"
 """What stands in the header of a file with a write-ahead log (sqlite.org/fileformat2.html), so that none has to be switched."""
@@ -23,6 +24,4 @@ def made() -> Any:
 
 def put_database(path: Path) -> None:
     """Copy it to a file."""
-    image = bytearray(made().serialize("main"))
-    image[18:20] = _WAL
-    path.write_bytes(image)
+    path.write_bytes(b"".join((image()[:18], _WAL, memoryview(image())[20:])))

@@ -1,7 +1,6 @@
 """A supervisor for tests: one process at the other end of a tether."""
 
 import os
-import subprocess
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
@@ -12,6 +11,7 @@ from typing import Self
 
 from relet.work.frames import Frames, frame, read
 from relet.work.supervisor_protocol import VARIABLE, Order, Phase, Report, reports
+from tests.support import warm
 from tests.support.waiting import until
 
 ROOT = Path(__file__).parents[2]
@@ -25,7 +25,7 @@ class Supervised:
         self._line, theirs = socketpair()
         variables = {**os.environ, **(env or {}), VARIABLE: str(theirs.fileno())}
         command = [sys.executable, "-m", "relet", *argv]
-        self.popen = subprocess.Popen(command, cwd=cwd, env=variables, pass_fds=[theirs.fileno()])
+        self.popen = warm.Popen(command, cwd=cwd, env=variables, pass_fds=[theirs.fileno()])
         theirs.close()
         Thread(target=self._hear, daemon=True).start()
 

@@ -20,16 +20,16 @@ DAY = int(os.environ.setdefault("RELET_TEST_DAY", str(int(time.time()) // 86_400
 
 
 def resting(items: Sequence[pytest.Item], day: int = DAY) -> list[pytest.Item]:
-    """The tests whose turn it is not on this day."""
+    """The tests whose turn it is not on this day. Tests begin at different variants, so that no day has one engine alone."""
     variants: dict[str, list[pytest.Item]] = defaultdict(list)
     for item in items:
         if item.get_closest_marker("by_turns") is not None:
             variants[item.nodeid.partition("[")[0]].append(item)
     return [item for item in items if _is_left_out(item, day)] + [
         item
-        for alike in variants.values()
+        for name, alike in variants.items()
         for place, item in enumerate(alike)
-        if len(alike) > 1 and (place - day) % _turns(item) != 0
+        if len(alike) > 1 and (crc32(name.encode()) + place - day) % _turns(item) != 0
     ]
 
 

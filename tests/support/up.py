@@ -16,6 +16,7 @@ from typing import Any, Self
 from relet.records.slots import SlotInfo
 from relet.supervise.control import Answer, AskStatus, Request, ask
 from relet.supervise.place import FOLDER, SupervisorPlace
+from tests.support import warm
 from tests.support.waiting import until
 
 
@@ -33,6 +34,8 @@ def free_port() -> int:
 class Up:
     """A supervisor with its programs."""
 
+    starter: type[subprocess.Popen[Any]] = warm.Popen
+
     def __init__(
         self, folder: Path, programs: dict[str, dict[str, Any]], *flags: str, tasks: str = "", **env: str
     ) -> None:
@@ -42,7 +45,7 @@ class Up:
         self.configure(programs)
         (folder / "tasks.py").write_text(tasks)
         self._errors = (folder / "errors.log").open("w+b")
-        self.popen = subprocess.Popen(
+        self.popen = self.starter(
             [sys.executable, "-m", "relet", "up", *flags],
             cwd=folder,
             stdin=subprocess.DEVNULL,
@@ -102,6 +105,12 @@ class Up:
             self.popen.kill()
             self.popen.wait()
         self._errors.close()
+
+
+class ColdUp(Up):
+    """One that has imported only what it needs."""
+
+    starter = subprocess.Popen
 
 
 def _clean() -> dict[str, str]:

@@ -15,8 +15,6 @@ import pytest
 from tests.support import postgres
 from tests.support.postgres import Databases, PostgresServer, PostgresUnavailable, await_end, find_binaries
 
-pytestmark = pytest.mark.slow(sample=4)
-
 ROOT = Path(__file__).parents[2]
 
 

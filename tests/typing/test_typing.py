@@ -1,14 +1,13 @@
 """Type checkers, both in strict mode, accept what is right and find every planted mistake."""
 
 import json
+import os
 import subprocess
 import sys
 from collections import defaultdict
 from pathlib import Path
 
 import pytest
-
-pytestmark = pytest.mark.slow(sample=4)
 
 HERE = Path(__file__).parent
 ROOT = HERE.parent.parent
@@ -18,7 +17,7 @@ Found = dict[Path, set[int]]
 """The lines of each file on which there is an error."""
 
 
-def pyright(_tmp_path: Path) -> Found:
+def pyright() -> Found:
     """What pyright finds; strict by the project's own configuration."""
     command = [sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable, str(GOOD), str(BAD)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
@@ -31,11 +30,11 @@ def pyright(_tmp_path: Path) -> Found:
     return found
 
 
-def mypy(tmp_path: Path) -> Found:
+def mypy() -> Found:
     """What mypy finds."""
     command = [
         sys.executable, "-m", "mypy", "--strict", "--no-error-summary", "--show-column-numbers", "--no-color-output",
-        "--explicit-package-bases", "--cache-dir", str(tmp_path), str(GOOD), str(BAD),
+        "--explicit-package-bases", "--cache-dir", os.devnull, str(GOOD), str(BAD),
     ]  # fmt: skip
     done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
     assert done.returncode in (0, 1), done.stderr
@@ -48,9 +47,9 @@ def mypy(tmp_path: Path) -> Found:
 
 
 @pytest.mark.parametrize("checker", [pyright, mypy])
-def test_what_users_write_is_accepted_and_every_planted_mistake_is_found(checker: object, tmp_path: Path) -> None:
+def test_what_users_write_is_accepted_and_every_planted_mistake_is_found(checker: object) -> None:
     assert callable(checker)
     lines = BAD.read_text().splitlines()
     planted = {number for number, line in enumerate(lines, 1) if line.endswith("# wrong")}
     assert len(planted) >= 20
-    assert checker(tmp_path) == {BAD: planted}
+    assert checker() == {BAD: planted}

@@ -5,6 +5,7 @@ import pytest
 
 from relet import App
 from relet.testing import Harness, relet_test
+from tests.support.sqlite import put_database
 
 
 @pytest.fixture(autouse=True)
@@ -15,6 +16,7 @@ def cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture
 def app(tmp_path: Path) -> Iterator[App]:
+    put_database(tmp_path / "jobs.db")
     with App(f"sqlite:///{tmp_path}/jobs.db") as made:
         yield made
 

@@ -10,6 +10,7 @@ from starlette.testclient import TestClient
 
 from relet import App
 from relet.web.site import make_site
+from tests.support import warm
 from tests.web.conftest import ROOT
 
 SERVER = """
@@ -30,7 +31,7 @@ uvicorn.Server(uvicorn.Config(site, log_level="warning")).run([listening])
 def test_a_server_around_it_stops_at_once_while_a_browser_listens(tmp_path: Path):
     url = f"sqlite:///{tmp_path}/jobs.db"
     App(url).open().close()
-    with subprocess.Popen([sys.executable, "-c", SERVER, url], stdout=subprocess.PIPE, text=True) as process:
+    with warm.Popen([sys.executable, "-c", SERVER, url], stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         with closing(HTTPConnection("127.0.0.1", int(process.stdout.readline()), timeout=100)) as browser:
             browser.request("GET", "/in/admin/workers/events?at=/admin/workers")

@@ -17,6 +17,7 @@ from relet import App
 from relet.web import serve
 from relet.web.site import make_site
 from relet.work.listening import UNREAD_MS, listen
+from tests.support import warm
 from tests.support.waiting import until
 
 
@@ -24,7 +25,7 @@ def test_the_link_that_is_printed_at_the_start_signs_an_admin_in(tmp_path: Path)
     url = f"sqlite:///{tmp_path}/jobs.db"
     App(url).open().close()
     command = [sys.executable, "-m", "relet", "web", "--url", url, "--auth", "on", "--port", "0"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, cwd=tmp_path) as server:
+    with warm.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, cwd=tmp_path) as server:
         try:
             assert server.stdout is not None
             link = httpx2.URL(next(line for line in server.stdout if "/sign-in/link" in line).split()[-1])

@@ -5,6 +5,8 @@ from pathlib import Path
 from subprocess import DEVNULL, Popen
 from typing import Self
 
+from tests.support import warm
+
 
 class Pair:
     """The app is the module `name` in the folder; what it writes down is the file `ledger` beside it."""
@@ -32,7 +34,7 @@ class Pair:
 
     def run(self, *command: str) -> Popen[bytes]:
         """Python with this command, where the workers are."""
-        return Popen([sys.executable, *command], cwd=self._folder, env=self._env, stdout=DEVNULL, stderr=DEVNULL)
+        return warm.Popen([sys.executable, *command], cwd=self._folder, env=self._env, stdout=DEVNULL, stderr=DEVNULL)
 
     def kill(self, place: int) -> None:
         """Kill the worker at this place, 0 or 1, and start another one."""

@@ -19,8 +19,6 @@ from tests.support.waiting import until
 from tests.work import tasks
 from tests.work.conftest import Shop, _open
 
-pytestmark = pytest.mark.slow(sample=4)
-
 
 @pytest.fixture
 def own_shop(own_pg: PostgresServer, tmp_path: Path) -> Iterator[Shop]:

@@ -3,7 +3,6 @@
 import json
 import os
 import signal
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -15,12 +14,13 @@ import pytest
 
 from relet.job.state import State
 from relet.store.port.rows import DeadFilter
+from tests.support import warm
 from tests.support.standstill import stand_still
 from tests.support.waiting import until
 from tests.work import tasks, untidy
 from tests.work.conftest import Shop
 
-pytestmark = pytest.mark.slow(sample=6)
+pytestmark = pytest.mark.by_turns(2)
 
 ROOT = Path(__file__).parents[2]
 Start = Callable[..., "Process"]
@@ -34,7 +34,7 @@ class Process:
         folder = lock_dir or str(shop.folder)
         command = [sys.executable, "-m", "tests.work.serve", shop.url, folder, lease, str(slots)]
         with self.out.open("wb") as out:
-            self.popen = subprocess.Popen(command, cwd=ROOT, stdout=out)
+            self.popen = warm.Popen(command, cwd=ROOT, stdout=out)
         self.pid = self.popen.pid
 
     def told(self, event: str) -> list[dict[str, Any]]:

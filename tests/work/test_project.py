@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import warm
+
 pytestmark = pytest.mark.slow(sample=4)
 
 FILES = {
@@ -46,7 +48,7 @@ def label() -> str:
 def relet(folder: Path, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
     known = {name: value for name, value in os.environ.items() if name != "DJANGO_SETTINGS_MODULE"}
     command = [sys.executable, "-m", "relet", *words, "-A", "orders.tasks"]
-    return subprocess.run(
+    return warm.run(
         command, cwd=folder, env=known | variables, capture_output=True, text=True, check=False, timeout=120
     )
 

@@ -1,13 +1,13 @@
 """What tasks print and log is in the log of their worker when it happens, whoever has started that worker."""
 
 import os
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
 from relet import App, Retry
+from tests.support import warm
 from tests.support.waiting import until
 
 PROGRAM = """
@@ -48,7 +48,7 @@ def test_lines_of_tasks_are_there_while_the_worker_lives(tmp_path: Path, command
     for name in ("thread", "process", "declined"):
         app.enqueue_by_name(name, {})
     with out.open("wb") as log:
-        worker = subprocess.Popen(
+        worker = warm.Popen(
             [sys.executable, *command],
             cwd=tmp_path,
             env={**env, "RELET_LOCK_DIR": str(tmp_path)},

@@ -30,6 +30,7 @@ class Other(ABC):
     def start(self) -> None:
         """Let it happen, until it has ended or waits."""
         self._thread.start()
+        self._thread.join(0.001)
         while self._thread.is_alive() and not self._waits():
             self._thread.join(0.001)
 
@@ -62,11 +63,7 @@ class PostgresOther(Other):
         self._pid = bed.pid_of(store)
 
     def _waits(self) -> bool:
-        return bool(
-            self._bed.rows(
-                f"select 1 from pg_stat_activity where pid = {self._pid} and wait_event_type = 'Lock' and state = 'active'"
-            )
-        )
+        return self._bed.all_rows([f"select cardinality(pg_blocking_pids({self._pid}))"]) != [[(0,)]]
 
 
 class SqliteOther(Other):

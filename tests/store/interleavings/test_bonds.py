@@ -6,6 +6,7 @@ import pytest
 
 from relet.store.port.store import Store
 from tests.store.interleavings.bonds import VERBS, BondScene
+from tests.store.interleavings.pairs import WAYS, partners
 from tests.store.interleavings.scene import faults, scene_of
 from tests.store.interleavings.stepping import Stepper
 from tests.support.turns import SCALE
@@ -37,11 +38,16 @@ def played(verb: str) -> tuple[str, Callable[[BondScene, Store], object]]:
     return verb, lambda scene, store: VERBS[verb](scene.bonds, store)
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.by_turns(2)
+@pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("mine", PLAYED)
-def test_two_verbs_on_bonds_end_as_one_after_the_other(scene: BondScene, mine: str):
+def test_two_verbs_on_bonds_end_as_one_after_the_other(scene: BondScene, mine: str, way: int):
     stepper = Stepper(scene.mine)
 
-    found = [fault for theirs in PLAYED for fault in faults(scene, stepper, played(mine), played(theirs), PASSING)]
+    found = [
+        fault
+        for theirs in partners(mine, PLAYED, way)
+        for fault in faults(scene, stepper, played(mine), played(theirs), PASSING)
+    ]
 
     assert not found, "\n".join(found)

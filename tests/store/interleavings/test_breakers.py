@@ -20,7 +20,6 @@ from tests.store.beds import Bed, PostgresBed, memory_bed
 from tests.store.hands import IDS, Worker, decide, news, put
 from tests.store.interleavings.stepping import Happening, Stepper, interleave
 from tests.store.invariants import check_invariants
-from tests.support.postgres import Databases
 
 NAME, COOL = "task:t", 10 * SECOND
 Act = Callable[[Store], object]
@@ -66,11 +65,11 @@ class Scene:
 
 
 @pytest.fixture(params=["postgres", "memory"])
-def bed(request: pytest.FixtureRequest, pg: Databases) -> Iterator[Bed]:
+def bed(request: pytest.FixtureRequest) -> Iterator[Bed]:
     """One bed for one test."""
-    made = PostgresBed(pg) if request.param == "postgres" else memory_bed()
+    made = request.getfixturevalue("racing_bed") if request.param == "postgres" else memory_bed()
     yield made
-    made.drop() if isinstance(made, PostgresBed) else made.close()
+    made.close()
 
 
 def played(scene: Scene | PutOff, mine: Act, theirs: Act) -> Iterator[None]:

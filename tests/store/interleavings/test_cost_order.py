@@ -1,6 +1,5 @@
 """Two transactions that spend from the same budgets, on PostgreSQL: nobody waits for nothing, and both count."""
 
-from collections.abc import Iterator
 from itertools import count
 
 import pytest
@@ -17,18 +16,14 @@ from relet.store.port.store import Store
 from tests.store.beds import BEGINNING, PostgresBed
 from tests.store.hands import Worker, decide, new, put
 from tests.store.interleavings.stepping import Act, Happening, Stepper, interleave
-from tests.support.postgres import Databases
 
 TASKS = ("t", "u")
 """Whose sums are rows of their own: only what is used of budgets is shared."""
 
 
 @pytest.fixture
-def bed(pg: Databases) -> Iterator[PostgresBed]:
-    made = PostgresBed(pg)
-    made.rows(f"alter database {made.name} set deadlock_timeout = '30ms'")
-    yield made
-    made.drop()
+def bed(racing_bed: PostgresBed) -> PostgresBed:
+    return racing_bed
 
 
 def said(*claims: Claim, n: int = 0) -> Notes:

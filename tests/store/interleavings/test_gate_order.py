@@ -1,6 +1,5 @@
 """Limits by name and key: what would be a deadlock does not come up, and nobody is held up by a transaction that stays open."""
 
-from collections.abc import Iterator
 from uuid import UUID
 
 import psycopg
@@ -17,15 +16,11 @@ from tests.store.beds import PostgresBed
 from tests.store.hands import Worker, decide, new, put
 from tests.store.interleavings.stepping import Act
 from tests.store.interleavings.test_order import played
-from tests.support.postgres import Databases
 
 
 @pytest.fixture
-def bed(pg: Databases) -> Iterator[PostgresBed]:
-    made = PostgresBed(pg)
-    made.rows(f"alter database {made.name} set deadlock_timeout = '30ms'")
-    yield made
-    made.drop()
+def bed(racing_bed: PostgresBed) -> PostgresBed:
+    return racing_bed
 
 
 def test_a_turn_that_pauses_keys_and_one_that_leaves_them_do_not_wait_for_each_other(bed: PostgresBed):

@@ -13,6 +13,7 @@ from relet.job.settlement import SettleAnswer
 from relet.store.port.records import LimitPause, Notes
 from relet.store.port.store import Store
 from tests.store.hands import Worker, decide, new, put
+from tests.store.interleavings.pairs import WAYS, partners
 from tests.store.interleavings.scene import Scene, faults, scene_of
 from tests.store.interleavings.stepping import Stepper
 from tests.support.turns import SCALE
@@ -101,10 +102,15 @@ def played(verb: str) -> tuple[str, Callable[[GateScene, Store], object]]:
     return verb, VERBS[verb]
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.by_turns(2)
+@pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("mine", PLAYED)
-def test_two_verbs_on_limits_leave_no_slot_and_no_line_behind(scene: GateScene, mine: str):
+def test_two_verbs_on_limits_leave_no_slot_and_no_line_behind(scene: GateScene, mine: str, way: int):
     stepper = Stepper(scene.mine)
-    found = [fault for theirs in PLAYED for fault in faults(scene, stepper, played(mine), played(theirs), VERBS)]
+    found = [
+        fault
+        for theirs in partners(mine, PLAYED, way)
+        for fault in faults(scene, stepper, played(mine), played(theirs), VERBS)
+    ]
 
     assert not found, "\n".join(found)

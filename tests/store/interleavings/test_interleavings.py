@@ -7,6 +7,7 @@ import pytest
 
 from relet.errors import Contended, UniqueConflict
 from tests.store.beds import PostgresBed
+from tests.store.interleavings.pairs import WAYS, partners
 from tests.store.interleavings.scene import scene_of
 from tests.store.interleavings.stage import CORE, TRIPLES, VERBS, StageScene
 from tests.store.interleavings.stepping import Happening, Stepper, attempt, interleave
@@ -96,12 +97,13 @@ def faults(scene: StageScene, stepper: Stepper, mine: str, theirs: str) -> list[
         place += 1
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.by_turns(2)
+@pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("mine", PLAYED)
-def test_two_verbs_at_once_end_as_one_after_the_other(scene: StageScene, mine: str):
+def test_two_verbs_at_once_end_as_one_after_the_other(scene: StageScene, mine: str, way: int):
     stepper = Stepper(scene.mine)
 
-    found = [fault for theirs in PLAYED for fault in faults(scene, stepper, mine, theirs)]
+    found = [fault for theirs in partners(mine, PLAYED, way) for fault in faults(scene, stepper, mine, theirs)]
 
     assert not found, "\n".join(found)
 

@@ -15,7 +15,6 @@ from tests.store.beds import Bed, PostgresBed, memory_bed
 from tests.store.hands import Worker, decide, news, put
 from tests.store.interleavings.stepping import Happening, Stepper, interleave
 from tests.store.invariants import check_invariants
-from tests.support.postgres import Databases
 
 LIMIT = 3
 RULE = QueueRule(LIMIT, rates=parse_rates("4/min"))
@@ -54,11 +53,11 @@ class Scene:
 
 
 @pytest.fixture(params=["postgres", "memory"])
-def bed(request: pytest.FixtureRequest, pg: Databases) -> Iterator[Bed]:
+def bed(request: pytest.FixtureRequest) -> Iterator[Bed]:
     """One bed for one test."""
-    made = PostgresBed(pg) if request.param == "postgres" else memory_bed()
+    made = request.getfixturevalue("racing_bed") if request.param == "postgres" else memory_bed()
     yield made
-    made.drop() if isinstance(made, PostgresBed) else made.close()
+    made.close()
 
 
 def played(scene: Scene, mine: Callable[[Store], object], theirs: Callable[[Store], object]) -> Iterator[list[object]]:

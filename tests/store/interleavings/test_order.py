@@ -1,6 +1,5 @@
 """Locks are taken in one order: what would be a deadlock, which PostgreSQL ends after a second, does not come up."""
 
-from collections.abc import Iterator
 from itertools import count
 from uuid import UUID
 
@@ -15,15 +14,11 @@ from relet.store.port.store import Store
 from tests.store.beds import PostgresBed
 from tests.store.hands import IDS, Worker, decide, new, news, put
 from tests.store.interleavings.stepping import Act, Happening, Stepper, interleave
-from tests.support.postgres import Databases
 
 
 @pytest.fixture
-def bed(pg: Databases) -> Iterator[PostgresBed]:
-    made = PostgresBed(pg)
-    made.rows(f"alter database {made.name} set deadlock_timeout = '30ms'")
-    yield made
-    made.drop()
+def bed(racing_bed: PostgresBed) -> PostgresBed:
+    return racing_bed
 
 
 def played(bed: PostgresBed, mine: Store, my_act: Act, theirs: Store, their_act: Act) -> None:

@@ -13,6 +13,7 @@ from relet.job.schedule import Mode, Schedule, ScheduleKind
 from relet.store.port.records import Backfilled, Notes
 from relet.store.port.store import Store
 from tests.store.hands import IDS, Worker, decide
+from tests.store.interleavings.pairs import WAYS, partners
 from tests.store.interleavings.scene import Scene, faults, scene_of
 from tests.store.interleavings.stepping import Stepper
 from tests.support.turns import SCALE
@@ -111,14 +112,15 @@ IN_ANY_ORDER = {"trigger", "change"}
 scene = scene_of(ScheduleScene)
 
 
-@pytest.mark.slow(sample=4)
+@pytest.mark.by_turns(2)
+@pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("mine", PLAYED)
-def test_two_verbs_on_schedules_end_as_one_after_the_other(scene: ScheduleScene, mine: str):
+def test_two_verbs_on_schedules_end_as_one_after_the_other(scene: ScheduleScene, mine: str, way: int):
     stepper = Stepper(scene.mine)
 
     found = [
         fault
-        for theirs in PLAYED
+        for theirs in partners(mine, PLAYED, way)
         for fault in faults(scene, stepper, (mine, VERBS[mine]), (theirs, VERBS[theirs]), IN_ANY_ORDER)
     ]
 

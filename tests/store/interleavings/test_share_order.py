@@ -1,6 +1,6 @@
 """Shares are the last locks: whoever gives places waits for others' commits only, and nobody has to give up."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -16,15 +16,11 @@ from tests.store.hands import Worker, decide, new, put
 from tests.store.interleavings.stepping import Act
 from tests.store.interleavings.test_order import play
 from tests.store.invariants import check_invariants
-from tests.support.postgres import Databases
 
 
 @pytest.fixture
-def bed(pg: Databases) -> Iterator[PostgresBed]:
-    made = PostgresBed(pg)
-    made.rows(f"alter database {made.name} set deadlock_timeout = '30ms'")
-    yield made
-    made.drop()
+def bed(racing_bed: PostgresBed) -> PostgresBed:
+    return racing_bed
 
 
 def of(tenant: str, **fields) -> NewJob:  # type: ignore[no-untyped-def]  # fields of NewJob

@@ -11,8 +11,6 @@ from tests.store.model.machine import StoreMachine
 from tests.store.model.play import play
 from tests.store.twin import ClusterBed
 
-pytestmark = pytest.mark.slow(sample=4)
-
 SCALE = int(os.environ.get("RELET_TEST_SCALE", "1"))
 """How many times as many examples as usual; above 1 they are drawn anew each time."""
 

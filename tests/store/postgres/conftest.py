@@ -12,9 +12,9 @@ Raw = psycopg.Connection[tuple[object, ...]]
 
 
 @pytest.fixture
-def url(new_migrated_pg_url: str) -> str:
-    """The URL of a fresh database with the present schema."""
-    return new_migrated_pg_url
+def url(migrated_pg_url: str) -> str:
+    """The URL of an empty database with the present schema."""
+    return migrated_pg_url
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from relet.store.postgres.turn import LARGE, MANY, REST_US, Overlap
 from tests.store.hands import Worker, decide, ids, news, put
 from tests.support.waiting import until
 
-OTHERS = "select count(*) from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()"
+OTHERS = "select count(*) from pg_stat_activity where usename = current_user and pid <> pg_backend_pid()"
 REFUSE = """
 create function refuse() returns trigger language plpgsql as $$ begin raise 'refused'; end $$;
 create trigger refuse before insert on relet.{} for each statement execute function refuse()

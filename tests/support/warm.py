@@ -1,0 +1,106 @@
+"""`Popen` and `run` for Python programs, without the imports, which take longer than most of these programs run.
+
+The program is forked from a process that has imported Relet and done nothing else (`warm_parent.py`), and is a child of the
+caller like any other. What cannot be started so, and all outside of Linux, is started as usual. Whatever tests a start itself
+(its imports, its memory, an early signal) or another version of Relet uses `subprocess`.
+"""
+
+import atexit
+import ctypes
+import inspect
+import json
+import os
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Mapping
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from tests.support.warm_parent import parsed
+
+_READ_AT_START = ("PYTHON", "LANG", "LC_", "TZ", "LD_")
+_FOLLOWED = ("PYTHONPATH", "PYTHONUNBUFFERED")
+_UNUSUAL = ("executable", "preexec_fn", "uid", "gid", "process_group")
+_PIPES = ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite")
+_SET_CHILD_SUBREAPER = 36
+_LOCK = threading.Lock()
+_execute_child = subprocess.Popen._execute_child  # type: ignore[attr-defined]  # where `subprocess` forks
+
+
+def _fixed(env: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in env.items() if name.startswith(_READ_AT_START) and name not in _FOLLOWED}
+
+
+@cache
+def parent() -> tuple[socket.socket, dict[str, str]]:
+    """The line to the process that forks, which is started now if it is not there yet, and what it has read at its start."""
+    mine, theirs = socket.socketpair()
+    fixed = _fixed(os.environ)
+    with theirs:
+        command = [sys.executable, str(Path(__file__).with_name("warm_parent.py"))]
+        process = subprocess.Popen(command, stdin=theirs, env=fixed)
+    atexit.register(mine.close)
+    atexit.register(process.wait)
+    atexit.register(mine.shutdown, socket.SHUT_RDWR)
+    return mine, fixed
+
+
+def _forked(order: dict[str, Any], descriptors: list[int]) -> int:
+    """The process is made as an orphan, and for that moment this one adopts orphans (man 2 prctl)."""
+    prctl = ctypes.CDLL(None).prctl
+    with _LOCK:
+        line, _ = parent()
+        prctl(_SET_CHILD_SUBREAPER, ctypes.c_ulong(1))
+        try:
+            socket.send_fds(line, [json.dumps(order).encode() + b"\n"], descriptors)
+            return int(line.recv(32))
+        finally:
+            prctl(_SET_CHILD_SUBREAPER, ctypes.c_ulong(0))
+
+
+class Popen(subprocess.Popen[Any]):
+    """As that of `subprocess`."""
+
+    def _execute_child(self, *args: Any) -> None:
+        how = inspect.signature(_execute_child).bind(self, *args).arguments
+        program, *words = map(str, how["args"])
+        env = dict(os.environ if how["env"] is None else how["env"])
+        usual = all(how[name] in (None, -1) for name in _UNUSUAL)
+        if not (sys.platform == "linux" and usual and program == sys.executable and parsed(words)):
+            return _execute_child(self, *args)
+        if not _fixed(env).items() <= parent()[1].items():
+            return _execute_child(self, *args)
+        pipes, kept = [how[name] for name in _PIPES], list(how["pass_fds"])
+        standard = [own if end == -1 else end for own, end in enumerate((pipes[0], pipes[3], pipes[5]))]
+        cwd = str(Path(how["cwd"] or ".").absolute())
+        order = {
+            "words": words,
+            "env": env,
+            "cwd": cwd,
+            "numbers": [0, 1, 2, *kept],
+            "session": how["start_new_session"],
+        }
+        self.pid, self._child_created = _forked(order, standard + kept), True
+        return self._close_pipe_fds(*pipes)  # type: ignore[attr-defined]  # as `subprocess` does
+
+
+def run(
+    command: list[Any], *, timeout: float | None = None, check: bool = False, **how: Any
+) -> subprocess.CompletedProcess[Any]:
+    """As `subprocess.run`."""
+    if how.pop("capture_output", False):
+        how |= {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    if (said := how.pop("input", None)) is not None:
+        how["stdin"] = subprocess.PIPE
+    with Popen(command, **how) as process:
+        try:
+            out, err = process.communicate(said, timeout)
+        finally:
+            process.kill()
+    done = subprocess.CompletedProcess(command, process.returncode, out, err)
+    if check:
+        done.check_returncode()
+    return done
