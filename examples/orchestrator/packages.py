@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import csv
-import os
 import re
 from collections.abc import Iterable
-from contextlib import suppress
 from importlib.metadata import Distribution, distributions
+from pathlib import Path
 
 import msgspec
 
@@ -33,17 +31,10 @@ def installed() -> list[Package]:
 
 
 def _package(found: Distribution) -> Package:
-    sizes = list(_sizes(found))
+    paths = [Path(str(file.locate())) for file in found.files or ()]
+    sizes = [path.stat().st_size for path in paths if path.is_file()]
     requires = sorted(set(_required(found.requires or ())))
     return Package(_normal(found.name), found.version, len(sizes), sum(sizes), tuple(requires))
-
-
-def _sizes(found: Distribution) -> Iterable[int]:
-    """Of the files that its RECORD lists and that are there. `Distribution.files` takes several times as long."""
-    root = found.locate_file("")
-    for name, *_ in csv.reader((found.read_text("RECORD") or "").splitlines()):
-        with suppress(OSError):
-            yield os.path.getsize(f"{root}/{name}")  # noqa: PTH202  a `Path` for each would take longer than the call
 
 
 def _required(requirements: Iterable[str]) -> Iterable[str]:
