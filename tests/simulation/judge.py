@@ -64,7 +64,7 @@ class Judge:
         """What the queue is held to."""
         self.starts: dict[int, list[Start]] = {}
         """The claims since there is a rate for a window of this length."""
-        self.keys = Starts()
+        self.keys = Starts(world)
         self.circuits = Circuits()
         self.turns = Turns()
         self.after: dict[bytes, tuple[After, ...]] = {}
@@ -248,13 +248,13 @@ class Judge:
         for rate in self.rule.rates:
             starts = self.starts[rate.window_us]
             starts.append(Start(now, self._world.now))
-            most = most_within(starts, rate.window_us)
+            most = most_within(starts, rate.window_us, self._world)
             self._must(most <= rate.units, f"{most} have started within {rate.window_us} µs, and {rate.units} may")
 
     def _has_passed(self, job_id: bytes, now: int) -> None:
         """No key has more jobs that run, and no window more that start, than its limits let in."""
         running = {one for one, seen in self.jobs.items() if seen.standing is not None}
-        found = self.keys.faults(job_id, now, self._world.now, running, fresh=self.jobs[job_id].fresh)
+        found = self.keys.faults(job_id, now, running, fresh=self.jobs[job_id].fresh)
         self._must(not found, f"{_short(job_id)} was claimed, but {found}")
         self.jobs[job_id].fresh = False
 

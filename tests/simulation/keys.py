@@ -9,6 +9,7 @@ from relet.job.job import NewJob, Options
 from relet.job.keyed_limits import Asked, weight
 from relet.job.limits import QueueRule, parse_rates
 from tests.simulation.bodies import TASK, kinds
+from tests.simulation.world import World
 
 KINDS = ["quick"] * 8 + ["slow", "fail once", "fail", "snooze"]
 NAMES = ("at once", "rated", "both")
@@ -41,17 +42,25 @@ class Start(NamedTuple):
     units: int = 1
 
 
-def most_within(starts: list[Start], window_us: int) -> int:
-    """How many units have started in one window, of those that the last one may have been in."""
+def most_within(starts: list[Start], window_us: int, world: World) -> int:
+    """How many units have started in one window, of those that the last one may have been in. The store need not remember a
+    start from which the wall clock has been a window away since."""
     last = starts[-1]
-    near = [one for one in starts if max(abs(one.at - last.at), last.true - one.true) < window_us]
+    shown = [*world.walls, (last.true, last.at)]
+    near = [
+        one
+        for one in starts
+        if last.true - one.true < window_us
+        and all(abs(one.at - at) < window_us for true, at in shown if true >= one.true)
+    ]
     return max(sum(one.units for one in near if first.at <= one.at < first.at + window_us) for first in near)
 
 
 class Starts:
     """What has started under limits by name and key."""
 
-    def __init__(self) -> None:
+    def __init__(self, world: World) -> None:
+        self._world = world
         self.rules: dict[str, QueueRule] = {}
         self.asked: dict[bytes, tuple[Asked, ...]] = {}
         self._starts: dict[tuple[str, str], list[Start]] = {}
@@ -60,7 +69,7 @@ class Starts:
         """These stand before limits, or do not."""
         self.asked |= {job.id: job.options.gates for job in jobs if job.options.gates}
 
-    def faults(self, job_id: bytes, now: int, true: int, running: set[bytes], *, fresh: bool) -> str:
+    def faults(self, job_id: bytes, now: int, running: set[bytes], *, fresh: bool) -> str:
         """What is wrong with it that this job was claimed, while those run. `fresh`: it was not given back by a worker that
         had started it already."""
         for name, key, units in self.asked.get(job_id, ()):
@@ -71,9 +80,9 @@ class Starts:
             if rule.concurrency is not None and at_once > rule.concurrency:
                 return f"{at_once} run under {name} of {key}, and {rule.concurrency} may"
             if fresh:
-                self._starts.setdefault((name, key), []).append(Start(now, true, units))
+                self._starts.setdefault((name, key), []).append(Start(now, self._world.now, units))
                 for rate in rule.rates:
                     starts = [one._replace(units=weight(rate, one.units)) for one in self._starts[name, key]]
-                    if most_within(starts, rate.window_us) > rate.units:
+                    if most_within(starts, rate.window_us, self._world) > rate.units:
                         return f"too much has started under {name} of {key} within {rate.window_us} µs"
         return ""

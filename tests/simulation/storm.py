@@ -299,7 +299,9 @@ class Storm:
         self.judge.note(f"the store is away for {us / 1e6:.1f} s")
 
     def _jump(self) -> None:
-        self.world.wall_jump += self.world.rng.choice((-1, 1)) * self.world.between(SECOND, 2 * SECOND)
+        us = self.world.rng.choice((-1, 1)) * self.world.between(SECOND, 2 * SECOND)
+        self.world.set_clock(us)
+        self.judge.note(f"the clock is set by {us / 1e6:+.1f} s")
 
     def _kill(self) -> None:
         self._some_node().die("killed")

@@ -55,6 +55,13 @@ def test_one_seed_breaks_no_invariant():
     assert result.violation == "", AGAIN.format(seed=result.seed)
 
 
+def test_a_job_that_passes_a_rate_while_the_clock_is_set_far_back_is_no_violation():
+    result = simulate(469233918)
+
+    assert any("the clock is set by -1.4 s" in line for line in result.log)
+    assert result.violation == ""
+
+
 def test_a_seed_is_played_the_same_way_each_time():
     first, second = simulate(3), simulate(3)
 

@@ -34,8 +34,16 @@ class World:
         self.rng = Random(seed)
         self.now = 0
         self.wall_jump = 0
+        self.walls: list[tuple[int, int]] = []
+        """What the wall clock has shown just before and after each time that it was set: the true time, and its own."""
         self._queue: list[tuple[int, int, Process | None, Happening]] = []
         self._count = 0
+
+    def set_clock(self, by_us: int) -> None:
+        """Set the wall clock forth, or back."""
+        before = BEGINNING + self.now + self.wall_jump
+        self.walls += [(self.now, before), (self.now, before + by_us)]
+        self.wall_jump += by_us
 
     def at(self, time: int, happening: Happening, process: Process | None = None) -> None:
         """Let this happen then; to a process, if it lives, and not before it thaws."""
