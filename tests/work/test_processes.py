@@ -43,8 +43,8 @@ class Process:
         return [line for line in lines if line["event"] == event]
 
     def ready(self) -> "Process":
-        """Wait until it holds a lease."""
-        until(lambda: self.told("session.opened"))
+        """Wait until it holds a lease, or its first job has killed it before it could say so."""
+        until(lambda: self.told("session.opened") or self.popen.poll() == -signal.SIGKILL)
         return self
 
     def kill(self) -> None:
