@@ -12,6 +12,7 @@ import pytest
 
 from relet.store.connections import connectivity
 from relet.store.postgres.open import migrate_postgres
+from relet.store.sqlite.library import LIBRARIES
 from tests.support import warm
 from tests.support.postgres import Databases, PostgresServer, PostgresUnavailable
 from tests.support.postgres_session import OUTSIDE_URL, Session, session_databases
@@ -70,6 +71,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def pytest_runtest_teardown() -> None:
     """A test that drives the parts of a worker by hand has made this thread a worker's, which waits for no server."""
     connectivity._PROMPT.set(False)
+
+
+def pytest_runtest_logstart() -> None:
+    """Forget the stores of earlier tests whose files are gone: each `sqlite3.connect` would look for all of them."""
+    for path, file in tuple(LIBRARIES._files.items()):
+        if not (file.holders or os.access(path, os.F_OK)):
+            del LIBRARIES._files[path]
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:

@@ -81,8 +81,15 @@ class Bed(ABC):
     def save(self) -> None:
         """Remember what is in it."""
         self._saved_at = self._wall()
-        for table in self.tables:
+        self._filled = self._with_rows()
+        for table in self._filled:
             self._keep(table)
+
+    def _with_rows(self) -> list[str]:
+        """The tables that are not empty: most are."""
+        asked = [f"select '{table}' where exists (select 1 from relet.{table})" for table in self.tables]
+        found = {table for (table,) in self.rows(" union all ".join(asked))}
+        return [table for table in self.tables if table in found]
 
     def _keep(self, table: str) -> None:
         if table in self._saved:
@@ -95,9 +102,12 @@ class Bed(ABC):
     def restore(self) -> None:
         """As it was when it was saved."""
         self.advance(self._saved_at - self._wall())
+        changed = self._with_rows()
         for table in self.tables:
-            self.rows(f"delete from relet.{table}")
-            self.rows(f"insert into relet.{table} select * from relet.saved_{table}")
+            if table in changed:
+                self.rows(f"delete from relet.{table}")
+            if table in self._filled:
+                self.rows(f"insert into relet.{table} select * from relet.saved_{table}")
 
     @abstractmethod
     def literal(self, some_id: bytes) -> str:
@@ -233,10 +243,7 @@ class PostgresBed(Bed):
         tables = ("test_clock", *self.tables)
         # A function, so that the server plans each statement once; most tables are empty.
         empty = [f"if exists (select 1 from relet.{t}) then delete from relet.{t}; end if;" for t in tables]
-        clock, *fill = [
-            f"if exists (select 1 from relet.saved_{t}) then insert into relet.{t} select * from relet.saved_{t}; end if;"
-            for t in tables
-        ]
+        clock, *fill = [f"insert into relet.{t} select * from relet.saved_{t};" for t in ("test_clock", *self._filled)]
         body = "\n".join([*empty, clock, "perform relet.ensure_partitions();", *fill])
         self.rows(
             f"create or replace function relet.restore_saved() returns void language plpgsql as $$ begin {body} end $$"

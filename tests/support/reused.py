@@ -19,10 +19,13 @@ _SHAPE = "select " + ", ".join(
         "(select sum(xmin::text::int8) from pg_attribute where attrelid >= 16384)",
         "(select sum(relpages + reltuples) from pg_class where oid >= 16384)",
         "(select xmin::text from pg_database where datname = current_database())",
-        "(select array_agg(setconfig::text) from pg_db_role_setting)",
+        (
+            "(select array_agg(setconfig::text) from pg_db_role_setting s where s.setrole = %(role)s::regrole"
+            " or s.setdatabase = (select oid from pg_database where datname = current_database()))"
+        ),
     ]
 )
-"""Differs after any change of the schema or of a setting."""
+"""Differs after any change of the schema or of a setting of this database or its role."""
 _OTHERS = "select pg_terminate_backend(pid) from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()"
 _TABLES = "select oid::regclass::text from pg_class where relnamespace = 'relet'::regnamespace and relkind = 'r'"
 _OWN_TABLES = _TABLES.replace("'relet'", "'public'")
@@ -68,7 +71,10 @@ class ReusedDatabase:
         own.execute(
             f"create function pg_temp.empty() returns void language plpgsql as $$ begin {' '.join(steps)} end $$"
         )
-        self._shape = own.execute(_SHAPE).fetchall()
+        self._shape = self._shown()
+
+    def _shown(self) -> list[tuple[object, ...]]:
+        return self._own.execute(_SHAPE, {"role": self._role}).fetchall()
 
     def _emptied(self) -> bool:
         own, self._uses = self._own, self._uses + 1
@@ -81,7 +87,7 @@ class ReusedDatabase:
                     own.execute("select pg_sleep(0.001)")
                 for (table,) in own.execute(_OWN_TABLES).fetchall():
                     own.execute(f"drop table if exists {table} cascade", prepare=False)
-                if own.execute(_SHAPE).fetchall() == self._shape:
+                if self._shown() == self._shape:
                     own.execute("select pg_temp.empty()")
                     return True
         return False
