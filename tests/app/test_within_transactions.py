@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 
 import pytest
 
@@ -219,3 +220,46 @@ def test_a_task_that_fails_leaves_nothing_of_what_it_did_within_its_transaction(
         3,
         True,
     )
+
+
+def test_blocks_side_by_side_in_one_transaction_undo_only_their_own_jobs(app: App, ship: Task[[int], int]) -> None:
+    async def order(number: int) -> None:
+        with suppress(Undo):
+            async with app.transaction():
+                await ship.aenqueue(number)
+                await ship.aenqueue(10 + number)
+                if number % 2:
+                    raise Undo
+
+    async def orders() -> None:
+        async with app.transaction():
+            await asyncio.gather(*map(order, range(4)))
+
+    asyncio.run(orders())
+    assert sorted(job.args["number"] for job in app.jobs.list()) == [0, 2, 10, 12]
+
+
+def test_a_call_beside_a_block_is_not_undone_with_it(app: App, ship: Task[[int], int]) -> None:
+    is_open, has_asked = asyncio.Event(), asyncio.Event()
+
+    async def fail() -> None:
+        with suppress(Undo):
+            async with app.transaction():
+                is_open.set()
+                await has_asked.wait()
+                await ship.aenqueue(1)
+                raise Undo
+
+    async def beside() -> None:
+        await is_open.wait()
+        has_asked.set()
+        with pytest.raises(UsageError, match="blocks their thread"):
+            app.jobs.list()
+        await ship.aenqueue(2)
+
+    async def both() -> None:
+        async with app.transaction():
+            await asyncio.gather(fail(), beside())
+
+    asyncio.run(both())
+    assert [job.args["number"] for job in app.jobs.list()] == [2]

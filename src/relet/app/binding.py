@@ -8,6 +8,8 @@ import sys
 from collections.abc import Callable, Generator
 from contextlib import ContextDecorator, ExitStack, contextmanager
 from contextvars import ContextVar
+from functools import partial
+from threading import get_ident
 from types import FrameType, TracebackType
 from typing import Any, Self
 
@@ -96,7 +98,7 @@ class OwnTransaction(ContextDecorator):
 
     def __enter__(self) -> Any:
         _refuse_lent(sys._getframe(1))  # pyright: ignore[reportPrivateUsage]  as above
-        return self._entered(self._begin())
+        return self._entered(self._begin(get_ident()))
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         self._stack.close()
@@ -105,7 +107,7 @@ class OwnTransaction(ContextDecorator):
     async def __aenter__(self) -> Any:
         from asyncio import CancelledError
 
-        own = await begun(self._begin, lambda: self._end(CancelledError()))
+        own = await begun(partial(self._begin, get_ident()), lambda: self._end(CancelledError()))
         return self._entered(own)
 
     async def __aexit__(
@@ -114,8 +116,8 @@ class OwnTransaction(ContextDecorator):
         self._stack.close()
         await ended(lambda: self._end(error))
 
-    def _begin(self) -> StoreTransaction:
-        """On a connection of its own; as a part of the one that is open here, if there is one."""
+    def _begin(self, thread: int) -> StoreTransaction:
+        """On a connection of its own; as a part of the one that is open here, if there is one. `thread` will end it."""
         around = self._app.shared.transaction
         with ExitStack() as closing:
             if around is None:
@@ -125,6 +127,8 @@ class OwnTransaction(ContextDecorator):
             else:
                 with around.use() as store:
                     own = store.begin()
+                    around.begin_part(thread)
+                closing.callback(around.end_part)
             self._open, self._closing = own, closing.pop_all()
         return own
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, closing, contextmanager
-from threading import RLock
+from threading import Condition, RLock, get_ident
 from uuid import UUID
 
 from relet.errors import Contended, OutcomeUnknown, StoreFull, StoreUnavailable, UsageError
-from relet.runtime.clock import MS, pause
+from relet.runtime.clock import MS, SECOND, pause
 from relet.runtime.events import logger
 from relet.store.connections.writing import Followers, Ticket, write
 from relet.store.engine.link import GaveWay
@@ -22,6 +22,9 @@ TOGETHER = 2_000
 
 SEARCH_S = 0.25
 """After so long a caller is asked whether it holds up the writer that it waits for."""
+
+PART_US = 30 * SECOND
+"""How long a call waits for the end of a block that stands beside it in its transaction."""
 
 
 class Withdrawn(Exception):
@@ -45,6 +48,8 @@ class Room:
         self._open = open_store
         self._lock = RLock()
         self._busy = False
+        self._part: tuple[int, Condition] | None = None
+        """While a block within its transaction is open: the thread that will end it, and where that is told."""
         self._followers = Followers()
         self._asked = False
         """Somebody waits whose own transaction holds up what is being written."""
@@ -57,6 +62,7 @@ class Room:
     def use(self) -> Generator[Store]:
         """The store, for this thread alone until the block ends."""
         with self._turn():
+            self._wait_for_part()
             if self._busy:
                 with closing(self._open()) as other:
                     yield other
@@ -105,6 +111,7 @@ class Room:
     def _lead(self, ticket: Ticket) -> bool:
         """Write the line up to this ticket. False: this thread is at it already, further down its stack."""
         with self._turn(ticket):
+            self._wait_for_part()
             if self._busy:
                 self._owed.append(ticket)
                 return False
@@ -117,6 +124,31 @@ class Room:
                 if self._owed:
                     self._pay()
         return True
+
+    def begin_part(self, thread: int) -> None:
+        """A savepoint is open, which that thread will end. What others wrote meanwhile would be undone with it: so they wait."""
+        self._part = thread, Condition(self._lock)
+
+    def end_part(self) -> None:
+        """It has ended: they go on."""
+        with self._lock:
+            part, self._part = self._part, None
+            if part is not None:
+                part[1].notify_all()
+
+    def _wait_for_part(self) -> None:
+        while self._part is not None:
+            thread, ended = self._part
+            if thread == get_ident():
+                raise UsageError(
+                    "Code beside this has an app.transaction() block open within the same transaction, and cannot end it while "
+                    "this call blocks their thread. Nothing was done. In async code use the verbs that are awaited."
+                )
+            if not ended.wait(PART_US / SECOND):
+                raise Contended(
+                    f"Code beside this has had an app.transaction() block open within the same transaction for "
+                    f"{PART_US // SECOND} s. Nothing was done. If that block waits for this call, start the call inside it."
+                )
 
     def _turn(self, ticket: Ticket | None = None) -> AbstractContextManager[bool]:
         """The lock. Whoever has it may be waiting for a transaction of this very caller, who would wait for ever in turn."""
@@ -156,6 +188,7 @@ class Room:
         comes to its end first; whoever comes later is refused."""
         with self._lock:
             self.store = None
+            self.end_part()
 
     def _opened(self) -> Store:
         if self.store is None:
