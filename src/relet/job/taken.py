@@ -1,11 +1,12 @@
 """What becomes of a call whose unique key another job has: whether that job will still do the work, and what it takes over."""
 
+from collections.abc import Mapping
 from enum import Enum, auto
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from relet.job.job import Flag, NewJob, Options
+from relet.job.job import Flag, NewJob, Options, ParentEnd
 from relet.job.state import State
 
 CALL = 1 << 16
@@ -38,6 +39,8 @@ class KeyHolder(NamedTuple):
     """Somebody has asked for its end."""
     is_repeat: bool
     """The call itself has been enqueued before."""
+    may_be_skipped: bool
+    """It waits for a parent that has to end in a certain way."""
 
     @property
     def runs(self) -> bool:
@@ -71,7 +74,7 @@ def way_of(job: NewJob, holder: KeyHolder) -> Way:
         return Way.FOLLOW if job.rerun else Way.STANDS
     if job.on_conflict == "replace":
         return Way.FOLLOW if awaited else Way.REPLACE
-    if takes_arguments(job) or job.after:
+    if takes_arguments(job) or job.after or holder.may_be_skipped:
         return Way.FOLLOW if awaited else Way.MERGE
     held = holder.options
     is_bounded = not (held.expires_us is held.deadline_us is job.expires_us is job.deadline_us is None)
@@ -108,6 +111,17 @@ def merged(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
     latest = replace(mine, batch=held.batch, fire=held.fire, trace=held.trace, lifted_us=held.lifted_us)
     latest = replace(latest, order=held.order, order_continues=held.order_continues)
     return job.args, _with(latest, job, bounds)
+
+
+def needless(mine: Mapping[bytes, str], holder: KeyHolder, needs: Mapping[bytes, str]) -> list[bytes]:
+    """Of the holder's parents, with how each has to end: those whose ends must not keep a call with the parents `mine` from being run.
+
+    For a call that adds no parent. One that does is told apart by the places of its parents."""
+    if mine and (holder.flags & Flag.MERGED or not mine.keys() <= needs.keys()):
+        return []
+    if len(needs) > 1 and any(need not in (ParentEnd.END, needs[parent]) for parent, need in mine.items()):
+        return []  # it would run after ends that neither call has asked for
+    return [parent for parent, need in sorted(needs.items()) if need not in (ParentEnd.END, mine.get(parent))]
 
 
 def takes_arguments(job: NewJob) -> bool:

@@ -318,6 +318,56 @@ def test_a_job_of_two_calls_runs_if_the_parents_of_one_succeed(
     check_invariants(bed)
 
 
+@pytest.mark.parametrize("is_held", [False, True])
+def test_a_call_without_parents_is_not_lost_with_the_parent_of_its_holder(store: Store, bed: Bed, is_held: bool):
+    parent, worker = put_new(store, "parent"), Worker(store, tasks=("parent",))
+    holder = put_new(store, after=(After(parent, ParentEnd.SUCCESS, is_held),), unique="k")
+    if is_held:
+        worker.bury(worker.take())
+
+    assert store.enqueue([new(unique="k")]) == [Enqueued(holder, False)]
+
+    if not is_held:
+        assert state_of(store, holder) is State.WAITING
+        worker.bury(worker.take())
+    assert state_of(store, holder) is State.READY
+
+
+def test_a_call_whose_parent_has_succeeded_is_not_lost_with_that_of_its_holder(store: Store):
+    worker, done = Worker(store, tasks=("parent",)), put_new(store, "parent")
+    worker.end(worker.take())
+    (holder,) = put(store, after(put_new(store, "parent"), unique="k"))
+
+    put(store, after(done, unique="k"))
+    worker.bury(worker.take())
+
+    assert state_of(store, holder) is State.READY
+
+
+@pytest.mark.parametrize(("dead", "expected"), [(1, State.READY), (0, State.CANCELLED)])
+def test_a_call_with_some_parents_of_its_holder_needs_only_those(store: Store, dead: int, expected: State):
+    parents = [put_new(store, f"parent{n}") for n in range(2)]
+    (holder,) = put(store, after(*parents, unique="k"))
+    put(store, after(parents[0], unique="k"))
+
+    for n in (1, 0):
+        worker = Worker(store, tasks=(f"parent{n}",))
+        worker.bury(worker.take()) if n == dead else worker.end(worker.take())
+
+    assert state_of(store, holder) is expected
+
+
+@pytest.mark.parametrize(("need", "expected"), [(ParentEnd.FAILURE, State.READY), (ParentEnd.SUCCESS, State.CANCELLED)])
+def test_a_job_that_is_wanted_after_either_end_of_a_parent_runs(store: Store, need: ParentEnd, expected: State):
+    parent, worker = put_new(store, "parent"), Worker(store, tasks=("parent",))
+    holder = after(parent, unique="k")
+    put(store, holder, after(parent, need=need, unique="k"))
+
+    worker.bury(worker.take())
+
+    assert state_of(store, holder.id) is expected
+
+
 def test_a_holder_that_runs_cannot_come_after_more(store: Store, bed: Bed):
     old = put_new(store, "parent")
     worker = Worker(store, tasks=("parent",))

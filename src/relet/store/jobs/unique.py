@@ -14,10 +14,11 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.errors import Contended, UniqueConflict
+from relet.job.after import satisfied
 from relet.job.figures import Came
 from relet.job.job import After, Flag, NewJob, ParentEnd, encode_options
 from relet.job.state import State
-from relet.job.taken import AHEAD, CALL, LAST_CALL, KeyHolder, Way, flags_of, merged, next_due, over, way_of
+from relet.job.taken import AHEAD, CALL, LAST_CALL, KeyHolder, Way, flags_of, merged, needless, next_due, over, way_of
 from relet.store.dependencies.consequences import Moved, consequences, leave_uncounted
 from relet.store.dependencies.next_runs import edge, next_key
 from relet.store.engine.arguments import set_arguments
@@ -98,12 +99,11 @@ def _look(mine: Sequence[dict[str, Any]]) -> Steps[KeyHolder | None]:
 
 def holder_of(row: Row) -> KeyHolder | None:
     """Who has the key of a new job, by a row of `unique_standing`; None: it is ending."""
-    _, job_id, key, state, *facts, options, args, cancelled, is_repeat = row
+    _, job_id, key, state, *facts, options, args, cancelled, is_repeat, may_be_skipped = row
     if state is None:
         return None
-    return KeyHolder._make(
-        (job_id, key, State(state), *facts, options_of(options), args, bool(cancelled), bool(is_repeat))
-    )
+    truths = bool(cancelled), bool(is_repeat), bool(may_be_skipped)
+    return KeyHolder._make((job_id, key, State(state), *facts, options_of(options), args, *truths))
 
 
 def _met(job: NewJob, mine: Sequence[dict[str, Any]], holder: KeyHolder) -> Steps[Enqueued | None]:
@@ -179,10 +179,11 @@ def _merge(job: NewJob, holder: KeyHolder) -> Steps[Enqueued]:
         yield Step("retry_options", [old | {"options": encode_options(options)}])
     flags, run_at = flags_of(job, holder), next_due(job, holder)
     edges, flags = yield from _join(job, holder, flags)
+    loosened = holder.may_be_skipped and not edges and (yield from _loosen(job, holder))
     plain = job.decrypt or str
     attempt = 0 if plain(args) != plain(holder.args) else holder.attempt  # other arguments are other work
     asked = (options.gates, options.fair) != (holder.options.gates, holder.options.fair)
-    if edges or asked or (flags, attempt) != (holder.flags, holder.attempt):
+    if edges or loosened or asked or (flags, attempt) != (holder.flags, holder.attempt):
         changes = {"run_at": run_at, "flags": int(flags), "attempt": attempt, "edges": edges}
         yield from _tie_anew(holder, old | changes)
         return Untied(holder.job_id, False)
@@ -220,6 +221,18 @@ def _join(job: NewJob, holder: KeyHolder, flags: int) -> Steps[tuple[int, int]]:
     ]
     yield Step("enqueue_edge", rows)
     return len(rows), flags if is_free else flags | Flag.MERGED
+
+
+def _loosen(job: NewJob, holder: KeyHolder) -> Steps[bool]:
+    """The holder is not skipped, or held, for a parent whose end is nothing to this call. Whether there was one."""
+    old = {"job_id": holder.job_id}
+    needs = {row[0]: row[1] for row in (yield Step("edge_needs", [old], fetch=True))}
+    others = {after.parent_id: after.when for after in job.after if after.parent_id not in needs}
+    ended = yield Step("tie_finished", [{"parent_id": parent} for parent in others], fetch=True)
+    met = {parent for parent, outcome in ended if satisfied(others[parent], outcome)}
+    mine = {after.parent_id: after.when for after in job.after if after.parent_id not in met}
+    rows = [old | {"parent_id": parent} for parent in needless(mine, holder, needs)]
+    return bool((yield Step("edge_loosen", rows, fetch=True)))
 
 
 def _new_parents(job: NewJob, holder: KeyHolder) -> Steps[list[After]]:

@@ -45,6 +45,15 @@ where not exists (select 1 from relet.edge e where e.child_id = :child_id and e.
 -- The first and the last place among the parents of a job that calls have named.
 select min(e.place), max(e.place) from relet.edge e where e.child_id = :job_id and e.place >= 0;
 
+-- name: edge_needs
+-- The parents of a job that calls have named, and how each has to end.
+select e.parent_id, e.need from relet.edge e where e.child_id = :job_id and e.place >= 0;
+
+-- name: edge_loosen
+-- The job goes on waiting for this parent, and runs however that ends.
+update relet.edge set need = 'end', hold = 0 where child_id = :job_id and parent_id = :parent_id and outcome is null
+returning parent_id;
+
 -- name: edge_ahead
 -- Runs with the same key that a job comes after.
 select e.parent_id from relet.edge e where e.child_id = :job_id and e.place < 0 and e.outcome is null;

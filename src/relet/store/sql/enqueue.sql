@@ -82,7 +82,9 @@ select :new_id, k.job_id, k.key,
        coalesce(w.attempt, s.attempt, r.attempt, u.attempt), coalesce(w.run_at, s.run_at), u.claimed_at, j.created_at,
        relet.now_us(), j.options, j.args,
        (select count(*) from relet.control c where c.job_id = k.job_id and c.verb = 'cancel'),
-       (select count(*) from relet.job m where m.id = :new_id)
+       (select count(*) from relet.job m where m.id = :new_id),
+       w.job_id is not null and exists (
+           select 1 from relet.edge d where d.child_id = k.job_id and d.outcome is null and d.need <> 'end')
 from relet.unique_key k join relet.job j on j.id = k.job_id
 left join relet.waiting w on w.job_id = k.job_id
 left join relet.scheduled s on s.job_id = k.job_id

@@ -86,7 +86,9 @@ returning scope, key, job_id;
 select e.id, k.job_id, k.key, p.state, p.flags, p.epoch, p.attempt, p.run_at, p.claimed_at, j.created_at,
        relet.now_us(), j.options, j.args,
        (select count(*) from relet.control c where c.job_id = k.job_id and c.verb = 'cancel'),
-       (select count(*) from relet.job m where m.id = e.id)
+       (select count(*) from relet.job m where m.id = e.id),
+       p.state = 'waiting' and exists (
+           select 1 from relet.edge d where d.child_id = k.job_id and d.outcome is null and d.need <> 'end' offset 0)
 from unnest(:new_ids, :task_texts, :key_texts, :key_end_texts) as e(id, task, key, key_end)
 cross join lateral (
     select k.job_id, k.key from relet.unique_key k
