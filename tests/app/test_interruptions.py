@@ -88,6 +88,22 @@ def test_what_interrupts_an_enqueue_in_its_transaction_is_written_behind_it(
     assert notes(app) == ["first", "from a handler", "second"]
 
 
+def test_what_interrupts_the_writing_of_an_interruption_is_committed_too(
+    app: App, note: Task[[str], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with app.transaction(), app.shared.use() as store:
+        real = type(store).enqueue
+
+        def interrupted(self: Store, *given: object) -> object:
+            monkeypatch.undo()
+            by_log(note)
+            return real(self, *given)  # type: ignore[arg-type]
+
+        monkeypatch.setattr(type(store), "enqueue", interrupted)
+        by_signal(note)
+    assert notes(app) == ["from a handler", "from a log"]
+
+
 def test_what_interrupts_a_call_can_read(app: App, note: Task[[str], None]) -> None:
     job = note.enqueue("first")
     with app.shared.use():

@@ -215,8 +215,10 @@ class Room:
         return store
 
     def _pay(self) -> None:
-        """Write what is owed. A caller that interrupts this finds nobody busy, or owes in turn."""
-        for _ in range(len(self._owed)):
+        """Write what is owed. A caller that interrupts this finds nobody busy, or owes in turn. That is written here, too, unless
+        writing fails: there may be no other call."""
+        left = len(self._owed)
+        while left and self._owed:
             ticket = self._owed.popleft()
             self._busy = True
             try:
@@ -226,6 +228,7 @@ class Room:
                 self._busy = False
             if ticket.error is not None:
                 self._tell(ticket, ticket.error)
+            left = len(self._owed) if ticket.error is None else left - 1
 
     def _tell(self, ticket: Ticket, error: Exception) -> None:
         """Nobody waits for the answer any more."""
