@@ -101,3 +101,17 @@ def test_async_tasks_with_transactions_over_an_await_all_succeed_at_their_first_
         for job in [pay.enqueue(n) for n in range(count)]:
             job.result("25s")
     assert len(app.jobs.list(task=ship)) == count
+
+
+def test_a_transaction_that_decorates_an_async_function_lasts_until_that_ends(
+    app: App, ship: Task[[int], None]
+) -> None:
+    @app.transaction()
+    async def order(number: int) -> int:
+        await ship.aenqueue(number)
+        return 1 // number
+
+    with pytest.raises(ZeroDivisionError):
+        asyncio.run(order(0))
+    assert asyncio.run(order(1)) == 1
+    assert [job.args["number"] for job in app.jobs.list()] == [1]

@@ -8,10 +8,10 @@ import sys
 from collections.abc import Callable, Generator
 from contextlib import ContextDecorator, ExitStack, contextmanager
 from contextvars import ContextVar
-from functools import partial
+from functools import partial, wraps
 from threading import get_ident
 from types import FrameType, TracebackType
-from typing import Any, Self
+from typing import Any, Self, TypeVar, cast
 
 from relet.app.connect import Connects
 from relet.errors import UsageError
@@ -20,6 +20,8 @@ from relet.store.connections.room import Room, part_of
 from relet.store.connections.within import within
 from relet.store.open import place_of
 from relet.store.port.store import StoreTransaction
+
+F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Bound:
@@ -95,6 +97,18 @@ class OwnTransaction(ContextDecorator):
     def _recreate_cm(self) -> Self:
         """Each call of a function that is decorated with it has a transaction of its own."""
         return type(self)(self._app, self._binding, self._after)
+
+    def __call__(self, func: F) -> F:
+        """Of an `async def` it lasts while that is awaited: the call itself runs none of it."""
+        if not inspect.iscoroutinefunction(func):
+            return super().__call__(func)
+
+        @wraps(func)
+        async def within_one(*args: Any, **kwargs: Any) -> Any:
+            async with self._recreate_cm():
+                return await func(*args, **kwargs)
+
+        return cast("F", within_one)
 
     def __enter__(self) -> Any:
         _refuse_lent(sys._getframe(1))  # pyright: ignore[reportPrivateUsage]  as above
