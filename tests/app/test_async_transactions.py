@@ -1,12 +1,16 @@
 """Async code that opens transactions side by side: each has its turn, and whoever waits holds nobody up."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 
+import psycopg
 import pytest
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from relet import App, Context, Task
+from relet.errors import UniqueConflict
 
 MANY = 12
 """More than any pool of threads that they could share has."""
@@ -115,3 +119,41 @@ def test_a_transaction_that_decorates_an_async_function_lasts_until_that_ends(
         asyncio.run(order(0))
     assert asyncio.run(order(1)) == 1
     assert [job.args["number"] for job in app.jobs.list()] == [1]
+
+
+def test_a_refused_call_on_the_callers_session_undoes_none_beside_it(shared_url: str) -> None:
+    engine = create_async_engine(
+        shared_url.replace("sqlite:", "sqlite+aiosqlite:").replace("postgresql:", "postgresql+psycopg:")
+    )
+
+    async def order(app: App) -> list[bool]:
+        @app.task(name="ship", unique="{number}", on_conflict="raise")
+        def ship(number: int) -> None: ...
+
+        await ship.aenqueue(2)
+        async with AsyncSession(engine) as session, session.begin():
+            await session.connection()
+            calls = (ship.options(tx=session).aenqueue(number) for number in range(4))
+            answers = await asyncio.gather(*calls, return_exceptions=True)
+        await engine.dispose()
+        return [isinstance(answer, UniqueConflict) for answer in answers]
+
+    with App(shared_url) as app:
+        assert asyncio.run(order(app)) == [False, False, True, False]
+        assert sorted(job.args["number"] for job in app.jobs.list()) == [0, 1, 2, 3]
+
+
+def test_a_refused_call_on_the_callers_connection_undoes_none_of_other_threads(migrated_pg_url: str) -> None:
+    with App(migrated_pg_url) as app:
+
+        @app.task(name="ship", unique="{number}", on_conflict="raise")
+        def ship(number: int) -> None: ...
+
+        def order(number: int) -> None:
+            with suppress(UniqueConflict):
+                ship.options(tx=connection).enqueue(number % 2 * number)
+
+        ship.enqueue(0)
+        with psycopg.connect(migrated_pg_url) as connection, ThreadPoolExecutor(4) as pool:
+            list(pool.map(order, range(16)))
+        assert sorted(job.args["number"] for job in app.jobs.list()) == [0, *range(1, 16, 2)]

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator, Sequence
+from threading import RLock
 from typing import TYPE_CHECKING, Any, TypeVar
+from weakref import WeakValueDictionary
 
 from relet.errors import Refused, UsageError
 from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import Clock
-from relet.runtime.forksafe import cached_property
+from relet.runtime.forksafe import ProcessLock, cached_property
 from relet.store.engine.link import Params, Row
 from relet.store.engine.script import Step, Steps
 from relet.store.foreign.connection import AsyncForeign, Foreign
@@ -63,6 +65,8 @@ class Transactions:
         self._clock = clock
         self._keys = keys
         self._open_store = open_store
+        self._turns: WeakValueDictionary[int, Any] = WeakValueDictionary()
+        self._finding = ProcessLock()
 
     def enqueue(self, tx: Any, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
         """Write all or none, to be committed or rolled back with the transaction. Raises UsageError for a wrong one."""
@@ -76,7 +80,8 @@ class Transactions:
             raise UsageError(
                 f"tx is awaited ({_name(tx)}); from async code use: await task.options(tx=…).aenqueue(…), or app.aemit(…)."
             )
-        return self._write(foreign, kind, script)
+        with self._turn(tx, RLock):
+            return self._write(foreign, kind, script)
 
     async def aenqueue(self, tx: Any, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
         """The same from async code, for connections of either sort."""
@@ -84,16 +89,30 @@ class Transactions:
 
     async def awrite(self, tx: Any, script: Callable[[], Steps[T]]) -> T:
         """The same of any script."""
+        from asyncio import Lock
+
         kind, tx = _unwrapped(tx)
         if kind == "sqlalchemy async":
 
             def write(lent: Any) -> T:
                 return self._write(_sqlalchemy(lent), kind, script)
 
-            return await tx.run_sync(write)
+            async with self._turn(tx, Lock):
+                return await tx.run_sync(write)
         foreign = _awaited(kind, tx)
         if foreign is None:
             return self.write(tx, script)
+        async with self._turn(tx, Lock):
+            return await self._awrite(foreign, script)
+
+    def _turn(self, tx: object, make: Callable[[], T]) -> T:
+        """The lock of those who write by this connection now. Savepoints nest by time: a call that is refused would else undo
+        the jobs of calls beside it."""
+        with self._finding.here():
+            turn: T = self._turns.setdefault(id(tx), make())
+            return turn
+
+    async def _awrite(self, foreign: AsyncForeign, script: Callable[[], Steps[T]]) -> T:
         self._check_engine(foreign)
         foreign.check()
 
