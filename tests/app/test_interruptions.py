@@ -5,12 +5,14 @@ import logging
 import multiprocessing
 import os
 import signal
+import sqlite3
 import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
+import psycopg
 import pytest
 
 from relet import App, Task
@@ -229,6 +231,21 @@ def test_a_child_that_was_forked_within_a_transaction_is_told_so_at_once(app: Ap
                 os._exit(0 if "forked" in str(error) else 2)
             os._exit(1)
         assert os.waitpid(child, 0)[1] == 0
+
+
+def test_a_forked_child_does_not_write_by_the_connection_that_its_parent_has_bound(shared_url: str) -> None:
+    is_file = shared_url.startswith("sqlite")
+    mine = sqlite3.connect(shared_url.removeprefix("sqlite:///")) if is_file else psycopg.connect(shared_url)
+    with App(shared_url) as app, closing(mine):
+        with app.bind(mine):
+            child = multiprocessing.get_context("fork").Process(
+                target=app.enqueue_by_name, args=("note", {"what": "child"})
+            )
+            child.start()
+            child.join()
+            app.enqueue_by_name("note", {"what": "parent"})
+        mine.rollback()
+        assert notes(app) == ["child"]
 
 
 def test_a_transaction_bound_in_a_generator_that_a_pool_has_begun_is_refused(app: App) -> None:

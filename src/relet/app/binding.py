@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import inspect
+import os
 import sys
 from collections.abc import Callable, Generator
 from contextlib import ContextDecorator, ExitStack, contextmanager
@@ -27,13 +28,19 @@ F = TypeVar("F", bound=Callable[..., Any])
 class Bound:
     """What a block has bound. Code that it has started may outlive it: so it says when it is over."""
 
-    __slots__ = ("over", "own", "tx")
+    __slots__ = ("_pid", "over", "own", "tx")
 
     def __init__(self, tx: object | None, *, own: bool = False) -> None:
         self.tx = tx
         self.own = own
         """A transaction of the store's own, through which everything goes anyway."""
         self.over = False
+        self._pid = os.getpid()
+
+    @property
+    def holds(self) -> bool:
+        """Not in a forked child: the connection and its transaction are the parent's."""
+        return not self.over and self._pid == os.getpid()
 
 
 Binding = ContextVar[Bound | None]

@@ -271,7 +271,7 @@ class Produces(Declares, Moves):
         if not self._moved and is_running():
             self.rehearse()
         here = self._ambient.get()
-        here = None if here is None or here.over else here
+        here = here if here is not None and here.holds else None
         if given is None and here is not None:
             if here.own:
                 return None
@@ -293,7 +293,7 @@ class Produces(Declares, Moves):
         if not self._moved and is_running():
             self.rehearse()
         here = self._ambient.get()
-        if (here is not None and not here.over) or self.shared.is_brought:
+        if (here is not None and here.holds) or self.shared.is_brought:
             return False
         return await is_open_in_orm(StorePlace(self._program_url or self.url), in_test=self._moved)
 
