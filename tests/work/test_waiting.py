@@ -54,6 +54,28 @@ def test_what_is_waited_for_may_itself_come_after_others(app: App) -> None:
         assert whole.enqueue().result("60s") == 2
 
 
+def test_a_task_that_follows_the_events_of_a_job_lends_it_its_slot(app: App) -> None:
+    @app.task(name="part")
+    def part() -> None: ...
+
+    @app.task(name="whole", timeout="20s", retry=1)
+    async def whole() -> bool:
+        job = await part.aenqueue()
+        return "succeeded" in [event.state async for event in job.events()]
+
+    with app.worker(slots=1, poll="50ms"):
+        assert whole.enqueue().result("60s")
+
+
+def test_a_job_that_waits_for_itself_by_its_unique_key_is_told_so(app: App) -> None:
+    @app.task(name="crawl", unique="site", retry=1)
+    def crawl(page: int) -> None:
+        crawl.enqueue(page + 1).result("5s")
+
+    with app.worker(poll="50ms"), pytest.raises(JobFailed, match="its own end"):
+        crawl.enqueue(1).result("60s")
+
+
 def test_a_process_task_lends_its_slot_too(tmp_path: Path, shared_url: str) -> None:
     from tests.work import waiting_tasks
 

@@ -12,7 +12,7 @@ import msgspec
 from relet.app.aio import Looked, Threads, Waiting, await_, wait
 from relet.app.other_queues import JobAdvice
 from relet.app.watch import LOG_PAGE, JobEvent, Seen
-from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout
+from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout, UsageError
 from relet.job.codec import Codec
 from relet.job.costs import summed, unit_of
 from relet.job.duration import Duration, format_us, to_us
@@ -23,7 +23,7 @@ from relet.operations import jobs
 from relet.operations.python import Steered, changed
 from relet.records import AttemptInfo, BondInfo, JobInfo, LogEntry, UsageEntry
 from relet.runtime.clock import SECOND, Clock
-from relet.store.connections.within import waiting_for
+from relet.store.connections.within import RUNNING, waiting_for
 from relet.store.port.records import JobUsage, LogLine
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
@@ -210,7 +210,8 @@ class Job(JobAdvice, Generic[R_co]):
                 return
             if seen.pause_us:
                 self._app.shared.refuse_vain_wait(f"Job {self.id}", self._bytes)
-                await sleep(seen.pause_us / SECOND)
+                with waiting_for(self._bytes):
+                    await sleep(seen.pause_us / SECOND)
 
     def _news(self, seen: Seen) -> list[JobEvent]:
         row = self._row()
@@ -257,6 +258,11 @@ class Job(JobAdvice, Generic[R_co]):
                 "Ask app.why(id) what it waits for."
             )
 
+        if not self.created and (run := RUNNING.get(None)) is not None and run.context.job_id == self.id:
+            raise UsageError(
+                f"Job {self.id} would wait for its own end: it holds the unique key of the call, so no other job was enqueued. "
+                "Give the call another key, or options(unique=False)."
+            )
         return until_ended(self._app, self._bytes, f"Job {self.id}", timeout, lambda look: look.row.state.ended, late)
 
     def _decoded(self, look: AwaitedJob) -> R_co:
