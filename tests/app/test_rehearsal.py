@@ -29,9 +29,12 @@ def bank() -> str:
 """
 
 PLAIN = """
+import sqlite3
 from unittest import TestCase
 from relet.testing import relet_test
 from shop import app, bank, charge, place_order
+
+place_order(0)
 
 def setUpModule():
     place_order(3)
@@ -54,6 +57,11 @@ class Orders(TestCase):
         before = app.settings
         app.settings = before.override({"url": "sqlite:///own.db"})
         place_order(1)
+        mine = sqlite3.connect("own.db")
+        charge.options(tx=mine).enqueue(10)
+        mine.rollback()
+        mine.close()
+        assert [job.args["order_id"] for job in app.jobs.list()] == [1]
         app.settings = before
         place_order(2)
 
@@ -201,6 +209,33 @@ print([job.args["order_id"] for job in app.jobs.list()])
 """
 
 
+READS_FIRST = """
+import unittest
+from shop import app, place_order
+
+class Orders(unittest.TestCase):
+    def test_none(self):
+        assert app.jobs.list() == []
+
+assert unittest.main(exit=False).result.wasSuccessful()
+place_order(3)
+"""
+
+ON_A_SERVER = """
+from unittest import TestCase
+from shop import app, place_order
+
+place_order(1)
+
+class Orders(TestCase):
+    def test_an_order(self):
+        place_order(2)
+        with app.transaction():
+            place_order(3)
+        assert app.jobs.cancel(all=True, reason="tidy") == 3
+"""
+
+
 def run(folder: Path, *command: str) -> str:
     """What the tests in this folder say, all of which must pass."""
     done = subprocess.run(
@@ -225,6 +260,25 @@ def test_a_program_goes_on_with_its_store_before_and_after_its_tests(tmp_path: P
     (tmp_path / "shop.py").write_text(ONE_FILE)
     assert "[3, 1]" in run(tmp_path, "shop.py")
     assert {file.name for file in tmp_path.glob("*.db")} == {"of-class.db", "own.db", "shop.db"}
+
+
+def test_a_program_whose_tests_were_the_first_to_read_goes_on_with_its_store(tmp_path: Path, shared_url: str) -> None:
+    (tmp_path / "shop.py").write_text(SHOP.replace("sqlite:///shop.db", shared_url))
+    (tmp_path / "program.py").write_text(READS_FIRST)
+    run(tmp_path, "program.py")
+    with App(shared_url) as app:
+        assert [job.args for job in app.jobs.list()] == [{"order_id": 3}]
+
+
+def test_a_test_neither_adds_to_nor_cancels_the_jobs_on_the_programs_server(
+    tmp_path: Path, migrated_pg_url: str
+) -> None:
+    (tmp_path / "shop.py").write_text(SHOP.replace("sqlite:///shop.db", migrated_pg_url))
+    (tmp_path / "test_shop.py").write_text(ON_A_SERVER)
+    with App(migrated_pg_url) as app:
+        real = app.enqueue_by_name("shop.charge", {"order_id": 7})
+        run(tmp_path, "-m", "unittest", "test_shop.py")
+        assert [(job.id, job.state) for job in app.jobs.list()] == [(real.id, "ready")]
 
 
 def test_jobs_of_a_django_project_under_test_go_with_its_rows(tmp_path: Path) -> None:

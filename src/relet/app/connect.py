@@ -162,11 +162,17 @@ class Moves(Connects):
     def __init__(self, url: str | None, settings: Settings | None, clock: Clock | None, ids: Ids | None) -> None:
         super().__init__(url, settings, clock, ids)
         self._moved = False
+        self._moved_url = ""
         self._program_url = ""
         """Of an app that was moved: where it keeps its jobs otherwise."""
         self._moving = ProcessLock()
         self._rehearsal = ExitStack()
         """What keeps its jobs in memory for as long as there are tests."""
+
+    @property
+    def _is_away(self) -> bool:
+        """Whether it was moved, and no test has named a store of its own since: there, transactions are real."""
+        return self._moved and self.url == self._moved_url
 
     def open_store(self) -> Store:
         if not self._moved and (is_running() or is_on_stack()):
@@ -183,7 +189,9 @@ class Moves(Connects):
                 logger("testing").warning(ADVICE.format(url=settings.shown_url))
             url = f"sqlite:///:memory:?name=rehearsal-{Ids().session().hex()}"
             moved = self.moved(url, self.clock, mocks=False)
+            before = self.shared
             self._rehearsal.enter_context(moved)
+            self._rehearsal.callback(before.close)  # if this is its first use, it is being connected to the memory
             kept = self.open_store()  # what is in memory is gone with its last connection
             self._rehearsal.callback(kept.close)
             self._rehearsal.callback(empty_with_django(kept))
@@ -204,10 +212,10 @@ class Moves(Connects):
         Transactions are passed over, but for that of a running job (`ctx.transaction()`), and Django's, with which jobs go.
         """
         settings, its_clock, ids, shared = self.settings, self.clock, self.ids, self.shared
-        before = self._moved, self._program_url, self._is_of_test, self._folder
+        before = self._moved, self._moved_url, self._program_url, self._is_of_test, self._folder
         self._program_url = self._program_url or settings.url
         self.shared = self._sharing()
-        self.clock, self.ids, self._moved = clock, Ids(clock), True
+        self.clock, self.ids, self._moved, self._moved_url = clock, Ids(clock), True, url
         turned_on = {"mock": "1"} if mocks and settings.source("mock") == "default" else {}
         self.settings = settings.override({"url": url, **turned_on})
         try:
@@ -215,7 +223,7 @@ class Moves(Connects):
         finally:
             self.shared.close()
             self.shared, self.clock, self.ids = shared, its_clock, ids
-            self._moved, self._program_url, self._is_of_test, self._folder = before
+            self._moved, self._moved_url, self._program_url, self._is_of_test, self._folder = before
             self._settings = settings
             self._changed(settings)
 

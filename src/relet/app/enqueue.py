@@ -279,7 +279,7 @@ class Produces(Declares, Moves):
         own = self.shared.transaction
         if own is not None and given is own.connection:
             return None
-        if self._moved:
+        if self._is_away:
             return given if kind_of(given) == "apsw" else None
         if given is not None:
             return given

@@ -24,6 +24,7 @@ _OF_APP = ("relet.app.rehearsal", "relet.app.connect", "relet.app.enqueue", "rel
 _RUNNERS = ("unittest", "_pytest")
 _UNITTEST = ("unittest.case", "unittest.suite")
 """The first calls tests, the second what sets up and tears down their classes and modules."""
+_LOADER = "unittest.loader"
 _CALLERS = (*_UNITTEST, "_pytest.python")
 _PLUGIN = "relet.contrib.pytest_plugin"
 PAGE = 500
@@ -38,7 +39,8 @@ ADVICE = (
 
 def is_running() -> bool:
     """Whether a test runs in this process. Cheap where no library for tests is loaded."""
-    if _PLUGIN in sys.modules and "PYTEST_CURRENT_TEST" in os.environ:  # which other processes inherit
+    plugin = sys.modules.get(_PLUGIN)  # the variable alone is inherited by other processes
+    if plugin is not None and (plugin.SESSIONS or "PYTEST_CURRENT_TEST" in os.environ):
         return True
     signals = sys.modules.get("unittest.signals")
     return _is_django_in_tests() or (bool(getattr(signals, "_results", ())) and is_on_stack())
@@ -60,7 +62,7 @@ def is_on_stack() -> bool:
     if "unittest.case" not in sys.modules:
         return False
     frames = sys._current_frames().values()  # pyright: ignore[reportPrivateUsage]  documented all the same
-    return any(_is_in(frame, _UNITTEST) for frame in frames)
+    return any(_is_in(frame, (*_UNITTEST, _LOADER)) for frame in frames)
 
 
 def _is_in(frame: FrameType | None, modules: Sequence[str]) -> bool:

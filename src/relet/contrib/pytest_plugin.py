@@ -35,6 +35,16 @@ AT_START = surroundings()
 AFTER_TEST = ExitStack()
 """Closed after each test and its fixtures."""
 
+SESSIONS: list[object] = []
+"""The runs of pytest that are under way here, from before the first `conftest.py` is imported."""
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """What modules of tests do while they are imported belongs to the tests."""
+    SESSIONS.append(early_config)
+    early_config.add_cleanup(lambda: SESSIONS.remove(early_config))
+
 
 def pytest_runtest_logfinish() -> None:
     """A test has ended."""
