@@ -7,9 +7,11 @@ import sys
 from pathlib import Path
 
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 
 from relet import App
 from relet.store.foreign.place import StorePlace
+from relet.store.schema import look
 
 SHOP = """
 from relet import App
@@ -281,10 +283,18 @@ def test_a_test_neither_adds_to_nor_cancels_the_jobs_on_the_programs_server(
         assert [(job.id, job.state) for job in app.jobs.list()] == [(real.id, "ready")]
 
 
-def test_jobs_of_a_django_project_under_test_go_with_its_rows(tmp_path: Path) -> None:
+@pytest.mark.parametrize("engine", ["sqlite", "postgres"])
+def test_jobs_of_a_django_project_under_test_go_with_its_rows(
+    tmp_path: Path, request: pytest.FixtureRequest, engine: str
+) -> None:
+    settings, server = SETTINGS, request.getfixturevalue("pg_url") if engine == "postgres" else ""
+    if server:
+        said = conninfo_to_dict(server)
+        database = {"ENGINE": "django.db.backends.postgresql", "NAME": said.pop("dbname"), "OPTIONS": said}
+        settings += f"DATABASES['default'] = {database}"
     (tmp_path / "store").mkdir()
     for name, text in {
-        "settings.py": SETTINGS,
+        "settings.py": settings,
         "urls.py": URLS,
         "store/__init__.py": "",
         "store/tasks.py": TASKS,
@@ -292,7 +302,7 @@ def test_jobs_of_a_django_project_under_test_go_with_its_rows(tmp_path: Path) ->
     }.items():
         (tmp_path / name).write_text(text)
     run(tmp_path, "-m", "django", "test", "--settings", "settings", "--pythonpath", ".")
-    assert not (tmp_path / "shop.db").exists()
+    assert look(server).version == 0 if server else not (tmp_path / "shop.db").exists()
 
 
 @pytest.mark.parametrize(
