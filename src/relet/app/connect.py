@@ -162,8 +162,8 @@ class Moves(Connects):
     def __init__(self, url: str | None, settings: Settings | None, clock: Clock | None, ids: Ids | None) -> None:
         super().__init__(url, settings, clock, ids)
         self._moved = False
-        self._moved_url = ""
-        self._program_url = ""
+        self._moved_url: str = ""
+        self._program_url: str = ""
         """Of an app that was moved: where it keeps its jobs otherwise."""
         self._moving = ProcessLock()
         self._rehearsal = ExitStack()

@@ -114,7 +114,7 @@ def merged(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
 
 
 def needless(mine: Mapping[bytes, str], holder: KeyHolder, needs: Mapping[bytes, str]) -> list[bytes]:
-    """Of the holder's parents, with how each has to end: those whose ends must not keep a call with the parents `mine` from being run.
+    """Of the holder's parents, with how each has to end: those that must not keep a call with the parents `mine` from running.
 
     For a call that adds no parent. One that does is told apart by the places of its parents."""
     if mine and (holder.flags & Flag.MERGED or not mine.keys() <= needs.keys()):
