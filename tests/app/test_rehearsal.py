@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import sys
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from psycopg.conninfo import conninfo_to_dict
 from relet import App
 from relet.store.foreign.place import StorePlace
 from relet.store.schema import look
+from tests.support import warm
 
 SHOP = """
 from relet import App
@@ -240,9 +240,7 @@ class Orders(TestCase):
 
 def run(folder: Path, *command: str) -> str:
     """What the tests in this folder say, all of which must pass."""
-    done = subprocess.run(
-        [sys.executable, *command], cwd=folder, capture_output=True, text=True, timeout=120, check=False
-    )
+    done = warm.run([sys.executable, *command], cwd=folder, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout + done.stderr
 
