@@ -11,7 +11,7 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from queue import SimpleQueue
 from sys import getrefcount
-from threading import Thread
+from threading import Event, Thread
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import getweakrefcount
 
@@ -36,6 +36,7 @@ class Loop:
         self._runner = runner
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: Thread | None = None
+        self._closed = Event()
         self._abandoned: set[asyncio.Task[None]] = set()
         self.pulse_sent = 0
         self.pulse_seen = 0
@@ -54,7 +55,8 @@ class Loop:
 
     def _open(self) -> asyncio.AbstractEventLoop:
         self._loop = loop = new_loop()
-        self._thread = Thread(target=_serve, args=(loop,), name="relet-loop", daemon=True)
+        self._closed = Event()
+        self._thread = Thread(target=_serve, args=(loop, self._closed), name="relet-loop", daemon=True)
         self._thread.start()
         return loop
 
@@ -165,7 +167,7 @@ class Loop:
         if loop is None or thread is None:
             return
         with suppress(RuntimeError):
-            loop.call_soon_threadsafe(loop.stop)
+            loop.call_soon_threadsafe(_stop, loop, self._closed)
         thread.join(END_S)
         self._loop = self._thread = None
 
@@ -255,13 +257,19 @@ def new_loop() -> asyncio.AbstractEventLoop:
     return uvloop.new_event_loop()  # pyright: ignore[reportUnknownMemberType, reportUnknownVariableType]  it has no types
 
 
-def _serve(loop: asyncio.AbstractEventLoop) -> None:
+def _stop(loop: asyncio.AbstractEventLoop, closed: Event) -> None:
+    closed.set()
+    loop.stop()
+
+
+def _serve(loop: asyncio.AbstractEventLoop, closed: Event) -> None:
+    """Until the worker closes it. A job may stop it, too, but all others need it."""
     asyncio.set_event_loop(loop)
     try:
-        while True:
-            with suppress(SystemExit):  # of a task that a job has started: whoever awaits that gets it
+        while not closed.is_set():
+            # Of a task that a job has started, for no signal comes to this thread: whoever awaits that task gets it.
+            with suppress(SystemExit, KeyboardInterrupt):
                 loop.run_forever()
-                break
         wind_up(loop)
     finally:
         asyncio.set_event_loop(None)
