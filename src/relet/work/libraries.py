@@ -6,13 +6,16 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncGenerator, Callable, Generator
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 from relet.app.hooks import Hook
 from relet.store.foreign.django import close_connections, has_django
 
 if TYPE_CHECKING:
-    from relet.work.sqlalchemy_sessions import Earlier
+    from relet.work.sqlalchemy_sessions import BegunSessions, Earlier
+
+_NO_SESSIONS = nullcontext()
 
 
 class RunLibraries:
@@ -50,6 +53,15 @@ def leave_thread() -> None:
 
 
 # What follows is imported by the first run, in its own thread: the library may be half loaded until then.
+def sessions_of_step() -> BegunSessions | nullcontext[None]:
+    """SQLAlchemy's, around one try of a step, by `with` or `async with`: the next step must not commit what this one has left."""
+    if "sqlalchemy.orm" not in sys.modules:
+        return _NO_SESSIONS
+    from relet.work.sqlalchemy_sessions import BegunSessions
+
+    return BegunSessions()
+
+
 def connections() -> Generator[None]:
     """Django's."""
     from relet.work.django_connections import tidy

@@ -30,7 +30,7 @@ from relet.store.port.step_records import Recorded, StepRecord
 from relet.store.port.store import Effects
 from relet.work.flows.journal import Journal
 from relet.work.flows.work import StepWork
-from relet.work.libraries import leave_thread
+from relet.work.libraries import leave_thread, sessions_of_step
 from relet.work.run import Run, RunStop
 
 TIMED_OUT = RunStop(Ended.TIMEOUT, "ran into its timeout")
@@ -79,7 +79,9 @@ class StepTry(Run):
         """Run a plain function in this thread, and end its transaction."""
         token = RUNNING.set(self)
         try:
-            outcome = self.returned(self._begin())
+            with sessions_of_step():
+                value = self._begin()
+            outcome = self.returned(value)
         except (Exception, SystemExit) as error:  # noqa: BLE001  whatever a step raises is its outcome
             outcome = self._failed(error)
         except BaseException:
@@ -112,8 +114,10 @@ class StepTry(Run):
         """Run an async function within its timeout, and end its transaction."""
         token = RUNNING.set(self)
         try:
-            value = await (self._begin() if self._work.timeout_us is None else self._within_timeout())
-            outcome = self.returned(value if type(value) in FINISHED else await finished(value))
+            async with sessions_of_step():
+                value = await (self._begin() if self._work.timeout_us is None else self._within_timeout())
+                value = value if type(value) in FINISHED else await finished(value)
+            outcome = self.returned(value)
         except (Exception, SystemExit) as error:  # noqa: BLE001  whatever a step raises is its outcome
             outcome = self._failed(error)
         except BaseException:
