@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from relet.app.enqueue import Produces
-from relet.job.payload import encode
+from relet.job.by_name import encode_event
 from relet.job.steps import checked_name
 from relet.job.textsafe import kept_text
 from relet.store.flows.delivery import keep_event
@@ -35,7 +35,7 @@ class Emits(Produces):
 
     def _event(self, event: str, value: object, by: str) -> NewEvent:
         name = checked_name(event, "The name of an event")
-        text = encode(value, f"the value of event {name!r}", max_bytes=self.settings.max_payload_bytes)
+        text = encode_event(name, value, max_bytes=self.settings.max_payload_bytes)
         return NewEvent(self.ids.job(), name, text, kept_text(self.who(by), 300))
 
     def _emit(self, event: NewEvent) -> int:

@@ -1,4 +1,4 @@
-"""Arguments by name, from a producer that need not have the task's code."""
+"""Arguments by name and values of events: their producer need not have the code that reads them."""
 
 from __future__ import annotations
 
@@ -28,13 +28,23 @@ def encode_by_name(arguments: Mapping[str, Any], *, task: str, max_bytes: int = 
     return text
 
 
+def encode_event(event: str, value: object, *, max_bytes: int) -> str:
+    """The value of an event as JSON, under the same rule. Raises `PayloadError`."""
+    subject = f"the value of event {event!r}"
+    text = payload.encode(value, subject, max_bytes=max_bytes)
+    found = None if equal(msgspec.json.decode(text), value) else _own_drift(value, "")
+    if found:
+        refuse(subject, *found)
+    return text
+
+
 def _own_drift(value: Any, path: str) -> tuple[str, str] | None:
     """Where a record in this value is not read back by its own class as it was."""
     if isinstance(value, dict):
         members: Iterable[tuple[str, Any]] = (
-            (f"{path}.{key}", one) for key, one in cast("dict[Any, Any]", value).items()
+            (f"{path}.{key}" if path else str(key), one) for key, one in cast("dict[Any, Any]", value).items()
         )
-    elif isinstance(value, list | tuple):
+    elif isinstance(value, list | tuple | set | frozenset):
         members = ((f"{path}[{n}]", one) for n, one in enumerate(cast("list[Any]", value)))
     else:
         return _read_back(value, path) if is_record(value) else None
@@ -46,6 +56,6 @@ def _read_back(value: Any, path: str) -> tuple[str, str] | None:
         received = msgspec.json.decode(
             msgspec.json.encode(value, enc_hook=foreign), type=cast("type[Any]", type(value)), dec_hook=revive
         )
-    except (TypeError, ValueError, RecursionError):
-        return None  # it is written for somebody else to read
+    except (TypeError, ValueError, RecursionError, NameError, AttributeError):
+        return None  # it is written for somebody else to read, or its hints say nothing that could be read
     return drift(value, received, path, care=Care.VALUE)

@@ -9,9 +9,9 @@ from uuid import UUID
 import msgspec
 
 from relet.errors import NotFound, UsageError
+from relet.job.by_name import encode_event
 from relet.job.ids import as_uuid, id_or_none
 from relet.job.moment import from_at
-from relet.job.payload import encode
 from relet.job.steps import NAME_BYTES, checked_name
 from relet.operations.choice import OneJob, job_of
 from relet.operations.operation import Id, Input, Invocation, Name, PageSize, act, query
@@ -108,7 +108,7 @@ def plain(event: str, value: object) -> Any:
 def _encoded(event: str, value: object, max_bytes: int) -> str:
     if value is None:
         raise UsageError("The value of an event cannot be null: a flow takes that for a timeout. Nothing was emitted.")
-    return encode(value, f"the value of event {event!r}", max_bytes=max_bytes)
+    return encode_event(event, value, max_bytes=max_bytes)
 
 
 class UndoStarted(Record, frozen=True):

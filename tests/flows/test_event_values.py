@@ -1,0 +1,54 @@
+"""A flow gets the value that was emitted, or the event is refused."""
+
+from dataclasses import dataclass, make_dataclass
+
+import pytest
+from pydantic import SecretStr
+
+from relet import App, Flow
+from relet.errors import PayloadError
+from relet.testing import Harness
+from tests.job.test_arrival import Draft, Login, Taxed
+
+
+def test_an_event_that_would_arrive_as_another_value_is_refused(app: App, t: Harness) -> None:
+    @app.task(name="review")
+    def review(flow: Flow) -> Draft:
+        return flow.wait_for("written", Draft)
+
+    job = review.enqueue()
+    t.run_until_idle()
+    lost = {
+        "password": Login(user="ann", password=SecretStr("open sesame")),
+        "note": Draft(title="a", note="b"),
+        "items[0].cents": {"items": [Taxed(1000)]},
+    }
+    for emit in (app.emit, app.flows.emit):
+        for place, value in lost.items():
+            with pytest.raises(PayloadError, match="the value of event 'written'") as refusal:
+                emit("written", value)
+            assert refusal.value.path == place
+    assert app.emit("written", Draft(title="b", note="")) == 1
+    t.run_until_idle()
+    assert job.result(0).title == "b"
+
+
+class Shout(str):
+    __slots__ = ()
+
+
+@dataclass
+class Loud:
+    by: Shout
+
+
+def test_a_record_that_only_the_flow_can_read_is_emitted(app: App, t: Harness) -> None:
+    @app.task(name="ask")
+    def ask(flow: Flow) -> list[dict[str, str]]:
+        return [flow.wait_for(event, dict[str, str]) for event in ("loud", "vague")]
+
+    job = ask.enqueue()
+    app.emit("loud", Loud(Shout("ann")))
+    app.emit("vague", make_dataclass("Vague", [("by", "NotImported")])("bob"))
+    t.run_until_idle()
+    assert job.result(0) == [{"by": "ann"}, {"by": "bob"}]
