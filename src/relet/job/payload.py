@@ -174,7 +174,31 @@ def _sorted_sets(value: object, way: int) -> object:
     def built(order: Literal["deterministic"] | None) -> object:
         return msgspec.to_builtins(value, str_keys=True, order=order, enc_hook=partial(foreign, way=way))
 
-    return _in_order(built("deterministic"), built(None))
+    given = built(None)
+    try:
+        return _in_order(built("deterministic"), given)
+    except TypeError:  # members that have no `<`: enums, records, None beside others
+        return _sets_by_text(value, given)
+
+
+def _sets_by_text(value: Any, built: Any) -> object:
+    """`built`, which is `value` as built-in ones, with the members of each set in the order of their JSON."""
+    if isinstance(built, dict):
+        named = cast("dict[str, Any]", built)
+        return {key: _sets_by_text(one, named[key]) for key, one in zip(named, _members(value, named), strict=False)}
+    if not (isinstance(built, list | tuple) and isinstance(value, list | tuple | set | frozenset)):
+        return cast("object", built)
+    members = list(map(_sets_by_text, cast("list[Any]", value), cast("list[Any]", built)))
+    return sorted(members, key=msgspec.json.encode) if isinstance(value, set | frozenset) else members
+
+
+def _members(value: Any, written: Mapping[str, Any]) -> list[Any]:
+    """What a dictionary or a record has under the names that were written of it."""
+    if isinstance(value, dict):
+        return list(cast("dict[Any, Any]", value).values())
+    renamed: tuple[str, ...] = getattr(value, "__struct_encode_fields__", ())
+    own: dict[str, str] = dict(zip(renamed, getattr(value, "__struct_fields__", ()), strict=True))
+    return [getattr(value, own.get(name, name), None) for name in written]
 
 
 def _in_order(sorted_: Any, given: Any) -> object:
