@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from datetime import UTC, datetime, time
 from decimal import Decimal
 from enum import Enum
 from typing import Any, NamedTuple, TypedDict, cast
@@ -102,6 +102,16 @@ class Crossing(NamedTuple):
     lanes: int = 2
 
 
+class Point(NamedTuple):
+    lat: float
+    lon: float
+
+
+class Position(NamedTuple):
+    lon: float
+    lat: float
+
+
 class Movie(TypedDict):
     title: str
 
@@ -133,6 +143,8 @@ LOST = [
     (Pet, Cat("Tom", 7), "", "Cat"),
     (dict[str, Pet], {"x": Cat("Tom")}, "x", "Cat"),
     (Owner, Owner(pet=Cat("Tom", 7)), "pet", "Cat"),
+    (Point, Position(lon=10.7, lat=59.9), "", "with its values under other names"),
+    (list[time], [time(9, tzinfo=ZoneInfo("Europe/Oslo"))], "[0]", "without its zone"),
     (Movie, {"title": "Stalker", "year": 1979}, "", "its key 'year' would arrive as another one, or not at all"),
 ]
 
@@ -272,6 +284,8 @@ KEPT: list[tuple[Any, Any, Callable[[Any], object]]] = [
     (Times, Times(at=datetime(2030, 1, 1), members={2, 1}), lambda it: (it.at, it.members)),  # noqa: DTZ001
     (datetime, datetime(2030, 7, 1, tzinfo=OSLO), lambda at: at.astimezone(UTC)),
     (datetime, datetime(2030, 10, 27, 2, 30, tzinfo=OSLO, fold=1), lambda at: at.astimezone(UTC)),
+    (time, time(9, tzinfo=UTC), str),
+    (Point, Point(59.9, 10.7), str),
     (Decimal, Decimal("NaN"), str),
     (list[Decimal], [Decimal("sNaN"), Decimal("1.0")], str),
     (dict[Mood, Any], {Mood.GOOD: [1, None]}, str),
@@ -310,6 +324,13 @@ def test_a_result_may_come_back_in_another_form_if_nothing_of_it_is_lost(hint: A
 def test_a_result_by_its_members_must_not_lose_one() -> None:
     with pytest.raises(PayloadError, match="a dict would come back as a Pet, without 'lives'"):
         taking(Pet).encode_result({"name": "Tom", "lives": 7})
+
+
+def test_an_integer_is_taken_for_a_float_only_if_it_stays_the_same() -> None:
+    assert taking(float).encode_args((2**53,), {}) == '{"value":9007199254740992}'
+    for hint, value in ((float, 2**53 + 1), (list[float], [2**53 + 1])):
+        with pytest.raises(PayloadError, match="would be rounded to a float"):
+            taking(hint).encode_args((value,), {})
 
 
 def beside(count: int, loose: Any) -> None: ...

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from datetime import date, datetime, timedelta
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import PurePath
 from typing import Any, cast
@@ -54,7 +54,8 @@ def drift(sent: Any, received: Any, path: str = "", *, care: Care = Care.CLASS) 
         return _drift_of_fields(sent, received, path, care)
     if kind is type(received) and not _alike(sent, received):
         return path, _hidden(sent) if hasattr(kind, "get_secret_value") else _ALTERED
-    return None
+    lost = _lost_of_scalar(sent, received, care)
+    return (path, lost) if lost else None
 
 
 def equal(one: Any, other: Any) -> bool:
@@ -80,6 +81,17 @@ def _hidden(sent: Any) -> str:
         f"{_a(sent)} hides its value from JSON, so that asterisks would arrive; pass the name under which the task finds the "
         "secret"
     )
+
+
+def _lost_of_scalar(sent: Any, received: Any, care: Care) -> str:
+    """What neither the class nor `==` of a scalar gives away."""
+    if care is not Care.VALUE and isinstance(sent, int) and isinstance(received, float) and not equal(sent, received):
+        return f"{sent} would be rounded to a float; name int in the type hint, or pass a float"
+    if isinstance(sent, time) and isinstance(received, time) and sent.tzinfo and not received.tzinfo:
+        return (
+            "a time would arrive without its zone, which has no offset without a date; pass the zone's name beside it"
+        )
+    return ""
 
 
 def _alike(sent: Any, received: Any) -> bool:
@@ -128,6 +140,9 @@ def _drift_of_array(sent: Any, received: Any, path: str, care: Care) -> Found | 
         return None if same else (path, "its members would not arrive as they are")
     if isinstance(sent, AbstractSet):
         return path, f"{_a(sent)} would arrive as a list, in any order"
+    names = zip(getattr(was, "_fields", ()), getattr(becomes, "_fields", ()), strict=False)
+    if any(one != other for one, other in names):
+        return path, f"{_a(sent)} would arrive as {_a(received)}, with its values under other names"
     if len(was) != len(becomes):
         filled_up = care is Care.VALUE and len(was) < len(becomes)
         return None if filled_up else (path, f"{_a(sent)} of length {len(was)} would arrive with length {len(becomes)}")

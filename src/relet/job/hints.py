@@ -179,6 +179,8 @@ def _told_by_equality(node: tree.Type) -> Care:
     """What is known of two values of this type that are equal."""
     if isinstance(node, tree.AnyType | tree.DecimalType | tree.EnumType):
         return Care.VALUE  # 1 == Decimal(1), and "red" == Color.RED
+    if isinstance(node, tree.NamedTupleType | tree.TimeType):
+        return Care.PLAIN  # `==` looks neither at the names of fields, nor at a zone that has no offset without a date
     cls: Any = getattr(node, "cls", None)
     if cls is None or _is_path(cls):
         return Care.CLASS
