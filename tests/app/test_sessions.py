@@ -21,6 +21,8 @@ from relet.errors import JobFailed
 from relet.testing import relet_test
 from relet.work.sqlalchemy_sessions import Earlier
 
+pytestmark = pytest.mark.by_turns(2)
+
 
 class Base(DeclarativeBase): ...
 
@@ -46,8 +48,8 @@ def session(engine: Engine) -> Iterator[scoped_session[Session]]:
 
 
 @pytest.fixture
-def app(tmp_path: Path) -> Iterator[App]:
-    with App(f"sqlite:///{tmp_path}/jobs.db") as made:
+def app(shared_url: str) -> Iterator[App]:
+    with App(shared_url) as made:
         yield made
 
 

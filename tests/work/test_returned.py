@@ -17,11 +17,12 @@ pytestmark = pytest.mark.by_turns(2)
 
 
 @pytest.mark.parametrize("form", returned.FORMS)
-def test_what_a_function_returns_to_be_awaited_is_awaited(shop: Shop, form: str) -> None:
-    shop.worker()
+@pytest.mark.by_turns(4)
+def test_what_a_function_returns_to_be_awaited_is_awaited(any_shop: Shop, form: str) -> None:
+    any_shop.worker()
     task = returned.DOUBLES[form]
-    assert task.enqueue(shop.ledger, 4).result("45s") == 8
-    assert shop.lines() == [f"doubled 4 in returned.{form}"]
+    assert task.enqueue(any_shop.ledger, 4).result("45s") == 8
+    assert any_shop.lines() == [f"doubled 4 in returned.{form}"]
 
 
 def test_the_same_in_a_process_of_its_own(any_shop: Shop) -> None:
@@ -31,20 +32,21 @@ def test_the_same_in_a_process_of_its_own(any_shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("task", [returned.yields, returned.yields_apart])
-def test_a_generator_that_nobody_has_run_is_no_success(shop: Shop, task: Any) -> None:
-    shop.worker()
-    row = shop.ended(task.enqueue(shop.ledger), 20)
+@pytest.mark.by_turns(4)
+def test_a_generator_that_nobody_has_run_is_no_success(any_shop: Shop, task: Any) -> None:
+    any_shop.worker()
+    row = any_shop.ended(task.enqueue(any_shop.ledger), 20)
     assert (row.state, row.epoch) == (State.DEAD, 1)
     assert "a generator, of which nothing has run" in (row.error or "")
-    assert shop.lines() == []
+    assert any_shop.lines() == []
 
 
-def test_what_is_awaited_for_a_thread_ends_at_its_timeout(shop: Shop) -> None:
-    shop.worker()
-    row = shop.ended(returned.sleeps.enqueue(shop.ledger))
+def test_what_is_awaited_for_a_thread_ends_at_its_timeout(any_shop: Shop) -> None:
+    any_shop.worker()
+    row = any_shop.ended(returned.sleeps.enqueue(any_shop.ledger))
     assert row.state is State.DEAD
     assert "ran into its timeout" in (row.error or "")
-    assert shop.lines() == ["sleeps", "cleaned up"]
+    assert any_shop.lines() == ["sleeps", "cleaned up"]
 
 
 @pytest.mark.parametrize("form", [*returned.FORMS])

@@ -29,8 +29,9 @@ def test_a_job_finds_its_process_as_the_first_one_found_it(any_shop: Shop) -> No
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
-def test_process_tasks_have_pools_one_after_the_other(shop: Shop, method: str) -> None:
-    shop.worker(slots=1)
+@pytest.mark.by_turns(4)
+def test_process_tasks_have_pools_one_after_the_other(any_shop: Shop, method: str) -> None:
+    any_shop.worker(slots=1)
     found = [untidy.total.enqueue(method, [-1, 2, -3]).result("60s") for _ in range(3)]
     assert found == [[found[0][0], 12]] * 3
 
@@ -50,29 +51,29 @@ def test_a_copy_that_comes_back_from_its_task_ends_there(any_shop: Shop, task: A
     assert tasks.add.enqueue(1, 2).result("45s") == 3
 
 
-def test_shared_memory_of_a_killed_task_is_removed(shop: Shop) -> None:
-    shop.worker()
-    assert shop.ended(untidy.share.enqueue(shop.ledger), 30).error == "ran into its timeout"
-    (name,) = shop.lines()
+def test_shared_memory_of_a_killed_task_is_removed(any_shop: Shop) -> None:
+    any_shop.worker()
+    assert any_shop.ended(untidy.share.enqueue(any_shop.ledger), 30).error == "ran into its timeout"
+    (name,) = any_shop.lines()
     until(lambda: not Path("/dev/shm", name).exists(), 15)
 
 
-def test_async_process_tasks_keep_a_client(shop: Shop) -> None:
-    shop.worker(slots=1)
+def test_async_process_tasks_keep_a_client(any_shop: Shop) -> None:
+    any_shop.worker(slots=1)
     found = [untidy.ask.enqueue(number).result("45s") for number in range(4)]
     assert found == [[found[0][0], number * 2] for number in range(4)]
 
 
-def test_what_is_left_on_the_loop_goes_on_between_jobs_and_ends_with_the_process(shop: Shop) -> None:
-    worker = shop.worker(slots=1)
-    pid = untidy.leave_a_task.enqueue(shop.ledger).result("45s")
+def test_what_is_left_on_the_loop_goes_on_between_jobs_and_ends_with_the_process(any_shop: Shop) -> None:
+    worker = any_shop.worker(slots=1)
+    pid = untidy.leave_a_task.enqueue(any_shop.ledger).result("45s")
     assert untidy.rest.enqueue(0.5).result("45s") == pid
-    seen = len(shop.lines())
-    until(lambda: len(shop.lines()) > seen + 2)
+    seen = len(any_shop.lines())
+    until(lambda: len(any_shop.lines()) > seen + 2)
     assert tasks.pid_apart.enqueue().result("45s") == pid
     for child in set(worker._children._processes.values()):  # pyright: ignore[reportPrivateUsage]  as after a minute without jobs
         child.bid_farewell()
-    until(lambda: shop.lines()[-1] == "ended")
+    until(lambda: any_shop.lines()[-1] == "ended")
     until(lambda: not psutil.pid_exists(pid))
 
 
@@ -87,9 +88,9 @@ def test_a_task_that_goes_elsewhere_does_not_take_the_store_along(
         assert untidy.write_here.enqueue().result("45s") == "done"
 
 
-def test_process_tasks_begin_where_the_program_was_started(shop: Shop) -> None:
+def test_process_tasks_begin_where_the_program_was_started(any_shop: Shop) -> None:
     here = Path.cwd()
-    shop.worker(slots=1)
+    any_shop.worker(slots=1)
     try:
         untidy.go_elsewhere.enqueue().result("45s")
         assert untidy.look.enqueue().result("45s")["folder"] == str(here)

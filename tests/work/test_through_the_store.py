@@ -1,0 +1,74 @@
+"""What the codec and the rules for errors promise still holds behind a store and a worker."""
+
+import asyncio
+from collections.abc import Iterator
+from decimal import Decimal
+from pathlib import Path
+
+import pytest
+
+from relet import App, Retry
+from relet.cli import main
+from relet.errors import JobFailed
+from tests.job.test_arrival import Cat, Pet
+
+pytestmark = pytest.mark.by_turns(2)
+
+Columns = dict[str, Decimal]
+
+
+class Declined(Exception): ...
+
+
+@pytest.fixture
+def app(shared_url: str, tmp_path: Path) -> Iterator[App]:
+    with App(shared_url) as made:
+
+        @made.task(name="table", retry=1)
+        def table(columns: Columns) -> Columns:
+            if not columns:
+                raise ValueError("no columns")
+            return columns
+
+        @made.task(name="adopt")
+        def adopt() -> Pet:
+            return Cat("Tom", 7)
+
+        async def decline() -> None:
+            raise Declined
+
+        @made.task(name="pay", retry=Retry(3, first="1ms", give_up_on=(Declined,)))
+        async def pay() -> None:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(decline())
+
+        with made.worker(poll="50ms", lock_dir=str(tmp_path / "locks")):
+            yield made
+
+
+def test_order_and_digits_survive_a_job_a_schedule_and_an_edit(app: App, shared_url: str) -> None:
+    table, columns = app.tasks["table"], {"zz": Decimal("1.10"), "a": Decimal("1E+3")}
+    by_python, by_command = table.enqueue({}), table.enqueue({})
+    for job in (by_python, by_command):
+        with pytest.raises(JobFailed):
+            job.result("45s")
+    app.dead.retry(by_python.id, patch={"columns": columns})
+    edit = '{"columns": {"zz": "1.10", "a": "1E+3"}}'
+    assert main(["dead", "retry", str(by_command.id), "--args", edit, "--url", shared_url]) == 0
+    fired = app.schedules.upsert("yearly", table.call(columns), cron="0 0 1 1 *").trigger()
+    for job in (table.enqueue(columns), app.job(fired, table), by_python, by_command):
+        assert repr(job.result("45s")) == repr(columns)
+
+
+def test_a_result_that_would_lose_a_field_is_a_dead_letter(app: App) -> None:
+    job = app.tasks["adopt"].enqueue()
+    with pytest.raises(JobFailed, match="without 'lives'"):
+        job.result("45s")
+    assert len(job.attempts) == 1
+
+
+def test_an_error_in_a_task_group_is_given_up_on(app: App) -> None:
+    job = app.tasks["pay"].enqueue()
+    with pytest.raises(JobFailed, match="Declined"):
+        job.result("45s")
+    assert len(job.attempts) == 1
