@@ -8,7 +8,7 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import asdict, replace
 
-from relet.errors import NotFound, Refused, UsageError
+from relet.errors import NotFound, Refused, StoreError, UsageError
 from relet.job.envelope import key_of
 from relet.job.ids import as_uuid, id_or_none, id_text
 from relet.job.moment import from_at, from_at_or_none, time_text
@@ -222,6 +222,17 @@ def _request(call: Invocation, given: StartBulk, now: int) -> BulkRequest:
 
 
 def _worked(call: Invocation, action_id: bytes) -> BulkAction:
+    """An action that is stored, after its first steps. A store's error alone would say that nothing was written."""
+    try:
+        return _after_steps(call, action_id)
+    except StoreError as error:
+        if call.app.shared.transaction is not None:  # it is stored only if that is committed
+            raise
+        stored = f"Bulk action {id_text(action_id)} is stored, and workers go on with it: do not ask for it again."
+        raise type(error)(f"{stored} Then this happened: {error}") from error
+
+
+def _after_steps(call: Invocation, action_id: bytes) -> BulkAction:
     until = call.app.clock.steady() + AT_ONCE_US
     waits = AT_ONCE_US // WAIT_US  # counted, too: a test's clock stands still
     while waits and call.app.clock.steady() < until and action_id in call.store.insights.open_bulk_actions():

@@ -20,7 +20,8 @@ from relet.job.textsafe import storable
 from relet.operations.bulk_verbs import MOST_CHARS, Backup, BulkRequest, BulkRun, Change, Was, bring_back, verb_of
 from relet.operations.choice import is_undo
 from relet.operations.matching import matcher_of
-from relet.runtime.clock import SECOND, Ids
+from relet.runtime.clock import SECOND, Ids, SystemClock
+from relet.store.engine.contention import reconnecting
 from relet.store.engine.options import options_of
 from relet.store.port.operating import BulkItem, BulkRow
 from relet.store.port.rows import JobRow
@@ -97,10 +98,15 @@ def step(store: Store, action_id: bytes, ids: Ids) -> bool:
         items = [_selected(store, job, copy_id) for job, copy_id in zip(jobs, ids.jobs(len(jobs)), strict=True)]
         store.settle_bulk(row._replace(position=_json(at)), token, items, "selecting" if at else "running")
     else:
-        with _sight(store, decrypts=True):
-            more = _change_some(BulkRun(store, row.id, request_of(row), row.created_by, ids, {}), row, token)
+        more = reconnecting(SystemClock(), _change_step, store, row, token, ids)
         store.settle_bulk(row, token, (), row.state if more else "done" if row.state == "running" else "undone")
     return True
+
+
+def _change_step(store: Store, row: BulkRow, token: bytes, ids: Ids) -> bool:
+    """Can be repeated under the same lease: what is changed is recorded with it, and not found again."""
+    with _sight(store, decrypts=True):
+        return _change_some(BulkRun(store, row.id, request_of(row), row.created_by, ids, {}), row, token)
 
 
 def _select_some(store: Store, request: BulkRequest, row: BulkRow) -> tuple[list[JobRow], SelectionCursor | None]:

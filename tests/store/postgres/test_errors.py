@@ -96,7 +96,7 @@ def test_a_server_that_does_not_answer_is_given_up_at_the_deadline(proxy: Postgr
     begun = time.monotonic()
 
     with pytest.raises(StoreUnavailable, match=r"no answer within 0\.5 s"):
-        store.now()
+        store.ranks(())
 
     assert 0.4 < time.monotonic() - begun < 10
     proxy.restore()

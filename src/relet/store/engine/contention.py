@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import wraps
+from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
 
 from relet.errors import Contended, StoreUnavailable
@@ -32,7 +32,7 @@ def repeated(verb: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P]
     """A verb of people and producers: after a deadlock, a lost race or a lock timeout, which wrote nothing, it tries again. So it
     does, once, when its connection was lost in the middle, or the server turned out to take no writes.
 
-    The last error goes to the caller. Workers' own verbs are not wrapped: their loops have a back-off of their own.
+    The last error goes to the caller. Verbs that only workers use are not wrapped: their loops have a back-off of their own.
     """
 
     @wraps(verb)
@@ -83,15 +83,15 @@ class Reconnecting:
         self._real = real
 
     def __getattr__(self, name: str) -> Any:
-        verb = getattr(self._reads, name)
+        return partial(reconnecting, self._real, getattr(self._reads, name))
 
-        def call(*args: Any, **kwargs: Any) -> Any:
-            began = self._real.steady()
-            try:
-                return verb(*args, **kwargs)
-            except StoreUnavailable:
-                if self._real.steady() - began > LONG_US:
-                    raise
-            return verb(*args, **kwargs)
 
-        return call
+def reconnecting(real: Clock, verb: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    """Do what can be repeated; if it loses its connection on the way, once more."""
+    began = real.steady()
+    try:
+        return verb(*args, **kwargs)
+    except StoreUnavailable:
+        if real.steady() - began > LONG_US:
+            raise
+    return verb(*args, **kwargs)

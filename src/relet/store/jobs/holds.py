@@ -40,6 +40,7 @@ class HoldVerbs(Verbs):
                     return tx.run("hold_mark", job_id=job_id, key=hold) > 0
             return False
 
+    @repeated
     def wake_held(self, limit: int) -> int:
         found = [(CustomerHold(*row), now) for *row, now, has_jobs in self._rows("hold_rows") if has_jobs]
         return sum(self._wake_held(hold, now, limit) for hold, now in found if hold.rate or not hold.lasts(now))

@@ -13,7 +13,7 @@ from relet.job.outcome import Ended
 from relet.job.state import State
 from relet.job.suspicion import TOO_MANY_SUSPICIONS, Held, judge
 from relet.store.dependencies.consequences import Moved, consequences, leave_uncounted
-from relet.store.engine.contention import Verbs
+from relet.store.engine.contention import Verbs, repeated
 from relet.store.engine.link import Row, Tx, now_in
 from relet.store.engine.script import drive
 from relet.store.jobs.reorder import due_then
@@ -64,6 +64,7 @@ class SessionVerbs(Verbs):
         with self._link.read() as tx:
             return look(tx, session_id)
 
+    @repeated
     def claims(self, session_id: bytes, job_ids: Sequence[bytes]) -> tuple[Claim, ...]:
         with self._link.read() as tx:
             rows = [row for job_id in job_ids for row in tx.all("session_claim", job_id=job_id, session_id=session_id)]
@@ -78,10 +79,14 @@ class SessionVerbs(Verbs):
             return _end(tx, session_id, cause, Ended.LOST, only_lapsed=False)
 
     def reclaim_expired(self, cause: str = "lease expired") -> list[Reclaimed]:
-        with self._link.glance() as tx:
-            candidates: list[bytes] = [row[0] for row in tx.all("reclaim_candidates")]
-        return [gone for session_id in candidates if (gone := self._reclaim_lapsed(session_id, cause)) is not None]
+        return [gone for session_id in self._lapsed() if (gone := self._reclaim_lapsed(session_id, cause)) is not None]
 
+    @repeated
+    def _lapsed(self) -> list[bytes]:
+        with self._link.glance() as tx:
+            return [row[0] for row in tx.all("reclaim_candidates")]
+
+    @repeated
     def _reclaim_lapsed(self, session_id: bytes, cause: str) -> Reclaimed | None:
         with self._link.write() as tx:
             return _end(tx, session_id, cause, Ended.LOST, only_lapsed=True)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from contextlib import closing
 
+from relet.runtime.clock import SystemClock
 from relet.store.connections.connectivity import Absence
+from relet.store.engine.contention import reconnecting
 from relet.store.engine.migrate import Report
 from relet.store.postgres.address import Address
 from relet.store.postgres.link import PostgresLink
@@ -16,7 +18,8 @@ def open_postgres(url: str, absence: Absence | None = None) -> PostgresStore:
     """Connect and look at the schema. Raises SettingsError, StoreUnavailable or SchemaMismatch (run `relet migrate`)."""
     link = PostgresLink(Address.parse(url), absence)
     try:
-        verify(link)
+        link.ready(writes=False)  # a server that cannot be reached is not asked twice
+        reconnecting(SystemClock(), verify, link)
     except BaseException:
         link.close()
         raise

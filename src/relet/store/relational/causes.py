@@ -20,6 +20,7 @@ from relet.store.relational.webhooks import hearers
 class CauseVerbs(Verbs):
     """The verbs, over any link."""
 
+    @repeated
     def track_causes(self) -> None:
         with self._link.read() as tx:
             failures = tx.all("dead_failures", task="", queue="", cap=LOOKED_AT)

@@ -43,6 +43,7 @@ class EncryptionVerbs(Verbs):
 
         return _scan(self._link, after, rotate=rotate)
 
+    @repeated
     def find_encrypted(self, terms: Sequence[str], before: bytes | None, window: int) -> list[bytes]:
         if self._link.cipher is None or not terms:
             return []

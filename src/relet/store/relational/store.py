@@ -90,6 +90,7 @@ class RelationalStore(
     def close(self) -> None:
         self._link.close()
 
+    @repeated
     def now(self) -> int:
         with self._link.glance() as tx:
             return now_in(tx)

@@ -170,6 +170,7 @@ class ScheduleVerbs(Verbs, ABC):
         self._tie_new(jobs)
         return Backfilled(fired_by(jobs), plan.had, plan.next_at)
 
+    @repeated
     def to_make_up(self, schedule: str, start_at: int, end_at: int, limit: int = MOST_MADE_UP) -> Backfillable:
         with self._link.read() as tx:
             found = _known(one(tx, schedule), schedule)

@@ -1,0 +1,98 @@
+"""A call of a program is many statements. At whichever of them the connection is lost, the call goes on with another one."""
+
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from relet import App
+from relet.clock import SECOND
+from relet.errors import NotFound, StoreUnavailable
+from relet.store.postgres.open import open_postgres
+from tests.operations.shop import charges, make_shop, states
+from tests.support.proxy import FRONTEND, PostgresProxy
+
+
+def backfill(app: App) -> object:
+    now = datetime.now(UTC)
+    return app.schedules.upsert_by_name("s", "charge", {"customer": "ann"}, every="1h").backfill(
+        now - timedelta(hours=2), now, dry_run=True
+    )
+
+
+def note(app: App) -> None:
+    with pytest.raises(NotFound):
+        app.dead.note("0123456789ab", "known")
+
+
+def resume(app: App) -> None:
+    charges(app, "ann")
+    app.customers.hold("ann")
+    app.customers.resume("ann")
+
+
+CALLS: dict[str, tuple[bytes, Callable[[App], object]]] = {
+    "costs": (b"session_now", lambda app: app.costs.total()),
+    "recover": (b"reclaim_candidates", lambda app: app.recover()),
+    "note": (b"dead_failures", note),
+    "resume": (b"hold_jobs", resume),
+    "backfill": (b"firing_between", backfill),
+}
+"""A statement, and a call that makes it."""
+
+
+@pytest.fixture
+def proxy(url: str) -> Iterator[PostgresProxy]:
+    with PostgresProxy(url) as between:
+        yield between
+
+
+@pytest.fixture
+def app(proxy: PostgresProxy, monkeypatch: pytest.MonkeyPatch) -> Iterator[App]:
+    monkeypatch.setattr("relet.operations.bulk_actions.AT_ONCE_US", 100 * SECOND)
+    monkeypatch.setattr("relet.store.engine.contention.LONG_US", 100 * SECOND)
+    with make_shop(proxy.url) as made:
+        made.open()
+        yield made
+
+
+@pytest.mark.parametrize("name", CALLS)
+def test_a_call_goes_on(app: App, proxy: PostgresProxy, name: str):
+    statement, call = CALLS[name]
+    trap = proxy.trap(FRONTEND, containing=statement)
+
+    call(app)
+
+    assert trap.sprung.is_set()
+
+
+def test_a_store_that_is_being_opened_is_opened_again(proxy: PostgresProxy):
+    trap = proxy.trap(FRONTEND, containing=b"schema_version")
+
+    open_postgres(proxy.url).close()
+
+    assert trap.sprung.is_set()
+
+
+def test_a_bulk_action_and_its_undo_change_each_job_once(app: App, proxy: PostgresProxy):
+    charges(app, "ann", 3)
+    doing = proxy.trap(FRONTEND, containing=b"bulk_fence")
+    action = app.bulk.start("cancel", customer="ann")
+    undoing = proxy.trap(FRONTEND, containing=b"bulk_item_put")
+    undone = app.bulk.undo(action.id)
+
+    assert doing.sprung.is_set()
+    assert undoing.sprung.is_set()
+    assert (action.done, undone.undone) == (3, 3)
+    assert states(app, "ann") == ["cancelled"] * 3 + ["ready"] * 3
+
+
+def test_a_bulk_action_that_is_stored_is_not_said_to_be_unwritten(app: App, proxy: PostgresProxy):
+    charges(app, "ann")
+    for _ in range(2):
+        proxy.trap(FRONTEND, containing=b"bulk_fence")
+
+    with pytest.raises(StoreUnavailable, match="is stored, and workers go on with it") as told:
+        app.bulk.start("cancel", customer="ann")
+
+    assert str(app.bulk.list()[0].id) in str(told.value)
