@@ -83,7 +83,11 @@ class SetBudget(OneBudget):
 def change(call: Invocation, given: SetBudget) -> BudgetInfo:
     """Create or change a budget, for all workers. What it had stopped is reopened until it is used up again."""
     rule = _changed_rule(call.store, given)
-    return call.change(lambda: _found(call.store, given.name), lambda: call.store.set_budget(given.name, rule, call.by))
+    return call.change(
+        lambda: _found(call.store, given.name),
+        lambda: call.store.set_budget(given.name, rule, call.by),
+        new=call.store.insights.budget(given.name) is None,
+    )
 
 
 class LiftBudget(OneBudget):

@@ -77,7 +77,7 @@ def change(call: Invocation, given: SetLimit) -> LimitInfo:
     def put() -> None:
         call.store.set_limit(settable(call.store, given.name), rule, call.by, kept)
 
-    return call.change(lambda: _found(call.store, given.name), put)
+    return call.change(lambda: _found(call.store, given.name), put, new=call.store.insights.limit(given.name) is None)
 
 
 @act("limits.forget", "/limits/{name}", method="DELETE")

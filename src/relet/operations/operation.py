@@ -143,11 +143,14 @@ class Invocation(msgspec.Struct):
             self.held.close()
             self.store = self.held.enter_context(self.app.shared.use())
 
-    def change(self, found: Callable[[], T], act: Callable[[], object]) -> T:
+    def change(self, found: Callable[[], T], act: Callable[[], object], *, new: bool = False) -> T:
         """Run `act`, which creates or changes something, and return `found()` afterwards. The audit log gets the subject before
-        and after. An act that returns False counts as no change."""
-        with suppress(NotFound):
-            self.trace.was = found()
+        and after. An act that returns False counts as no change.
+
+        `new`: it is known not to be there, so `found` does not search all names for the one that was meant."""
+        if not new:
+            with suppress(NotFound):
+                self.trace.was = found()
         return self._done(found, act)
 
     def steer(self, found: Callable[[], T], act: Callable[[], object]) -> T:

@@ -140,6 +140,7 @@ def written(call: Invocation, definition: Schedule) -> ScheduleStatus:
     return call.change(
         lambda: ScheduleStatus.of(SCHEDULES.row(call, definition.name)),
         lambda: call.store.put_schedule(definition, call.by),
+        new=call.store.insights.schedule(definition.name) is None,
     )
 
 

@@ -77,7 +77,9 @@ def put(call: Invocation, given: PutWebhook) -> PutOut:
     hook = webhook_of(given.name, given.url, given.events, given.queues, given.tasks, given.format)
     secret, made = _secret(call.app.ids, given.secret), list[bool]()
     became = call.change(
-        lambda: show.run(call, given), lambda: made.append(call.store.put_webhook(hook, secret, call.by))
+        lambda: show.run(call, given),
+        lambda: made.append(call.store.put_webhook(hook, secret, call.by)),
+        new=call.store.insights.webhook(given.name) is None,
     )
     return PutOut(became, secret if made[0] else None)
 

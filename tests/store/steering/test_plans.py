@@ -17,7 +17,7 @@ STATEMENTS = {
     for file in ("steer.sql", "dead.sql", "insights.sql", "figures.sql", "breakers.sql", "costs.sql", "budgets.sql")
     for name in parse(SQL.joinpath(file).read_text())
     if name in LOADED
-}
+} | {"schedule_row": LOADED["schedule_row"]}
 
 WALKED = {
     # Sessions, queue settings, requests, and what is running: few rows.

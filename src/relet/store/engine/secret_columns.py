@@ -119,7 +119,12 @@ TABLES = (
     ),
 )
 
-READ_MEMBERS = {"schedule_rows": (2, _DEFINITION), "delivery_rows": (7, _DETAILS), "bulk_items": (2, _BACKUP)}
+READ_MEMBERS = {
+    "schedule_rows": (2, _DEFINITION),
+    "schedule_row": (2, _DEFINITION),
+    "delivery_rows": (7, _DETAILS),
+    "bulk_items": (2, _BACKUP),
+}
 """Statements that return a column with a `member`, and its place in their rows."""
 
 

@@ -12,7 +12,7 @@ from relet.job.firing import MADE_UP, ScheduleProgress
 from relet.job.schedule import Mode, Schedule, ScheduleKind
 from relet.store.engine.contention import Verbs
 from relet.store.engine.link import Row, Tx
-from relet.store.port.page import ANY_TEXT, page_size
+from relet.store.port.page import page_size
 from relet.store.port.rows import FiringRow, ScheduleCountsRow, ScheduleRow
 
 LATEST_AT = 2**62
@@ -23,7 +23,7 @@ class ScheduleReading(Verbs):
 
     def schedules(self, kind: str = "") -> list[ScheduleRow]:
         with self._link.read() as tx:
-            return in_full(tx, [_row(row) for row in tx.all("schedule_rows", schedule=ANY_TEXT, kind=kind)])
+            return in_full(tx, [_row(row) for row in tx.all("schedule_rows", kind=kind)])
 
     def schedule(self, schedule: str) -> ScheduleRow | None:
         with self._link.read() as tx:
@@ -50,8 +50,8 @@ def one(tx: Tx, name: str) -> ScheduleRow | None:
 
 def bare(tx: Tx, names: Iterable[str]) -> list[ScheduleRow]:
     """The rows of these schedules, without what other rows tell of them."""
-    wanted = [{"schedule": name, "kind": ANY_TEXT} for name in names if name]
-    return [_row(row) for row in tx.each("schedule_rows", wanted)]
+    wanted = [{"schedule": name} for name in names if name]
+    return [_row(row) for row in tx.each("schedule_row", wanted)]
 
 
 def in_full(tx: Tx, rows: Sequence[ScheduleRow]) -> list[ScheduleRow]:

@@ -17,14 +17,22 @@ set kind = :kind, mode = :mode, definition = :definition, max_failures = :max_fa
 where name = :schedule;
 
 -- name: schedule_rows
--- All, or one. '' stands for any text.
+-- All of a kind. '' stands for any.
 select s.name, s.kind, s.definition, s.changed_by, s.changed_at, s.revision,
        s.paused_at, s.paused_by, s.pause_reason, s.disabled_at, s.disabled_by, s.disable_reason,
        s.settled_until, s.next_at, s.pending_at, s.previous_at, s.missed, s.seen,
        s.successes, s.failures, s.fired_at, s.ended_at, s.success_at, s.failure_at, s.error
 from relet.schedule s
-where (:schedule = '' or s.name = :schedule) and (:kind = '' or s.kind = :kind)
+where :kind = '' or s.kind = :kind
 order by s.name;
+
+-- name: schedule_row
+-- The same of one, by its primary key.
+select s.name, s.kind, s.definition, s.changed_by, s.changed_at, s.revision,
+       s.paused_at, s.paused_by, s.pause_reason, s.disabled_at, s.disabled_by, s.disable_reason,
+       s.settled_until, s.next_at, s.pending_at, s.previous_at, s.missed, s.seen,
+       s.successes, s.failures, s.fired_at, s.ended_at, s.success_at, s.failure_at, s.error
+from relet.schedule s where s.name = :schedule;
 
 -- name: schedule_counts
 -- How many there are, and of those how many are disabled, paused (and not disabled), and wait for others (and neither).

@@ -1,0 +1,42 @@
+"""Programs make a schedule, a limit, a budget or a webhook for each customer: the next one costs no more than the first."""
+
+import cProfile
+from collections.abc import Callable
+
+import pytest
+
+from relet import App
+from relet.errors import NotFound
+from tests.operations.shop import make_shop
+
+MAKERS: dict[str, Callable[[App, str], object]] = {
+    "schedules": lambda app, name: app.schedules.upsert_by_name(name, "charge", {"customer": "ann"}, every="1h"),
+    "limits": lambda app, name: app.limits[name].set(concurrency=2),
+    "budgets": lambda app, name: app.budgets[name].set("1 USD/day", queue="ai"),
+    "webhooks": lambda app, name: app.webhooks.add("https://shop.example/hook", "job.dead", name=name),
+}
+
+
+def work_of(act: Callable[[], object]) -> int:
+    """In calls of functions, which a busy machine does not change."""
+    with cProfile.Profile() as profile:
+        act()
+    return sum(entry.callcount for entry in profile.getstats())
+
+
+@pytest.mark.parametrize("kind", MAKERS)
+def test_a_new_name_is_not_compared_with_all_others(shared_url: str, kind: str) -> None:
+    make, long = MAKERS[kind], "customer-with-a-name-that-is-as-long-as-an-id"
+    with make_shop(shared_url) as app:
+        make(app, f"{long}-a")
+        second = work_of(lambda: make(app, f"{long}-b"))
+        for n in range(4):
+            make(app, f"{long}-{n}")
+        assert work_of(lambda: make(app, f"{long}-c")) < 1.5 * second
+
+
+def test_whoever_asks_for_a_name_that_is_not_there_is_still_told_the_nearest(shared_url: str) -> None:
+    with make_shop(shared_url) as app:
+        MAKERS["schedules"](app, "report")
+        with pytest.raises(NotFound, match="Did you mean 'report'"):
+            app.schedules["repotr"].pause()
