@@ -279,3 +279,16 @@ def test_a_task_with_searchable_arguments_can_be_a_step(app: App):
     with app.worker():
         assert welcome.enqueue(WORD).result("60s") == f"hello {WORD}"
     assert [row for row in dump(app.url) if WORD in row] == []
+
+
+@both_engines
+def test_a_viewer_does_not_get_the_answer_that_was_just_made_for_an_operator(app: App, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr("relet.web.recent.LASTS_US", 100 * SECOND)
+    app.enqueue_many([app.tasks["fail"].call(WORD) for _ in range(2)])
+    with app.worker():
+        until(lambda: any(breaker.state == "open" for breaker in app.breakers.list()), 60)
+    viewer = {"Authorization": f"Bearer {app.tokens.add('viewer').token}"}
+    with client(app, "operator") as web:
+        assert WORD in web.get("/api/v1/doctor").text
+        hidden = web.get("/api/v1/doctor", headers=viewer)
+    assert (hidden.status_code, WORD in hidden.text) == (200, False)

@@ -2,6 +2,7 @@
 person lets the job run again."""
 
 from collections.abc import Iterator
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -10,12 +11,26 @@ from relet import App, RetryLater, Snooze, State, current
 from relet.errors import DefinitionError
 from relet.job.retry import Retry
 from relet.testing import Harness, relet_test
+from tests.flows.conftest import BedHarness, flows_postgres
+
+__all__ = ["flows_postgres"]
 
 
 @pytest.fixture
-def t() -> Iterator[Harness]:
-    with relet_test(App("sqlite:///:memory:")) as harness:
+def t(request: pytest.FixtureRequest) -> Iterator[Harness]:
+    app = App("sqlite:///:memory:")
+    if getattr(request, "param", "sqlite") == "sqlite":
+        with relet_test(app) as harness:
+            yield harness
+        return
+    bed = request.getfixturevalue("flows_postgres")
+    bed.empty()
+    with closing(bed), BedHarness(app, bed) as harness:
         yield harness
+
+
+both_engines = pytest.mark.parametrize("t", ["sqlite", "postgres"], indirect=True)
+"""For what goes by the store's clock and its count of claims."""
 
 
 @pytest.mark.parametrize(
@@ -60,6 +75,7 @@ BOUNDS = [("task", {"of_task": "1m"}), ("call", {"of_call": "1m"}), ("call wins"
 
 
 @pytest.mark.parametrize("given", [given for _, given in BOUNDS], ids=[name for name, _ in BOUNDS])
+@both_engines
 def test_a_job_expires_before_its_first_start_alone(t: Harness, given: dict[str, str]) -> None:
     @t.app.task(retry=Retry(2, backoff="fixed", first="2m"), **_named("expires", given.get("of_task")))
     def flaky() -> int:
@@ -81,6 +97,7 @@ def test_a_job_expires_before_its_first_start_alone(t: Harness, given: dict[str,
 
 
 @pytest.mark.parametrize("given", [given for _, given in BOUNDS], ids=[name for name, _ in BOUNDS])
+@both_engines
 def test_after_its_deadline_a_job_is_tried_no_more(t: Harness, given: dict[str, str]) -> None:
     runs = list[int]()
 

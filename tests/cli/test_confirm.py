@@ -25,6 +25,7 @@ ASKS = {
     "resolve a letter": ("dead", "resolve", "--queue", "dead"),
     "remove a letter": ("dead", "rm", "--queue", "dead"),
     "purge": ("queues", "purge", "live"),
+    "bulk": ("bulk", "start", "cancel", "--queue", "live"),
     "make up": ("schedules", "backfill", "often"),
     "delete": ("schedules", "delete", "often"),
 }
@@ -134,3 +135,16 @@ def test_what_is_named_by_its_id_is_done_at_once_and_tried_out_all_the_same(type
     for argv in (("jobs", "cancel", text(job_id)), ("dead", "rm", text(dead))):
         assert typed("", *argv).status == 0
     assert (shop.state(job_id), shop.state(dead)) == ("cancelled", None)
+
+
+@pytest.mark.parametrize(("what", "word"), [("cancel", "cancel"), ("purge", "purge"), ("bulk", "cancel")])
+def test_each_command_asks_for_the_word_by_the_number_that_the_store_has(
+    typed: Asked, shared_url: str, monkeypatch: pytest.MonkeyPatch, what: str, word: str
+) -> None:
+    monkeypatch.setattr("relet.cli.output.MANY", 2)
+    shop = Shop(shared_url)
+    with closing(shop.store):
+        shop.add(3, queue="live")
+        for answer, status, left in (("n", 4, 3), ("y", 4, 3), (word, 0, 0)):
+            ran = typed(f"{answer}\n", *ASKS[what], "--url", shared_url)
+            assert (ran.status, shop.store.insights.queue("live").ready) == (status, left), answer

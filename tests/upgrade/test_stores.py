@@ -90,3 +90,8 @@ def test_a_flow_goes_on_behind_its_stored_step_and_its_line_follows(kept: tuple[
     with app.worker():
         assert first.result("60s") == ["__main__", "by van"]
         assert second.result("60s") == ["tests.upgrade.fill", "by van"]
+
+
+def test_a_process_of_each_earlier_release_may_start_on_the_newest_schema(shared_url: str) -> None:
+    """As one does that restarts in a rolling upgrade."""
+    assert look(shared_url).floor <= min(int(file.name[:4]) for file in STORES)

@@ -24,6 +24,8 @@ def graces(shop: Shop, *ways: str) -> list[int]:
                 assert tasks.app.jobs.cancel(task=job.info().task) > 0
             case "with others, in a minute":
                 assert tasks.app.jobs.cancel(grace="1m", task=job.info().task) > 0
+            case "by a bulk action":
+                assert tasks.app.bulk.start("cancel", task=job.info().task).done == 1
             case "by command":
                 assert main(["jobs", "cancel", str(job.id), "--url", shop.url]) == 0
             case _:
@@ -33,11 +35,12 @@ def graces(shop: Shop, *ways: str) -> list[int]:
     return told
 
 
-def test_app_takes_its_setting_unless_told_otherwise(shop: Shop) -> None:
-    ways = ("by its handle", "by its handle, at once", "with others", "with others, in a minute")
-    assert graces(shop, *ways) == [300_000, 0, 300_000, 60_000_000]
+def test_app_takes_its_setting_unless_told_otherwise(any_shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("relet.operations.bulk_actions.AT_ONCE_US", 10**9)
+    ways = ("by its handle", "by its handle, at once", "with others", "with others, in a minute", "by a bulk action")
+    assert graces(any_shop, *ways) == [300_000, 0, 300_000, 60_000_000, 300_000]
 
 
-def test_command_takes_its_setting_unless_told_otherwise(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_takes_its_setting_unless_told_otherwise(any_shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RELET_CANCEL_GRACE", "3s")
-    assert graces(shop, "by command", "by command, in 7 s") == [3_000_000, 7_000_000]
+    assert graces(any_shop, "by command", "by command, in 7 s") == [3_000_000, 7_000_000]

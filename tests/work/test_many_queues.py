@@ -1,10 +1,13 @@
-"""Lanes of thousands of queues: what a job costs, and that everybody gets a turn. The store is a dictionary here."""
+"""Lanes of thousands of queues: what a job costs, and that everybody gets a turn. The store is a dictionary, but for the last."""
 
 from collections import Counter, defaultdict, deque
 
 from relet.clock import MS, SECOND
 from relet.store.port.records import Lane
 from relet.work.lanes import MOST_LANES, WIDEST, Lanes
+from tests.support.waiting import until
+from tests.work import tasks
+from tests.work.conftest import Shop
 from tests.work.making import claim
 
 
@@ -173,3 +176,10 @@ def test_shut_queue_keeps_its_turn() -> None:
     for _ in range(45):
         ready.step()
     assert "tenant-3" in {queue for queue, _ in ready.served[before:]}
+
+
+def test_a_store_gives_the_jobs_of_more_queues_than_a_look_holds(any_shop: Shop) -> None:
+    count = 3 * MOST_LANES
+    tasks.app.enqueue_many(tasks.add.options(queue=f"q{n}").call(n, 1) for n in range(count))
+    worker = any_shop.worker(slots=100)
+    until(lambda: worker.status().jobs_completed == count, 60)

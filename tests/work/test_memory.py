@@ -3,6 +3,7 @@
 import gc
 import weakref
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -50,11 +51,14 @@ class Seen:
 
 
 @pytest.fixture
-def app(tmp_path: Path) -> Iterator[App]:
-    put_database(tmp_path / "jobs.db")
-    made = App(f"sqlite:///{tmp_path}/jobs.db")
-    yield made
-    made.close()
+def app(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[App]:
+    if getattr(request, "param", "sqlite") == "postgres":
+        url = request.getfixturevalue("migrated_pg_url")
+    else:
+        put_database(tmp_path / "jobs.db")
+        url = f"sqlite:///{tmp_path}/jobs.db"
+    with closing(App(url)) as made:
+        yield made
 
 
 @pytest.fixture
@@ -144,7 +148,15 @@ def comes_back(app: App, seen: Seen) -> Any:
 
 
 @pytest.mark.parametrize(
-    "declare", [returns, returns_in_a_thread, raises, raises_in_a_thread, talks, commits, comes_back]
+    ("app", "declare"),
+    [
+        *(
+            ("sqlite", one)
+            for one in (returns, returns_in_a_thread, raises, raises_in_a_thread, talks, commits, comes_back)
+        ),
+        *(("postgres", one) for one in (returns, commits)),
+    ],
+    indirect=["app"],
 )
 @pytest.mark.usefixtures("uncollected")
 def test_what_a_run_had_is_freed_when_it_ends(app: App, seen: Seen, tmp_path: Path, declare: Declare) -> None:

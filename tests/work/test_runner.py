@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from relet import App
+from relet import App, Retry
 from relet.clock import SECOND, ManualClock
-from relet.job.job import Options, encode_options
-from relet.job.outcome import Ended
-from relet.job.settlement import Settle
+from relet.job.job import Counters, Options, encode_options
+from relet.job.outcome import Ended, Outcome
+from relet.job.settlement import Policy, Settle, settle
 from relet.work.run import Nowhere, Run, RunStop
 from relet.work.runner import Executors, Runner
 from tests.work.making import claim
@@ -60,9 +60,9 @@ class Hall:
 
     def outcome(self) -> tuple[Ended, str]:
         """What the last one that ended has come to."""
-        _, settle = self.runner.ended[-1]  # type: ignore[misc]  # nothing is settled elsewhere here
-        assert isinstance(settle, Settle)
-        return settle.ended, settle.error
+        _, last = self.runner.ended[-1]  # type: ignore[misc]  # nothing is settled elsewhere here
+        assert isinstance(last, Settle)
+        return last.ended, last.error
 
 
 def test_a_run_has_the_time_that_its_call_says_or_else_its_task() -> None:
@@ -187,3 +187,22 @@ def test_those_with_a_flag_are_told_and_the_others_go_on() -> None:
     assert (marked.stop is not None, other.stop) == (True, None)
     hall.runner.stop_all(RunStop(Ended.RELEASE, "go"), SECOND)
     assert other.stop is not None
+
+
+def test_the_time_that_a_job_has_waited_counts_against_its_deadline() -> None:
+    hall, fresh = Hall(), claim(1)
+    late = replace(fresh, task="bounded", created_at=fresh.claimed_at - 70 * SECOND)
+    hall.runner.start(SESSION, [late])
+    run = hall.runner.runs[late.job_id, late.epoch]
+    assert hall.runner.prepare(run) is None
+    hall.after(29)
+    before = run.stop
+    hall.after(2)
+    assert (before, run.stop and run.stop.ended) == (None, Ended.DEADLINE)
+
+
+def test_a_job_waits_longer_after_each_crash_whatever_its_attempts_are() -> None:
+    policy = Policy(Retry(9, backoff=[1, 2, 3, 4, 5]), max_crashes=9)
+    claims = [replace(claim(1), counters=Counters(attempt=4, crashes=crashes)) for crashes in range(3)]
+    waits = [settle(one, Outcome(Ended.CRASH), policy, Random(0)).delay_us for one in claims]
+    assert waits == [SECOND, 2 * SECOND, 3 * SECOND]

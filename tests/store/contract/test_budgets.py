@@ -281,3 +281,16 @@ def test_uses_of_long_ago_are_forgotten(store: Store, bed: Bed):
     store.prune(DAY, DAY, 10)
 
     assert used(store) == {}
+
+
+def test_a_queue_that_a_person_drains_behind_a_budget_does_not_open_with_the_next_day(store: Store, bed: Bed):
+    budget(store, "1 USD/day", on_exceeded="reject")
+    put_new(store)
+    worker = Worker(store, lease_us=LONG)
+    worker.turn(notes=said(worker.take(), "1"))
+    assert store.insights.queue("default").closed_by == "budget claude"
+
+    store.close_queue("default", "ann", "moving")
+    bed.advance(DAY)
+    with pytest.raises(Refused, match="moving"):
+        put_new(store)

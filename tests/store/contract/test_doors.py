@@ -147,3 +147,27 @@ def test_what_is_over_is_forgotten(bed: Bed, store: Store):
     assert store.prune_doors(b"\xff" * 16, DAY, 100) == 4
     assert store.audits() == []
     assert [row.id for row in store.tokens()] == ["t1"]
+
+
+def test_a_sign_in_ends_when_its_token_expires_but_outlives_its_link(bed: Bed, store: Store):
+    add(store, expires_at=store.now() + HOUR)
+    add(store, "l1", "link", expires_at=store.now() + MINUTE)
+    store.open_visit("by token", "t1", "csrf", DAY)
+    assert store.redeem_link("hash of l1", "by link", "csrf", DAY)
+    bed.advance(HOUR)
+    assert [store.find_visit(visit) is not None for visit in ("by token", "by link")] == [False, True]
+
+
+def test_a_revoked_token_signs_nobody_else_out(store: Store):
+    for token_id in ("t1", "t2"):
+        add(store, token_id)
+        store.open_visit(f"by {token_id}", token_id, "csrf", DAY)
+    assert store.revoke_token("t1", "bob")
+    assert [store.find_visit(visit) is not None for visit in ("by t1", "by t2")] == [False, True]
+
+
+def test_who_leaves_a_request_does_not_free_the_same_key_of_somebody_else(store: Store):
+    for who in ("ann", "bob"):
+        assert store.begin_once(who, "k", "request", IDS.job(), MINUTE).ours
+    store.leave_once("ann", "k")
+    assert [store.begin_once(who, "k", "request", IDS.job(), MINUTE).ours for who in ("ann", "bob")] == [True, False]

@@ -1,0 +1,53 @@
+"""What is said a second time replaces the first word, what is taken back leaves the rest, and a copy keeps what was said."""
+
+from collections.abc import Iterator
+from typing import Literal
+
+import pytest
+
+from relet import App
+from relet.store.engine.options import options_of
+from tests.operations.shop import make_shop
+
+
+@pytest.fixture
+def app(shared_url: str) -> Iterator[App]:
+    with make_shop(shared_url) as app:
+        yield app
+
+
+def test_a_schedule_that_is_paused_and_disabled_needs_both_taken_back(app: App):
+    schedule = app.schedules.upsert_by_name("s", "charge", {"customer": "ann"}, every="1h")
+    for first, left, second in (
+        (schedule.enable, "paused", schedule.resume),
+        (schedule.resume, "disabled", schedule.enable),
+    ):
+        schedule.pause()
+        schedule.disable()
+        assert first()
+        assert schedule.status().state == left
+        assert second()
+
+
+def test_the_second_hold_of_a_customer_says_how_long_it_lasts(app: App):
+    app.customers.hold("ann", until="1h")
+    assert app.customers.hold("ann").until is None
+    assert app.customers.hold("ann", until="2h").until is not None
+
+
+def test_a_customer_who_was_resumed_can_be_held_again(app: App):
+    app.customers.hold("ann")
+    app.customers.resume("ann")
+    app.customers.hold("ann")
+    assert [hold.value for hold in app.customers.holds()] == ["ann"]
+
+
+@pytest.mark.parametrize("on_dead", ["hold", "continue"])
+def test_a_copy_says_of_its_line_what_its_job_said(app: App, on_dead: Literal["hold", "continue"]):
+    job = app.enqueue_by_name("charge", {"customer": "ann"}, order="ann", order_on_dead=on_dead)
+    job.cancel()
+    copy = app.jobs.again(job.id)
+    with app.shared.use() as store:
+        row = store.insights.job(copy.id.bytes)
+    assert row is not None
+    assert options_of(row.options).order_continues is (on_dead == "continue")
