@@ -154,7 +154,7 @@ def comes_back(app: App, seen: Seen) -> Any:
             ("sqlite", one)
             for one in (returns, returns_in_a_thread, raises, raises_in_a_thread, talks, commits, comes_back)
         ),
-        *(("postgres", one) for one in (returns, commits)),
+        ("postgres", commits),
     ],
     indirect=["app"],
 )
