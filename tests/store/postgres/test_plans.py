@@ -10,11 +10,13 @@ import pytest
 from msgspec.structs import replace
 
 from relet.clock import Ids
-from relet.job.job import Flag
+from relet.job.job import Flag, Options
 from relet.job.outcome import Ended
 from relet.job.settlement import Settle
 from relet.job.state import State
+from relet.store.engine.script import drive
 from relet.store.engine.statements import load
+from relet.store.limits.shares import pointer_of, take_places
 from relet.store.port.records import Lane, Want
 from relet.store.postgres.store import PostgresStore
 from relet.store.postgres.turn import composed
@@ -189,6 +191,16 @@ def test_a_turn_of_many_settles_looks_at_each_claim_once(store: PostgresStore, r
     worker.settle(*[decide(claim, Ended.SUCCESS) for claim in claims])
 
     assert _index_reads(raw) - before <= 2 * len(claims)
+
+
+def test_an_enqueue_for_many_tenants_does_not_look_at_each_for_each(statistics: str, store: PostgresStore):
+    jobs = [replace(job, options=Options(fair=f"tenant {n}")) for n, job in enumerate(news(200))]
+    with store._link.write() as tx:
+        drive(tx, take_places([pointer_of(job) for job in jobs]))
+        asked = b"select sum(pg_stat_get_xact_tuples_returned(indexrelid)) from pg_index where indrelid = 'relet.share'::regclass"
+        ((read,),) = tx.connection.execute(asked).fetchall()
+
+    assert len(jobs) <= read <= 10 * len(jobs)
 
 
 def _index_reads(raw: Raw) -> int:
