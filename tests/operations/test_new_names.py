@@ -36,6 +36,21 @@ def test_a_new_name_is_not_compared_with_all_others(shared_url: str, kind: str) 
         assert work_of(lambda: make(app, f"{long}-c")) < 1.5 * second
 
 
+def test_one_queue_is_shown_without_a_look_at_the_others(shared_url: str) -> None:
+    with make_shop(shared_url) as app:
+
+        def fill(name: str) -> None:
+            app.enqueue_by_name("charge", {"customer": "ann"}, queue=name)
+            app.queues[name].pause()
+
+        fill("m")
+        alone = work_of(app.queues["m"].status)
+        for name in "abcdefghxyz":
+            fill(name)
+        assert work_of(app.queues["m"].status) < 1.1 * alone
+        assert (app.queues["m"].status().ready, app.queues["l"].status().ready) == (1, 0)
+
+
 def test_whoever_asks_for_a_name_that_is_not_there_is_still_told_the_nearest(shared_url: str) -> None:
     with make_shop(shared_url) as app:
         MAKERS["schedules"](app, "report")

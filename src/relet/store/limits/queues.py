@@ -21,7 +21,8 @@ class QueueReading(Verbs):
             return all_queues(tx, cap)
 
     def queue(self, name: str, cap: int = 100_000) -> QueueRow:
-        return next((row for row in self.queues(cap) if row.name == name), QueueRow(name))
+        with self._link.read() as tx:
+            return next(iter(all_queues(tx, cap, name)), QueueRow(name))
 
     def shares(self, queue: str, cap: int = 100_000) -> list[ShareRow]:
         rows = self._rows("share_rows", queue=queue, cap=cap, limit=LONGEST_PAGE)
@@ -47,7 +48,7 @@ def oldest_ready(tx: Tx) -> int | None:
 
 def oldest_by_queue(tx: Tx) -> dict[str, int]:
     """The same of each queue that has one."""
-    return _oldest(tx.all("queue_lanes", cap=0))
+    return _oldest(tx.all("queue_lanes", queue=ANY_TEXT, cap=0))
 
 
 def settings_of(tx: Tx, queue: str) -> QueueRow:
@@ -56,10 +57,10 @@ def settings_of(tx: Tx, queue: str) -> QueueRow:
     return found._replace(limit=limits_in(tx, queue).get(queue))
 
 
-def all_queues(tx: Tx, cap: int) -> list[QueueRow]:
-    """Every queue that there is, by name."""
-    settings, limits = _settings(tx, ANY_TEXT), limits_in(tx)
-    lanes = tx.all("queue_lanes", cap=cap)
+def all_queues(tx: Tx, cap: int, only: str = ANY_TEXT) -> list[QueueRow]:
+    """Every queue that there is, by name; or this one, if it is."""
+    settings, limits = _settings(tx, only), limits_in(tx, only)
+    lanes = tx.all("queue_lanes", queue=only, cap=cap)
     ready, oldest = _sum(lanes), _oldest(lanes)
     waiting, scheduled, running, dead = (
         _sum(tx.all(f"queue_{table}", cap=cap)) for table in ("waiting", "scheduled", "running", "dead")
@@ -75,6 +76,7 @@ def all_queues(tx: Tx, cap: int) -> list[QueueRow]:
             waiting=waiting[name],
         )
         for name in sorted({*settings, *limits, *ready, *waiting, *scheduled, *running, *dead})
+        if only in (ANY_TEXT, name)
     ]
 
 

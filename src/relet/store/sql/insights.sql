@@ -302,13 +302,15 @@ order by q.name;
 -- name: queue_lanes
 -- Each (queue, rank) that has ready jobs, how many up to a cap, and its oldest: places from zero on were given in the
 -- order of arrival, those below zero (given back, at the head) in the reverse. Primary key: a few probes per lane.
+-- Of one queue, or with '' of all.
 with recursive name(queue) as (
-    select min(r.queue) from relet.ready r
+    select min(r.queue) from relet.ready r where r.queue >= :queue
     union all
-    select (select min(n.queue) from relet.ready n where n.queue > p.queue) from name p where p.queue is not null
+    select (select min(n.queue) from relet.ready n where n.queue > p.queue) from name p where p.queue is not null and :queue = ''
 ),
 lane(queue, rank) as (
-    select q.queue, (select min(r.rank) from relet.ready r where r.queue = q.queue) from name q where q.queue is not null
+    select q.queue, (select min(r.rank) from relet.ready r where r.queue = q.queue) from name q
+    where q.queue is not null and :queue in ('', q.queue)
     union all
     select p.queue, (select min(n.rank) from relet.ready n where n.queue = p.queue and n.rank > p.rank)
     from lane p where p.rank is not null
