@@ -9,6 +9,7 @@ import pytest
 from relet import App, Context, Task
 from relet.app.task import Call
 from relet.errors import JobFailed, UsageError
+from tests.app.work import work_off
 
 
 class Undo(Exception):
@@ -263,3 +264,19 @@ def test_a_call_beside_a_block_is_not_undone_with_it(app: App, ship: Task[[int],
 
     asyncio.run(both())
     assert [job.args["number"] for job in app.jobs.list()] == [2]
+
+
+@pytest.mark.parametrize("earlier", [False, True])
+def test_a_block_that_undoes_earlier_ones_says_so(app: App, ship: Task[[int], int], earlier: bool) -> None:
+    @app.task(name="pay")
+    def pay(ctx: Context) -> None:
+        if earlier:
+            with ctx.transaction():
+                ship.enqueue(1)
+        with suppress(Undo), ctx.transaction():
+            raise Undo
+
+    job = pay.enqueue()
+
+    assert work_off(app) == 1
+    assert ["undoes the other blocks" in line.message for line in job.logs] == [True] * earlier

@@ -27,6 +27,11 @@ from relet.work.notebook import Line, LineKey, key_of
 from relet.work.pace import Pace
 from relet.work.registry import Known
 
+_UNDONE = (
+    "A ctx.transaction() block has raised, which undoes the other blocks of this run too. For a part that may fail alone, put "
+    "`with app.transaction():` inside."
+)
+
 
 class RunStop(NamedTuple):
     """Why a run should end, and what it has come to if it does."""
@@ -76,6 +81,8 @@ class RunLine(ABC):
     options: Options = Options()
     args: tuple[Any, ...]
     stop: RunStop | None
+    _entered_again = False
+    """Its transaction has had more than one block."""
     leaving: str | None = None
     """Why it should end when it has finished what it is at."""
     on_leave: Callable[[], object] | None
@@ -219,6 +226,7 @@ class RunLine(ABC):
                 "ctx.transaction() is not available in a continuous routine: it commits when the job succeeds, and a continuous "
                 "run goes on after a pass. Enqueue a task that does it, or use a connection of your own."
             )
+        self._entered_again = self.effects is not None
         if self.effects is None:
             self.context.lease.check()
             try:
@@ -241,6 +249,9 @@ class RunLine(ABC):
         if self._lost_with(error):
             self._turned_away = error
         self.undo()
+        if self._entered_again:  # the task may catch the error, and succeed without what it had written
+            self._entered_again = False
+            self.context.log(_UNDONE, level="warning")
 
     def _lost_with(self, error: BaseException) -> bool:
         """Whether the store went away under its transaction."""
