@@ -175,7 +175,8 @@ def api() -> str:
 
         - Integers fit 64 bits. Floats are finite. Text has no NUL and no lone surrogates. Datetimes have a time zone.
         - Nothing is nested deeper than 100 levels. Arguments, and a result, are 256 kB at most (`max_payload`).
-        - What arrives is what was sent, or it is refused when it is sent. The same payload is valid or invalid on every engine.
+        - What would arrive changed is refused when it is sent, with [few exceptions](../how-to/enqueue.md#arguments).
+          The same payload is valid or invalid on every engine.
         """,
     )
 

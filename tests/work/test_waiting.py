@@ -7,7 +7,7 @@ import pytest
 
 from relet import App, Context
 from relet.clock import SECOND, Rng
-from relet.errors import JobFailed
+from relet.errors import JobFailed, ResultTimeout
 from relet.store.port.records import ReadyPlace
 from relet.testing import relet_test
 from relet.work.lending import FIRST_US, TOLD_AFTER, Lending
@@ -67,10 +67,15 @@ def test_a_task_that_follows_the_events_of_a_job_lends_it_its_slot(app: App) -> 
         assert whole.enqueue().result("60s")
 
 
-def test_a_job_that_waits_for_itself_by_its_unique_key_is_told_so(app: App) -> None:
-    @app.task(name="crawl", unique="site", retry=1)
+@pytest.mark.parametrize("rerun", [False, True])
+def test_a_job_that_waits_for_itself_or_its_next_run_is_told_so(app: App, rerun: bool) -> None:
+    @app.task(name="crawl", unique="site", rerun=rerun, retry=1)
     def crawl(page: int) -> None:
-        crawl.enqueue(page + 1).result("5s")
+        if page == 1:
+            following = crawl.enqueue(2)
+            with pytest.raises(ResultTimeout):
+                following.result(0.001)
+            following.result()
 
     with app.worker(poll="50ms"), pytest.raises(JobFailed, match="its own end"):
         crawl.enqueue(1).result("60s")

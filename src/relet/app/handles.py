@@ -48,6 +48,7 @@ class AwaitedJob(NamedTuple):
 
     row: JobRow
     stack: str = ""
+    waits_for_caller: bool = False
 
 
 class Described(Protocol):
@@ -237,7 +238,7 @@ class Job(JobAdvice, Generic[R_co]):
     def _look(self) -> AwaitedJob:
         row = self._row()
         if row.state is not State.DEAD:
-            return AwaitedJob(row)
+            return AwaitedJob(row, waits_for_caller=self._waits_for_caller(row.state))
         attempts = self.attempts
         return AwaitedJob(row, attempts[-1].stack if attempts else "")
 
@@ -258,12 +259,25 @@ class Job(JobAdvice, Generic[R_co]):
                 "Ask app.why(id) what it waits for."
             )
 
-        if not self.created and (run := RUNNING.get(None)) is not None and run.context.job_id == self.id:
-            raise UsageError(
-                f"Job {self.id} would wait for its own end: it holds the unique key of the call, so no other job was enqueued. "
-                "Give the call another key, or options(unique=False)."
-            )
-        return until_ended(self._app, self._bytes, f"Job {self.id}", timeout, lambda look: look.row.state.ended, late)
+        def ended(look: AwaitedJob) -> bool:
+            if timeout is None and look.waits_for_caller:
+                raise UsageError(
+                    f"The calling job would wait for its own end: {self._name(look.row)} is that job, or comes after it. If a "
+                    "unique key has made it so, give the call another key, or options(unique=False)."
+                )
+            return look.row.state.ended
+
+        return until_ended(self._app, self._bytes, f"Job {self.id}", timeout, ended, late)
+
+    def _waits_for_caller(self, state: State) -> bool:
+        """Whether it cannot end before the job whose code calls this."""
+        if state not in (State.WAITING, State.RUNNING) or (run := RUNNING.get(None)) is None:
+            return False
+        caller: bytes = run.context.job_id.bytes
+        if state is State.RUNNING:
+            return caller == self._bytes
+        with self._app.shared.use() as store:
+            return any(edge.parent_id == caller and not edge.outcome for edge in store.insights.parents(self._bytes))
 
     def _decoded(self, look: AwaitedJob) -> R_co:
         row = look.row
