@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from importlib.metadata import Distribution, distributions
-from pathlib import Path
 
 import msgspec
 
@@ -31,10 +32,17 @@ def installed() -> list[Package]:
 
 
 def _package(found: Distribution) -> Package:
-    paths = [Path(str(file.locate())) for file in found.files or ()]
-    sizes = [path.stat().st_size for path in paths if path.is_file()]
+    sizes = list(_sizes(found))
     requires = sorted(set(_required(found.requires or ())))
     return Package(_normal(found.name), found.version, len(sizes), sum(sizes), tuple(requires))
+
+
+def _sizes(found: Distribution) -> Iterable[int]:
+    """Of the files that it lists and that are still there."""
+    home = found.locate_file("")
+    for file in found.files or ():
+        with suppress(FileNotFoundError):
+            yield os.stat(f"{home}/{file}").st_size  # noqa: PTH116  of tens of thousands, a Path costs more than the look
 
 
 def _required(requirements: Iterable[str]) -> Iterable[str]:

@@ -34,7 +34,7 @@ def mypy() -> Found:
     """What mypy finds."""
     command = [
         sys.executable, "-m", "mypy", "--strict", "--no-error-summary", "--show-column-numbers", "--no-color-output",
-        "--explicit-package-bases", "--cache-dir", os.devnull, str(GOOD), str(BAD),
+        "--explicit-package-bases", "--cache-dir", os.devnull, "--config-file", str(HERE / "mypy.ini"), str(GOOD), str(BAD),
     ]  # fmt: skip
     done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
     assert done.returncode in (0, 1), done.stderr
