@@ -277,13 +277,17 @@ class ClerkThread:
         if not taken.live and turn.session_id == self.clerk.session_id:
             self.on_doubt()
 
-    def _start(self) -> None:
-        """Start the claims of the last turn, and count it, unless that is done."""
+    def _start(self, part: float = 1) -> None:
+        """Start the claims of the last turn that are left, or a part of them. With the last ones the turn is counted."""
         if self._unstarted is None:
             return
         (turn, answer, claims), self._unstarted = self._unstarted, None
         try:
-            self._count(turn, answer)
+            if part < 1:
+                now = int(len(claims) * part)
+                claims, self._unstarted = claims[:now], (turn, answer, claims[now:])
+            else:
+                self._count(turn, answer)
             if claims:
                 self._runner.start(turn.session_id, claims)
         except Exception as error:  # noqa: BLE001  a turn may be on its way, which is not to blame

@@ -102,7 +102,7 @@ def test_the_second_connection_is_closed_when_the_backlog_has_been_gone_for_a_wh
 def test_the_caller_works_while_the_server_has_the_whole_turn(worker, store, raw, size):
     settles, seen = successes(worker.claim(size)), []
 
-    def meanwhile():
+    def meanwhile(_part: float):
         until(lambda: one(raw, "select count(*) from relet.finished") == size)
         until(lambda: one(raw, "select count(*) from relet.running") == size)
         seen.append(size)

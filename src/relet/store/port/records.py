@@ -172,9 +172,9 @@ class LimitedQueue(NamedTuple):
     """If a rate is used up: when it lets the next one start."""
 
 
-Meanwhile = Callable[[], None] | None
-"""The caller's work for the time that a turn waits. It uses no store and raises nothing. It may be called twice, or not at all
-if the turn fails."""
+Meanwhile = Callable[[float], None] | None
+"""The caller's work for the time that a turn waits, and how much of what is left of it fits: 1 is all. It uses no store and
+raises nothing. It may be asked for all twice, or not at all if the turn fails."""
 
 
 class Turned(msgspec.Struct, frozen=True):

@@ -192,7 +192,7 @@ class PostgresStore(RelationalStore):
             turned = self._ended(session_id, settles, self._overlap.turn(session_id, settles, want, meanwhile))
         else:
             if meanwhile is not None:
-                meanwhile()
+                meanwhile(1)
             turned = self._turn(session_id, settles, notes, want)
         if self._bell is not None and want is not None and turned.live:
             self._tell(session_id, self._doze.turned(session_id, len(turned.claims), self.real.steady()))

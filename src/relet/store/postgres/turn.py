@@ -282,7 +282,7 @@ class Overlap:
             return _alone(self._first, session_id, settles, want, meanwhile)
         settled: Future[Fused] = Future()
 
-        def settle() -> None:
+        def settle(_part: float) -> None:
             try:
                 settled.set_result(_alone(self._second, session_id, settles, None, meanwhile))
             except Exception as error:  # noqa: BLE001  raised below, when the claim has been answered

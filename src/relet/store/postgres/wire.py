@@ -187,7 +187,7 @@ class Wire:
     def _use_wait(self) -> None:
         work, self.meanwhile = self.meanwhile, None
         if work is not None:
-            work()
+            work(1)
 
     def _prepare(self, statement: Prepared) -> None:
         self._pg.send_prepare(statement.name, statement.sql)

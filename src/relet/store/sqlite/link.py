@@ -65,7 +65,7 @@ class SqliteLink:
         self.asked: Callable[[], bool] | None = None
         """See `relet.store.port.store.Store.heed`."""
         self.meanwhile: Meanwhile = None
-        """Called once, before the next wait: for another writer, or for the disk."""
+        """Asked for all once, before the next wait: for another writer, or for the disk."""
         self._lasting: SqliteTx | None = None
         self._until: int | None = None
         self._delays: list[tuple[int, int]] = []
@@ -158,6 +158,7 @@ class SqliteLink:
                 driver.watch(self._is_over)
             self._begin(driver, begin)
             tx = SqliteTx(driver, self._statements, self.clocks(), self.cipher)
+            tx.meanwhile = self.meanwhile
             yield tx
             self._use_wait()
             committing = True
@@ -258,7 +259,7 @@ class SqliteLink:
     def _use_wait(self) -> None:
         work, self.meanwhile = self.meanwhile, None
         if work is not None:
-            work()
+            work(1)
 
     def delays(self) -> list[tuple[int, int]]:
         """See `relet.store.port.store.Store`."""

@@ -177,7 +177,10 @@ def _claim_by_lane(tx: SqliteTx, session_id: bytes, want: Want, now: int, limits
 
 def _succeed(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle]) -> list[SettleAnswer]:
     """Finish claims; then the next jobs in their lines and at their limits go."""
-    in_line = in_line_of({settle.flags for settle in settles})
+    kinds = {settle.flags for settle in settles}
+    in_line = in_line_of(kinds)
+    if any(flags & (_UNIQUE | _COUNTED) for flags in kinds):
+        _free(tx, session_id, settles)
     answers = _finish(tx, session_id, settles, USUAL | in_line)
     if in_line:
         accepted = SettleAnswer.ACCEPTED
@@ -185,15 +188,18 @@ def _succeed(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle]) -> list
     return answers
 
 
+def _free(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle]) -> None:
+    """Their slots of limited queues, and their unique keys."""
+    if counted := [settle.job_id for settle in settles if settle.flags & _COUNTED]:
+        note_freed(tx, session_id, counted)
+    if keyed := [settle for settle in settles if settle.flags & _UNIQUE]:
+        tx.many("settle_unique", [fence_of(session_id, settle) for settle in keyed])
+
+
 def _finish(tx: SqliteTx, session_id: bytes, settles: Sequence[Settle], usual: int) -> list[SettleAnswer]:
     """Finish the claims that stand; the others are judged. Those that have got flags since they were made need more."""
     settles = settles if tx.cipher is None else tx.cipher.results(settles)
     endings = [(settle.job_id, settle.epoch, settle.result) for settle in settles]
-    keyed = [settle for settle in settles if settle.flags & _UNIQUE]
-    if any(settle.flags & _COUNTED for settle in settles):
-        note_freed(tx, session_id, [settle.job_id for settle in settles if settle.flags & _COUNTED])
-    if keyed:
-        tx.many("settle_unique", [fence_of(session_id, settle) for settle in keyed])
     if finish(tx, session_id, endings, usual):
         return [SettleAnswer.ACCEPTED] * len(settles)
     stood = tx.each("settle_lock", [fence_of(session_id, settle) for settle in settles])

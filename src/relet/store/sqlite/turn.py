@@ -25,6 +25,9 @@ USUAL = int(Flag.UNIQUE | Flag.FAIR | Flag.FLOW)
 NARROW = 64
 """Up to so many lanes are claimed from one by one, which is faster where a lane has many jobs."""
 
+MANY, PART = 100, 0.3
+"""From so many rows on, so much of the caller's work fits beside one statement that moves them."""
+
 Ending = tuple[bytes, int, str | None]
 """Job, epoch, result of a claim that has succeeded."""
 
@@ -63,13 +66,21 @@ def take(
     gaps = seqs[-1] - seqs[0] >= len(seqs)
     places: dict[str, Any] = {"queue": queue, "rank": rank, "first": seqs[0], "last": seqs[-1]}
     places["seqs"] = json.dumps(seqs) if gaps else None
+    _share(tx, len(rows))
     tx.run("claim_running", session_id=session_id, claimed_at=now, counted=counted, **places)
+    _share(tx, len(rows))
     tx.run("claim_taken", **places)
     lost = [row for row in rows if row[11] is None]
     if lost:  # let to nobody
         tx.many("settle_running", [{"job_id": row[0], "session_id": session_id, "epoch": row[1]} for row in lost])
         rows = [row for row in rows if row[11] is not None]
     return rows
+
+
+def _share(tx: SqliteTx, rows: int) -> None:
+    """A statement for many rows leaves the interpreter to the caller's work. More than fits would hold up the next one."""
+    if rows >= MANY and tx.meanwhile is not None:
+        tx.meanwhile(PART)
 
 
 def claims_of(lane: Lane, rows: Sequence[Row], now: int) -> list[Claim]:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from relet.errors import StoreError
 from relet.store.engine.link import Params, Row
 from relet.store.engine.statements import MadeOnUse, for_sqlite, load, parameters, rename
+from relet.store.port.records import Meanwhile
 from relet.store.sqlite.driver import Driver
 
 if TYPE_CHECKING:
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-ROWS = (256, 64, 16, 4, 1)
+ROWS = (250, 50, 16, 4, 1)
 """So many rows of values has one statement: few sizes, so that each is prepared once."""
 
 _VALUES = re.compile(r"\(\?(?:, [?0])*\)")
@@ -115,6 +116,7 @@ class SqliteTx:
         self.made_work = False
         self.freed: set[str] = set()
         """Limited queues that may let another job start."""
+        self.meanwhile: Meanwhile = None
         self._statements = statements
 
     def all(self, name: str, **params: Any) -> list[Row]:
