@@ -89,11 +89,13 @@ def by_threads(threads: int, each: int) -> float:
 
 
 def drain_figures(ground: Ground, scale: int) -> Iterator[Figure]:
-    """A backlog drained by one worker process, by two, and by the raw engine in turns of the same size."""
+    """A backlog drained by one worker process, by two, and by the raw engine in turns of the same size. For one worker,
+    the middle one of five rounds by that ratio."""
     total = 20_000 * scale
-    engine = raw_drain(ground, total, 500, 30)
-    for workers, word in ((1, "one worker process"), (2, "two worker processes")):
-        yield drained(ground, f"drain, {word}", drain(ground, total, workers), engine)
+    rounds = [(drain(ground, total, 1), raw_drain(ground, total, 500, 30)) for _ in range(5)]
+    found, engine = sorted(rounds, key=lambda both: both[0].rate / both[1].rate)[2]
+    yield drained(ground, "drain, one worker process", found, engine)
+    yield drained(ground, "drain, two worker processes", drain(ground, total, 2), engine)
     for size, most in ((10, total // 4), (1, total // 20)):
         engine = raw_drain(ground, most, size, 10)
         found = drain(ground, most, 1, slots=2 * size if size > 1 else 1, turn_size=size)
