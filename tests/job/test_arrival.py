@@ -326,11 +326,9 @@ def test_a_result_by_its_members_must_not_lose_one() -> None:
         taking(Pet).encode_result({"name": "Tom", "lives": 7})
 
 
-def test_an_integer_is_taken_for_a_float_only_if_it_stays_the_same() -> None:
-    assert taking(float).encode_args((2**53,), {}) == '{"value":9007199254740992}'
-    for hint, value in ((float, 2**53 + 1), (list[float], [2**53 + 1])):
-        with pytest.raises(PayloadError, match="would be rounded to a float"):
-            taking(hint).encode_args((value,), {})
+def test_an_integer_is_taken_for_a_float_also_if_that_rounds_it() -> None:
+    codec = taking(float)
+    assert codec.decode_args(codec.encode_args((2**53 + 1,), {})) == ((2.0**53,), {})
 
 
 def beside(count: int, loose: Any) -> None: ...

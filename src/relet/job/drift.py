@@ -54,8 +54,9 @@ def drift(sent: Any, received: Any, path: str = "", *, care: Care = Care.CLASS) 
         return _drift_of_fields(sent, received, path, care)
     if kind is type(received) and not _alike(sent, received):
         return path, _hidden(sent) if hasattr(kind, "get_secret_value") else _ALTERED
-    lost = _lost_of_scalar(sent, received, care)
-    return (path, lost) if lost else None
+    if isinstance(sent, time) and isinstance(received, time) and sent.tzinfo and not received.tzinfo:
+        return path, "a time would arrive without its zone, which has no offset without a date; pass its name beside it"
+    return None
 
 
 def equal(one: Any, other: Any) -> bool:
@@ -81,17 +82,6 @@ def _hidden(sent: Any) -> str:
         f"{_a(sent)} hides its value from JSON, so that asterisks would arrive; pass the name under which the task finds the "
         "secret"
     )
-
-
-def _lost_of_scalar(sent: Any, received: Any, care: Care) -> str:
-    """What neither the class nor `==` of a scalar gives away."""
-    if care is not Care.VALUE and isinstance(sent, int) and isinstance(received, float) and not equal(sent, received):
-        return f"{sent} would be rounded to a float; name int in the type hint, or pass a float"
-    if isinstance(sent, time) and isinstance(received, time) and sent.tzinfo and not received.tzinfo:
-        return (
-            "a time would arrive without its zone, which has no offset without a date; pass the zone's name beside it"
-        )
-    return ""
 
 
 def _alike(sent: Any, received: Any) -> bool:
