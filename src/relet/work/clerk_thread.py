@@ -284,8 +284,8 @@ class ClerkThread:
         (turn, answer, claims), self._unstarted = self._unstarted, None
         try:
             if part < 1:
-                now = int(len(claims) * part)
-                claims, self._unstarted = claims[:now], (turn, answer, claims[now:])
+                count = int(len(claims) * part)
+                claims, self._unstarted = claims[:count], (turn, answer, claims[count:])
             else:
                 self._count(turn, answer)
             if claims:

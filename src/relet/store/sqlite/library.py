@@ -143,10 +143,9 @@ class Libraries:
         with suppress(OSError):
             stat = Path(path).stat()
             for name, file in tuple(self._files.items()):
-                if os.access(name, os.F_OK):  # no error is made for each of the files that a test run has left behind
-                    with suppress(OSError):
-                        if os.path.samestat(stat, Path(name).stat()):
-                            return file
+                with suppress(OSError):
+                    if os.path.samestat(stat, Path(name).stat()):
+                        return file
         return None
 
 

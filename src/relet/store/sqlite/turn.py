@@ -66,9 +66,9 @@ def take(
     gaps = seqs[-1] - seqs[0] >= len(seqs)
     places: dict[str, Any] = {"queue": queue, "rank": rank, "first": seqs[0], "last": seqs[-1]}
     places["seqs"] = json.dumps(seqs) if gaps else None
-    _share(tx, len(rows))
+    _let_caller_work(tx, len(rows))
     tx.run("claim_running", session_id=session_id, claimed_at=now, counted=counted, **places)
-    _share(tx, len(rows))
+    _let_caller_work(tx, len(rows))
     tx.run("claim_taken", **places)
     lost = [row for row in rows if row[11] is None]
     if lost:  # let to nobody
@@ -77,7 +77,7 @@ def take(
     return rows
 
 
-def _share(tx: SqliteTx, rows: int) -> None:
+def _let_caller_work(tx: SqliteTx, rows: int) -> None:
     """A statement for many rows leaves the interpreter to the caller's work. More than fits would hold up the next one."""
     if rows >= MANY and tx.meanwhile is not None:
         tx.meanwhile(PART)
