@@ -73,19 +73,23 @@ def test_what_interrupts_a_call_can_enqueue(
     assert len(notes(app)) == 1
 
 
+def interrupt_next_write(store: Store, monkeypatch: pytest.MonkeyPatch, interrupt: Callable[[], object]) -> None:
+    real = type(store).enqueue
+
+    def interrupted(self: Store, *given: object) -> object:
+        monkeypatch.undo()
+        interrupt()
+        return real(self, *given)  # type: ignore[arg-type]
+
+    monkeypatch.setattr(type(store), "enqueue", interrupted)
+
+
 def test_what_interrupts_an_enqueue_in_its_transaction_is_written_behind_it(
     app: App, note: Task[[str], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     note.enqueue("first")
     with app.shared.use() as store:
-        real = type(store).enqueue
-
-    def interrupted(self: Store, *given: object) -> object:
-        monkeypatch.undo()
-        by_signal(note)
-        return real(self, *given)  # type: ignore[arg-type]
-
-    monkeypatch.setattr(type(store), "enqueue", interrupted)
+        interrupt_next_write(store, monkeypatch, lambda: by_signal(note))
     note.enqueue("second")
     assert notes(app) == ["first", "from a handler", "second"]
 
@@ -94,14 +98,7 @@ def test_what_interrupts_the_writing_of_an_interruption_is_committed_too(
     app: App, note: Task[[str], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with app.transaction(), app.shared.use() as store:
-        real = type(store).enqueue
-
-        def interrupted(self: Store, *given: object) -> object:
-            monkeypatch.undo()
-            by_log(note)
-            return real(self, *given)  # type: ignore[arg-type]
-
-        monkeypatch.setattr(type(store), "enqueue", interrupted)
+        interrupt_next_write(store, monkeypatch, lambda: by_log(note))
         by_signal(note)
     assert notes(app) == ["from a handler", "from a log"]
 
