@@ -4,6 +4,7 @@ import gc
 import os
 import sys
 from collections.abc import Generator, Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import NoReturn
 
@@ -143,6 +144,14 @@ def migrated_pg_url(request: pytest.FixtureRequest) -> Iterator[str]:
 
 
 @pytest.fixture
+def kept_pg_url(migrated_pg_url: str, request: pytest.FixtureRequest) -> Iterator[str]:
+    """The same for tests that are not about connections: Relet gets those that it has closed in earlier ones."""
+    outside = os.environ.get(OUTSIDE_URL)
+    with nullcontext() if outside else request.getfixturevalue("reused").connections.serving(migrated_pg_url):
+        yield migrated_pg_url
+
+
+@pytest.fixture
 def own_pg() -> Iterator[PostgresServer]:
     """A PostgreSQL of this test alone, to kill and restart."""
     try:
@@ -159,5 +168,5 @@ def shared_url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     if request.param == "sqlite":
         put_database(tmp_path / "jobs.db")
         return f"sqlite:///{tmp_path}/jobs.db"
-    url: str = request.getfixturevalue("migrated_pg_url")
+    url: str = request.getfixturevalue("kept_pg_url")
     return url

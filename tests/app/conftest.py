@@ -18,7 +18,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     if request.param == "memory":
         return f"sqlite:///:memory:?name={uuid4().hex}"
     if request.param == "postgres":
-        found: str = request.getfixturevalue("migrated_pg_url")
+        found: str = request.getfixturevalue("kept_pg_url")
         return found
     put_database(tmp_path / "jobs.db")
     scheme = "sqlite+stdlib" if request.param == "stdlib" else "sqlite"

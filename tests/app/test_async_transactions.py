@@ -143,8 +143,8 @@ def test_a_refused_call_on_the_callers_session_undoes_none_beside_it(shared_url:
         assert sorted(job.args["number"] for job in app.jobs.list()) == [0, 1, 2, 3]
 
 
-def test_a_refused_call_on_the_callers_connection_undoes_none_of_other_threads(migrated_pg_url: str) -> None:
-    with App(migrated_pg_url) as app:
+def test_a_refused_call_on_the_callers_connection_undoes_none_of_other_threads(kept_pg_url: str) -> None:
+    with App(kept_pg_url) as app:
 
         @app.task(name="ship", unique="{number}", on_conflict="raise")
         def ship(number: int) -> None: ...
@@ -154,6 +154,6 @@ def test_a_refused_call_on_the_callers_connection_undoes_none_of_other_threads(m
                 ship.options(tx=connection).enqueue(number % 2 * number)
 
         ship.enqueue(0)
-        with psycopg.connect(migrated_pg_url) as connection, ThreadPoolExecutor(4) as pool:
+        with psycopg.connect(kept_pg_url) as connection, ThreadPoolExecutor(4) as pool:
             list(pool.map(order, range(16)))
         assert sorted(job.args["number"] for job in app.jobs.list()) == [0, *range(1, 16, 2)]

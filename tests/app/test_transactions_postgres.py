@@ -23,8 +23,8 @@ from tests.store.hands import Worker
 
 
 @pytest.fixture
-def url(migrated_pg_url: str) -> str:
-    return migrated_pg_url
+def url(kept_pg_url: str) -> str:
+    return kept_pg_url
 
 
 @pytest.fixture

@@ -30,7 +30,7 @@ on_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
 @pytest.fixture(params=["sqlite", "postgres"])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     if request.param == "postgres":
-        return request.getfixturevalue("migrated_pg_url")
+        return request.getfixturevalue("kept_pg_url")
     put_database(tmp_path / "jobs.db")
     return f"sqlite:///{tmp_path}/jobs.db"
 

@@ -7,6 +7,7 @@ from uuid import uuid4
 
 import psycopg
 
+from tests.support.kept import KeptConnections
 from tests.support.postgres import Databases
 
 USES = 50
@@ -26,7 +27,8 @@ _SHAPE = "select " + ", ".join(
     ]
 )
 """Differs after any change of the schema or of a setting of this database or its role."""
-_OTHERS = "select pg_terminate_backend(pid) from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()"
+_OTHERS = """select pg_terminate_backend(pid) from pg_stat_activity
+where datname = current_database() and pid <> pg_backend_pid() and pid <> all(%s::int[])"""
 _TABLES = "select oid::regclass::text from pg_class where relnamespace = 'relet'::regnamespace and relkind = 'r'"
 _OWN_TABLES = _TABLES.replace("'relet'", "'public'")
 _SEQUENCES = "select sequencename, coalesce(last_value, start_value), last_value is not null from pg_sequences"
@@ -39,6 +41,7 @@ class ReusedDatabase:
         self._databases = databases
         self._template = template
         self._role = _new_role(databases)
+        self.connections = KeptConnections()
         with psycopg.connect(databases.admin_url, autocommit=True) as admin:
             admin.execute(f"create role {self._role} login superuser")
         self._make()
@@ -57,6 +60,7 @@ class ReusedDatabase:
     def drop(self) -> None:
         """Give the database up."""
         self._own.close()
+        self.connections.close()
         self._databases.drop_database(self._name)
 
     def _make(self) -> None:
@@ -83,7 +87,7 @@ class ReusedDatabase:
                 role = _new_role(self._databases)
                 own.execute(f"alter role {self._role} rename to {role}", prepare=False)
                 self._role = role
-                while own.execute(_OTHERS).fetchall():
+                while own.execute(_OTHERS, (self.connections.pids,)).fetchall():
                     own.execute("select pg_sleep(0.001)")
                 for (table,) in own.execute(_OWN_TABLES).fetchall():
                     own.execute(f"drop table if exists {table} cascade", prepare=False)

@@ -2,10 +2,12 @@
 
 import os
 from collections.abc import Iterator
+from contextlib import closing, suppress
 
 import psycopg
 import pytest
 
+from relet.store.open import open_store
 from relet.store.postgres.open import migrate_postgres
 from tests.support.postgres import Databases
 from tests.support.postgres_session import OUTSIDE_URL
@@ -34,3 +36,29 @@ def test_only_a_setting_of_its_own_has_it_made_anew(own: ReusedDatabase, pg: Dat
             admin.execute(f"alter database {name_of(second)} set default_transaction_read_only = on".encode())
         with own.lent() as third:
             assert name_of(first) == name_of(second) != name_of(third)
+
+
+def test_a_kept_connection_serves_the_next_test_as_a_new_one(own: ReusedDatabase) -> None:
+    left = (
+        "select pg_backend_pid(), current_setting('work_mem'), (select count(*) from pg_listening_channels()), "
+        "(select count(*) from pg_locks where locktype = 'advisory' and pid = pg_backend_pid())"
+    )
+    found = []
+    for _ in range(2):
+        with own.lent() as url, own.connections.serving(url), closing(open_store(url)) as store:
+            connection = store.link.wire.connection
+            found.append(connection.execute(left).fetchone())
+            store.now()
+            connection.execute("set work_mem = 77; listen it; select pg_advisory_lock(1)")
+        assert connection.closed
+    assert found[0] == found[1]
+
+
+@pytest.mark.parametrize("last", ["begin", "select pg_terminate_backend(pg_backend_pid())"])
+def test_a_connection_that_is_in_a_transaction_or_dead_is_not_kept(own: ReusedDatabase, last: str) -> None:
+    with own.lent() as url, own.connections.serving(url), closing(open_store(url)) as store:
+        connection = store.link.wire.connection
+        pid = connection.info.backend_pid
+        with suppress(psycopg.OperationalError):
+            connection.execute(last)
+    assert pid not in own.connections.pids

@@ -97,7 +97,7 @@ def any_shop(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Shop]:
         put_database(tmp_path / "jobs.db")
         yield from _open(f"sqlite:///{tmp_path}/jobs.db", tmp_path)
         return
-    yield from _open(request.getfixturevalue("migrated_pg_url"), tmp_path)
+    yield from _open(request.getfixturevalue("kept_pg_url"), tmp_path)
 
 
 def _present() -> set[str]:
