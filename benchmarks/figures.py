@@ -112,7 +112,8 @@ def cost_figures(ground: Ground, scale: int) -> Iterator[Figure]:
         ratio = statistics.median(ours[side] / bare[side] for bare, ours in rounds)
         yield Figure(engine, f"{name}'s CPU a job", used, "µs", ratio, "a bare loop")
     if ground.server:
-        one, eight = (drain(ground, 4 * total, workers).server_us for workers in (1, 8))
+        pairs = [[drain(ground, 4 * total, workers).server_us for workers in (1, 8)] for _ in range(3)]
+        one, eight = sorted(pairs, key=lambda both: both[1] / both[0])[1]
         yield Figure(engine, "server's CPU a job, eight workers", eight, "µs", eight / one, "one worker")
     plain, spread = (drain_jobs(ground, ground.fresh(), jobs(3000), slots=100) for jobs in (raw.jobs, raw.in_queues))
     used = spread.worker_us + spread.server_us

@@ -22,7 +22,7 @@ from relet.store.port.records import Lane, SessionInfo, Want
 from relet.store.port.store import Store
 from relet.store.postgres import enqueue as pg
 from relet.store.postgres.arrays import ids as joined_ids
-from relet.store.postgres.arrays import integers, texts
+from relet.store.postgres.arrays import integers, once_or_each
 from relet.store.postgres.store import PostgresStore
 from relet.store.postgres.turn import composed
 from relet.store.sqlite import enqueue as lite
@@ -109,13 +109,10 @@ def _turns_of(store: Store, me: bytes, want: Want) -> Callable[[Held], Held]:
 
 
 def _turn_postgres(store: PostgresStore, me: bytes, want: Want, held: Held) -> Held:
-    statement, params = composed("relet", me, [Settle(me, 1, Ended.SUCCESS, State.SUCCEEDED)], want)
+    statement, params = composed("relet", me, [Settle(me, 1, Ended.SUCCESS, State.SUCCEEDED, result="null")], want)
     held.sort()
-    params |= {
-        "settle_ids": joined_ids([job_id for job_id, _, _ in held]),
-        "epoch_integers": integers([epoch for _, epoch, _ in held]),
-        "result_texts": texts(["null"] * len(held)),
-    }
+    params["settle_ids"] = joined_ids([job_id for job_id, _, _ in held])
+    params["epoch"], params["epoch_integers"] = once_or_each([epoch for _, epoch, _ in held], integers)
     with store.link.alone() as tx:
         kinds = [row[7:] for row in tx.execute(statement, statement.values(params)).rows if row[7] is not None]
     return [one for kind in kinds for one in zip(kind[-4] or kind[10], repeat(kind[0]), kind[-3])]

@@ -136,7 +136,7 @@ STATEMENTS = (
     # ── the statements of PostgreSQL
     _postgres(
         "part_settle",
-        " and r.epoch = (:epoch_integers)[width_bucket(r.job_id, :settle_ids)]",
+        " and r.epoch = coalesce(:epoch, (:epoch_integers)[width_bucket(r.job_id, :settle_ids)])",
         " and :epoch_integers is not null",
     ),
     _postgres("part_settle", "r.session_id = (select me.id from me)", "true"),

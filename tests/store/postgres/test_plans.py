@@ -6,6 +6,7 @@
 import re
 from collections.abc import Callable, Sequence
 
+import psycopg
 import pytest
 from msgspec.structs import replace
 
@@ -103,6 +104,7 @@ def test_a_large_turn_finds_its_jobs_by_their_ids_and_in_their_days(statistics: 
     plan = plan_of(store, composed("relet", b"\0" * 16, [], replace(WANT, limit=500))[0])
 
     assert_on_indexes(plan)
+    assert re.search(r"Index Scan using ready_place on .*\s+Index Cond: \(\(queue = l.*seq > l", plan), plan
     assert re.search(r"using job_other_pkey on .*\s+Index Cond: \(\(id = ANY .* AND \(id >= .* AND \(id <= ", plan), (
         plan
     )
@@ -166,6 +168,37 @@ def test_a_claim_locks_no_more_rows_than_it_takes(
 
     assert len(first) == 7
     assert len(rest) == 43
+
+
+@pytest.mark.parametrize("another_has_ended_since", [False, True])
+def test_a_claim_does_not_ask_for_the_locks_of_one_that_began_before(
+    store: PostgresStore, raw: Raw, open_store: Callable[..., PostgresStore], another_has_ended_since: bool
+):
+    raw.execute(READY, ("t", 50))
+    worker, other = Worker(store), open_store()
+    want = replace(worker.want(100), lanes=(Lane("default", -1),))
+    statement, params = composed("relet", Worker(other, "other").id, [], want)
+    explained = statement._replace(name=b"explained", sql=b"explain (analyze) " + statement.sql)
+    with store._link.write() as tx:
+        store._claim(tx, worker.id, worker.want(7), 0)
+        if another_has_ended_since:
+            raw.execute("select pg_current_xact_id()")
+        with other._link.write() as theirs:
+            plan = "\n".join(line for (line,) in theirs.execute(explained, explained.values(params)).rows)
+
+    assert re.findall(r"Index Scan using ready_place .*actual .* rows=(\d+)", plan) == ["43"], plan
+
+
+@pytest.mark.parametrize("end", ["commit", "rollback", "rollback to savepoint part"])
+def test_a_job_whose_lock_was_given_up_keeps_its_place(store: PostgresStore, raw: Raw, url: str, end: str):
+    jobs = put(store, *news(101))
+    worker = Worker(store)
+    with psycopg.connect(url) as older, psycopg.connect(url) as holder:
+        older.execute("select pg_current_xact_id()")
+        holder.execute("savepoint part; select 1 from relet.ready order by seq limit 1 for update")
+        holder.execute(end.encode())
+
+        assert [claim.job_id for claim in worker.claim(100)] == jobs[:100]
 
 
 def test_a_lane_whose_queue_is_paused_is_not_even_locked(

@@ -6,9 +6,11 @@ import struct
 from collections.abc import Callable, Sequence
 from functools import cache
 from operator import itemgetter
-from typing import Any
+from typing import Any, TypeVar
 
 from relet.store.engine.link import Params
+
+T = TypeVar("T")
 
 _INT8, _TEXT, _UUID = 20, 25, 2950
 _HEAD = struct.Struct("!iiIii")
@@ -36,6 +38,12 @@ def texts(values: Sequence[str | None]) -> bytes:
     """Strings as text[]; None is null."""
     distinct = {value: _text(value) for value in set(values)}
     return _head(_TEXT, len(values)) + b"".join(map(distinct.__getitem__, values))
+
+
+def once_or_each(values: Sequence[T], array: Callable[[Sequence[T]], bytes]) -> tuple[T | None, bytes]:
+    """The value that all share and an empty array, or else None and the array: for `coalesce(:one, (:each)[n])`."""
+    shared = values and values.count(values[0]) == len(values)
+    return (values[0], array(())) if shared else (None, array(values))
 
 
 _KINDS: dict[str, Callable[[Sequence[Any]], bytes]] = {"_ids": ids, "_integers": integers, "_texts": texts}

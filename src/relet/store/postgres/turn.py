@@ -25,7 +25,7 @@ from relet.store.engine.statements import load
 from relet.store.jobs.turn import write_settles
 from relet.store.measured.figures import count_runs, counted
 from relet.store.port.records import LimitedQueue, LimitPause, Meanwhile, Want
-from relet.store.postgres.arrays import ids, integers, texts
+from relet.store.postgres.arrays import ids, integers, once_or_each, texts
 from relet.store.postgres.link import PostgresLink, PostgresTx, prepare
 from relet.store.postgres.wire import Prepared
 
@@ -68,7 +68,9 @@ def _statement(schema: str, settles: bool, unique: bool, claims: str, limited: b
     part = load_parts()
     middle = [part["part_settle"], part["part_ran"]] * settles + [part["part_unique"]] * unique
     middle += [part["part_settle_none"]] * (limited and not settles)
-    middle += [part["part_limited"], part["part_claim_limited" if limited else "part_claim"]] * bool(claims)
+    if claims:
+        claim = part["part_claim_limited"] if limited else part["part_claim"].format(mine=part[f"part_mine_{claims}"])
+        middle += [part["part_limited"], claim]
     answer = part["part_answer"].format(
         accepted=part["part_accepted"] if settles else "null",
         effect=part[f"part_{effect}"] if effect else "null",
@@ -127,8 +129,8 @@ def composed(
         settles = sorted(settles, key=_JOB)
         params["settle_ids"] = ids([settle.job_id for settle in settles])
         params["flags"] = ~_SPECIAL | in_line_of(kinds)
-        params["epoch_integers"] = integers([settle.epoch for settle in settles])
-        params["result_texts"] = texts([settle.result for settle in settles])
+        params["epoch"], params["epoch_integers"] = once_or_each([settle.epoch for settle in settles], integers)
+        params["result"], params["result_texts"] = once_or_each([settle.result for settle in settles], texts)
         ran = counted(settles)
         params["ran_queue_texts"] = texts([one.queue for one in ran])
         params["ran_task_texts"] = texts([one.task for one in ran])

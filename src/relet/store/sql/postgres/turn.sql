@@ -17,11 +17,12 @@ me as materialized (
 -- running -> succeeded, of claims that stand. What was deleted is what is written to `finished`: if somebody else deletes
 -- one of these rows first (the same turn, sent twice), it counts there and not here. A row that a note moves meanwhile is passed
 -- by, and settled by the statements that follow. The ids come in order and each once: one walk of the primary key finds all rows
--- (`order by` rules out the other index), and halving finds a job's place in the other arrays.
+-- (`order by` rules out the other index), and halving finds a job's place in the other arrays. A value that all share comes once
+-- instead, as `epoch` or `result`.
 gone as (
     delete from relet.running r
     where r.ctid = any(array(select h.ctid from relet.running h where h.job_id = any(:settle_ids) order by h.job_id))
-      and r.epoch = (:epoch_integers)[width_bucket(r.job_id, :settle_ids)]
+      and r.epoch = coalesce(:epoch, (:epoch_integers)[width_bucket(r.job_id, :settle_ids)])
       -- Written so that no index answers it: a plan that began with all rows of the session would look at each for each.
       and coalesce(r.session_id = (select me.id from me), false)
       -- Those with other flags than these are passed by: more than this has to be written for them.
@@ -31,7 +32,7 @@ done as (
     insert into relet.finished (job_id, outcome, session_id, epoch, attempt, ready_at, started_at, finished_at, result)
     select g.job_id, 'succeeded', :session_id, g.epoch, g.attempt, g.ready_at, g.claimed_at, (select me.now from me),
            -- A subscript would walk the texts before it.
-           (select to_jsonb(:result_texts)) ->> (width_bucket(g.job_id, :settle_ids) - 1)
+           coalesce(:result, (select to_jsonb(:result_texts)) ->> (width_bucket(g.job_id, :settle_ids) - 1))
     from gone g)
 
 -- name: part_ran
@@ -74,7 +75,7 @@ taken as (
                 -- deleted and inserted, never updated: an updated row can be handed out twice by one statement.
                 select r.ctid as place from relet.ready r
                 where r.queue = l.queue and r.rank = l.rank and r.seq > l.after
-                  and r.task = any(:task_texts)
+                  and {mine}
                   and (r.needs is null or not exists (
                       select 1 from jsonb_array_elements_text(r.needs::jsonb) n where n.value <> all(:offer_texts)))
                   and (l.before is null or r.ready_at <= l.before)
@@ -91,6 +92,19 @@ held as (
     select t.job_id, me.id, t.epoch, t.queue, t.rank, t.flags, t.attempt, t.crashes, t.suspicions, t.releases, me.now,
            t.ready_at
     from me cross join taken t)
+
+-- name: part_mine_few
+-- For the word in braces: the worker knows the task.
+r.task = any(:task_texts)
+
+-- name: part_mine_many
+-- Large claims of other workers hold thousands of rows at the head of the lane. Asking for each lock costs more than seeing that
+-- whoever took it (`xmax`) had not ended when this statement began. A lock that was taken since is still asked for.
+case when r.xmax = '0' or r.xmax <> all(array(
+    select pg_snapshot_xip(pg_current_snapshot())::xid
+    union all
+    select generate_series(pg_snapshot_xmax(pg_current_snapshot())::text::int8, pg_current_xact_id()::text::int8 - 1)::text::xid8::xid))
+then r.task = any(:task_texts) end
 
 -- name: part_settle_none
 gone as (select null::text as queue, null::integer as counted where false)
