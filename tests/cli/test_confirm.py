@@ -12,8 +12,9 @@ from typing import Any
 import apsw
 import pytest
 
-from relet.clock import HOUR, SECOND
+from relet.clock import HOUR, MS, SECOND
 from tests.cli.conftest import Cli, Ran, Shop, text
+from tests.support.waiting import until
 
 ASKS = {
     "cancel": ("jobs", "cancel", "--queue", "live"),
@@ -149,3 +150,33 @@ def test_each_command_asks_for_the_word_by_the_number_that_the_store_has(
         for answer, status, left in (("n", 4, 3), ("y", 4, 3), (word, 0, 0)):
             ran = typed(f"{answer}\n", *ASKS[what], "--url", shared_url)
             assert (ran.status, shop.store.insights.queue("live").ready) == (status, left), answer
+
+
+@pytest.mark.parametrize("what", ["cancel", "bulk"])
+def test_a_yes_is_not_for_jobs_that_came_while_it_was_asked(
+    cli: Cli, shared_url: str, monkeypatch: pytest.MonkeyPatch, what: str
+) -> None:
+    shop, late = Shop(shared_url), list[bytes]()
+
+    class Slow(Terminal):
+        def readline(self, size: int = -1, /) -> str:
+            asked_at = shop.store.now()
+            until(lambda: shop.store.now() > asked_at + MS)
+            late.extend(shop.add(queue="live"))
+            return super().readline(size)
+
+    monkeypatch.setattr(sys, "stdin", Slow("y\n"))
+    with closing(shop.store):
+        counted = shop.add(queue="live")
+        assert cli(*ASKS[what], "--url", shared_url).status == 0
+        assert [shop.state(job) for job in counted + late] == ["cancelled", "ready"]
+
+
+def test_where_not_all_could_be_counted_the_word_has_to_be_typed(
+    typed: Asked, shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("relet.operations.bulk_actions.COUNTING_US", -1)
+    (job,) = shop.add(queue="live")
+    ran = typed("y\n", *ASKS["bulk"])
+    assert (ran.status, "at least" in ran.err, "[type 'cancel']" in ran.err) == (4, True, True)
+    assert shop.state(job) == "ready"
