@@ -258,3 +258,33 @@ def test_the_customers_of_a_cause_are_those_of_its_filter(open_site: TestClient,
 
     assert named("since=1h&error=MAILBOX") == [("gold", "2"), ("tin", "1")]
     assert (named("queue=other"), named("error=disk")) == ([("tin", "1")], [])
+
+
+def test_a_pause_that_comes_back_by_an_undo_ends_when_it_would_have(open_site: TestClient, app: App):
+    queue = app.queues["email"]
+    queue.pause(until="1h")
+    before = queue.status().paused_until
+    assert before is not None
+    taken_back(open_site, do(open_site, "queues.resume", name="email").text)
+    assert queue.status().paused_until == before
+
+
+def test_a_hold_that_comes_back_by_an_undo_has_its_rate_and_its_end(open_site: TestClient, app: App):
+    before = app.customers.hold("acme", rate="10/min", until="1h", reason="a flood")
+    taken_back(open_site, do(open_site, "customers.resume", field="customer", value="acme").text)
+    (hold,) = app.customers.holds()
+    assert (hold.rate, hold.until, hold.reason) == (before.rate, before.until, "a flood")
+
+
+def test_the_undo_of_a_pause_of_one_key_lets_that_key_go_on(open_site: TestClient, app: App):
+    app.limits["stripe"].set(concurrency=1)
+    page = do(open_site, "limits.pause", name="stripe", key="acme").text
+    taken_back(open_site, page)
+    assert not app.limits["stripe"].resume("acme"), "it was still paused"
+
+
+def test_who_mutes_a_cause_a_second_time_cannot_undo_the_first(open_site: TestClient, app: App):
+    app.enqueue_by_name("mail.send", {"to": "bad"})
+    work_off(app)
+    causes = [app.dead.causes()[0].key]
+    assert ['id="undo"' in do(open_site, "dead.mute", causes=causes).text for _ in range(2)] == [True, False]

@@ -175,3 +175,18 @@ def test_due_times_that_come_while_others_are_made_up_for_wait_behind_these(
     rest = [firing.job_id for firing in made.fired[1:]]
     assert [run(store, worker) for _ in range(2 + behind)] == [*rest, *going]
     assert [row(store).making_up, row(store).successes] == [0, 4 + behind]
+
+
+@pytest.mark.parametrize("how", ["paused", "disabled"])
+def test_a_due_time_that_waited_for_others_is_not_made_up_for_after_a_stop(store: Store, bed: Bed, how: str):
+    declare(store, schedule("fetch", queue="f", mode=Mode.TRIGGERED), schedule(every="1h", depends_on=("fetch",)))
+    bed.advance(1)
+    assert fire(store).fired == ()
+    assert (store.pause_schedule if how == "paused" else store.disable_schedule)("report", "ann", "")
+    store.trigger_schedule("fetch", "ann", IDS.job())
+    run(store, hand(store, queues=["f"]))
+
+    assert (store.resume_schedule if how == "paused" else store.enable_schedule)("report")
+    assert fire(store).fired == ()
+    bed.advance(HOUR)
+    assert fired(fire(store)) == ["report"]

@@ -294,3 +294,28 @@ def test_a_queue_that_a_person_drains_behind_a_budget_does_not_open_with_the_nex
     bed.advance(DAY)
     with pytest.raises(Refused, match="moving"):
         put_new(store)
+
+
+def test_a_queue_that_a_person_has_drained_stays_closed_when_the_budget_is_lifted(store: Store):
+    budget(store, "1 USD/day", on_exceeded="reject")
+    put_new(store)
+    worker = Worker(store)
+    worker.turn(notes=said(worker.take(), "1"))
+    store.close_queue("default", "ann", "")
+
+    store.lift_budget("claude", "", "bob")
+    with pytest.raises(Refused):
+        put_new(store)
+
+
+def test_a_greater_amount_is_warned_of_anew(store: Store):
+    budget(store, "10 USD/day", warn="0.5")
+    put_new(store)
+    worker = Worker(store)
+    claim = worker.take()
+    worker.turn(notes=said(claim, "5"))
+    assert len(store.tell_budgets()) == 1
+
+    store.set_budget("claude", rule_of("claude", "100 USD/day", queue="default", warn="0.5"), "ann")
+    worker.turn(notes=said(claim, "45", 1))
+    assert [(one.use.total, one.use.exceeded_at) for one in store.tell_budgets()] == [(50 * ONE, None)]
