@@ -362,3 +362,23 @@ def test_a_function_that_is_a_step_under_two_names_is_told_by_each(app: App, t: 
     found = steps(app, job)
     assert (found["first"].value, found["second"].value) == ('"first"', '"second"')
     assert "the result of task 'third'" in found["third"].error
+
+
+def test_a_retry_of_the_flow_gives_the_step_that_it_died_of_all_its_tries_again(app: App, t: Harness):
+    tried = list[int]()
+
+    @app.task(retry=3)
+    def call() -> None:
+        tried.append(1)
+        raise KeyError
+
+    @app.task
+    def calls(flow: Flow) -> None:
+        flow.step(call.call())
+
+    job = calls.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert len(tried) == 3
+    app.dead.retry(job.id)
+    t.run_until_idle(skip_ahead=True)
+    assert (job.state, len(tried)) == ("dead", 6)

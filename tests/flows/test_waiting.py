@@ -282,3 +282,16 @@ def test_a_call_with_the_key_of_a_child_job_comes_after_it_and_does_not_change_i
     *_, last = render.enqueue(2), render.enqueue(3)
     t.play("10s")
     assert (job.result(0), last.result(0)) == (1, 3)
+
+
+def test_a_flow_that_waits_without_an_end_dies_at_the_deadline_of_its_task(app: App, t: Harness):
+    @app.task(deadline="1h")
+    def patient(flow: Flow) -> None:
+        flow.wait_for("approved", Approval)
+
+    job = patient.enqueue()
+    t.run_until_idle()
+    for passing, dead in (("59m", False), ("2m", True)):
+        t.advance(passing)
+        t.run_until_idle()
+        assert (job.state == "dead") is dead

@@ -382,3 +382,11 @@ def test_a_job_of_a_paused_customer_is_not_delivered(site: Site):
     held, free = site.resize.enqueue("a.png"), site.resize.enqueue("b.png")
     assert len(site.take(site.open())) == 1
     assert (held.info().state, free.info().state) == ("scheduled", "running")
+
+
+@pytest.mark.parametrize(("bound", "state"), [("expires", "cancelled"), ("deadline", "dead")])
+def test_a_job_that_is_too_late_for_its_task_is_not_sent(site: Site, bound: str, state: str):
+    job = site.task(name="urgent", **{bound: 1}).enqueue("old")
+    site.advance(2)
+    assert site.take(site.open("urgent")) == []
+    assert job.state == state

@@ -1,9 +1,10 @@
-"""How long a job may take to stop: what the cancel says, else the setting `cancel_grace`."""
+"""How long a job may take to stop: what the cancel says, else the setting `cancel_grace`; and the shortest grace of a drain."""
 
 import pytest
 
 from relet.cli import main
 from tests.store.hands import Worker
+from tests.support.waiting import until
 from tests.work import tasks
 from tests.work.conftest import Shop
 
@@ -44,3 +45,14 @@ def test_app_takes_its_setting_unless_told_otherwise(any_shop: Shop, monkeypatch
 def test_command_takes_its_setting_unless_told_otherwise(any_shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RELET_CANCEL_GRACE", "3s")
     assert graces(any_shop, "by command", "by command, in 7 s") == [3_000_000, 7_000_000]
+
+
+@pytest.mark.parametrize("given", [("300ms", "1h"), ("1h", "300ms")])
+def test_a_second_drain_shortens_the_grace_and_never_lengthens_it(shop: Shop, given: tuple[str, str]) -> None:
+    worker = shop.worker()
+    job = tasks.wait_async.enqueue(shop.ledger)
+    until(shop.lines)
+    for grace in given:
+        worker.drain(grace)
+    assert worker.wait(10)
+    assert shop.row(job).releases == 1

@@ -114,3 +114,19 @@ def test_a_child_of_a_job_that_gives_way_asks_its_limits_when_the_next_one_has_e
     worker = Worker(store)
     worker.end(worker.take())
     assert states(store, [child]) == "r"
+
+
+@pytest.mark.parametrize("minutes", [(10, 1), (1, 10)])
+def test_of_two_pauses_that_runs_ask_for_the_longer_holds(store: Store, bed: Bed, minutes: tuple[int, int]):
+    limit(store, concurrency=2)
+    jobs = several(3, "1")
+    put(store, *jobs)
+    worker = Worker(store)
+    for claim, long in zip(worker.claim(), minutes, strict=True):
+        pause = LimitPause("stripe", "1", long * MINUTE, None)
+        worker.turn([decide(claim, Ended.SUCCESS)], Notes(limit_pauses=(pause,)))
+
+    for expected in ("SSw", "SSr"):
+        bed.advance(6 * MINUTE)
+        store.promote(10)
+        assert states(store, jobs) == expected

@@ -7,6 +7,7 @@ import pytest
 
 from relet.clock import SECOND
 from relet.errors import UniqueConflict
+from relet.job.job import Options
 from relet.job.outcome import Ended
 from relet.job.state import State
 from relet.store.port.records import Enqueued
@@ -319,3 +320,19 @@ def test_plain_jobs_of_a_batch_are_written_beside_an_existing_key(store: Store):
     put(store, *news(2), new(unique="k"))
 
     assert len(Worker(store).claim()) == 3
+
+
+def test_a_holder_that_began_in_time_stands_while_it_runs_past_its_expiry(store: Store, bed: Bed):
+    holder = put_new(store, options=Options(unique="k", expires_us=10 * SECOND))
+    Worker(store).take()
+    bed.advance(20 * SECOND)
+
+    assert store.enqueue([new(unique="k")]) == [Enqueued(holder, False)]
+
+
+def test_who_asks_again_with_a_deadline_alone_is_given_all_of_it(store: Store, bed: Bed):
+    bounds = Options(unique="k", deadline_us=10 * SECOND)
+    holder = put_new(store, options=bounds)
+    for _ in range(2):
+        bed.advance(9 * SECOND)
+        assert store.enqueue([new(options=bounds)]) == [Enqueued(holder, False)]
