@@ -99,7 +99,8 @@ r.task = any(:task_texts)
 
 -- name: part_mine_many
 -- Large claims of other workers hold thousands of rows at the head of the lane. Asking for each lock costs more than seeing that
--- whoever took it (`xmax`) had not ended when this statement began. A lock that was taken since is still asked for.
+-- whoever took it (`xmax`) had not ended when this statement began. A lock that was taken since is still asked for. (Rarely,
+-- `xmax` is a multixact's number. If an open transaction has the same one, large claims pass that row by until it ends.)
 case when r.xmax = '0' or r.xmax <> all(array(
     select pg_snapshot_xip(pg_current_snapshot())::xid
     union all
