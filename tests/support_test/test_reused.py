@@ -7,6 +7,7 @@ from contextlib import closing, suppress
 import psycopg
 import pytest
 
+from relet import App
 from relet.store.open import open_store
 from relet.store.postgres.open import migrate_postgres
 from tests.support.postgres import Databases
@@ -62,3 +63,12 @@ def test_a_connection_that_is_in_a_transaction_or_dead_is_not_kept(own: ReusedDa
         with suppress(psycopg.OperationalError):
             connection.execute(last)
     assert pid not in own.connections.pids
+
+
+def test_a_kept_connection_does_not_answer_for_another_schema(own: ReusedDatabase) -> None:
+    with own.lent() as url, own.connections.serving(url):
+        for place in (url, f"{url}?schema=two"):
+            migrate_postgres(place)
+            with App(place) as app:
+                app.enqueue_by_name("note", {})
+                assert len(app.jobs.list()) == 1
