@@ -281,6 +281,40 @@ def test_a_test_neither_adds_to_nor_cancels_the_jobs_on_the_programs_server(
         assert [(job.id, job.state) for job in app.jobs.list()] == [(real.id, "ready")]
 
 
+ELSEWHERE = """
+import os
+from relet import App
+
+os.environ["RELET_URL"] = "{named}"  # as load_dotenv() does
+by_variable = App()
+relative = App("sqlite:///relative.db")
+assert by_variable.settings and relative.settings
+del os.environ["RELET_URL"]
+by_file = App()
+
+def test_in_another_folder(monkeypatch):
+    monkeypatch.chdir("data")
+    for app in (by_variable, relative, by_file):
+        app.enqueue_by_name("charge", {{}})
+"""
+
+
+@pytest.mark.parametrize("named_by", ["shell", ".env"])
+def test_a_test_that_changes_its_folder_or_environment_does_not_reach_the_store_of_the_program(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, named_by: str
+) -> None:
+    url = f"sqlite:///{tmp_path}/named.db"
+    if named_by == "shell":
+        monkeypatch.setenv("RELET_URL", url)
+    else:
+        (tmp_path / ".env").write_text(f'DEBUG=1\nRELET_URL="{url}"\n')
+    (tmp_path / "data").mkdir()
+    (tmp_path / "relet.toml").write_text('url = "sqlite:///filed.db"')
+    (tmp_path / "shop.py").write_text(ELSEWHERE.format(named=url))
+    run(tmp_path, "-m", "pytest", "shop.py")
+    assert list(tmp_path.rglob("*.db")) == []
+
+
 @pytest.mark.parametrize("engine", ["sqlite", "postgres"])
 def test_jobs_of_a_django_project_under_test_go_with_its_rows(
     tmp_path: Path, request: pytest.FixtureRequest, engine: str

@@ -183,7 +183,8 @@ class Moves(Connects):
         """A test runs that has not said where jobs go: from now on they are in memory, and not where the program keeps them."""
         with self._moving.here():
             settings = self.settings
-            if self._moved or self._is_of_test or not is_of_program(settings.url, settings.source("url")):
+            folder = self._folder or working_folder()
+            if self._moved or self._is_of_test or not is_of_program(settings.url, settings.source("url"), folder):
                 return
             if ":memory:" not in settings.url:
                 logger("testing").warning(ADVICE.format(url=settings.shown_url))

@@ -6,8 +6,10 @@ One that has not must not write where the program does, for there are workers th
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 from types import FrameType
@@ -105,18 +107,33 @@ def _is_test(frame: FrameType) -> bool:
     return any(part in _TESTS or part.startswith("test_") or part.endswith("_test") for part in name.split("."))
 
 
-def is_of_program(url: str, source: str) -> bool:
-    """Whether a store that no test has named is the program's. `source`: where its URL comes from.
+def is_of_program(url: str, source: str, folder: Path | None) -> bool:
+    """Whether a store that no test has named is the program's. `source`: where its URL comes from; `folder`: where it was read.
 
-    False where tests have led the program elsewhere since pytest began: by RELET_URL, or by another working directory."""
+    False where tests have led the program elsewhere since pytest began: by RELET_URL, or by a working directory that gives it
+    another file."""
     scheme, _, path = url.partition(":///")
     if path.startswith(":memory:"):
         return _is_django_in_tests()  # nothing is in danger there; but jobs have to go with its transactions
     plugin = sys.modules.get(_PLUGIN)
     if plugin is None or plugin.surroundings() == plugin.AT_START:
         return True
+    named, start = plugin.AT_START[0], Path(plugin.AT_START[1])
+    if source.startswith("flag") or (source == "RELET_URL" and url != named and not _is_in_env_file(url, start)):
+        return False
+    if source.endswith(".toml") and not start.is_relative_to(Path(source).parent):
+        return False
     is_relative = scheme.startswith(("sqlite", "cluster")) and not Path(path).is_absolute()
-    return source.startswith("argument") and not is_relative
+    return not is_relative or folder == start
+
+
+def _is_in_env_file(url: str, start: Path) -> bool:
+    """Whether the project's `.env` sets RELET_URL to this. Programs load that as they are imported: after pytest has begun."""
+    line = rf"""(?m)^\s*(export\s+)?RELET_URL\s*=\s*['"]?{re.escape(url)}['"]?(\s|$)"""
+    for folder in (start, *start.parents):
+        with suppress(OSError):
+            return re.search(line, (folder / ".env").read_text("utf-8-sig", "replace")) is not None
+    return False
 
 
 class RehearsedStore(SharedStore):
