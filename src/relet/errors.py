@@ -39,6 +39,10 @@ from uuid import UUID
 class ReletError(Exception):
     """The root of all errors of this package."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Unpickled without `__init__`, which takes more than `args`: a process pool hangs on an error that it cannot read."""
+        return type(self).__new__, (type(self), *self.args), {**vars(self), "args": self.args}
+
 
 class UsageError(ReletError, ValueError):
     """An argument or a call is invalid. Nothing was written."""
