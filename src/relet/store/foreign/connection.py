@@ -11,6 +11,10 @@ Engine = Literal["sqlite", "postgres"]
 
 ADVICE = "Begin one, or leave tx out and let the job be written on its own."
 
+SAVEPOINT = "savepoint relet_enqueue"
+ROLL_BACK = "rollback to savepoint relet_enqueue"
+RELEASE = "release savepoint relet_enqueue"
+
 
 class Foreign(Protocol):
     """A connection of the caller's, in its transaction, that blocks. Its own errors are left as they are."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator, Sequence
+from contextlib import suppress
 from threading import RLock
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakValueDictionary
@@ -13,7 +14,7 @@ from relet.runtime.clock import Clock
 from relet.runtime.forksafe import ProcessLock, cached_property
 from relet.store.engine.link import Params, Row
 from relet.store.engine.script import Step, Steps
-from relet.store.foreign.connection import AsyncForeign, Foreign
+from relet.store.foreign.connection import RELEASE, ROLL_BACK, SAVEPOINT, AsyncForeign, Foreign
 from relet.store.foreign.dialect import Dialect, plain, postgres_dialect, sqlite_dialect
 from relet.store.foreign.place import StorePlace
 from relet.store.jobs.enqueue import Script
@@ -46,9 +47,6 @@ _KINDS = {
 }
 
 T = TypeVar("T")
-SAVEPOINT = "savepoint relet_enqueue"
-ROLL_BACK = "rollback to savepoint relet_enqueue"
-RELEASE = "release savepoint relet_enqueue"
 
 Wanted = str | Step
 """SQL as it is, or a named statement."""
@@ -225,21 +223,22 @@ def _in_savepoint(steps: Steps[T]) -> Enqueueing[T]:
     try:
         answers = yield from steps
     except BaseException:
-        yield ROLL_BACK
-        yield RELEASE
+        with suppress(Exception):  # the connection or its transaction is gone, and the first error says why
+            yield ROLL_BACK
+            yield RELEASE
         raise
     yield RELEASE
     return answers
 
 
 def _drive(steps: Enqueueing[T], run: Callable[[Wanted], list[Row]]) -> T:
-    """Run a script; an error of the connection goes through it, so that it can tidy up."""
+    """Run a script; an error of the connection, or a cancellation, goes through it, so that it can tidy up."""
     try:
         wanted = next(steps)
         while True:
             try:
                 rows = run(wanted) if isinstance(wanted, str) or wanted.rows else []
-            except Exception as error:  # noqa: BLE001  the script raises it again
+            except BaseException as error:  # noqa: BLE001  the script raises it again
                 wanted = steps.throw(error)
             else:
                 wanted = steps.send(rows)
@@ -254,7 +253,7 @@ async def _adrive(steps: Enqueueing[T], run: Callable[[Wanted], Awaitable[list[R
         while True:
             try:
                 rows = await run(wanted) if isinstance(wanted, str) or wanted.rows else []
-            except Exception as error:  # noqa: BLE001  the script raises it again
+            except BaseException as error:  # noqa: BLE001  the script raises it again
                 wanted = steps.throw(error)
             else:
                 wanted = steps.send(rows)

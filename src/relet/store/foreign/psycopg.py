@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import nullcontext
 from functools import cache
 from typing import Any, Generic, TypeVar
 
@@ -35,6 +36,11 @@ class _Either(Generic[C]):
     def in_transaction(self) -> bool:
         return self._connection.info.transaction_status != TransactionStatus.IDLE
 
+    @property
+    def _is_pipelined(self) -> bool:
+        """Then a statement seems to have no rows until a block of `pipeline()` ends, be it an inner one."""
+        return bool(self._connection.pgconn.pipeline_status)
+
     def check(self) -> None:
         if self._connection.autocommit and not self.in_transaction:
             raise UsageError(
@@ -48,7 +54,8 @@ class PsycopgConnection(_Either[Connection[Any]]):
 
     def execute(self, sql: str, params: Params) -> Iterable[Iterable[Any]]:
         with Cursor(self._connection, row_factory=tuple_row) as cursor:
-            cursor.execute(_marked(sql), params)
+            with self._connection.pipeline() if self._is_pipelined else nullcontext():
+                cursor.execute(_marked(sql), params)
             return cursor.fetchall() if cursor.description else []
 
     def execute_each(self, sql: str, rows: Sequence[Params]) -> None:
@@ -61,7 +68,8 @@ class PsycopgAsyncConnection(_Either[AsyncConnection[Any]]):
 
     async def execute(self, sql: str, params: Params) -> Iterable[Iterable[Any]]:
         async with AsyncCursor(self._connection, row_factory=tuple_row) as cursor:
-            await cursor.execute(_marked(sql), params)
+            async with self._connection.pipeline() if self._is_pipelined else nullcontext():
+                await cursor.execute(_marked(sql), params)
             return await cursor.fetchall() if cursor.description else []
 
     async def execute_each(self, sql: str, rows: Sequence[Params]) -> None:

@@ -1,0 +1,109 @@
+"""An enqueue by the caller's connection that is cut short, or whose answers come late."""
+
+import asyncio
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from sqlalchemy import event
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+
+from relet import App
+from tests.app.work import work_off
+from tests.support.sqlite import put_database
+
+
+@contextmanager
+def shop(url: str) -> Iterator[tuple[App, Any]]:
+    with App(url) as app:
+
+        @app.task(name="ship", unique="ship:{number}")
+        def ship(number: int) -> None: ...
+
+        yield app, ship
+
+
+def test_an_enqueue_that_is_interrupted_after_any_statement_leaves_a_whole_job_or_none(tmp_path: Path) -> None:
+    class Interrupted(sqlite3.Connection):
+        left = 0
+
+        def executemany(self, *args: Any) -> Any:
+            super().executemany(*args)
+            self.left -= 1
+            if self.left == 0:
+                raise KeyboardInterrupt
+
+    put_database(file := tmp_path / "shop.db")
+    with shop(f"sqlite:///{file}") as (app, ship), closing(sqlite3.connect(file, factory=Interrupted)) as db:
+        for db.left in count(1):
+            with db, suppress(KeyboardInterrupt):
+                assert ship.options(tx=db).enqueue(1).created
+                break
+        assert work_off(app) == 1
+
+
+def test_an_enqueue_that_is_cancelled_after_any_write_leaves_a_whole_job_or_none(
+    kept_pg_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write, left = psycopg.AsyncCursor.executemany, 0
+
+    async def cancelled(*args: Any) -> None:
+        nonlocal left
+        await write(*args)
+        left -= 1
+        if left == 0:
+            raise asyncio.CancelledError
+
+    async def main() -> None:
+        nonlocal left
+        async with await psycopg.AsyncConnection.connect(kept_pg_url) as db:
+            for writes in count(1):
+                left = writes
+                with suppress(asyncio.CancelledError):
+                    assert (await ship.options(tx=db).aenqueue(1)).created
+                    break
+                await db.commit()
+
+    monkeypatch.setattr(psycopg.AsyncCursor, "executemany", cancelled)
+    with shop(kept_pg_url) as (app, ship):
+        asyncio.run(main())
+        assert work_off(app) == len(app.jobs.list()) == 1
+
+
+def test_a_session_that_a_cancellation_has_cut_off_lets_the_cancellation_through(tmp_path: Path) -> None:
+    async def main() -> None:
+        engine = create_async_engine(f"sqlite+aiosqlite:///{file}")
+
+        @event.listens_for(engine.sync_engine, "after_cursor_execute")
+        def cancel(_connection: object, _cursor: object, sql: str, *_: object) -> None:
+            if sql.startswith("savepoint"):
+                call.cancel()
+
+        async with AsyncSession(engine) as session:
+            call = asyncio.create_task(ship.options(tx=session).aenqueue(1))
+            await asyncio.wait([call])
+        await engine.dispose()
+        assert call.cancelled()
+
+    put_database(file := tmp_path / "shop.db")
+    with shop(f"sqlite:///{file}") as (_, ship):
+        asyncio.run(main())
+
+
+def test_a_connection_in_pipeline_mode_enqueues_as_any_other(kept_pg_url: str) -> None:
+    async def awaited() -> list[bool]:
+        async with await psycopg.AsyncConnection.connect(kept_pg_url) as db, db.pipeline():
+            return [(await ship.options(tx=db).aenqueue(number)).created for number in (1, 2)]
+
+    with shop(kept_pg_url) as (app, ship):
+        with psycopg.connect(kept_pg_url) as db, db.pipeline():
+            assert ship.options(tx=db).enqueue(2).created
+            db.rollback()
+            assert [ship.options(tx=db).enqueue(1).created for _ in range(2)] == [True, False]
+        assert asyncio.run(awaited()) == [False, True]
+        assert work_off(app) == 2
