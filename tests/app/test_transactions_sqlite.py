@@ -2,6 +2,7 @@
 
 import asyncio
 import sqlite3
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -306,3 +307,22 @@ def test_a_job_of_a_tenant_gets_its_place_after_the_commit(path: Path, app: App,
     work_off(app)
     assert len(done) == 32
     assert done[:4].count("small") == 2
+
+
+def test_an_engine_that_commits_each_statement_commits_the_job(add: Task[[int], int], path: Path) -> None:
+    engine = sqlalchemy.create_engine(f"sqlite:///{path}", isolation_level="AUTOCOMMIT")
+    with engine.connect() as conn:
+        job = add.options(tx=conn).enqueue(1)
+        with pytest.raises(UniqueConflict):
+            add.options(tx=conn, on_conflict="raise").enqueue(1)
+        conn.exec_driver_sql("insert into orders values (1)")
+    engine.dispose()
+    assert (job.state, orders(path)) == ("ready", 1)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="sqlite3 has `autocommit` since Python 3.12")
+def test_a_connection_whose_commit_does_nothing_is_refused(add: Task[[int], int], path: Path) -> None:
+    with closing(sqlite3.connect(path, autocommit=True)) as conn:
+        with pytest.raises(UsageError, match="no open transaction"):
+            add.options(tx=conn).enqueue(1)
+        assert not conn.in_transaction

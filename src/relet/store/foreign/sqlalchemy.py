@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session, scoped_session
 
 from relet.errors import UsageError
 from relet.store.engine.link import Params
-from relet.store.foreign.connection import ADVICE, Engine
+from relet.store.foreign.connection import ADVICE, RELEASE, Engine
 
 _ENGINES: dict[str, Engine] = {"sqlite": "sqlite", "postgresql": "postgres"}
 
@@ -20,6 +20,8 @@ class SqlalchemyConnection:
 
     def __init__(self, source: Connection | Session | scoped_session[Any]) -> None:
         self._connection = source if isinstance(source, Connection) else source.connection()
+        self._commits = False
+        """The transaction was begun here, and nobody else would commit it."""
 
     @property
     def engine(self) -> Engine:
@@ -43,9 +45,19 @@ class SqlalchemyConnection:
         if self.engine == "sqlite" and not self.in_transaction:
             # The drivers begin by themselves before a write, but not before a savepoint, which would commit on its own.
             self._connection.exec_driver_sql("begin immediate")
+            self._commits = self._is_autocommit()
+
+    def _is_autocommit(self) -> bool:
+        """Whether the engine, or sqlite3 below it, was made to commit each statement. SQLAlchemy has no public way to ask."""
+        level = getattr(self._connection.dialect, "_on_connect_isolation_level", None)
+        level = self._connection.get_execution_options().get("isolation_level", level)
+        driver = self._connection.connection.driver_connection
+        return level == "AUTOCOMMIT" or getattr(driver, "autocommit", None) is True
 
     def execute(self, sql: str, params: Params) -> Iterable[Iterable[Any]]:
         result = self._connection.execute(text(sql), dict(params))
+        if self._commits and sql == RELEASE:
+            self._connection.exec_driver_sql("commit")
         return result.fetchall() if result.returns_rows else []
 
     def execute_each(self, sql: str, rows: Sequence[Params]) -> None:

@@ -28,7 +28,10 @@ class SqliteConnection:
     def check(self) -> None:
         if self.in_transaction:
             return
-        if isinstance(self._connection, apsw.Connection) or self._connection.isolation_level is None:
+        autocommit = (
+            getattr(self._connection, "autocommit", None) is True
+        )  # since Python 3.12; commit() does nothing then
+        if autocommit or isinstance(self._connection, apsw.Connection) or self._connection.isolation_level is None:
             raise UsageError(
                 f"The SQLite connection given as tx has no open transaction, so nothing would be rolled back. {ADVICE}"
             )
