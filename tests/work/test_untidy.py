@@ -1,5 +1,6 @@
 """What a task leaves behind in its process, or starts there, is no trouble of the next one."""
 
+import gc
 import os
 from contextlib import closing
 from pathlib import Path
@@ -96,3 +97,13 @@ def test_process_tasks_begin_where_the_program_was_started(any_shop: Shop) -> No
         assert untidy.look.enqueue().result("45s")["folder"] == str(here)
     finally:
         os.chdir(here)
+
+
+@pytest.mark.parametrize("task", [untidy.drop, untidy.drop_async, untidy.drop_apart], ids=lambda task: task.name)
+def test_a_connection_that_a_failed_task_has_dropped_does_not_keep_the_file_locked(shop: Shop, task: Any) -> None:
+    shop.worker(slots=1)
+    gc.disable()  # as in a worker that only waits
+    try:
+        assert "no route" in shop.ended(task.enqueue(str(shop.folder / "jobs.db")), 20).error
+    finally:
+        gc.enable()

@@ -7,6 +7,7 @@ import os
 import resource
 import signal
 import socket
+import sqlite3
 import sys
 import tempfile
 import threading
@@ -248,3 +249,24 @@ def write_here(ctx: Context) -> str:
     with ctx.transaction() as connection:
         connection.execute("select 1")
     return "done"
+
+
+def _drop_a_transaction(file: str) -> None:
+    db = sqlite3.connect(file)
+    db.execute("begin immediate")
+    raise OSError("no route")
+
+
+@app.task(retry=ONCE)
+def drop(file: str) -> None:
+    _drop_a_transaction(file)
+
+
+@app.task(retry=ONCE)
+async def drop_async(file: str) -> None:
+    _drop_a_transaction(file)
+
+
+@app.task(retry=ONCE, executor="process")
+def drop_apart(file: str) -> None:
+    _drop_a_transaction(file)

@@ -6,6 +6,7 @@ Each finds the process as the first one found it, but for what has been imported
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 import sys
@@ -24,7 +25,7 @@ from relet.app.awaited import wait_by, whole_async
 from relet.app.task import AnyTask
 from relet.context.context import enter
 from relet.job.job import ClaimKey
-from relet.job.outcome import Outcome
+from relet.job.outcome import Ended, Outcome
 from relet.runtime.clock import MS, SECOND, SystemClock, jitter
 from relet.runtime.log import print_at_once
 from relet.store.open import open_store, working_folder
@@ -176,6 +177,8 @@ class Child:
         except BaseException as error:  # noqa: BLE001  an import of the user's module may raise anything
             outcome, answer, committed = failure(error, retryable=True), None, ()
         self._run = None
+        if outcome.ended is not Ended.SUCCESS and self._url.startswith("sqlite"):
+            gc.collect()  # a connection that the task has dropped in a transaction would keep the worker from writing
         self._flush_progress()
         flush_output()
         self._send(Done(outcome, answer, committed, self._clean))

@@ -41,6 +41,14 @@ def _driver(ref: weakref.ref[Any]) -> Any:
     return getattr(connection, "_conn", connection)
 
 
+def close_abandoned() -> None:
+    """Close connections that were dropped in a transaction, as by a task that raised before its commit. They refer to themselves,
+    so they keep the lock until Python collects garbage; and a process that only waits makes none."""
+    hidden = gc.get_freeze_count()  # from this search: a pool may lend what was made before `gc.freeze`
+    if hidden or any(issubclass(type(found), sqlite3.Connection) and _writes(found) for found in gc.get_objects()):
+        gc.collect()
+
+
 def caller_writes(file: str, made: Mapping[int, tuple[str, int]]) -> bool:
     """Whether the caller is in a transaction that it has opened on this file by `sqlite3`.
 

@@ -23,7 +23,7 @@ import apsw
 from relet.runtime.clock import MS, pause
 from relet.store.connections.asker import who
 from relet.store.engine.link import VainWait
-from relet.store.sqlite.caller import caller_writes, listen_to_pools
+from relet.store.sqlite.caller import caller_writes, close_abandoned, listen_to_pools
 from relet.store.sqlite.forked import Forks
 
 PATIENCE_S = 5.0
@@ -94,7 +94,10 @@ class Libraries:
     def refuse_callers(self, file: str, url: str) -> None:
         """Raise UsageError if a transaction on this file, which is waited for, is that of the caller itself."""
         known = self._files.get(file)
-        if (known is None or known.shared) and caller_writes(file, self._theirs):
+        if known is not None and not known.shared:
+            return
+        close_abandoned()
+        if caller_writes(file, self._theirs):
             raise VainWait(
                 f"SQLite store {url}: the code that calls this has a transaction of its own open on the file, and would wait for "
                 "its own end. Nothing was done. To write a job in that transaction, give it: task.options(tx=connection), or "

@@ -250,7 +250,7 @@ class SqliteLink:
                     raise GaveWay from None
                 waited_until = now = self._real.steady()
                 if now > search_at:
-                    search_at = deadline
+                    search_at = now + (now - began)  # the transaction may be abandoned later
                     self.refuse_callers()
                 if now > deadline:
                     raise Contended(self._transactions.who_writes(self)) from error
