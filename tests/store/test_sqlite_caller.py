@@ -6,6 +6,7 @@ import threading
 from contextlib import closing
 from pathlib import Path
 
+from relet.store.connections.open_transactions import OpenTransactions
 from relet.store.sqlite import caller
 
 
@@ -42,3 +43,17 @@ def test_no_statement_is_run_on_a_connection_that_other_threads_may_use(tmp_path
         connection.set_trace_callback(statements.append)
         assert not caller.caller_writes(str(file), {})
         assert statements == []
+
+
+def test_another_one_who_waits_is_not_blamed_for_the_lock() -> None:
+    class Connection:
+        url = where = "shop.db"
+        lasts = False
+
+        def close(self) -> None: ...
+
+    transactions, other = OpenTransactions(lambda **_: None), Connection()
+    transactions.begin(other)
+    assert "look for a program" in transactions.who_writes(Connection())
+    other.lasts = True
+    assert "ctx.transaction()" in transactions.who_writes(Connection())

@@ -36,6 +36,11 @@ class WatchedConnection(Protocol):
     where: str
     """The file, or the name in memory."""
 
+    @property
+    def lasts(self) -> bool:
+        """Whether it is in a block's transaction. Others may only be asking for the lock."""
+        ...
+
     def close(self) -> None:
         """Let go of it."""
         ...
@@ -45,6 +50,7 @@ class _Unopened:
     """A connection that is not there yet."""
 
     url = where = ""
+    lasts = False
 
     def close(self) -> None:
         """There is nothing to let go of."""
@@ -122,7 +128,7 @@ class OpenTransactions:
 
     def who_writes(self, waiting: WatchedConnection) -> str:
         """What to say when the lock was not to be had for long."""
-        ours = any(one.where == waiting.where and one is not waiting for one in tuple(self._within))
+        ours = any(one.where == waiting.where and one is not waiting and one.lasts for one in tuple(self._within))
         whose = (
             "It is a transaction of this process: app.transaction(), or ctx.transaction() of a task, which lasts until its "
             "function ends. If that waits for this call, neither can end: call it in the same thread and context"
