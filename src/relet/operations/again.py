@@ -52,7 +52,7 @@ def run_many_again(call: Invocation, given: ManyJobs) -> Changes:
         if row is None:
             return ENDED.left(found.id, None)
         try:
-            job = call.app.enqueue_by_name(row.task, _args(row), **_options(row))
+            job = call.enqueue(row.task, _args(row), **_options(row))
         except UsageError as error:  # its arguments do not fit the task any more
             return bulk.refused(of, str(error), row.state)
         return copied(row, job)

@@ -201,7 +201,7 @@ def enqueue(call: Invocation, given: EnqueueJob) -> EnqueuedJob:
 
 def enqueued(call: Invocation, task: str, args: Mapping[str, Any], options: Mapping[str, Any]) -> EnqueuedJob:
     """Enqueue under the id that this call has for its job."""
-    job = call.app.enqueue_by_name(task, args, job_id=UUID(bytes=call.job_id), **options)
+    job = call.enqueue(task, args, job_id=UUID(bytes=call.job_id), **options)
     call.trace.done = int(job.created)
     return EnqueuedJob(job.id, task, job.created)
 

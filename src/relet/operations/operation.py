@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Container, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, Generic, Protocol, TypeVar, get_type_hints
 from uuid import UUID
@@ -142,6 +142,11 @@ class Invocation(msgspec.Struct):
         if self.held is not None:
             self.held.close()
             self.store = self.held.enter_context(self.app.shared.use())
+
+    def enqueue(self, task: str, args: Mapping[str, Any], **options: Any) -> EnqueuedHandle:
+        """Enqueue by name, and at once: the shared connection would put off a call of the thread that holds it."""
+        with nullcontext() if self.held is None else self.app.shared.through(self.store):
+            return self.app.enqueue_by_name(task, args, **options)
 
     def change(self, found: Callable[[], T], act: Callable[[], object], *, new: bool = False) -> T:
         """Run `act`, which creates or changes something, and return `found()` afterwards. The audit log gets the subject before

@@ -1,0 +1,40 @@
+"""`app.jobs.again` says what has become of its copy."""
+
+from contextlib import suppress
+
+import pytest
+
+from relet import App
+from relet.errors import Refused, UsageError
+
+
+def test_a_copy_whose_key_is_taken_is_the_job_that_has_it(app: App) -> None:
+    task = app.task(name="t", unique="t")(lambda: None)
+    old = task.enqueue()
+    old.cancel()
+    holder = task.enqueue()
+
+    copy = app.jobs.again(old.id)
+
+    assert (copy, copy.created) == (holder, False)
+    assert app.jobs.again_all(state="cancelled") == 0
+
+
+def test_a_copy_that_is_refused_raises(app: App) -> None:
+    old = app.task(name="t")(lambda: None).enqueue()
+    app.queues["default"].close()
+
+    with pytest.raises(Refused, match="was closed"):
+        app.jobs.again(old.id)
+
+
+def test_a_copy_is_a_part_of_an_open_transaction(app: App) -> None:
+    old = app.task(name="t")(lambda: None).enqueue()
+
+    with suppress(KeyError), app.transaction():
+        copy = app.jobs.again(old.id)
+        with pytest.raises(UsageError, match="a transaction is open here"):
+            copy.result(1)
+        raise KeyError
+
+    assert [job.id for job in app.jobs.list()] == [old.id]
