@@ -40,6 +40,8 @@ def run_again(call: Invocation, given: RunAgain) -> EnqueuedJob:
     options, task = _options(row), call.app.tasks.get(row.task)
     if given.patch and task is not None and task.spec.order:  # other arguments may belong in another line
         options.pop("order", None)
+    if not given.patch:
+        options |= _giving_way(call, row)
     return enqueued(call, row.task, {**_args(row), **given.patch}, options)
 
 
@@ -52,7 +54,7 @@ def run_many_again(call: Invocation, given: ManyJobs) -> Changes:
         if row is None:
             return ENDED.left(found.id, None)
         try:
-            job = call.enqueue(row.task, _args(row), **_options(row))
+            job = call.enqueue(row.task, _args(row), **_options(row), **_giving_way(call, row))
         except UsageError as error:  # its arguments do not fit the task any more
             return bulk.refused(of, str(error), row.state)
         return copied(row, job)
@@ -92,6 +94,14 @@ def _options(row: JobRow) -> dict[str, Any]:
         options["order"] = stored.order.replace("{", "{{").replace("}", "}}")  # a template without fields
         options["order_on_dead"] = "continue" if stored.order_continues else "hold"
     return options
+
+
+def _giving_way(call: Invocation, row: JobRow) -> dict[str, Any]:
+    """Where the last call counts, a copy is none: its old arguments must not take the place of those of a job that waits."""
+    task = call.app.tasks.get(row.task)
+    if task is None or not (task.spec.rerun or task.spec.on_conflict == "debounce"):
+        return {}
+    return {"on_conflict": "existing", "rerun": False}
 
 
 DEAD = Fitting(
