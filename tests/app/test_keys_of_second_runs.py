@@ -4,7 +4,9 @@ from typing import Any
 
 import pytest
 
-from relet import App, Reject, Task
+from relet import App, Reject, State, Task
+from relet.errors import UniqueConflict
+from tests.app.work import work_off
 
 
 def saving(app: App, **options: Any) -> Task[[int, str], None]:
@@ -38,3 +40,38 @@ def test_of_many_copies_with_one_key_the_newest_counts(app: App) -> None:
     app.jobs.again_all(state="cancelled")
 
     assert [job.args["text"] for job in app.jobs.list(state="ready")] == ["last"]
+
+
+@pytest.mark.parametrize("many", [False, True])
+def test_a_dead_letter_with_other_arguments_has_their_key(app: App, many: bool) -> None:
+    save, patch = saving(app), {"number": 8, "text": "good"}
+    dead = save.enqueue(7, "bad")
+    work_off(app)
+
+    _ = app.dead.retry_all(patch=patch) if many else app.dead.retry(dead.id, patch=patch)
+
+    assert save.enqueue(7, "other work").created
+    assert save.enqueue(8, "the same work") == dead
+    work_off(app)
+    assert save.enqueue(8, "later").created
+
+
+def test_a_dead_letter_stays_dead_if_the_key_of_its_new_arguments_is_taken(app: App) -> None:
+    save = saving(app)
+    dead = save.enqueue(7, "bad")
+    work_off(app)
+    save.enqueue(8, "waits")
+
+    with pytest.raises(UniqueConflict, match="save:8"):
+        app.dead.retry(dead.id, patch={"number": 8})
+    assert (dead.state, dead.info().args["number"]) == (State.DEAD, 7)
+
+
+def test_a_dead_letter_keeps_a_key_that_its_call_has_given(app: App) -> None:
+    save = saving(app).options(unique="mine")
+    dead = save.enqueue(7, "bad")
+    work_off(app)
+
+    app.dead.retry(dead.id, patch={"number": 8})
+
+    assert save.enqueue(9, "any") == dead

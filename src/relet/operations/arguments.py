@@ -7,11 +7,12 @@ from typing import Any, Protocol, cast
 
 import msgspec
 
-from relet.errors import Refused
+from relet.errors import Refused, UsageError
 from relet.job.by_name import encode_by_name
 from relet.job.envelope import readable
 from relet.job.payload import read_word
 from relet.operations.operation import Invocation, Name
+from relet.store.engine.options import options_of
 
 
 class NewArguments(Protocol):
@@ -46,6 +47,26 @@ def changed(call: Invocation, task: str, own: str, new: NewArguments) -> str:
     signature = None if known is None else known.codec.signature
     typed = {name: read_word(text, name, signature) for name, text in new.words.items()}
     return encoded(call, task, {name: kept[name] for name in kept if name not in new.unset} | typed | new.patch)
+
+
+def retry_with(call: Invocation, job_id: bytes, args: str | None) -> bool:
+    """Retry a dead job, with these arguments if given. False: it is not dead. Raises UniqueConflict."""
+    return call.store.retry_dead(job_id, args, call.by, None if args is None else _new_key(call, job_id, args))
+
+
+def _new_key(call: Invocation, job_id: bytes, args: str) -> str | None:
+    """The unique key of new arguments: under the old one the job would stand for calls whose work it no longer does.
+
+    None: it keeps its key, which was not made by the template of a task that is known here."""
+    row = call.store.insights.job(job_id)
+    task = None if row is None else call.app.tasks.get(row.task)
+    if row is None or task is None or (template := task.spec.unique) is None:
+        return None
+    try:
+        old, new = (template.render(task.codec.arguments(text), task.app.hash_key) for text in (row.args, args))
+    except UsageError:
+        return None
+    return new if old == options_of(row.options).unique else None
 
 
 def _own(text: str) -> dict[str, Any]:

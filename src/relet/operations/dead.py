@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from relet.errors import NotFound, PayloadError, Refused, ReletError, UsageError
 from relet.job.ids import as_uuid, id_or_none, id_text
 from relet.operations import bulk
-from relet.operations.arguments import changed, encoded, is_new
+from relet.operations.arguments import changed, encoded, is_new, retry_with
 from relet.operations.bulk import Changes
 from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, act, query
 from relet.records.dead import DeadJob, DeadStats
@@ -199,7 +199,7 @@ def delete(call: Invocation, given: OneDead) -> Change:
 def retry(call: Invocation, given: RetryDead) -> Change:
     """Let a dead job run again, with fresh counters and other arguments if given."""
     args = _new_arguments(call, given) if is_new(given) or given.args is not None else None
-    return _one(call, given, "retried", lambda job_id: call.store.retry_dead(job_id, args, call.by))
+    return _one(call, given, "retried", lambda job_id: retry_with(call, job_id, args))
 
 
 @act("dead.resolve", "/dead/{id}/resolve")
@@ -318,7 +318,7 @@ def _retried_anew(call: Invocation, given: RetryMany, job_ids: list[bytes]) -> I
         args = found[job_id]
         if isinstance(args, ReletError):
             raise Refused(str(args))
-        return call.store.retry_dead(job_id, args, call.by)
+        return retry_with(call, job_id, args)
 
     return _each(job_ids, "retried", retry)
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from relet.errors import Refused, UniqueConflict
 from relet.job.cause import cause_key
 from relet.job.duration import MAX_US
-from relet.job.job import Flag, Options
+from relet.job.job import Flag, Options, encode_options
 from relet.job.redact import Redactor
 from relet.job.state import State
 from relet.job.textsafe import storable
@@ -45,7 +45,7 @@ class DeadVerbs(Verbs):
     """The verbs on dead letters, over any link."""
 
     @repeated
-    def retry_dead(self, job_id: bytes, args: str | None, by: str) -> bool:
+    def retry_dead(self, job_id: bytes, args: str | None, by: str, unique: str | None = None) -> bool:
         tell_whole_crowds(self._link, [job_id])
         with self._link.write() as tx:
             held = _held(tx, [job_id])
@@ -53,6 +53,8 @@ class DeadVerbs(Verbs):
                 refuse_retry(flow, other_arguments=args is not None)
             for one in held:
                 refuse_child_retry(tx, one.job_id, options_of(one.options).flow)
+            if unique is not None:
+                held = [one.with_key(unique) for one in held]
             keyed = {one.job_id: _take_unique(tx, *one) for one in held}
             if held and args is not None:
                 stored = args if tx.cipher is None else tx.cipher.arguments(args, options_of(held[0].options))
@@ -91,6 +93,9 @@ class _Held(NamedTuple):
     job_id: bytes
     task: str
     options: str | None
+
+    def with_key(self, unique: str) -> _Held:
+        return self._replace(options=encode_options(replace(options_of(self.options), unique=unique)))
 
 
 def _held(tx: Tx, job_ids: Iterable[bytes]) -> list[_Held]:

@@ -356,10 +356,10 @@ class Store(
         """Ask a live worker to "drain" or "stop". False: no such live session."""
         ...
 
-    def retry_dead(self, job_id: bytes, args: str | None, by: str) -> bool:
-        """Back to ready with fresh counters (the epoch goes on), with other arguments if given. Raises UniqueConflict.
+    def retry_dead(self, job_id: bytes, args: str | None, by: str, unique: str | None = None) -> bool:
+        """Back to ready with fresh counters (the epoch goes on), with other arguments and another unique key if given.
 
-        False: it is not in the dead letters."""
+        False: it is not in the dead letters. Raises UniqueConflict."""
         ...
 
     def retry_many_dead(self, job_ids: Sequence[bytes], by: str) -> list[bytes]:
