@@ -135,15 +135,16 @@ def flags_of(job: NewJob, holder: KeyHolder) -> int:
 
 
 def next_due(job: NewJob, holder: KeyHolder) -> int | None:
-    """When a holder that waits is due after this call; None: when it was."""
+    """When a holder that waits is due after this call; None: when it was.
+
+    A delay is a longer window, so steady calls with one do not keep it back either. A moment that the call names holds."""
     if job.on_conflict != "debounce":
         return holder.run_at
-    due = holder.now + job.debounce_us
-    last = holder.created_at + job.max_wait_us
-    if not job.max_wait_us or due <= last:
-        return due
-    due_now = holder.now if holder.run_at is None else holder.run_at
-    return min(due, max(due_now, last))
+    due = holder.now + max(job.debounce_us, job.delay_us)
+    if job.max_wait_us:
+        due_now = holder.now if holder.run_at is None else holder.run_at
+        due = min(due, max(due_now, holder.created_at + job.max_wait_us))
+    return due if job.run_at is None else max(due, job.run_at)
 
 
 def _later(held: int | None, mine: int | None, holder: KeyHolder) -> int | None:

@@ -245,6 +245,22 @@ def test_steady_calls_put_a_job_off_no_longer_than_it_may_wait(store: Store, bed
     assert ids(Worker(store).claim()) == [first]
 
 
+@pytest.mark.parametrize("when", [{"delay_us": 60 * MINUTE}, {"run_at": BEGINNING + 60 * MINUTE}])
+def test_a_second_debounced_call_does_not_start_a_job_before_its_time(store: Store, bed: Bed, when: dict[str, int]):
+    def call() -> NewJob:
+        return new(unique="k", on_conflict="debounce", debounce_us=10 * SECOND, max_wait_us=MINUTE, **when)  # type: ignore[arg-type]
+
+    (first,) = put(store, call())
+    bed.advance(SECOND)
+    assert put(store, call()) == [first]
+    bed.advance(59 * MINUTE)
+    assert store.promote(10) == []
+    bed.advance(MINUTE)
+    store.promote(10)
+
+    assert ids(Worker(store).claim()) == [first]
+
+
 def test_other_arguments_have_all_attempts(store: Store, bed: Bed):
     holder, worker = put_new(store, unique="k"), Worker(store)
     worker.fail(worker.take())

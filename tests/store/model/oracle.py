@@ -165,9 +165,9 @@ class Oracle:
         if new.on_conflict == "raise":
             raise UniqueConflict("taken", key="", holder=None)  # type: ignore[arg-type]  # only its kind is compared
         if new.on_conflict == "debounce" and holder.state in WAITING:
-            self._schedule(holder, new.debounce_us)
+            self._schedule(holder, max(new.debounce_us, new.delay_us))
         elif new.on_conflict == "debounce" and holder.state is State.WAITING:
-            holder.run_at = self.now + new.debounce_us
+            holder.run_at = self.now + max(new.debounce_us, new.delay_us)
         return Enqueued(holder.new.id, False)
 
     def holder(self, new: NewJob) -> Job | None:
