@@ -14,6 +14,7 @@ from relet.store.port.rows import JobFilter
 from relet.store.port.store import Store
 from tests.store.beds import BEGINNING, Bed
 from tests.store.hands import IDS, Worker, ids, new, put, put_new
+from tests.store.interleavings.stepping import Stepper
 from tests.store.invariants import check_invariants
 
 MINUTE = 60 * SECOND
@@ -411,6 +412,18 @@ def test_a_job_that_is_to_come_after_its_own_holder_is_another_run(store: Store,
     assert store.enqueue([last]) == [Enqueued(last.id, True)]
 
     assert run_all(store, bed) == [first, between.id, last.id]
+
+
+def test_a_chain_that_comes_again_is_not_walked_for_each_of_its_links(store: Store, bed: Bed):
+    def chained() -> list[NewJob]:
+        jobs = [new(unique="0")]
+        for n in range(1, 20):
+            jobs.append(after(jobs[-1].id, unique=f"{n}"))
+        return jobs
+
+    first, seen_by = put(store, *chained()), Stepper(store)
+    assert put(store, *chained()) == first
+    assert seen_by.statements.count("edge_up") < len(first)
 
 
 def test_a_key_may_come_three_times_in_a_chain(store: Store, bed: Bed):

@@ -132,6 +132,9 @@ def _is_above(holder: KeyHolder, job: NewJob) -> Steps[bool]:
         return True
     if holder.options.batch is None and not (yield Step("edge_awaited", [{"job_id": holder.job_id}], fetch=True)):
         return False
+    # What the holder waits for does not wait for the holder: a chain that comes again is not walked for each of its links.
+    rows = [{"child_id": holder.job_id, "parent_id": parent} for parent in sorted(level)]
+    level -= {parent for (parent,) in (yield Step("edge_open", rows, fetch=True))}
     yield Step("edge_guard", [{}], fetch=True)
     seen = set[bytes]()
     while level and holder.job_id not in level:

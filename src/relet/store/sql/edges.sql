@@ -30,6 +30,10 @@ select e.parent_id from relet.edge e where e.child_id = :child_id and e.outcome 
 union all
 select m.job_id from relet.member m where m.batch_id = :child_id;
 
+-- name: edge_open
+-- The parent, if the job waits for it.
+select e.parent_id from relet.edge e where e.child_id = :child_id and e.parent_id = :parent_id and e.outcome is null;
+
 -- name: edge_guard
 -- Who lets a job that is here come after others looks first whether they wait for it: one at a time. With one writer that is so.
 select 1;
