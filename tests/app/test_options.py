@@ -201,6 +201,29 @@ def test_a_call_has_its_own_number_of_attempts_also_after_a_retry_by_a_person(t:
     assert (more.state, fewer.state) == (State.READY, State.READY)
 
 
+def test_an_error_may_be_the_reason_of_a_snooze(t: Harness) -> None:
+    @t.app.task
+    def asks() -> None:
+        raise Snooze("10s", OSError("busy"))  # type: ignore[arg-type]  # as people write it
+
+    job = asks.enqueue()
+    t.run_until_idle()
+    assert (job.state, job.attempts[0].error) == (State.SCHEDULED, "busy")
+
+
+def test_a_verdict_that_cannot_be_read_is_a_failure(t: Harness) -> None:
+    class Busy(Snooze):
+        def __init__(self) -> None: ...
+
+    @t.app.task(retry=1)
+    def asks() -> None:
+        raise Busy
+
+    job = asks.enqueue()
+    t.run_until_idle()
+    assert "'Busy' object has no attribute" in t.app.dead.get(job.id).error
+
+
 def test_a_job_that_asks_for_time_gets_it_and_pays_for_failures_alone(t: Harness) -> None:
     seen = list[tuple[int, int]]()
     began = t.clock.now()

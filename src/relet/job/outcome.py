@@ -123,7 +123,7 @@ def from_verdict(verdict: Verdict) -> Outcome:
             return verdict.outcome
         case Snooze():
             breaker = verdict.breaker if isinstance(verdict, BreakerOpen) else None
-            return Outcome(Ended.SNOOZE, error=verdict.reason, delay_us=verdict.delay_us, breaker=breaker)
+            return Outcome(Ended.SNOOZE, error=str(verdict.reason), delay_us=verdict.delay_us, breaker=breaker)
         case RetryLater():
             return Outcome(Ended.RETRY_LATER, error=str(verdict), delay_us=verdict.delay_us)
         case Reject():

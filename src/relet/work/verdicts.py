@@ -45,7 +45,10 @@ def unfit(error: PayloadError) -> Outcome:
 
 def verdict(said: Verdict) -> Outcome:
     """What the task decided itself. Its words come from anywhere, so they are made safe."""
-    outcome = from_verdict(said)
+    try:
+        outcome = from_verdict(said)
+    except Exception as error:  # noqa: BLE001  a subclass of the user's may lack its delay, or have a __str__ that raises
+        return failure(error, retryable=True)
     return replace(outcome, error=storable(clip(outcome.error, REASON_CHARS)))
 
 
