@@ -1,0 +1,29 @@
+"""Errors and verdicts are pickled when they leave a pool of processes; one that cannot be read back makes the pool hang."""
+
+import pickle
+from uuid import uuid4
+
+import pytest
+
+from relet.errors import JobCancelled, JobFailed, PayloadError, ResultTimeout, StepFailed, UniqueConflict
+from relet.job.outcome import BreakerOpen, Reject, RetryLater, Snooze
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        Snooze("5m"),
+        RetryLater(30, "busy"),
+        Reject("bad"),
+        BreakerOpen("mail", 1, 5, "it fails"),
+        UniqueConflict("taken", key="k", holder=uuid4()),
+        JobFailed("dead", job_id=uuid4(), error="e", stack="s", attempts=3),
+        JobCancelled("cancelled", job_id=uuid4(), reason="r"),
+        StepFailed("failed", step="s", kind="k", error="e", stack="s", tries=1),
+        PayloadError("wrong", path="order.id"),
+        ResultTimeout("late"),
+    ],
+)
+def test_an_error_is_the_same_after_it_was_pickled(error: Exception) -> None:
+    back = pickle.loads(pickle.dumps(error))
+    assert (type(back), str(back), vars(back)) == (type(error), str(error), vars(error))
