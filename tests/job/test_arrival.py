@@ -311,6 +311,8 @@ def test_what_arrives_as_it_was_is_never_refused(hint: Any, value: Any, seen: Ca
         (dict[str, int], {1: 2}, {"1": 2}),
         (dict[str, Any], {"at": datetime(2030, 1, 1, tzinfo=UTC)}, {"at": "2030-01-01T00:00:00Z"}),
         (dict[str, Any], Cat("Tom"), {"name": "Tom", "lives": 9}),
+        (dict[str, Any], {"raw": b"abc"}, {"raw": "YWJj"}),
+        (list[bytes], (b"abc",), [b"abc"]),
         (Pet, {"name": "Tom"}, Pet("Tom")),
         (Crossing, ("A1",), Crossing("A1", 2)),
         (Any, Cat("Tom"), {"name": "Tom", "lives": 9}),
@@ -319,6 +321,22 @@ def test_what_arrives_as_it_was_is_never_refused(hint: Any, value: Any, seen: Ca
 def test_a_result_may_come_back_in_another_form_if_nothing_of_it_is_lost(hint: Any, value: Any, back: Any) -> None:
     codec = taking(hint)
     assert codec.decode_result(codec.encode_result(value)) == back
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "place"),
+    [
+        (str, b"output", ""),
+        (str | None, bytearray(b"output"), ""),
+        (list[str], ["one", b"two"], "[1]"),
+        (dict[str, str], {b"key": "value"}, ""),
+        (Pet, Pet(b"Tom"), "name"),  # type: ignore[arg-type]  # the mistake
+    ],
+)
+def test_bytes_do_not_come_back_as_base64_where_the_hint_says_text(hint: Any, value: Any, place: str) -> None:
+    with pytest.raises(PayloadError, match="bytes would come back as Base64 text") as refusal:
+        taking(hint).encode_result(value)
+    assert (refusal.value.path, refusal.value.stored is None) == (place, False)
 
 
 def test_a_result_by_its_members_must_not_lose_one() -> None:

@@ -24,10 +24,10 @@ from msgspec import UNSET, Struct, UnsetType
 
 from relet.errors import DefinitionError, PayloadError
 from relet.job.by_name import encode_by_name
-from relet.job.drift import drift, equal
+from relet.job.drift import Found, drift, equal
 from relet.job.envelope import PREFIX, readable
 from relet.job.hints import BARE, Care, HintError, Needs, bounded, hints_of, is_union, needs_of, revive
-from relet.job.payload import MAX_BYTES, WAYS, encode, refuse, refuse_flawed
+from relet.job.payload import MAX_BYTES, WAYS, encode, foreign, refuse, refuse_flawed
 
 _POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 LOOKS = 10
@@ -127,7 +127,7 @@ class Codec:
         Raises `PayloadError` for what JSON cannot carry, for what does not fit the hint, and for what would come back by the
         hint as another value, or without some of its fields: the error then has the JSON as `stored`.
         """
-        if self._result.care is Care.PLAIN:
+        if self._result.care is Care.PLAIN and not isinstance(value, bytes | bytearray | memoryview):
             text = encode(value, self._of_result, max_bytes=self.max_bytes, scalars=True)
             self._decode(self._result_decoder, text, self._of_result, value)
             return text
@@ -141,10 +141,23 @@ class Codec:
         received = self._decode(self._result_decoder, text, self._of_result, value)
         found = None
         if equality is Care.PLAIN or not equal(value, received):
-            found = drift(value, received, care=Care.VALUE)
+            found = drift(value, received, care=Care.VALUE) or self._bytes_for_text(value, way)
         if found:
             refuse(self._of_result, *found, stored=text)
         return text
+
+    def _bytes_for_text(self, value: Any, way: int) -> Found | None:
+        """Where the hint says `str` and the value is bytes. JSON cannot tell, so the value is held to the hint without it."""
+        kept = (bytes, bytearray, memoryview)
+        plain = msgspec.to_builtins(value, builtin_types=kept, enc_hook=partial(foreign, way=way))
+        try:
+            msgspec.convert(plain, self._result_decoder.type, str_keys=True, dec_hook=revive)
+        except msgspec.ValidationError as error:
+            if "got `bytes`" in str(error):
+                return _place_and_flaw(error)[
+                    0
+                ], "bytes would come back as Base64 text; decode them, or name bytes in the hint"
+        return None
 
     def change_without_hint(self, value: Any, text: str) -> str:
         """What becomes of a result of which no hint says what it is, "a date would arrive as a str". Empty: it stays the same, or
