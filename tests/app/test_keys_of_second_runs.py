@@ -32,8 +32,9 @@ def test_a_copy_leaves_a_waiting_job_its_newer_arguments(app: App, options: dict
     assert new.info().args["text"] == "newer"
 
 
-def test_of_many_copies_with_one_key_the_newest_counts(app: App) -> None:
-    save = saving(app, rerun=True)
+@pytest.mark.parametrize("options", [{"rerun": True}, {"on_conflict": "replace"}])
+def test_of_many_copies_with_one_key_the_newest_counts(app: App, options: dict[str, Any]) -> None:
+    save = saving(app, **options)
     for text in ("first", "last"):
         save.enqueue(7, text).cancel()
 

@@ -41,7 +41,7 @@ def run_again(call: Invocation, given: RunAgain) -> EnqueuedJob:
     if given.patch and task is not None and task.spec.order:  # other arguments may belong in another line
         options.pop("order", None)
     if not given.patch:
-        options |= _giving_way(call, row)
+        options |= _giving_way(call, row, "debounce")
     return enqueued(call, row.task, {**_args(row), **given.patch}, options)
 
 
@@ -54,7 +54,7 @@ def run_many_again(call: Invocation, given: ManyJobs) -> Changes:
         if row is None:
             return ENDED.left(found.id, None)
         try:
-            job = call.enqueue(row.task, _args(row), **_options(row), **_giving_way(call, row))
+            job = call.enqueue(row.task, _args(row), **_options(row), **_giving_way(call, row, "debounce", "replace"))
         except UsageError as error:  # its arguments do not fit the task any more
             return bulk.refused(of, str(error), row.state)
         return copied(row, job)
@@ -96,10 +96,12 @@ def _options(row: JobRow) -> dict[str, Any]:
     return options
 
 
-def _giving_way(call: Invocation, row: JobRow) -> dict[str, Any]:
-    """Where the last call counts, a copy is none: its old arguments must not take the place of those of a job that waits."""
+def _giving_way(call: Invocation, row: JobRow, *ways: str) -> dict[str, Any]:
+    """Where the last call counts, a copy is none: its old arguments must not take the place of those of a job that waits.
+
+    That is so with `rerun`, and with these `ways` of `on_conflict`."""
     task = call.app.tasks.get(row.task)
-    if task is None or not (task.spec.rerun or task.spec.on_conflict == "debounce"):
+    if task is None or not (task.spec.rerun or task.spec.on_conflict in ways):
         return {}
     return {"on_conflict": "existing", "rerun": False}
 
