@@ -79,6 +79,8 @@ def test_satisfied_is_the_subset_relation(needs: dict[str, Any], given: dict[str
         {"a": 1.5},
         {"a": None},
         {"a": "x" * 200},
+        ["gpu"],
+        "gpu",
     ],
 )
 def test_what_cannot_be_a_token_is_refused(needs: dict[str, Any]) -> None:

@@ -18,6 +18,10 @@ Scalar = str | int | bool
 
 def tokens(needs: Mapping[str, Scalar]) -> tuple[str, ...]:
     """The sorted tokens of what a job needs: `{"gpu": "a100"}` is `("gpu=a100",)`. Raises `UsageError`."""
+    if not hasattr(needs, "items"):
+        raise UsageError(
+            f'requires is a {type(needs).__name__}. Give a dictionary: {{"gpu": True}}, or {{"gpu": "a100"}}.'
+        )
     return tuple(sorted(_token(key, value) for key, value in needs.items()))
 
 
