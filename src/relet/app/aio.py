@@ -13,6 +13,7 @@ from contextlib import closing
 from contextvars import copy_context
 from typing import TypeVar
 
+from relet.errors import StoreUnavailable
 from relet.runtime.clock import SECOND, pause
 from relet.store.connections.apart import apart, do
 from relet.store.connections.asker import who
@@ -62,8 +63,25 @@ class Threads:
         return self._pools.get(pid) or self._pools.setdefault(pid, ThreadPoolExecutor(THREADS, "relet-aio"))
 
 
+def _through_outages(look: Callable[[], Looked]) -> Callable[[], Looked]:
+    """While the store is away, what was seen last still holds. Not so for the first look, which may have the wrong URL, nor within
+    a transaction, which is lost with its connection."""
+    last: list[Looked] = []
+
+    def looked() -> Looked:
+        try:
+            last[:] = [look()]
+        except StoreUnavailable:
+            if not last or is_within():
+                raise
+        return last[0]
+
+    return looked
+
+
 def wait(waiting: Waiting[Looked, T], look: Callable[[], Looked]) -> T:
     """Drive a wait in the calling thread."""
+    look = _through_outages(look)
     with closing(waiting):
         try:
             pause_us = next(waiting)
@@ -78,6 +96,7 @@ async def await_(waiting: Waiting[Looked, T], look: Callable[[], Looked], thread
     """Drive a wait on the event loop; only the looking happens in a thread."""
     import asyncio
 
+    look = _through_outages(look)
     with closing(waiting):
         try:
             pause_us = next(waiting)

@@ -1,13 +1,16 @@
 """A call of a program is many statements. At whichever of them the connection is lost, the call goes on with another one."""
 
+import asyncio
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
+import psycopg
 import pytest
 
 from relet import App
 from relet.clock import SECOND
-from relet.errors import NotFound, StoreUnavailable
+from relet.errors import JobCancelled, NotFound, StoreUnavailable
 from relet.store.postgres.open import open_postgres
 from tests.operations.shop import charges, make_shop, states
 from tests.support.proxy import FRONTEND, PostgresProxy
@@ -96,3 +99,40 @@ def test_a_bulk_action_that_is_stored_is_not_said_to_be_unwritten(app: App, prox
         app.bulk.start("cancel", customer="ann")
 
     assert str(app.bulk.list()[0].id) in str(told.value)
+
+
+@pytest.mark.parametrize("caught", [False, True])
+def test_a_transaction_that_was_cut_before_its_commit_is_said_to_be_unwritten(
+    app: App, proxy: PostgresProxy, caught: bool
+):
+    def block() -> None:
+        with app.transaction() as db:
+            charges(app, "ann")
+            proxy.cut()
+            if caught:
+                with suppress(psycopg.OperationalError):
+                    db.execute("select 1")
+
+    with pytest.raises(StoreUnavailable, match="repeat all of it"):
+        block()
+
+    assert states(app, "ann") == []
+
+
+@pytest.mark.parametrize("awaited", [False, True])
+def test_a_wait_for_a_result_outlasts_an_outage(
+    app: App, proxy: PostgresProxy, monkeypatch: pytest.MonkeyPatch, awaited: bool
+):
+    monkeypatch.setattr("relet.store.connections.connectivity.Absence.left_us", lambda _: 0)
+    job = app.enqueue_by_name("charge", {"customer": "ann"})
+    look = type(job)._look
+
+    def back() -> None:
+        proxy.restore()
+        job.cancel()
+
+    before_each_look = iter([proxy.forget, proxy.refuse, proxy.cut, back])
+    monkeypatch.setattr(type(job), "_look", lambda self: next(before_each_look)() or look(self))
+
+    with pytest.raises(JobCancelled):
+        asyncio.run(job.aresult(60)) if awaited else job.result(60)

@@ -8,7 +8,7 @@ from contextlib import suppress
 import psycopg
 from psycopg.errors import InFailedSqlTransaction
 
-from relet.errors import UsageError
+from relet.errors import StoreUnavailable, UsageError
 from relet.job.settlement import Settle, SettleAnswer
 from relet.runtime.clock import SECOND
 from relet.store.jobs.effects import RelationalEffects
@@ -40,6 +40,12 @@ class PostgresEffects(RelationalEffects):
 
     def commit(self) -> None:
         self._end()
+        if self.connection.closed:
+            self.roll_back()
+            raise StoreUnavailable(
+                f"PostgreSQL store {self.store.url}: the connection was lost before the commit. Nothing of the transaction was "
+                "written; repeat all of it."
+            )
         super().commit()
 
     def _end(self) -> None:
