@@ -154,9 +154,8 @@ class Codec:
             msgspec.convert(plain, self._result_decoder.type, str_keys=True, dec_hook=revive)
         except msgspec.ValidationError as error:
             if "got `bytes`" in str(error):
-                return _place_and_flaw(error)[
-                    0
-                ], "bytes would come back as Base64 text; decode them, or name bytes in the hint"
+                place, _ = _place_and_flaw(error)
+                return place, "bytes would come back as Base64 text; decode them, or name bytes in the hint"
         return None
 
     def change_without_hint(self, value: Any, text: str) -> str:

@@ -28,9 +28,8 @@ class SqliteConnection:
     def check(self) -> None:
         if self.in_transaction:
             return
-        autocommit = (
-            getattr(self._connection, "autocommit", None) is True
-        )  # since Python 3.12; commit() does nothing then
+        # Since Python 3.12. Its commit() does nothing.
+        autocommit = getattr(self._connection, "autocommit", None) is True
         if autocommit or isinstance(self._connection, apsw.Connection) or self._connection.isolation_level is None:
             raise UsageError(
                 f"The SQLite connection given as tx has no open transaction, so nothing would be rolled back. {ADVICE}"
