@@ -121,9 +121,9 @@ STATEMENTS = (
         "edge_move", "set parent_id = :parent_id where", "set parent_id = parent_id where :parent_id is not null and"
     ),
     Mutant("edge_whole", "f.place / 65536 = e.place / 65536", "true"),
-    Mutant("relet.job.taken", "due = holder.now + job.debounce_us", "due = holder.created_at + job.debounce_us"),
+    Mutant("relet.job.taken", "due = holder.now + max(", "due = holder.created_at + max("),
     Mutant("relet.job.taken", "holder.epoch == int(holder.runs)", "holder.epoch == 0"),
-    Mutant("relet.job.taken", "if not job.max_wait_us or due <= last", "if due > last"),
+    Mutant("relet.job.taken", "    if job.max_wait_us:", "    if not job.max_wait_us:"),
     # ── chores and people
     Mutant("promote_due", "run_at <= relet.now_us()", "run_at < relet.now_us()"),
     Mutant("promote_due", "order by run_at, job_id", "order by job_id"),

@@ -64,8 +64,8 @@ class Threads:
 
 
 def _through_outages(look: Callable[[], Looked]) -> Callable[[], Looked]:
-    """While the store is away, what was seen last still holds. Not so for the first look, which may have the wrong URL, nor within
-    a transaction, which is lost with its connection."""
+    """While the store is away, what was seen last still holds. Not so for the first look, which may have the wrong URL, nor
+    within a transaction, which is lost with its connection."""
     last: list[Looked] = []
 
     def looked() -> Looked:
