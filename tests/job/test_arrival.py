@@ -313,6 +313,7 @@ def test_what_arrives_as_it_was_is_never_refused(hint: Any, value: Any, seen: Ca
         (dict[str, Any], Cat("Tom"), {"name": "Tom", "lives": 9}),
         (dict[str, Any], {"raw": b"abc"}, {"raw": "YWJj"}),
         (list[bytes], (b"abc",), [b"abc"]),
+        (dict[str, Any], {"page": msgspec.Raw(b"[1]")}, {"page": [1]}),
         (Pet, {"name": "Tom"}, Pet("Tom")),
         (Crossing, ("A1",), Crossing("A1", 2)),
         (Any, Cat("Tom"), {"name": "Tom", "lives": 9}),

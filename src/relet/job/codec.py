@@ -149,10 +149,10 @@ class Codec:
     def _bytes_for_text(self, value: Any, way: int) -> Found | None:
         """Where the hint says `str` and the value is bytes. JSON cannot tell, so the value is held to the hint without it."""
         kept = (bytes, bytearray, memoryview)
-        plain = msgspec.to_builtins(value, builtin_types=kept, enc_hook=partial(foreign, way=way))
         try:
+            plain = msgspec.to_builtins(value, builtin_types=kept, enc_hook=partial(foreign, way=way))
             msgspec.convert(plain, self._result_decoder.type, str_keys=True, dec_hook=revive)
-        except msgspec.ValidationError as error:
+        except (msgspec.ValidationError, TypeError) as error:  # TypeError: a `msgspec.Raw`, which only JSON can carry
             if "got `bytes`" in str(error):
                 place, _ = _place_and_flaw(error)
                 return place, "bytes would come back as Base64 text; decode them, or name bytes in the hint"
