@@ -76,3 +76,51 @@ def test_a_dead_letter_keeps_a_key_that_its_call_has_given(app: App) -> None:
     app.dead.retry(dead.id, patch={"number": 8})
 
     assert save.enqueue(9, "any") == dead
+
+
+def test_of_the_copies_of_a_bulk_action_the_newest_counts(app: App) -> None:
+    save = saving(app, rerun=True)
+    for text in ("first", "second", "last"):
+        save.enqueue(7, text).cancel()
+
+    action = app.bulk.start("again", task="save")
+
+    assert [job.args["text"] for job in app.jobs.list(state="ready")] == ["last"]
+    app.bulk.undo(action.id)
+    assert app.jobs.list(state="ready") == []
+
+
+def test_a_bulk_action_leaves_a_waiting_job_its_newer_arguments(app: App) -> None:
+    save = saving(app, rerun=True)
+    save.enqueue(7, "old").cancel()
+    app.bulk.start("again", task="save")
+    new = save.enqueue(7, "new")
+
+    app.bulk.start("again", task="save")
+
+    assert new.info().args["text"] == "new"
+
+
+def test_the_undo_of_a_cancel_brings_back_a_job_that_waited_for_its_key(app: App) -> None:
+    actions = []
+
+    @app.task(name="save", unique="save", rerun=True)
+    def save(text: str) -> None:
+        save.enqueue("next")
+        actions.append(app.bulk.start("cancel", state="waiting"))
+
+    save.enqueue("first")
+    work_off(app)
+
+    app.bulk.undo(actions[0].id)
+
+    assert [job.args["text"] for job in app.jobs.list(state="ready")] == ["next"]
+
+
+def test_a_job_after_another_key_of_its_task_is_not_copied(app: App) -> None:
+    save = saving(app)
+    save.options(after=[save.enqueue(7, "parent")], on_dep_failure="run").enqueue(8, "child").cancel()
+
+    action = app.bulk.start("again", task="save")
+
+    assert "depends on other jobs" in app.bulk.jobs(action.id, "skipped")[0].why

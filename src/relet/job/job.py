@@ -123,6 +123,8 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     """If it dies, its line goes on without it."""
     searchable: tuple[str, ...] = ()
     """Paths to the arguments whose keyed hashes are stored with them, if they are encrypted."""
+    copied_by: str | None = None
+    """The bulk action that made it, if it has a unique key and no call has given it other arguments: its id in hexadecimal."""
 
     def bound(self, own_us: int | None, of_task_us: int | None) -> int | None:
         """So long after its enqueue, if that is bounded still."""

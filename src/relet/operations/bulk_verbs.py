@@ -11,12 +11,13 @@ from msgspec.structs import replace
 from relet.errors import NotFound, Refused, UsageError
 from relet.job.envelope import key_of, readable
 from relet.job.ids import id_text
-from relet.job.job import NewJob
+from relet.job.job import NewJob, ParentEnd
 from relet.job.state import State
 from relet.operations.matching import WAITS, JobQuery
 from relet.records.record import words_of
 from relet.runtime.clock import Ids
 from relet.store.engine.options import options_of
+from relet.store.port.dependency_rows import EdgeRow
 from relet.store.port.operating import DeadLetterFacts
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
@@ -126,7 +127,7 @@ def _again(doing: BulkRun, row: JobRow, was: Was) -> str:
 
 
 def _copy(doing: BulkRun, row: JobRow, was: Was) -> str:
-    if doing.store.insights.parents(row.id, 1):
+    if not all(_is_run_before(doing, row, edge) for edge in doing.store.insights.parents(row.id)):
         return "it depends on other jobs, which a copy would not wait for"
     if options_of(row.options).flow is not None:
         return "it is part of a flow, which would not wait for a copy"
@@ -135,6 +136,7 @@ def _copy(doing: BulkRun, row: JobRow, was: Was) -> str:
     ):  # jobs are selected newest first, but ids have to rise along a line: a later action goes by them
         was = doing.remembered[row.id] = replace(was, copy_id=doing.ids.job(), provisional=False)
     options = replace(options_of(row.options), batch=None, fire=None, admitted=(), lifted_us=None)
+    options = replace(options, copied_by=None if options.unique is None else doing.id.hex())
     needs = tuple(words_of(row.needs))
     job = NewJob(
         was.copy_id,
@@ -147,7 +149,27 @@ def _copy(doing: BulkRun, row: JobRow, was: Was) -> str:
         run_at=was.run_at,
     )
     ((made, _),) = doing.store.enqueue([job])
-    return "" if made == job.id else f"job {id_text(made)} has its unique key"
+    return "" if made == job.id else _key_taken(doing, job, made)
+
+
+def _is_run_before(doing: BulkRun, row: JobRow, edge: EdgeRow) -> bool:
+    """Whether the job came after this parent only because that still had its unique key."""
+    key = options_of(row.options).unique
+    if key is None or (edge.name, edge.need) != (row.task, ParentEnd.END):
+        return False
+    parent = doing.store.insights.job(edge.parent_id)
+    return parent is not None and options_of(parent.options).unique == key
+
+
+def _key_taken(doing: BulkRun, job: NewJob, holder_id: bytes) -> str:
+    """Jobs are copied oldest first: the action's own copy of an older one must not keep newer arguments from running.
+
+    A job that has its place in a line is never changed."""
+    holder = None if job.options.order is not None else doing.store.insights.job(holder_id)
+    if holder is None or options_of(holder.options).copied_by != doing.id.hex() or holder.args == job.args:
+        return f"job {id_text(holder_id)} has its unique key"
+    ((made, _),) = doing.store.enqueue([replace(job, rerun=True)])
+    return "" if made == job.id else f"the copy {id_text(made)} has its unique key, and has taken its arguments"
 
 
 def _cancel_copies(doing: BulkRun, jobs: Jobs) -> list[str]:
