@@ -43,6 +43,17 @@ def test_of_many_copies_with_one_key_the_newest_counts(app: App, options: dict[s
     assert [job.args["text"] for job in app.jobs.list(state="ready")] == ["last"]
 
 
+def test_the_newest_job_of_a_key_is_copied_however_it_has_ended(app: App) -> None:
+    save = saving(app, rerun=True)
+    save.enqueue(7, "first")
+    work_off(app)
+    save.enqueue(7, "last").cancel()
+
+    assert app.jobs.again_all(task="save") == 1
+
+    assert [job.args["text"] for job in app.jobs.list(state="ready")] == ["last"]
+
+
 @pytest.mark.parametrize("many", [False, True])
 def test_a_dead_letter_with_other_arguments_has_their_key(app: App, many: bool) -> None:
     save, patch = saving(app), {"number": 8, "text": "good"}

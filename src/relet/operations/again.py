@@ -48,11 +48,16 @@ def run_again(call: Invocation, given: RunAgain) -> EnqueuedJob:
 @act("jobs.run-again-matching", "/jobs/again")
 def run_many_again(call: Invocation, given: ManyJobs) -> Changes:
     """Enqueue every job anew that matches and has succeeded or was cancelled, or those named; with `dry_run`, count them."""
+    seen = set[tuple[str, str]]()
 
     def again(found: ChosenJob) -> Change:
         row, of = found.row, id_text(found.id)
         if row is None:
             return ENDED.left(found.id, None)
+        if (key := _key_of_last_call(call, row)) is not None:
+            if key in seen:  # the copy of the newer one may have ended already
+                return bulk.refused(of, "a newer job with its unique key stands for it", row.state)
+            seen.add(key)
         try:
             job = call.enqueue(row.task, _args(row), **_options(row), **_giving_way(call, row, "debounce", "replace"))
         except UsageError as error:  # its arguments do not fit the task any more
@@ -60,7 +65,8 @@ def run_many_again(call: Invocation, given: ManyJobs) -> Changes:
         return copied(row, job)
 
     fitting = ENDED if given.ids is None else NAMED
-    return bulk.each(call, _in_order(call, chosen(call, given, fitting)), again, fitting.stands, dry_run=given.dry_run)
+    found = _in_order(call, _last_calls_first(call, chosen(call, given, fitting)))
+    return bulk.each(call, found, again, fitting.stands, dry_run=given.dry_run)
 
 
 def copied(row: JobRow, copy: EnqueuedHandle) -> Change:
@@ -79,6 +85,23 @@ def _in_order(call: Invocation, found: Iterable[ChosenJob]) -> Iterator[ChosenJo
         else:
             yield one
     yield from (ChosenJob(job_id, call.store.insights.job(job_id)) for job_id in sorted(ordered))
+
+
+def _last_calls_first(call: Invocation, found: Iterable[ChosenJob]) -> Iterator[ChosenJob]:
+    """Jobs are found state by state, or as they were named: those of which the last call counts are put newest first."""
+    keyed: list[bytes] = []
+    for one in found:
+        if one.row is not None and _key_of_last_call(call, one.row) is not None:
+            keyed.append(one.id)
+        else:
+            yield one
+    yield from (ChosenJob(job_id, call.store.insights.job(job_id)) for job_id in sorted(keyed, reverse=True))
+
+
+def _key_of_last_call(call: Invocation, row: JobRow) -> tuple[str, str] | None:
+    """Its task and unique key, if the last call with them counts."""
+    key = options_of(row.options).unique
+    return (row.task, key) if key is not None and _giving_way(call, row, "debounce", "replace") else None
 
 
 def _args(row: JobRow) -> dict[str, Any]:
