@@ -68,6 +68,22 @@ def test_a_dead_letter_with_other_arguments_has_their_key(app: App, many: bool) 
     assert save.enqueue(8, "later").created
 
 
+def test_a_dead_letter_of_an_older_signature_gets_the_key_of_its_new_arguments(app: App, url: str) -> None:
+    with App(url) as before:
+
+        @before.task(name="save", unique="save:{number}")
+        def older(number: int, text: int) -> None: ...
+
+        dead = older.enqueue(7, 0)
+    save = saving(app)
+    work_off(app)
+
+    app.dead.retry(dead.id, patch={"number": 8, "text": "good"})
+
+    assert save.enqueue(7, "other work").created
+    assert save.enqueue(8, "the same work").id == dead.id
+
+
 def test_a_dead_letter_stays_dead_if_the_key_of_its_new_arguments_is_taken(app: App) -> None:
     save = saving(app)
     dead = save.enqueue(7, "bad")

@@ -7,8 +7,9 @@ from typing import Any, Protocol, cast
 
 import msgspec
 
-from relet.errors import Refused, UsageError
+from relet.errors import PayloadError, Refused, UsageError
 from relet.job.by_name import encode_by_name
+from relet.job.codec import Codec
 from relet.job.envelope import readable
 from relet.job.payload import read_word
 from relet.operations.operation import Invocation, Name
@@ -63,10 +64,18 @@ def _new_key(call: Invocation, job_id: bytes, args: str) -> str | None:
     if row is None or task is None or (template := task.spec.unique) is None:
         return None
     try:
-        old, new = (template.render(task.codec.arguments(text), task.app.hash_key) for text in (row.args, args))
-    except UsageError:
+        old, new = (template.render(_values(task.codec, text), task.app.hash_key) for text in (row.args, args))
+    except (UsageError, Refused):
         return None
     return new if old == options_of(row.options).unique else None
+
+
+def _values(codec: Codec, text: str) -> dict[str, Any]:
+    """Arguments by name; as JSON has them if they no longer fit the task, which may be why the job is dead."""
+    try:
+        return codec.arguments(text)
+    except PayloadError:
+        return _own(text)
 
 
 def _own(text: str) -> dict[str, Any]:
