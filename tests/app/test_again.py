@@ -38,3 +38,12 @@ def test_a_copy_is_a_part_of_an_open_transaction(app: App) -> None:
         raise KeyError
 
     assert [job.id for job in app.jobs.list()] == [old.id]
+
+
+def test_a_copy_that_runs_in_line_can_use_the_app() -> None:
+    app = App("sqlite:///:memory:")
+    child = app.task(name="child")(lambda: 7)
+    parent = app.task(name="parent")(lambda: child.enqueue().result(0))
+
+    with app.inline():
+        assert app.jobs.again(parent.enqueue().id).result(0) == 7

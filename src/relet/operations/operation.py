@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Container, Mapping
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import ExitStack, suppress
 from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, Generic, Protocol, TypeVar, get_type_hints
 from uuid import UUID
@@ -144,9 +144,14 @@ class Invocation(msgspec.Struct):
             self.store = self.held.enter_context(self.app.shared.use())
 
     def enqueue(self, task: str, args: Mapping[str, Any], **options: Any) -> EnqueuedHandle:
-        """Enqueue by name, and at once: the shared connection would put off a call of the thread that holds it."""
-        with nullcontext() if self.held is None else self.app.shared.through(self.store):
+        """Enqueue by name, without holding the shared connection: that would put off this call, and those of a job that runs in
+        line."""
+        if self.held is not None:
+            self.held.close()
+        try:
             return self.app.enqueue_by_name(task, args, **options)
+        finally:
+            self.let_others_in()
 
     def change(self, found: Callable[[], T], act: Callable[[], object], *, new: bool = False) -> T:
         """Run `act`, which creates or changes something, and return `found()` afterwards. The audit log gets the subject before

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob
-from relet.store.connections.room import Room, part_of
+from relet.store.connections.room import Room
 from relet.store.connections.within import here, within
 from relet.store.connections.writing import Ticket
 from relet.store.open import place_of
@@ -48,13 +48,8 @@ class SharedStore:
     @contextmanager
     def through(self, store: Store) -> Generator[None]:
         """Within this block, whatever this thread does goes through this store, which is its own: nobody waits for it, and it
-        waits for nobody. If it is that of an open transaction, the block is a part of that."""
-        place, around = place_of(self._url()), self.transaction
-        if around is not None and around.store is store:
-            room = part_of(store, place, around.connection, around)
-        else:
-            room = Room(self._open, store, place=place)
-        with within(room):
+        waits for nobody."""
+        with within(Room(self._open, store, place=place_of(self._url()))):
             yield
 
     @property
