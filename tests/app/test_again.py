@@ -1,6 +1,8 @@
 """`app.jobs.again` says what has become of its copy."""
 
-from contextlib import suppress
+import sqlite3
+from contextlib import closing, suppress
+from pathlib import Path
 
 import pytest
 
@@ -47,3 +49,15 @@ def test_a_copy_that_runs_in_line_can_use_the_app() -> None:
 
     with app.inline():
         assert app.jobs.again(parent.enqueue().id).result(0) == 7
+
+
+def test_a_copy_is_a_part_of_a_bound_transaction_on_sqlite(tmp_path: Path) -> None:
+    with App(f"sqlite+stdlib:///{tmp_path}/app.db") as app, closing(sqlite3.connect(tmp_path / "app.db")) as connection:
+        old = app.task(name="t")(lambda: None).enqueue()
+
+        with app.bind(connection):
+            copy = app.jobs.again(old.id)
+
+        assert len(app.jobs.list()) == 1
+        connection.commit()
+        assert copy.state == "ready"
