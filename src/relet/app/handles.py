@@ -78,6 +78,11 @@ class Reader(Steered, Protocol):
         """The real clock: a wait takes real time, also where the store's clock is a manual one."""
         ...
 
+    @property
+    def when_enqueued(self) -> Callable[[], object] | None:
+        """Runs what is due, in a test that runs jobs in line."""
+        ...
+
     def warn_on_loop(self, said: str, better: str, level: int) -> None:
         """Warn, once, if an event loop runs in this thread."""
         ...
@@ -327,6 +332,9 @@ def until_ended(
     clock = app.patience
     deadline = None if timeout is None else clock.steady() + to_us(timeout, name="timeout")
     seen = yield 0
+    if not ended(seen) and app.when_enqueued is not None and app.shared.transaction is None:
+        app.when_enqueued()  # it was triggered or retried, not enqueued, and there is no worker
+        seen = yield 0
     if ended(seen):
         return seen
     app.shared.refuse_vain_wait(what, waited_for)
