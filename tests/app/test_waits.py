@@ -1,6 +1,9 @@
 """A wait for a job that no plain enqueue has made does not last for ever."""
 
+import pytest
+
 from relet import App, Reject
+from relet.errors import JobFailed, UsageError
 
 
 def test_in_line_a_wait_runs_what_was_triggered_or_retried() -> None:
@@ -18,3 +21,20 @@ def test_in_line_a_wait_runs_what_was_triggered_or_retried() -> None:
         job = fussy.enqueue(-1)
         app.dead.retry(job.id, patch={"n": 1})
         assert job.result(0) == 1
+
+
+def test_a_wait_for_what_its_own_transaction_has_triggered_or_retried_is_refused(app: App) -> None:
+    @app.task
+    def hopeless() -> None:
+        raise Reject("no")
+
+    dead = hopeless.enqueue()
+    with app.worker(), pytest.raises(JobFailed):
+        dead.result(10)
+    schedule = app.schedules.upsert("yearly", hopeless.call(), cron="0 3 1 1 *")
+
+    with app.transaction():
+        app.dead.retry(dead.id)
+        for job in (dead, app.job(schedule.trigger())):
+            with pytest.raises(UsageError, match="a transaction is open here"):
+                job.result(1)

@@ -95,6 +95,7 @@ class Dead(Subject):
         Raises NotFound, PayloadError (the patch does not fit the task) and UniqueConflict (another job holds its unique key).
         """
         do(self._app, dead.retry, by, id=as_uuid(job_id), patch=dict(patch or {}))
+        self._app.shared.note_written(as_uuid(job_id).bytes)
 
     def retry_all(
         self,

@@ -65,7 +65,10 @@ class RoutineHandle(Handle):
     def trigger(self, *, force: bool = False, by: str = "", job_id: UUID | None = None) -> UUID:
         """Run the routine now, and return the job's id. Raises Refused if it is disabled, is running, or waits for a dependency,
         unless you pass `force`. Pass `job_id` to make a repeated call safe: one id creates one job."""
-        return do(self._app, self._of.trigger, by, name=self.name, force=force, job_id=job_id).job_id
+        made: UUID = do(self._app, self._of.trigger, by, name=self.name, force=force, job_id=job_id).job_id
+        if job_id is None:  # else an earlier call may have made it
+            self._app.shared.note_written(made.bytes)
+        return made
 
     def backfill(
         self, start: datetime, end: datetime, *, limit: int = 1_000, by: str = "", dry_run: bool = False

@@ -63,6 +63,11 @@ class SharedStore:
         room = self._brought()
         return room if room is not None and room.lasts else None
 
+    def note_written(self, job_id: bytes) -> None:
+        """This job was made ready otherwise than by an enqueue. Within a transaction nobody can run it before the commit."""
+        if (room := self.transaction) is not None:
+            room.written.add(job_id)
+
     def refuse_vain_wait(self, what: str, waited_for: bytes = b"") -> None:
         """Raise UsageError where the calling code holds up what it is about to wait for."""
         room = self.transaction
