@@ -41,6 +41,18 @@ def _driver(ref: weakref.ref[Any]) -> Any:
     return getattr(connection, "_conn", connection)
 
 
+def _locking_of_django() -> list[object]:
+    """Django's connections of this thread whose `atomic()` takes the lock as it begins. Another one may have only read."""
+    db: Any = sys.modules.get("django.db")
+    if db is None or not sys.modules["django.conf"].settings.configured:
+        return []
+    return [
+        one.connection
+        for one in db.connections.all(initialized_only=True)
+        if one.in_atomic_block and getattr(one, "transaction_mode", None) in ("IMMEDIATE", "EXCLUSIVE")
+    ]
+
+
 def close_abandoned() -> None:
     """Close connections that were dropped in a transaction, as by a task that raised before its commit. They refer to themselves,
     so they keep the lock until Python collects garbage; and a process that only waits makes none."""
@@ -55,7 +67,7 @@ def caller_writes(file: str, made: Mapping[int, tuple[str, int]]) -> bool:
     `made`: connections by their `id`, with their file and who has made them, as far as that is known."""
     me = who()
     makers = (me, threading.get_ident())  # a call that blocks holds up its thread, in whichever async task it is made
-    pooled = [_driver(ref) for ref, owner in _LENT.get() if owner == me]
+    pooled = [_driver(ref) for ref, owner in _LENT.get() if owner == me] + _locking_of_django()
     for found in gc.get_objects():
         if issubclass(type(found), sqlite3.Connection) and _writes(found):
             path, maker = made.get(id(found)) or (None, me)

@@ -1,0 +1,27 @@
+"""A write that cannot join Django's transaction on SQLite does not wait for that transaction's lock."""
+
+from pathlib import Path
+
+import pytest
+from django.db import transaction
+
+from relet import App
+from relet.contrib.django import url
+from relet.errors import UsageError
+from tests.app.test_django import project, use_database
+
+__all__ = ["project"]
+
+
+def test_a_cancel_in_an_immediate_block_is_refused_and_works_on_commit(tmp_path: Path) -> None:
+    options = {"transaction_mode": "IMMEDIATE"}
+    use_database(ENGINE="django.db.backends.sqlite3", NAME=str(tmp_path / "django.db"), OPTIONS=options)
+    with App(url()) as app:
+        job = app.task(name="t")(lambda: None).enqueue()
+
+        with transaction.atomic():
+            with pytest.raises(UsageError, match="would wait for its own end"):
+                job.cancel()
+            transaction.on_commit(job.cancel)
+
+        assert job.state == "cancelled"
