@@ -8,6 +8,8 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+import anyio
+import asyncpg
 import psycopg
 import pytest
 from sqlalchemy import event
@@ -107,3 +109,36 @@ def test_a_connection_in_pipeline_mode_enqueues_as_any_other(kept_pg_url: str) -
             assert [ship.options(tx=db).enqueue(1).created for _ in range(2)] == [True, False]
         assert asyncio.run(awaited()) == [False, True]
         assert work_off(app) == 2
+
+
+def test_an_enqueue_in_a_cancelled_scope_of_anyio_leaves_no_key_without_its_job(
+    kept_pg_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Such a scope cancels each later await, too."""
+    write, execute = asyncpg.Connection.executemany, asyncpg.Connection.execute
+    scopes: list[anyio.CancelScope] = []
+
+    async def cancelled(*args: Any) -> None:
+        await write(*args)
+        scopes[0].cancel()
+        await anyio.sleep_forever()
+
+    async def late(*args: Any) -> None:
+        await asyncio.sleep(0.001)  # as after a cancelled statement, whose end asyncpg awaits first
+        await execute(*args)
+
+    async def main() -> None:
+        db = await asyncpg.connect(kept_pg_url)
+        async with db.transaction():
+            with monkeypatch.context() as patch, anyio.CancelScope() as scope:
+                scopes.append(scope)
+                patch.setattr(asyncpg.Connection, "executemany", cancelled)
+                patch.setattr(asyncpg.Connection, "execute", late)
+                await ship.options(tx=db).aenqueue(1)
+        await db.close()
+        assert scope.cancelled_caught
+
+    with shop(kept_pg_url) as (app, ship):
+        asyncio.run(main())
+        assert ship.enqueue(1).created
+        assert work_off(app) == 1

@@ -48,6 +48,9 @@ _KINDS = {
 
 T = TypeVar("T")
 
+TIDY_S = 5
+"""How long the rollback of an enqueue may hold up its cancellation."""
+
 Wanted = str | Step
 """SQL as it is, or a named statement."""
 
@@ -116,7 +119,8 @@ class Transactions:
 
         async def run(wanted: Wanted) -> list[Row]:
             if isinstance(wanted, str):
-                return plain(await foreign.execute(wanted, {}))
+                work = foreign.execute(wanted, {})
+                return plain(await (_uncancelled(work) if wanted == ROLL_BACK else work))
             sql, rows = self._prepared(wanted)
             if wanted.fetch:
                 return [found for row in rows for found in plain(await foreign.execute(sql, row))]
@@ -259,6 +263,21 @@ async def _adrive(steps: Enqueueing[T], run: Callable[[Wanted], Awaitable[list[R
                 wanted = steps.send(rows)
     except StopIteration as done:
         return done.value
+
+
+async def _uncancelled(work: Awaitable[T]) -> T:
+    """A cancellation is raised only when this is done, or has had `TIDY_S`: the scopes of anyio cancel each await."""
+    import asyncio
+
+    task, cancelled = asyncio.ensure_future(asyncio.wait_for(work, TIDY_S)), None
+    while not task.done():
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError as error:
+            cancelled = error
+    if cancelled is not None:
+        raise cancelled from (None if task.cancelled() else task.exception())
+    return task.result()
 
 
 def _unwrapped(tx: Any) -> tuple[str, Any]:
