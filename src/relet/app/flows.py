@@ -37,5 +37,5 @@ class Flows:
 
     def emit(self, event: str, value: Any = True, *, by: str = "") -> int:
         """Like `app.emit`, but with an entry in the audit log, for a person's decision. Returns the number of waits that it
-        ended."""
+        ended. Unlike `app.emit`, it joins neither `app.bind` nor Django's `atomic()`."""
         return do(self._app, flows.emit, by, event=event, value=flows.plain(event, value)).answered
