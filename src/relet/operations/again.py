@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
 
@@ -65,8 +65,8 @@ def run_many_again(call: Invocation, given: ManyJobs) -> Changes:
         return copied(row, job)
 
     fitting = ENDED if given.ids is None else NAMED
-    found = _in_order(call, _last_calls_first(call, chosen(call, given, fitting)))
-    return bulk.each(call, found, again, fitting.stands, dry_run=given.dry_run)
+    found = _put_last(call, chosen(call, given, fitting), partial(_key_of_last_call, call), newest_first=True)
+    return bulk.each(call, _in_order(call, found), again, fitting.stands, dry_run=given.dry_run)
 
 
 def copied(row: JobRow, copy: EnqueuedHandle) -> Change:
@@ -78,24 +78,20 @@ def copied(row: JobRow, copy: EnqueuedHandle) -> Change:
 
 def _in_order(call: Invocation, found: Iterable[ChosenJob]) -> Iterator[ChosenJob]:
     """Jobs are found newest first, which would reverse a line: those with an order key come last, the oldest first."""
-    ordered: list[bytes] = []
-    for one in found:
-        if one.row is not None and options_of(one.row.options).order is not None:
-            ordered.append(one.id)
-        else:
-            yield one
-    yield from (ChosenJob(job_id, call.store.insights.job(job_id)) for job_id in sorted(ordered))
+    return _put_last(call, found, lambda row: options_of(row.options).order is not None, newest_first=False)
 
 
-def _last_calls_first(call: Invocation, found: Iterable[ChosenJob]) -> Iterator[ChosenJob]:
-    """Jobs are found state by state, or as they were named: those of which the last call counts are put newest first."""
-    keyed: list[bytes] = []
+def _put_last(
+    call: Invocation, found: Iterable[ChosenJob], which: Callable[[JobRow], object], *, newest_first: bool
+) -> Iterator[ChosenJob]:
+    """Jobs are found state by state, or as they were named. These come behind the others, by age."""
+    last: list[bytes] = []
     for one in found:
-        if one.row is not None and _key_of_last_call(call, one.row) is not None:
-            keyed.append(one.id)
+        if one.row is not None and which(one.row):
+            last.append(one.id)
         else:
             yield one
-    yield from (ChosenJob(job_id, call.store.insights.job(job_id)) for job_id in sorted(keyed, reverse=True))
+    yield from (ChosenJob(job_id, call.store.insights.job(job_id)) for job_id in sorted(last, reverse=newest_first))
 
 
 def _key_of_last_call(call: Invocation, row: JobRow) -> tuple[str, str] | None:

@@ -131,9 +131,8 @@ def _copy(doing: BulkRun, row: JobRow, was: Was) -> str:
         return "it depends on other jobs, which a copy would not wait for"
     if options_of(row.options).flow is not None:
         return "it is part of a flow, which would not wait for a copy"
-    if (
-        was.provisional
-    ):  # jobs are selected newest first, but ids have to rise along a line: a later action goes by them
+    # Jobs are selected newest first, but ids have to rise along a line: a later action goes by them.
+    if was.provisional:
         was = doing.remembered[row.id] = replace(was, copy_id=doing.ids.job(), provisional=False)
     options = replace(options_of(row.options), batch=None, fire=None, admitted=(), lifted_us=None)
     options = replace(options, copied_by=None if options.unique is None else doing.id.hex())
