@@ -124,7 +124,7 @@ def test_an_enqueue_in_a_cancelled_scope_of_anyio_leaves_no_key_without_its_job(
         await anyio.sleep_forever()
 
     async def late(*args: Any) -> None:
-        await asyncio.sleep(0.001)  # as after a cancelled statement, whose end asyncpg awaits first
+        await asyncio.sleep(0)  # as after a cancelled statement, whose end asyncpg awaits first
         await execute(*args)
 
     async def main() -> None:
