@@ -299,15 +299,19 @@ def test_in_another_folder(monkeypatch):
 """
 
 
-@pytest.mark.parametrize("named_by", ["shell", ".env"])
+@pytest.mark.parametrize(
+    "env_file",
+    ["", "DATABASE='{}'\nRELET_URL=${{DATABASE}}\n", "no variable\nRELET_URL={}\n"],
+    ids=["shell", "filled in", "untidy"],
+)
 def test_a_test_that_changes_its_folder_or_environment_does_not_reach_the_store_of_the_program(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, named_by: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, env_file: str
 ) -> None:
     url = f"sqlite:///{tmp_path}/named.db"
-    if named_by == "shell":
+    if not env_file:
         monkeypatch.setenv("RELET_URL", url)
     else:
-        (tmp_path / ".env").write_text(f'DEBUG=1\nRELET_URL="{url}"\n')
+        (tmp_path / ".env").write_text(env_file.format(url))
     (tmp_path / "data").mkdir()
     (tmp_path / "relet.toml").write_text('url = "sqlite:///filed.db"')
     (tmp_path / "shop.py").write_text(ELSEWHERE.format(named=url))

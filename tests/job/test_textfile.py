@@ -9,7 +9,7 @@ from relet.cli.up_files import _programs
 from relet.errors import UsageError
 from relet.job.textfile import decoded
 from relet.settings import Settings
-from relet.supervise.envfile import variables
+from relet.settings.envfile import variables
 
 
 def settings(file: Path) -> object:

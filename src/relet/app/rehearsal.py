@@ -6,7 +6,6 @@ One that has not must not write where the program does, for there are workers th
 from __future__ import annotations
 
 import os
-import re
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -15,6 +14,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, cast
 
+from relet.errors import UsageError
 from relet.job.state import State
 from relet.store.connections.room import Room
 from relet.store.port.rows import JobFilter
@@ -129,10 +129,13 @@ def is_of_program(url: str, source: str, folder: Path | None) -> bool:
 
 def _is_in_env_file(url: str, start: Path) -> bool:
     """Whether the project's `.env` sets RELET_URL to this. Programs load that as they are imported: after pytest has begun."""
-    line = rf"""(?m)^\s*(export\s+)?RELET_URL\s*=\s*['"]?{re.escape(url)}['"]?(\s|$)"""
-    for folder in (start, *start.parents):
-        with suppress(OSError):
-            return re.search(line, (folder / ".env").read_text("utf-8-sig", "replace")) is not None
+    from relet.settings.envfile import variables
+
+    for file in (folder / ".env" for folder in (start, *start.parents)):
+        with suppress(UsageError):
+            return variables(file).get("RELET_URL") == url
+        with suppress(OSError):  # it is there, with a line that other readers pass over
+            return url.encode() in file.read_bytes()
     return False
 
 

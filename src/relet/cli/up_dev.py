@@ -11,8 +11,8 @@ from threading import Event, Thread
 
 from relet.runtime.clock import MS, SECOND, Clock
 from relet.runtime.events import Emitter
+from relet.settings.envfile import variables
 from relet.supervise.control import Answer, Reload
-from relet.supervise.envfile import variables
 
 FILES = (".env", ".env.local")
 """The weaker one first; what the environment said at the start is stronger than both."""

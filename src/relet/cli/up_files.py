@@ -50,7 +50,7 @@ def run_import(args: Namespace, out: Output) -> None:
 
 def _programs(file: Path, environment: str) -> list[Imported]:
     from relet.job.textfile import decoded
-    from relet.supervise.envfile import variables
+    from relet.settings.envfile import variables
     from relet.supervise.imported import of_ecosystem, of_procfile
 
     text = decoded(file.read_bytes(), file)

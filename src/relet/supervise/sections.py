@@ -28,9 +28,9 @@ from msgspec.structs import replace
 from relet.errors import SettingsError, UsageError
 from relet.job.textsafe import shown
 from relet.settings import Settings, kinds
+from relet.settings.envfile import variables
 from relet.settings.sources import closest, other_table
 from relet.settings.table import BY_NAME
-from relet.supervise.envfile import variables
 from relet.supervise.program import Bounds, Program, ProgramKind, Restarts, Scaling
 from relet.work.supervisor_client import REPORT_US
 

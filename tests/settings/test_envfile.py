@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from relet.errors import UsageError
-from relet.supervise.envfile import variables
+from relet.settings.envfile import variables
 
 WRITTEN = {
     "x": "x",
