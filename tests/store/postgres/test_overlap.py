@@ -113,8 +113,9 @@ def test_the_caller_works_while_the_server_has_the_whole_turn(worker, store, raw
 
 
 @pytest.mark.parametrize("most", [4, MANY])
-def test_claims_have_their_own_arguments_in_whatever_order_their_jobs_lie(store, raw, most):
-    jobs = [replace(job, args=f'{{"n":{n}}}') for n, job in enumerate(news(4))]
+@pytest.mark.parametrize("width", [1, 300], ids=["copied", "looked up"])
+def test_claims_have_their_own_arguments_in_whatever_order_their_jobs_lie(store, raw, most, width):
+    jobs = [replace(job, args=f'{{"n":{n:{width}}}}') for n, job in enumerate(news(4))]
     put(store, *reversed(jobs))
     raw.execute("delete from relet.job where id = %s", (jobs[2].id.hex(),))
 

@@ -189,9 +189,11 @@ def _claims(rows: list[Row], now: int, want: Want, cipher: Cipher | None) -> tup
     """In the order of the lanes, and of the places in each: jobs come as they lie on disk."""
     lanes: dict[tuple[str, int], list[Claim]] = {(lane.queue, lane.rank): [] for lane in want.lanes}
     for row in rows:
-        epoch, task, queue, rank, flags, *counts, cancel, job_ids, seqs, ready_at = row[7:20]
+        epoch, task, queue, rank, flags, *counts, cancel, job_ids, seqs, ready_at, copies = row[7:21]
         found, args, options, created_at = row[-4:]
-        if found is not None or args is None:
+        if copies is not None:
+            args, options, created_at = copies, [None] * len(copies), ready_at
+        elif found is not None or args is None:
             args, options, created_at = (_in_order(job_ids, found, column) for column in row[-3:])
         if cipher is not None:
             ((cancel, *args),) = cipher.rows("claim_lane", [(cancel, *args)])

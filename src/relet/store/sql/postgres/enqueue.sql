@@ -22,7 +22,7 @@ fresh as (
 on conflict do nothing
 
 -- name: part_inserted
-    returning id, task, queue, -priority as rank, needs, created_at)
+    returning id, task, queue, -priority as rank, needs, created_at, relet.copy_of(args, options, needs) as copy)
 
 -- name: part_due
 -- When each is due: an absolute time, or a delay from now. The ids come in order here, so that a job's place among them is
@@ -43,8 +43,9 @@ now as (
 -- name: part_ready
 -- All of them at once.
 , now as (
-    insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
-    select f.queue, f.rank, relet.next_seq(), f.id, f.task, f.needs, :flags, 0, 0, 0, 0, 0, f.created_at
+    insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at,
+                             args)
+    select f.queue, f.rank, relet.next_seq(), f.id, f.task, f.needs, :flags, 0, 0, 0, 0, 0, f.created_at, f.copy
     from fresh f)
 
 -- name: part_closed
@@ -60,10 +61,11 @@ fresh as (
     insert into relet.job (id, task, queue, priority, args, options, needs, created_at, trace)
     select :id, :task, :queue, :priority, :args, :options, :needs, relet.now_us(), :trace
     where not exists (select 1 from closed)
-    returning id, task, queue, -priority as rank, needs, created_at),
+    returning id, task, queue, -priority as rank, needs, created_at, relet.copy_of(args, options, needs) as copy),
 now as (
-    insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
-    select f.queue, f.rank, relet.next_seq(), f.id, f.task, f.needs, :flags, 0, 0, 0, 0, 0, f.created_at
+    insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at,
+                             args)
+    select f.queue, f.rank, relet.next_seq(), f.id, f.task, f.needs, :flags, 0, 0, 0, 0, 0, f.created_at, f.copy
     from fresh f)
 select c.name, c.closed_by, c.close_reason from closed c;
 

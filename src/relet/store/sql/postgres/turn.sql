@@ -85,7 +85,7 @@ taken as (
             limit 1000) p
         limit :limit))
     returning r.job_id, r.epoch + 1 as epoch, r.task, r.queue, r.rank, r.seq, r.flags,
-              r.attempt, r.crashes, r.suspicions, r.releases, r.ready_at),
+              r.attempt, r.crashes, r.suspicions, r.releases, r.ready_at, r.args),
 held as (
     insert into relet.running (job_id, session_id, epoch, queue, rank, flags, attempt, crashes, suspicions, releases, claimed_at,
                                ready_at)
@@ -169,7 +169,7 @@ taken as (
         limit :limit))
     returning r.job_id, r.epoch + 1 as epoch, r.task, r.queue, r.rank, r.seq, r.flags as stored,
               r.flags + case when exists (select 1 from room m where m.queue = r.queue) then 32 else 0 end as flags,
-              r.attempt, r.crashes, r.suspicions, r.releases, r.ready_at),
+              r.attempt, r.crashes, r.suspicions, r.releases, r.ready_at, r.args),
 held as (
     insert into relet.running (job_id, session_id, epoch, queue, rank, flags, attempt, crashes, suspicions, releases, claimed_at,
                                ready_at, counted)
@@ -202,22 +202,26 @@ left join (
            array_agg(t.job_id) as ids, array_agg(t.seq) as seqs, array_agg(t.ready_at) as ready,
 
 -- name: part_jobs_few
--- It goes on with their jobs, each looked up by itself.
-           null::uuid[] as found, array_agg(j.args) as args, array_agg(j.options) as options, array_agg(j.created_at) as created
+-- It goes on with their jobs, each looked up by itself, unless `ready` had a copy of its arguments.
+           null::text[] as copies, null::uuid[] as found, array_agg(coalesce(j.args, t.args)) as args,
+           array_agg(j.options) as options, array_agg(coalesce(j.created_at, t.ready_at)) as created
     from taken t
-    left join lateral (select j.args, j.options, j.created_at from relet.job j where j.id = t.job_id limit 1) j on true
+    left join lateral (
+        select j.args, j.options, j.created_at from relet.job j where t.args is null and j.id = t.job_id limit 1) j on true
     group by 1, 2, 3, 4, 5, 6, 7, 8, 9, 10) kind on true
 
 -- name: part_jobs_many
 -- Or with all jobs of a kind in one walk of the index, and only of the days between the bounds: that takes longer to begin, and
--- half as long for each. The ids are said again if they are found in another order.
-           (min(array[t.job_id]))[1] as low, (max(array[t.job_id]))[1] as high
+-- half as long for each. The ids are said again if they are found in another order. Jobs with copies are a kind of their own.
+           array_agg(t.args) filter (where t.args is not null) as copies,
+           (min(array[t.job_id]) filter (where t.args is null))[1] as low,
+           (max(array[t.job_id]) filter (where t.args is null))[1] as high
     from taken t
-    group by 1, 2, 3, 4, 5, 6, 7, 8, 9, 10) kind on true
+    group by 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, t.args is null) kind on true
 cross join lateral (
     select nullif(array_agg(j.id), kind.ids) as found,
            array_agg(j.args) as args, array_agg(j.options) as options, array_agg(j.created_at) as created
-    from relet.job j where j.id = any(kind.ids) and j.id between kind.low and kind.high) jobs
+    from relet.job j where kind.copies is null and j.id = any(kind.ids) and j.id between kind.low and kind.high) jobs
 
 -- name: part_accepted
 -- The jobs whose settles were accepted; null when all were.

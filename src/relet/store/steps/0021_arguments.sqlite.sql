@@ -1,0 +1,1 @@
+-- This step is for PostgreSQL alone.

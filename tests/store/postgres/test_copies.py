@@ -1,0 +1,88 @@
+"""Short arguments are copied into `ready`. No claim can tell whether it was made from the copy or from the job."""
+
+import pytest
+
+from relet.job.job import Options
+from relet.job.limits import QueueRule
+from relet.job.outcome import Ended
+from relet.store.postgres.turn import MANY
+from tests.store.hands import Worker, new, put, put_new
+
+few_and_many = pytest.mark.parametrize("most", [10, MANY])
+
+
+def of_bytes(size):
+    return '{"s":"é' + "x" * (size - 10) + '"}'
+
+
+def copies(raw):
+    return [args for (args,) in raw.execute("select args from relet.ready order by seq")]
+
+
+def mixed():
+    return [
+        new(args=of_bytes(200)),
+        new(args=of_bytes(201)),
+        new(args='{"n":1}', options=Options(timeout_us=5)),
+        new(args='{"n":2}', needs=("gpu=yes",)),
+        new(args='{"n":3}'),
+    ]
+
+
+@pytest.mark.parametrize("together", [False, True])
+def test_only_short_arguments_of_jobs_without_options_and_needs_are_copied(store, raw, together):
+    jobs = mixed()
+    for some in [jobs] if together else [[job] for job in jobs]:
+        put(store, *some)
+
+    assert copies(raw) == [of_bytes(200), None, None, None, '{"n":3}']
+
+
+@few_and_many
+@pytest.mark.parametrize("limited", [(), ("default",)])
+def test_claims_say_what_their_jobs_say_and_come_in_order(store, raw, most, limited):
+    if limited:
+        store.limit_queue("default", QueueRule(9), "ann")
+    jobs = mixed()
+    for job in reversed(jobs):
+        put(store, job)
+
+    claims = Worker(store, offers=("gpu=yes",)).claim(most, limited=limited)
+
+    stored = raw.execute("select uuid_send(id), args, options, created_at from relet.job order by id desc").fetchall()
+    assert [(one.job_id, one.args, one.options, one.created_at) for one in claims] == stored
+
+
+@few_and_many
+def test_a_job_that_comes_back_was_created_when_it_was(store, most):
+    put_new(store, args='{"n":1}')
+    worker = Worker(store)
+    (first,) = worker.claim(most)
+    worker.end(first, Ended.RELEASE)
+
+    (second,) = worker.claim(most)
+
+    assert (second.args, second.created_at) == (first.args, first.created_at)
+    assert second.ready_at > first.ready_at
+
+
+@few_and_many
+def test_whoever_changes_a_job_leaves_no_stale_copy(store, raw, most):
+    changed, _ = put(store, new(args='{"n":1}'), new(args='{"n":2}'))
+
+    raw.execute("""update relet.job set args = '{"n":7}' where id = %s""", (changed.hex(),))
+
+    assert copies(raw) == [None, '{"n":2}']
+    assert [claim.args for claim in Worker(store).claim(most)] == ['{"n":7}', '{"n":2}']
+
+
+@few_and_many
+def test_a_job_is_passed_by_while_it_is_being_changed(store, raw, most):
+    put_new(store, args='{"n":1}')
+    worker = Worker(store)
+
+    with raw.transaction():
+        raw.execute("""update relet.job set args = '{"n":7}'""")
+        assert worker.claim(most) == ()
+
+    assert [claim.args for claim in worker.claim(most)] == ['{"n":7}']
