@@ -67,10 +67,13 @@ def test_a_job_that_comes_back_was_created_when_it_was(store, most):
 
 
 @few_and_many
-def test_whoever_changes_a_job_leaves_no_stale_copy(store, raw, most):
+@pytest.mark.parametrize("in_partition", [False, True])
+def test_whoever_changes_a_job_leaves_no_stale_copy(store, raw, most, in_partition):
     changed, _ = put(store, new(args='{"n":1}'), new(args='{"n":2}'))
+    (partition,) = raw.execute("select tableoid::regclass::text from relet.job order by id").fetchone()
 
-    raw.execute("""update relet.job set args = '{"n":7}' where id = %s""", (changed.hex(),))
+    table = partition if in_partition else "relet.job"
+    raw.execute(f"""update {table} set args = '{{"n":7}}' where id = %s""", (changed.hex(),))
 
     assert copies(raw) == [None, '{"n":2}']
     assert [claim.args for claim in Worker(store).claim(most)] == ['{"n":7}', '{"n":2}']
@@ -86,3 +89,16 @@ def test_a_job_is_passed_by_while_it_is_being_changed(store, raw, most):
         assert worker.claim(most) == ()
 
     assert [claim.args for claim in worker.claim(most)] == ['{"n":7}']
+
+
+@pytest.mark.parametrize("change", ["update relet.job set args = '{}'", "delete from relet.job"])
+def test_a_copy_is_found_by_the_index_on_anybodys_connection(store, raw, change):
+    put_new(store, args='{"n":1}')
+    raw.execute("analyze relet.ready")
+    scans = "select pg_stat_get_xact_numscans('relet.ready'::regclass)"
+
+    with raw.transaction(force_rollback=True):
+        before = raw.execute(scans).fetchone()
+        raw.execute(change)
+        assert raw.execute(scans).fetchone() == before
+        assert copies(raw) == [None]

@@ -3,18 +3,26 @@
 create function relet.copy_of(args text, options text, needs text) returns text language sql immutable parallel safe
     as $$ select case when options is null and needs is null and octet_length(args) <= 200 then args end $$;
 
--- Whoever changes or deletes a job takes its copy away: older code, too, and somebody with psql.
-create function relet.drop_copies() returns trigger language plpgsql as $$
+-- Whoever changes or deletes such a job takes its copy away: older code, too, and somebody with psql, whose plan may be from a time
+-- when `ready` was empty. A deletion asks once for all its rows, which keeps pruning cheap.
+create function relet.drop_copies() returns trigger language plpgsql set enable_seqscan = off set jit = off as $$
+declare
+    jobs uuid[] := array[old.id];
 begin
-    update relet.ready set args = null where job_id = any(array(select id from changed)) and args is not null;
+    if tg_level = 'STATEMENT' then
+        jobs := array(select id from deleted);
+    end if;
+    update relet.ready set args = null where job_id = any(jobs) and args is not null;
     return null;
 end $$;
-create trigger job_updated after update on relet.job
-    referencing old table as changed for each statement execute function relet.drop_copies();
-create trigger job_deleted after delete on relet.job
-    referencing old table as changed for each statement execute function relet.drop_copies();
+create trigger job_changed after update of args, options, needs, created_at on relet.job
+    for each row when (relet.copy_of(old.args, old.options, old.needs) is not null) execute function relet.drop_copies();
+create trigger jobs_deleted after delete on relet.job
+    referencing old table as deleted for each statement execute function relet.drop_copies();
 
--- After `job`: an enqueue locks the tables in this order.
+-- After `job`, as an enqueue locks them. Beside a transaction that locks them the other way round, this step lets go before the
+-- server looks for a deadlock, and ends that one.
+set local lock_timeout = 300;
 alter table relet.ready add column args text;
 
 -- Up to three pairs of a sleeper and a job need no choice of whom to wake, which is the dear part.
