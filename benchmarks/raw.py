@@ -115,7 +115,7 @@ def _turn_postgres(store: PostgresStore, me: bytes, want: Want, held: Held) -> H
     params["epoch"], params["epoch_integers"] = once_or_each([epoch for _, epoch, _ in held], integers)
     with store.link.alone() as tx:
         kinds = [row[7:] for row in tx.execute(statement, statement.values(params)).rows if row[7] is not None]
-    return [one for kind in kinds for one in zip(kind[10], repeat(kind[0]), kind[13])]
+    return [one for kind in kinds for one in zip(kind[-4] or kind[10], repeat(kind[0]), kind[13] or kind[-3])]
 
 
 def _turn_sqlite(store: SqliteStore, me: bytes, want: Want, held: Held) -> Held:
