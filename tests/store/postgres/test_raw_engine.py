@@ -1,0 +1,18 @@
+"""The benchmarks read the answer of a turn by themselves, and have to follow when it changes."""
+
+import pytest
+
+from benchmarks import raw
+from relet.job.state import State
+from relet.store.postgres.turn import MANY
+
+
+@pytest.mark.parametrize("size", [2, MANY])
+def test_the_raw_engine_runs_and_settles_each_job(store, size):
+    jobs, seen = raw.jobs(3), []
+    store.enqueue(jobs)
+
+    raw.drain(store, size, 60, seen.extend)
+
+    assert sorted(seen) == [(job.id, 1, job.args) for job in jobs]
+    assert store.insights.counts(cap=10)[State.SUCCEEDED] == 3
