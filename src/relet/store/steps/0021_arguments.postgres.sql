@@ -21,7 +21,7 @@ create trigger jobs_deleted after delete on relet.job
     referencing old table as deleted for each statement execute function relet.drop_copies();
 
 -- After `job`, as an enqueue locks them. Beside a transaction that locks them the other way round, this step lets go before the
--- server looks for a deadlock, and ends that one.
+-- server looks for a deadlock, which might end that transaction.
 set local lock_timeout = 300;
 alter table relet.ready add column args text;
 
