@@ -75,7 +75,9 @@ class Libraries:
                 file = self._files[real] = _File()
                 file.shared = _open_elsewhere(real)
                 listen_to_pools()
-            if not file.shared:
+            if file.shared:
+                file.holders.discard(holder)  # it has closed by now; asked to step aside, it would wait for itself
+            else:
                 file.holders.add(holder)
             return not file.shared
 

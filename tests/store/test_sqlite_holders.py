@@ -1,0 +1,24 @@
+"""Who is asked to close a file that `sqlite3` wants."""
+
+import sqlite3
+
+from relet.store.sqlite.library import LIBRARIES
+
+
+def test_a_connection_that_opens_anew_at_once_does_not_wait_for_itself(tmp_path):
+    file, asked = tmp_path / "jobs.db", []
+
+    class Quick:
+        def step_aside(self, patience):
+            asked.append(patience)
+            if len(asked) == 1:  # as its own thread would, before the one that asked goes on
+                assert not LIBRARIES.take(file, self)
+                sqlite3.connect(file).close()
+            return ""
+
+    holder = Quick()
+    assert LIBRARIES.take(file, holder)
+
+    sqlite3.connect(file).close()
+
+    assert len(asked) == 1
