@@ -10,7 +10,6 @@ import (
 	"log"
 	"os"
 	"os/signal"
-	"runtime/debug"
 	"syscall"
 	"time"
 )
@@ -34,22 +33,12 @@ func digest(ctx context.Context, job Job) (any, error) {
 	}
 }
 
-// run calls the function for a job's task. A panic fails only that job instead of crashing the process.
-func run(ctx context.Context, job Job) (result any, err error) {
-	defer func() {
-		if cause := recover(); cause != nil {
-			err = fmt.Errorf("panic: %v\n%s", cause, debug.Stack())
-		}
-	}()
-	return digest(ctx, job) // If you have several tasks, switch on job.Task.
-}
-
 func main() {
 	ctx, restore := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	context.AfterFunc(ctx, restore) // A second signal then terminates the process.
 	server := cmp.Or(os.Getenv("RELET_SERVER"), "http://127.0.0.1:8700")
 	worker := map[string]any{"worker": fmt.Sprint("go-", os.Getpid()), "tasks": []string{"text.digest"}, "slots": 100}
-	if err := Work(ctx, server, os.Getenv("RELET_TOKEN"), worker, run); err != nil {
+	if err := Work(ctx, server, os.Getenv("RELET_TOKEN"), worker, digest); err != nil {
 		log.Fatalln("relet:", err)
 	}
 }

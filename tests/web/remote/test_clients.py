@@ -200,3 +200,28 @@ def test_nodejs_worker_keeps_running_when_jobs_fail_with_unusual_errors_or_overs
         assert "nested deeper" in jobs[-2].info().error
         # Two such results would exceed Django's request size limit.
         assert "the result is too large" in jobs[-1].info().error
+
+
+ENQUEUE_IN_NODE = """
+import { enqueue, work } from "./relet.mjs";
+await enqueue("text.digest", { text: "a" }, { maxAttempts: 1, tags: { from: "node" }, at: new Date() });
+const stop = new AbortController();
+const digest = (_, { signal }) => new Promise((_, reject) => (stop.abort(), (signal.onabort = reject)));
+await work("node", { "text.digest": digest }, { grace: 0.1, signal: stop.signal });
+"""
+
+
+def test_node_client_enqueues_a_job_and_gives_it_back_at_shutdown_without_using_an_attempt(tmp_path: Path):
+    with ExitStack() as stack:
+        node = [require_program("node"), "--input-type=module", "-e", ENQUEUE_IN_NODE]
+        deployment = Deployment(f"sqlite:///{tmp_path}/jobs.db", node, stack, tmp_path / "web.log")
+        deployment.server("5m")
+        deployment.network.drop.update(id=1)
+        with deployment.app.shared.use() as store:
+            token = make_token(store, "both", Role.OPERATOR, "ann", scopes=["turns.*", "jobs.enqueue"]).text
+
+        assert deployment.worker(token).wait(TIMEOUT_S) == 0
+
+        (job,) = deployment.app.jobs.list()
+        assert (job.state, job.claims) == ("ready", 1)
+        assert not +deployment.network.drop

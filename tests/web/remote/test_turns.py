@@ -377,6 +377,16 @@ def test_encrypted_job_is_sent_to_a_worker_decrypted_and_only_by_a_server_that_h
 
 
 @pytest.mark.slow
+def test_session_lists_the_encryption_keys_of_the_server_that_it_last_used(site: Site):
+    session = site.open()
+    with ExitStack() as stack:
+        keyed = Site(site.bed, stack, keys="k" * 43)
+        assert keyed.app.keys.list()[0].workers_without
+        keyed.take(session)
+        assert not keyed.app.keys.list()[0].workers_without
+
+
+@pytest.mark.slow
 def test_workflow_can_wait_for_a_remote_job_but_cannot_itself_run_on_a_remote_worker(site: Site):
     def publish(flow: Flow) -> str:
         return flow.run(site.resize.call("a"))

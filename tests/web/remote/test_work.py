@@ -22,7 +22,7 @@ class Client:
 
     def ask(self, *done: Any, lost: bool = False, **more: Any) -> Any:
         me = {"worker": "go", "tasks": ["resize"], "slots": 2, "lease": 100}
-        answer = self.site.post("/work", **me, cursor=self.cursor, done=done, **more)
+        answer = self.site.post("/work", **(me | more), cursor=self.cursor, done=done)
         self.cursor = self.cursor if lost else answer["cursor"]
         return answer
 
@@ -109,3 +109,56 @@ def test_worker_request_with_an_invalid_cursor_is_rejected_but_an_empty_bearer_t
     # The example clients send this header when RELET_TOKEN is not set.
     client.site.headers = {"authorization": "Bearer"}
     assert client.ask()["go"] is None
+
+
+def test_run_that_outlasts_its_timeout_and_grace_period_frees_its_slot(client: Client):
+    for path in "ab":
+        client.site.resize.options(timeout=10, max_attempts=1).enqueue(path)
+    hung = client.ask()["jobs"]
+    waiting = client.site.resize.enqueue("c")
+    client.site.advance(15)
+    answer = client.ask()
+    assert (answer["jobs"], answer["abandoned"]) == ([], [])
+    client.site.advance(20)
+    answer = client.ask()
+    (started,) = answer["jobs"]
+    assert answer["abandoned"] == [f"{one['job']}/{one['claim']}" for one in hung]
+    assert leases(answer, *hung, started) == [0, 0, 90]
+    assert client.ask(of(started, result="c"), drain=True)["go"] == "stop"
+    assert waiting.result(1) == "c"
+
+
+def test_worker_deployed_before_the_server_runs_its_new_task_once_the_server_declares_it(client: Client):
+    app = client.site.app
+    client.cursor, newer = "", {"tasks": ["resize", "crop"]}
+    assert "no task 'crop'" in client.ask(**newer)["warnings"][0]
+    client.site.resize.enqueue("a")
+    (running,) = client.ask(**newer)["jobs"]
+
+    @app.task(name="crop", executor="remote", queue="crops")
+    def crop() -> None: ...
+
+    crop.enqueue()
+    answer = client.ask(**newer)
+    (added,) = answer["jobs"]
+    assert (added["task"], answer["warnings"], leases(answer, running, added)) == ("crop", [], [90, 90])
+    assert ["crops", "images"] in [list(worker.queues) for worker in app.workers.list()]
+
+
+def test_new_task_is_not_served_if_it_runs_in_python_or_the_token_lacks_its_queue(client: Client):
+    app = client.site.app
+    token = app.tokens.add("go", role="operator", scopes=["turns.take", "turns.queue.images"]).token
+    client.site.headers = {"authorization": f"Bearer {token}"}
+    client.cursor, newer = "", {"tasks": ["resize", "crop", "local"]}
+    client.ask(**newer)
+    app.task(name="crop", executor="remote", queue="crops")(lambda: None).enqueue()
+    app.task(name="local", queue="images")(lambda: None).enqueue()
+    answer = client.ask(**newer)
+    assert answer["jobs"] == []
+    assert "turns.queue.crops" in answer["warnings"][0]
+    assert "run by Python workers" in answer["warnings"][1]
+
+
+def test_worker_without_any_known_task_is_asked_to_repeat_its_request(client: Client):
+    assert "Did you mean 'resize'?" in client.site.post("/work", 503, worker="new", tasks=["resiez"])["detail"]
+    assert [worker.name for worker in client.site.app.workers.list()] == ["go"]

@@ -1,0 +1,3 @@
+module relet
+
+go 1.22

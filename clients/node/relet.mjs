@@ -1,0 +1,460 @@
+// The Relet client for Node 18 or newer. It is one file without dependencies, so you can also copy it into a project.
+// relet.d.mts documents the functions and their options.
+import { randomUUID } from "node:crypto";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
+import { format } from "node:util";
+
+const DEFAULT_SERVER = "http://127.0.0.1:8700";
+const DEFAULT_GRACE_S = 30;
+const ABORT_WAIT_MS = 5_000; // At shutdown: the time for aborted tasks to end, and then again for the last report.
+const REQUEST_TIMEOUT_MS = 15_000;
+const ENQUEUE_TIMEOUT_MS = 30_000;
+const POLL_INTERVAL_MS = 250;
+const MAX_TIMER_MS = 2 ** 31 - 1;
+const MAX_RESULT_BYTES = 1_200_000;
+const MAX_BATCH_BYTES = 500_000; // The reports of one request stay well below nginx's default limit of 1 MiB.
+const MAX_ERROR_CHARS = 4_000;
+const MAX_STACK_CHARS = 16_000;
+const MAX_CAUSES = 10;
+const SHUTDOWN_SIGNALS = ["SIGTERM", "SIGINT"];
+
+export class ReletError extends Error {
+  name = "ReletError";
+
+  constructor(message, { cause, ...fields } = {}) {
+    super(message, cause === undefined ? {} : { cause });
+    Object.assign(this, fields);
+  }
+}
+
+// ── Enqueueing ──
+
+export async function enqueue(task, args = {}, options = {}) {
+  const {
+    server,
+    token,
+    signal = AbortSignal.timeout(ENQUEUE_TIMEOUT_MS),
+    idempotencyKey = randomUUID(),
+    ...jobOptions
+  } = options;
+  const endpoint = new Endpoint("/jobs", server, token, { "idempotency-key": idempotencyKey });
+  const fields = Object.entries(jobOptions).map(([name, value]) => [snakeCase(name), value]);
+  const body = encodeJson({ ...Object.fromEntries(fields), task, args });
+  for (let failures = 0; ; failures++) {
+    try {
+      return await endpoint.post(body, "id", signal);
+    } catch (error) {
+      const refusedByProxy = error.status >= 400 && !isTemporary(error.status) && error.status !== 404;
+      if (isRefusal(error) || (refusedByProxy && !error.kind)) throw Object.assign(error, { idempotencyKey });
+      await pause(backoffMs(failures), signal);
+      if (signal.aborted) {
+        const advice = "The job may exist. Enqueue it again with this error's idempotencyKey to get it exactly once.";
+        throw new ReletError(`The server did not confirm the job of ${task}. ${advice}`, {
+          cause: error,
+          idempotencyKey,
+        });
+      }
+    }
+  }
+}
+
+function snakeCase(name) {
+  return name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
+}
+
+// ── Running jobs ──
+
+export async function work(name, tasks, options = {}) {
+  const { signal, ...workerOptions } = options;
+  const worker = new Worker(name, tasks, workerOptions);
+  const shutDown = () => worker.shutDown();
+  if (signal?.aborted) return;
+  if (signal) signal.addEventListener("abort", shutDown);
+  else for (const event of SHUTDOWN_SIGNALS) process.on(event, shutDown);
+  try {
+    await worker.run();
+  } finally {
+    signal?.removeEventListener("abort", shutDown);
+    for (const event of SHUTDOWN_SIGNALS) process.off(event, shutDown);
+  }
+}
+
+/** Repeats `POST /work`, which reports finished runs, renews the lease and claims jobs. */
+class Worker {
+  #tasks;
+  #description;
+  #endpoint;
+  #graceMs;
+  #log;
+  #cursor = "";
+  /** The runs in progress, by "JOB/CLAIM". */
+  #runs = new Map();
+  #outbox = new Outbox();
+  #warnings = [];
+  #draining = false;
+  #stopped = false;
+  #shutdownSteps = [() => this.#drain(), () => this.#abortRuns(), () => this.#abandonRuns(), () => this.#stop()];
+  #shutdownTimer;
+  #request = new AbortController();
+  #wake = () => {};
+
+  constructor(name, tasks, { server, token, grace = DEFAULT_GRACE_S, log = console.error, ...description }) {
+    for (const [task, handler] of Object.entries(tasks)) {
+      if (typeof handler !== "function") throw new TypeError(`The task ${task} must be a function.`);
+    }
+    if (typeof grace !== "number" || !(grace >= 0))
+      throw new TypeError("The option grace must be a number of seconds.");
+    this.#tasks = tasks;
+    this.#description = { worker: name, tasks: Object.keys(tasks), ...description };
+    this.#endpoint = new Endpoint("/work", server, token);
+    this.#graceMs = Math.min(grace * 1000, MAX_TIMER_MS);
+    this.#log = (message) => log(`relet: ${message}`);
+  }
+
+  async run() {
+    try {
+      for (let answer; (answer = await this.#exchange()) && answer.go !== "stop";) {
+        await this.#apply(answer);
+        if (this.#runs.size && this.#outbox.isEmpty) await this.#waitForReport();
+      }
+    } finally {
+      clearTimeout(this.#shutdownTimer);
+      for (const run of this.#runs.values()) run.abandon();
+    }
+  }
+
+  /** Takes the next step of the shutdown, and schedules the step after it. A repeated signal thus skips a wait. */
+  shutDown() {
+    clearTimeout(this.#shutdownTimer);
+    const waitMs = this.#draining ? ABORT_WAIT_MS : this.#graceMs;
+    this.#shutdownSteps.shift()?.();
+    if (this.#shutdownSteps.length) this.#shutdownTimer = setTimeout(() => this.shutDown(), waitMs);
+  }
+
+  #drain() {
+    this.#draining = true;
+    if (this.#cursor && !this.#runs.size) this.#request.abort(); // The request of an idle worker waits for jobs.
+  }
+
+  #abortRuns() {
+    if (this.#runs.size) this.#log(`the grace period is over; aborting ${this.#runs.size} running job(s)`);
+    for (const run of this.#runs.values()) run.abort();
+  }
+
+  #abandonRuns() {
+    for (const run of this.#runs.values()) run.abandon();
+  }
+
+  #stop() {
+    this.#log("stopping without an answer from the server; unreported jobs run again when their lease expires");
+    this.#stopped = true;
+    this.#request.abort();
+  }
+
+  /** Sends a request until the server answers it. Returns nothing if the worker should stop without an answer. */
+  async #exchange() {
+    for (let failures = 0, lastMessage; !this.#stopped;) {
+      const reports = this.#outbox.nextBatch();
+      const fields = JSON.stringify({ ...this.#description, cursor: this.#cursor, drain: this.#draining });
+      const body = `${fields.slice(0, -1)},"done":[${reports.map((report) => report.json)}]}`;
+      this.#request = new AbortController();
+      try {
+        const answer = await this.#endpoint.post(body, "cursor", this.#request.signal);
+        this.#outbox.confirm(reports);
+        if (failures) this.#log("the server answers again");
+        return answer;
+      } catch (error) {
+        if (this.#request.signal.aborted) continue;
+        if (isRefusal(error) && error.status !== 413) {
+          const { status, kind, message } = error;
+          throw new ReletError(`relet: the server refused this worker (${status}): ${message}`, { status, kind });
+        }
+        if (this.#draining && !this.#runs.size && this.#outbox.isEmpty) return;
+        this.#outbox.shrink(reports, error.status === 413);
+        if (error.message !== lastMessage) this.#log(`trying again: ${(lastMessage = error.message)}`);
+        await pause(backoffMs(failures++), this.#request.signal);
+      }
+    }
+  }
+
+  async #apply({ cursor, jobs, leases, abandoned = [], warnings = [] }) {
+    this.#cursor = cursor;
+    for (const warning of warnings) if (!this.#warnings.includes(warning)) this.#log(warning);
+    this.#warnings = warnings;
+    for (const job of jobs) this.#start(job);
+    for (const key of abandoned) this.#runs.get(key)?.abandon();
+    for (const [key, run] of this.#runs) run.abortAfter(leases[key] ?? 0);
+    await nextTurn(); // Runs that finish together are then reported in one request.
+  }
+
+  #start(job) {
+    const key = `${job.job}/${job.claim}`;
+    const run = new Run(job, (report) => {
+      this.#runs.delete(key);
+      this.#outbox.add(report);
+      this.#wake();
+    });
+    this.#runs.set(key, run);
+    // Tasks start after the lease timers are set, because a task may block the event loop for a while.
+    queueMicrotask(() => run.execute(this.#tasks[job.task]));
+  }
+
+  async #waitForReport() {
+    let timer;
+    await new Promise((resolve) => (timer = setTimeout((this.#wake = resolve), POLL_INTERVAL_MS)));
+    clearTimeout(timer);
+  }
+}
+
+/** One run of a job. It calls `onEnd` exactly once, with its report. */
+class Run {
+  #job;
+  #onEnd;
+  #control = new AbortController();
+  #leaseTimer;
+
+  constructor(job, onEnd) {
+    this.#job = job;
+    this.#onEnd = onEnd;
+  }
+
+  async execute(handler) {
+    const control = this.#control;
+    let result;
+    try {
+      // Node creates the signal when it is first read, which is slow, so a getter spares the tasks that ignore it.
+      result = await handler(this.#job.args, {
+        ...this.#job,
+        get signal() {
+          return control.signal;
+        },
+      });
+    } catch (thrown) {
+      return this.#end({ ...describeFailure(thrown), aborted: control.signal.aborted });
+    }
+    try {
+      this.#end({ result: result ?? null });
+    } catch (error) {
+      // The work is done, and another attempt would only repeat it.
+      this.#end({ error: `the result cannot be sent: ${describeFailure(error).error}`, retry: false });
+    }
+  }
+
+  abortAfter(seconds) {
+    clearTimeout(this.#leaseTimer);
+    this.#leaseTimer = setTimeout(() => this.abort(), seconds * 1000);
+  }
+
+  abort() {
+    this.#control.abort();
+  }
+
+  /** Reports the run as aborted without waiting for its task, whose outcome is then ignored. */
+  abandon() {
+    this.abort();
+    this.#end({ error: "the task did not end when it was aborted", aborted: true });
+  }
+
+  #end(outcome) {
+    if (!this.#onEnd) return;
+    const report = new Report(this.#job, outcome);
+    clearTimeout(this.#leaseTimer);
+    this.#onEnd(report);
+    this.#onEnd = null;
+  }
+}
+
+/** The outcome of a run as JSON. The constructor throws if the result cannot be sent. */
+class Report {
+  constructor({ job, claim }, { result, ...failure }) {
+    if (["function", "symbol"].includes(typeof result)) throw new TypeError(`JSON cannot represent a ${typeof result}`);
+    this.fields = { job, claim, ...failure };
+    this.json = encodeJson({ ...this.fields, result });
+    this.bytes = Buffer.byteLength(this.json);
+    if (this.bytes > MAX_RESULT_BYTES) throw new RangeError(`the result is too large (${this.bytes} bytes)`);
+  }
+
+  /** Returns a short substitute for a report that is too large for the server or a proxy. */
+  shortened() {
+    const { job, claim, error, retry, aborted } = this.fields;
+    const tooLarge = `the result is too large for the server or a proxy (${this.bytes} bytes, HTTP 413)`;
+    const outcome =
+      error === undefined ? { error: tooLarge, retry: false } : { error: error.slice(0, 500), retry, aborted };
+    return new Report({ job, claim }, outcome);
+  }
+}
+
+/** The reports that the server has not confirmed yet, oldest first. */
+class Outbox {
+  #reports = [];
+  #maxBytes = MAX_BATCH_BYTES;
+
+  get isEmpty() {
+    return !this.#reports.length;
+  }
+
+  add(report) {
+    this.#reports.push(report);
+  }
+
+  /** Returns the reports for one request. The oldest is included whatever its size. */
+  nextBatch() {
+    let bytes = 0;
+    return this.#reports.filter((report, index) => (bytes += report.bytes) <= this.#maxBytes || index === 0);
+  }
+
+  confirm(batch) {
+    this.#reports.splice(0, batch.length);
+    this.#maxBytes = Math.min(this.#maxBytes * 1.1, MAX_BATCH_BYTES);
+  }
+
+  /** Makes the next request smaller after any failure, because some proxies drop a large request without a 413. */
+  shrink(batch, isTooLarge) {
+    if (batch.length > 1) this.#maxBytes = batch.reduce((bytes, report) => bytes + report.bytes, 0) / 2;
+    else if (batch.length && isTooLarge) this.#reports[0] = batch[0].shortened();
+  }
+}
+
+// ── Errors of tasks ──
+
+/** Returns the `error`, `stack` and `retry` of a report. An error's other properties may hold secrets, and are left out. */
+function describeFailure(thrown) {
+  try {
+    const chain = causesOf(thrown);
+    const stackChars = MAX_STACK_CHARS / chain.length;
+    return {
+      error: chain.map(messageOf).join("; caused by ").slice(0, MAX_ERROR_CHARS),
+      stack: chain.map((error) => String(error?.stack ?? messageOf(error)).slice(0, stackChars)).join("\nCaused by: "),
+      retry:
+        ["boolean", "string"].includes(typeof thrown?.retry) || Number.isFinite(thrown?.retry)
+          ? thrown.retry
+          : undefined,
+    };
+  } catch {
+    return { error: "the task threw a value that cannot be converted to text" };
+  }
+}
+
+/** Returns an error, followed by its causes and by the errors of each AggregateError. */
+function causesOf(thrown) {
+  const chain = new Set([thrown]);
+  for (const error of chain) {
+    for (const cause of [error?.cause, ...(error instanceof AggregateError ? error.errors : [])]) {
+      if (cause != null && chain.size < MAX_CAUSES) chain.add(cause);
+    }
+  }
+  return [...chain];
+}
+
+function messageOf(error) {
+  return error instanceof Error ? String(error) : format(error);
+}
+
+// ── HTTP ──
+
+class Endpoint {
+  #url;
+  #headers;
+
+  constructor(path, server, token, headers = {}) {
+    server ??= process.env.RELET_SERVER || DEFAULT_SERVER;
+    token = (token ?? process.env.RELET_TOKEN ?? "").trim();
+    // fetch would repeat these values in its errors, and they may be secret.
+    if (!/^https?:\/\/[^/@\s]+(\/|$)/i.test(server)) {
+      throw new TypeError(
+        `The server must be a URL without credentials, such as ${DEFAULT_SERVER}. Check RELET_SERVER.`,
+      );
+    }
+    if (/[^!-~]/.test(token)) throw new TypeError("The token contains an invalid character. Check RELET_TOKEN.");
+    this.#url = new URL(`${String(server).replace(/\/+$/, "")}/api/v1${path}`);
+    this.#headers = new Headers({ "content-type": "application/json", ...headers });
+    if (token) this.#headers.set("authorization", `Bearer ${token}`);
+  }
+
+  /** Sends one request and returns its answer, which must have the field `expected`. Throws ReletError. */
+  async post(body, expected, signal) {
+    const { status, text } = await this.#fetch(body, signal);
+    const answer = decodeJson(text);
+    if (status < 300 && answer?.[expected] !== undefined) return answer;
+    const kind = /^urn:relet:problem:(.+)/.exec(answer?.type)?.[1];
+    const message = kind
+      ? answer.detail
+      : `${this.#url} answered ${status}: ${text.replace(/\s+/g, " ").slice(0, 200)}`;
+    throw new ReletError(message, { status, kind });
+  }
+
+  async #fetch(body, signal) {
+    const control = new AbortController();
+    const abort = () => control.abort(signal.reason);
+    const timer = setTimeout(() => control.abort(new Error("the request timed out")), REQUEST_TIMEOUT_MS);
+    signal.addEventListener("abort", abort);
+    try {
+      signal.throwIfAborted();
+      const response = await fetch(this.#url, { method: "POST", headers: this.#headers, body, signal: control.signal });
+      return { status: response.status, text: await response.text() };
+    } catch (cause) {
+      throw new ReletError(`no answer from ${this.#url}: ${messageOf(causesOf(cause).at(-1))}`, { cause });
+    } finally {
+      clearTimeout(timer);
+      signal.removeEventListener("abort", abort);
+    }
+  }
+}
+
+/** Returns whether Relet itself, and not a proxy, refused a request, so that repeating the request cannot help. */
+function isRefusal({ status, kind }) {
+  return Boolean(kind) && kind !== "in-progress" && !isTemporary(status);
+}
+
+function isTemporary(status) {
+  return status === 408 || status === 429 || status >= 500;
+}
+
+/** Returns a random delay that grows to at most a second, which is short enough to keep a lease. */
+function backoffMs(failures) {
+  return Math.min(100 * 2 ** failures, 1000) * (0.5 + Math.random() / 2);
+}
+
+async function pause(ms, signal) {
+  await sleep(ms, null, { signal }).catch(() => {});
+}
+
+// ── JSON with exact integers ──
+// Before Node 21, JSON.parse and JSON.stringify cannot handle the digits of a number. A large integer therefore passes
+// through them as a string with a prefix that no other string has.
+
+const INTEGER_PREFIX = `${randomUUID()}:`;
+const PREFIXED_INTEGER = new RegExp(`"${INTEGER_PREFIX}(-?\\d+)"`, "g");
+const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+
+/** Parses JSON, with a BigInt for each integer that a number would round. Returns undefined for invalid JSON. */
+function decodeJson(text) {
+  const protect = (token) =>
+    /^-?\d+$/.test(token) && !Number.isSafeInteger(+token) ? `"${INTEGER_PREFIX}${token}"` : token;
+  const restore = (_, value) =>
+    typeof value === "string" && value.startsWith(INTEGER_PREFIX) ? BigInt(value.slice(INTEGER_PREFIX.length)) : value;
+  try {
+    return /[\s:,[-]\d{16}/.test(text)
+      ? JSON.parse(text.replace(STRING_OR_NUMBER, protect), restore)
+      : JSON.parse(text);
+  } catch {
+    return undefined;
+  }
+}
+
+/** Encodes a value as JSON. Throws TypeError for the values that JSON.stringify would replace by null or {}. */
+function encodeJson(root) {
+  const text = JSON.stringify(root, (key, value) => {
+    if (typeof value === "bigint") return INTEGER_PREFIX + value;
+    if (typeof value === "number" && !Number.isFinite(value)) {
+      throw new TypeError(`JSON cannot represent ${value}, at "${key}"`);
+    }
+    if (value instanceof Map || value instanceof Set) {
+      throw new TypeError(
+        `JSON cannot represent the ${value.constructor.name} at "${key}". Use an object or an array.`,
+      );
+    }
+    return value;
+  });
+  return text.replace(PREFIXED_INTEGER, "$1");
+}

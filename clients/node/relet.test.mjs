@@ -1,0 +1,182 @@
+// Tests of the client against a scripted server. tests/web/remote/test_clients.py also runs it against `relet web`.
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { text } from "node:stream/consumers";
+import { test } from "node:test";
+
+import { enqueue, ReletError, work } from "./relet.mjs";
+
+const never = () => new Promise(() => {});
+const problem = (status, kind) => [status, JSON.stringify({ type: `urn:relet:problem:${kind}`, detail: `is ${kind}` })];
+
+/** Starts a server whose `answer(body, request)` returns a status and a text. Returns its URL. */
+async function serve(t, answer) {
+  const server = createServer(async (request, response) => {
+    const [status, body] = await answer(await text(request), request);
+    response.writeHead(status).end(body);
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close().closeAllConnections());
+  return `http://127.0.0.1:${server.address().port}`;
+}
+
+/**
+ * Runs one job for each JSON text in `args`, and returns the reports. The server stops the worker after the last one.
+ * `intercept` may answer in the server's place, and `fields` adds to the server's answers.
+ */
+async function runJobs(t, handler, { args = ["{}"], intercept = () => {}, fields = () => ({}), ...options } = {}) {
+  const reports = [];
+  const leases = Object.fromEntries(args.map((_, index) => [`${index}/1`, 60]));
+  const server = await serve(t, (body) => {
+    const request = JSON.parse(body);
+    const intercepted = intercept(request, body);
+    if (intercepted) return intercepted;
+    reports.push(...request.done);
+    const jobs = request.cursor
+      ? []
+      : args.map((each, index) => `{"job":"${index}","claim":1,"task":"t","args":${each}}`);
+    const rest = { cursor: "c", leases, go: reports.length < args.length ? null : "stop", ...fields(request) };
+    return [200, `{"jobs":[${jobs}],${JSON.stringify(rest).slice(1)}`];
+  });
+  await work("w", { t: handler }, { server, log: () => {}, ...options });
+  return reports;
+}
+
+test("large integers arrive and return exactly", async (t) => {
+  let received;
+  let sent;
+  const args = ['{"id":-1234567890123456789,"small":9007199254740991,"float":1e22,"text":"\\" 1234567890123456789"}'];
+  await runJobs(t, (given) => (received = given).id, { args, intercept: (_, body) => void (sent = body) });
+  assert.deepEqual(received, {
+    id: -1234567890123456789n,
+    small: 2 ** 53 - 1,
+    float: 1e22,
+    text: '" 1234567890123456789',
+  });
+  assert.match(sent, /"result":-1234567890123456789}/);
+});
+
+test("a result that cannot be sent is a final failure", async (t) => {
+  const circular = {};
+  circular.self = circular;
+  const results = [circular, { a: NaN }, new Map([[1, 2]]), [new Set()], () => {}, "x".repeat(1.3e6)];
+  const reports = await runJobs(t, (index) => results[index], { args: results.map((_, index) => String(index)) });
+  assert.equal(reports.length, results.length);
+  for (const report of reports) {
+    assert.match(report.error, /^the result cannot be sent/);
+    assert.equal(report.retry, false);
+  }
+});
+
+test("an error keeps its causes and its retry, but not its other properties", async (t) => {
+  const cause = new AggregateError([new Error("ECONNREFUSED")], "all failed");
+  const error = Object.assign(new TypeError("fetch failed", { cause }), { retry: "5s", headers: "secret" });
+  cause.cause = error;
+  const [report] = await runJobs(t, () => Promise.reject(error));
+  assert.equal(
+    report.error,
+    "TypeError: fetch failed; caused by AggregateError: all failed; caused by Error: ECONNREFUSED",
+  );
+  assert.match(report.stack, /Caused by: Error: ECONNREFUSED\n +at /);
+  assert.equal(report.retry, "5s");
+  assert.doesNotMatch(JSON.stringify(report), /secret/);
+});
+
+test("the answers of a proxy and an outage do not end the worker", async (t) => {
+  const failures = [[404, "no backend"], [200, "<html>"], [403, "{}"], problem(503, "store")];
+  const reports = await runJobs(t, () => 7, { intercept: ({ done }) => done.length && failures.shift() });
+  assert.deepEqual([failures, reports], [[], [{ job: "0", claim: 1, result: 7 }]]);
+});
+
+test("after a 413 the reports are split, and only a result that is too large by itself fails", async (t) => {
+  const intercept = (_, body) => body.length > 2500 && [413, "too large"];
+  const reports = await runJobs(t, (size) => "x".repeat(size), { args: ["1000", "1000", "1000", "3000"], intercept });
+  assert.deepEqual(
+    reports.map((report) => report.result?.length ?? report.retry),
+    [1000, 1000, 1000, false],
+  );
+});
+
+test("a refusal by Relet ends the worker and aborts its runs", async (t) => {
+  let signal;
+  const intercept = ({ cursor }) => cursor && problem(401, "unauthorized");
+  const running = runJobs(t, (_, job) => never((signal = job.signal)), { intercept });
+  await assert.rejects(running, { name: "ReletError", status: 401, kind: "unauthorized" });
+  assert.ok(signal.aborted);
+});
+
+test("a run is aborted when its lease ends while the server does not answer", async (t) => {
+  const handler = (_, { signal }) => once(signal, "abort").then(() => signal.throwIfAborted());
+  const intercept = ({ cursor, done }) => cursor && !done.length && [502, ""];
+  const [report] = await runJobs(t, handler, { intercept, fields: () => ({ leases: { "0/1": 0.05 } }) });
+  assert.equal(report.aborted, true);
+});
+
+test("a hung run is reported when the server abandons it, and a warning is logged once", async (t) => {
+  const logged = [];
+  const fields = ({ cursor }) => ({ abandoned: cursor ? ["0/1"] : [], warnings: ["no such task"] });
+  const reports = await runJobs(t, never, { fields, log: (line) => logged.push(line) });
+  assert.deepEqual(
+    reports.map((report) => report.aborted),
+    [true],
+  );
+  assert.deepEqual(logged, ["relet: no such task"]);
+});
+
+test("a shutdown lets jobs finish within the grace, aborts the others, and gives hung ones back", async (t) => {
+  const shutdown = new AbortController();
+  const handlers = [
+    () => once(shutdown.signal, "abort").then(() => "finished"),
+    ({ signal }) => once(signal, "abort").then(() => Promise.reject(new Error("stopped"))),
+    never,
+  ];
+  let drained;
+  const reports = await runJobs(t, (index, job) => handlers[index](job), {
+    args: ["0", "1", "2"],
+    intercept: ({ cursor, drain }) => void (cursor && shutdown.abort(), (drained = drain)),
+    signal: shutdown.signal,
+    grace: 0.05,
+  });
+  assert.ok(drained);
+  assert.deepEqual(
+    reports.map((report) => report.result ?? report.aborted),
+    ["finished", true, true],
+  );
+  assert.equal(reports[1].error, "Error: stopped");
+});
+
+test("invalid options are refused without repeating a secret", async () => {
+  await assert.rejects(work("w", { t: 1 }), /must be a function/);
+  await assert.rejects(work("w", { t() {} }, { grace: "30s" }), /number of seconds/);
+  for (const options of [{ server: "localhost:1" }, { server: "http://a:secret@127.0.0.1" }, { token: "se\ncret" }]) {
+    await assert.rejects(enqueue("t", {}, options), ({ message }) => /RELET_/.test(message) && !/cret/.test(message));
+  }
+});
+
+test("enqueue repeats its request with the same idempotency key", async (t) => {
+  const answers = [[502, ""], problem(409, "in-progress"), [201, '{"id":"7","task":"t","created":true}']];
+  const requests = new Set();
+  const server = await serve(t, (body, { headers }) => {
+    requests.add(`${headers.authorization} ${body} ${headers["idempotency-key"]}`);
+    return answers.shift();
+  });
+  const job = await enqueue("t", { id: 2n ** 60n }, { server, token: "k", maxAttempts: 2 });
+  assert.deepEqual(job, { id: "7", task: "t", created: true });
+  assert.equal(requests.size, 1);
+  assert.match(
+    [...requests][0],
+    /^Bearer k {"max_attempts":2,"task":"t","args":{"id":1152921504606846976}} [\w-]{36}$/,
+  );
+});
+
+test("enqueue tells a refusal from an unknown outcome", async (t) => {
+  const timeout = new AbortController();
+  const answers = [problem(422, "payload"), [413, "too large"]];
+  const server = await serve(t, () => answers.shift() ?? never(timeout.abort()));
+  await assert.rejects(enqueue("t", {}, { server }), { status: 422, kind: "payload", message: "is payload" });
+  await assert.rejects(enqueue("t", {}, { server }), { status: 413, kind: undefined });
+  const error = await enqueue("t", {}, { server, signal: timeout.signal, idempotencyKey: "k" }).catch((error) => error);
+  assert.ok(error instanceof ReletError);
+  assert.deepEqual([error.status, error.idempotencyKey], [undefined, "k"]);
+});
