@@ -136,18 +136,18 @@ def measure_cpu_cost(testbed: Testbed, scale: int) -> Iterator[Measurement]:
     for field_index, name in enumerate(("worker", "server")[: 1 + bool(testbed.server)], 1):
         used = statistics.median(ours[field_index] for _, ours in rounds)
         ratio = statistics.median(ours[field_index] / bare[field_index] for bare, ours in rounds)
-        yield Measurement(engine, f"{name}'s CPU a job", used, "µs", ratio, "a bare loop")
+        yield Measurement(engine, f"{name} CPU time per job", used, "µs", ratio, "a bare loop")
     if testbed.server:
         pairs = [[drain(testbed, 4 * total, workers).server_us for workers in (1, 8)] for _ in range(3)]
         one, eight = sorted(pairs, key=lambda both: both[1] / both[0])[1]
-        yield Measurement(engine, "server's CPU a job, eight workers", eight, "µs", eight / one, "one worker")
+        yield Measurement(engine, "server CPU time per job, eight workers", eight, "µs", eight / one, "one worker")
     plain, spread = (
         drain_jobs(testbed, testbed.new_store(), jobs(3000), slots=100)
         for jobs in (raw.jobs, raw.jobs_in_separate_queues)
     )
     used = spread.worker_us + spread.server_us
     yield Measurement(
-        engine, "CPU a job, 3,000 queues", used, "µs", used / (plain.worker_us + plain.server_us), "one queue"
+        engine, "CPU time per job, 3,000 queues", used, "µs", used / (plain.worker_us + plain.server_us), "one queue"
     )
 
 
@@ -342,7 +342,7 @@ def measure_unclaimable_backlog(testbed: Testbed, scale: int) -> Iterator[Measur
     for label, samples in rates.items():
         name = f"drain behind {100_000 * scale:,} jobs {label}"
         rate = statistics.median(samples)
-        yield Measurement(testbed.engine, name, rate, "jobs/s", rate / statistics.median(alone), "none of them")
+        yield Measurement(testbed.engine, name, rate, "jobs/s", rate / statistics.median(alone), "no such jobs")
 
 
 def drain_rate_behind(testbed: Testbed, total: int, unclaimable: Sequence[list[NewJob]]) -> float:

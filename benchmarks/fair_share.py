@@ -79,6 +79,6 @@ def measure_fair_share(testbed: Testbed, scale: int) -> Iterator[Measurement]:
             for kind, us in costs.items():
                 name = f"{label}, {kind}"
                 if kind == "plain":
-                    yield Measurement(testbed.engine, name, us / size, "µs a job")
+                    yield Measurement(testbed.engine, name, us / size, "µs per job")
                 else:
-                    yield Measurement(testbed.engine, name, us / size, "µs a job", us / costs["plain"], "plain")
+                    yield Measurement(testbed.engine, name, us / size, "µs per job", us / costs["plain"], "plain")

@@ -56,9 +56,11 @@ def measure_flows(testbed: Testbed, scale: int) -> Iterator[Measurement]:
     engine = testbed.engine
     server = f"server {flows.server_us / STEPS:.1f} µs, for a plain job {plain.server_us:.1f}" if testbed.server else ""
     yield Measurement(engine, "steps, one worker process", rate, "steps/s", rate / plain.rate, "plain jobs")
-    yield Measurement(engine, "worker's CPU a step", cpu_us, "µs", cpu_us / plain.worker_us, "a plain job", server)
+    yield Measurement(engine, "worker CPU time per step", cpu_us, "µs", cpu_us / plain.worker_us, "a plain job", server)
     bare_us = _baseline_step_us(testbed, 10 + 3 * scale)
-    yield Measurement(engine, "CPU a step of a bare loop", bare_us, "µs", bare_us / plain.worker_us, "a plain job")
+    yield Measurement(
+        engine, "CPU time per step in a bare loop", bare_us, "µs", bare_us / plain.worker_us, "a plain job"
+    )
     ratio = statistics.median(ratios)
     note = f"{len(ratios)} rounds, from {ratios[0]:.2f} to {ratios[-1]:.2f}"
     yield Measurement(

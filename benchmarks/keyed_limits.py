@@ -28,8 +28,8 @@ NO_LIMITS = "no limits anywhere"
 WAITING_BATCHES = 50
 """The number of limited jobs of each kind that wait while plain jobs are measured, as a multiple of the claim size."""
 KINDS: dict[str, Callable[[int], tuple[str, str]]] = {
-    "one key, in line": lambda _n: ("one", ""),
-    "100 keys, in line": lambda n: ("many", str(n % 100)),
+    "one key, with waiting jobs": lambda _n: ("one", ""),
+    "100 keys, with waiting jobs": lambda n: ("many", str(n % 100)),
     "one key with a rate": lambda _n: ("rated", ""),
 }
 """The kinds of limited jobs, each in its own queue. The function maps a job's number to its limit name and key."""
@@ -133,7 +133,7 @@ def set_limits(store: Store, size: int) -> None:
 
 def turn_measurement(testbed: Testbed, size: int, kind: str, us: float, base_us: float, against: str) -> Measurement:
     """Build the measurement of the time per job for one kind of job and one claim size."""
-    return Measurement(testbed.engine, f"turn of {size}, {kind}", us / size, "µs a job", us / base_us, against)
+    return Measurement(testbed.engine, f"turn of {size}, {kind}", us / size, "µs per job", us / base_us, against)
 
 
 def measure_limit_waiters(testbed: Testbed, scale: int) -> Iterator[Measurement]:
@@ -145,11 +145,11 @@ def measure_limit_waiters(testbed: Testbed, scale: int) -> Iterator[Measurement]
     yield Measurement(testbed.engine, f"enqueue into a line of up to {waiting:,}", enqueued, "jobs/s")
     yield Measurement(
         testbed.engine,
-        f"drain beside {waiting:,} jobs in line",
+        f"drain beside {waiting:,} jobs that wait for a limit",
         with_waiters,
         "jobs/s",
         with_waiters / alone,
-        "one of them",
+        "one such job",
     )
 
 
@@ -162,7 +162,7 @@ def rates_with_waiters(testbed: Testbed, total: int, waiting: int) -> tuple[floa
     rates = list[float]()
     with testbed.open_store(url) as store:
         store.set_limit("one", QueueRule(1), "bench")
-        jobs = limited_jobs("one key, in line", waiting + 1)
+        jobs = limited_jobs("one key, with waiting jobs", waiting + 1)
         began = time.perf_counter()
         for first in range(0, len(jobs), 10_000):
             store.enqueue(jobs[first : first + 10_000])

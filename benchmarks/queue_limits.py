@@ -61,9 +61,9 @@ def measure_queue_limits(testbed: Testbed, scale: int) -> Iterator[Measurement]:
         for name, us in costs.items():
             label = f"turn of {size}, {name}"
             if name == "no limit":
-                yield Measurement(testbed.engine, label, us / size, "µs a job")
+                yield Measurement(testbed.engine, label, us / size, "µs per job")
             else:
-                yield Measurement(testbed.engine, label, us / size, "µs a job", us / costs["no limit"], "no limit")
+                yield Measurement(testbed.engine, label, us / size, "µs per job", us / costs["no limit"], "no limit")
     yield from measure_blocked_queue(testbed, scale)
 
 
@@ -78,7 +78,7 @@ def measure_blocked_queue(testbed: Testbed, scale: int) -> Iterator[Measurement]
     ]
     alone, with_backlog = (statistics.median(samples) for samples in zip(*rates, strict=True))
     label = f"drain beside {100_000 * scale:,} jobs held back by a limit"
-    yield Measurement(testbed.engine, label, with_backlog, "jobs/s", with_backlog / alone, "one of them")
+    yield Measurement(testbed.engine, label, with_backlog, "jobs/s", with_backlog / alone, "one such job")
 
 
 def rate_beside_blocked_queue(testbed: Testbed, total: int, held_back: int) -> float:

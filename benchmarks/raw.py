@@ -128,7 +128,7 @@ def _turn_postgres(store: PostgresStore, session_id: bytes, request: ClaimReques
     params["settle_ids"] = joined_ids([job_id for job_id, _, _ in held])
     params["epoch"], params["epoch_integers"] = once_or_each([epoch for _, epoch, _ in held], integers)
     with store.db.single_write() as tx:
-        kinds = [row[7:] for row in tx.execute(statement, statement.values(params)).rows if row[7] is not None]
+        kinds = [row[8:] for row in tx.execute(statement, statement.values(params)).rows if row[8] is not None]
     return [claim for kind in kinds for claim in zip(kind[-4] or kind[10], repeat(kind[0]), kind[13] or kind[-3])]
 
 

@@ -39,65 +39,71 @@ HEADLINES = (
 REFERENCE_TABLES = {
     "figures": (
         *HEADLINES[:1],
-        TableRow("drain, two worker processes", "by two worker processes"),
-        TableRow("drain, 1 at a time", "by a worker with one slot"),
-        TableRow("worker's CPU a job", "the worker's processor time for a job"),
-        TableRow("worker's CPU a job", "the same, of that of a bare loop", as_ratio=True),
-        TableRow("server's CPU a job", "the database server's processor time for a job"),
-        TableRow("server's CPU a job", "the same, of that for a bare loop", as_ratio=True),
+        TableRow("drain, two worker processes", "jobs run by two worker processes"),
+        TableRow("drain, 1 at a time", "jobs run by a worker with one slot"),
+        TableRow("worker CPU time per job", "worker CPU time per job"),
+        TableRow("worker CPU time per job", "worker CPU time per job, relative to a bare loop", as_ratio=True),
+        TableRow("server CPU time per job", "database server CPU time per job"),
+        TableRow("server CPU time per job", "server CPU time per job, relative to a bare loop", as_ratio=True),
         TableRow(
-            "server's CPU a job, eight workers", "with eight workers on the queue, of that with one", as_ratio=True
+            "server CPU time per job, eight workers",
+            "server CPU time with eight workers, relative to one",
+            as_ratio=True,
         ),
         TableRow(
-            "CPU a job, 3,000 queues", "processor time for 3,000 jobs in as many queues, of that in one", as_ratio=True
+            "CPU time per job, 3,000 queues", "CPU time per job with 3,000 queues, relative to one queue", as_ratio=True
         ),
         *HEADLINES[1:2],
-        TableRow("enqueue, one by one", "by `enqueue`, one call after the other"),
-        TableRow("enqueue, 64 threads", "the same in 64 threads"),
+        TableRow("enqueue, one by one", "jobs enqueued by `enqueue` in one thread"),
+        TableRow("enqueue, 64 threads", "jobs enqueued by `enqueue` in 64 threads"),
         *HEADLINES[2:3],
-        TableRow("start on an idle system, p99", "the same, p99"),
-        TableRow("start with quick claims, p50", 'the median with `claims = "quick"`'),
+        TableRow("start on an idle system, p99", "from `enqueue` to the task's first line, p99"),
+        TableRow("start with quick claims, p50", 'median start time with `claims = "quick"`'),
         TableRow(
             "claim of 100, 1,000,000 waiting",
-            "claim of 100 jobs while 1,000,000 wait, of one while 5,000 do",
+            "time to claim 100 of 1,000,000 waiting jobs, relative to 100 of 5,000",
             as_ratio=True,
         ),
         *HEADLINES[3:],
         TableRow("idle worker", "idle worker"),
-        TableRow("idle worker's memory", "its memory"),
-        TableRow("idle worker's statements", "its statements"),
+        TableRow("idle worker's memory", "memory of an idle worker"),
+        TableRow("idle worker's statements", "SQL statements of an idle worker"),
     ),
     "features": (
         TableRow("turn of 10, concurrency", "queue with `concurrency`", as_ratio=True),
         TableRow("turn of 10, rate", "queue with `rate`", as_ratio=True),
-        TableRow("turn of 10, one key, in line", "`Limit`, all jobs with one key, in line", as_ratio=True),
-        TableRow("turn of 10, 100 keys, in line", "`Limit`, 100 keys, in line", as_ratio=True),
+        TableRow(
+            "turn of 10, one key, with waiting jobs", "`Limit`, all jobs with one key, with waiting jobs", as_ratio=True
+        ),
+        TableRow("turn of 10, 100 keys, with waiting jobs", "`Limit`, 100 keys, with waiting jobs", as_ratio=True),
         TableRow("turn of 100, 100 tenants", "`fair_by`, 100 tenants, 100 jobs at a time", as_ratio=True),
         TableRow("enqueue of 1,000, 100 tenants", "`enqueue_many` of 1,000 jobs of 100 tenants", as_ratio=True),
     ),
     "flows": (
         TableRow("steps, one worker process", "steps run by one worker process"),
-        TableRow("worker's CPU a step", "the worker's processor time for a step"),
-        TableRow("worker's CPU a step", "the same, of that for a plain job", as_ratio=True),
+        TableRow("worker CPU time per step", "worker CPU time per step"),
+        TableRow("worker CPU time per step", "worker CPU time per step, relative to a plain job", as_ratio=True),
         TableRow(
-            "CPU a step of a bare loop", "a bare loop's for a step, of the worker's for a plain job", as_ratio=True
+            "CPU time per step in a bare loop",
+            "CPU time per step in a bare loop, relative to a plain job",
+            as_ratio=True,
         ),
         TableRow(
             "drain beside 1,000,000 sleeping flows",
-            "plain jobs run beside 1,000,000 sleeping flows, of those beside none",
+            "rate of plain jobs with 1,000,000 sleeping flows, relative to none",
             as_ratio=True,
         ),
         TableRow("step of a killed process runs again", "from `kill -9` to the next run of its step, worst of 3"),
     ),
     "pages": (
-        TableRow("a page over 2,000,000 jobs, p95 of all", "a page over 2,000,000 jobs, p95"),
-        TableRow("a page over 2,000,000 jobs, p95 of the slowest", "the slowest of these pages, p95"),
+        TableRow("page load with 2,000,000 jobs, all pages, p95", "page load with 2,000,000 jobs, p95"),
+        TableRow("page load with 2,000,000 jobs, slowest page, p95", "load of the slowest page, p95"),
         TableRow("web server's memory", "memory of the web server"),
     ),
     "web": (
         TableRow(
             "drain beside 200 requests a second",
-            "jobs run beside 200 requests a second, of those without",
+            "job rate at 200 HTTP requests per second, relative to none",
             as_ratio=True,
         ),
     ),
@@ -106,9 +112,9 @@ REFERENCE_TABLES = {
             "job of a killed process runs again, under `relet up`",
             "from `kill -9` to the next run of its job, worst of 10",
         ),
-        TableRow("idle workers of a killed supervisor are gone", "workers of a killed supervisor are gone after"),
+        TableRow("idle workers of a killed supervisor are gone", "time until the workers of a killed supervisor exit"),
         TableRow("idle supervisor of two workers", "idle supervisor of two workers"),
-        TableRow("its memory", "its memory"),
+        TableRow("memory of the supervisor", "memory of the supervisor"),
     ),
 }
 """The rows of each results table in docs/reference/figures.md, by the name in the table's marker comments."""

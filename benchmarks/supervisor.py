@@ -41,7 +41,7 @@ def measure_supervisor(testbed: Testbed, scale: int) -> Iterator[Measurement]:
         sizes = [helper.memory_info().rss / 2**20 for helper in _supervisor_processes(process.pid)]
         note = f"and {sum(sizes[1:]):.1f} MB for the helper process that stops orphaned children"
         median = sorted(waits)[len(waits) // 2]
-        yield Measurement(testbed.engine, "its memory", sizes[0], "MB RSS", note=note)
+        yield Measurement(testbed.engine, "memory of the supervisor", sizes[0], "MB RSS", note=note)
         name = "job of a killed process runs again, under `relet up`"
         yield Measurement(
             testbed.engine,

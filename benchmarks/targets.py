@@ -72,8 +72,8 @@ def _drain_targets(engine: str, jobs_per_second: float) -> list[Target]:
             "jobs/s",
             _PYTHON if engine == "postgres" else f"{_SQL}; {_PYTHON}",
         ),
-        Target(engine, full_batches, "the same, of the raw engine", 0.5, None, "", _PYTHON, _ratio),
-        Target(engine, full_batches, "worker's CPU a job", None, 6, "µs", _PYTHON, _worker_cpu),
+        Target(engine, full_batches, "ratio of that rate to the raw engine's rate", 0.5, None, "", _PYTHON, _ratio),
+        Target(engine, full_batches, "worker CPU time per job", None, 6, "µs", _PYTHON, _worker_cpu),
         Target(engine, ten, ten, 50_000, None, "jobs/s", _DISK),
         Target(engine, single, single, 6_000, None, "jobs/s", _DISK),
     ]
@@ -86,8 +86,8 @@ def _other_targets(engine: str) -> list[Target]:
     p50 = "start on an idle system, p50"
     p99 = "start on an idle system, p99"
     killed = "job of a killed process runs again"
-    claim_ratio = "claim of 100 at 1,000,000 waiting, of one at 5,000"
-    drain_ratio = "drain behind jobs it may not take, of none of them"
+    claim_ratio = "claim time with 1,000,000 waiting jobs, relative to 5,000"
+    drain_ratio = "drain rate behind ineligible jobs, relative to none"
     return [
         Target(engine, single, single, 12_000, None, "jobs/s", _PRODUCER),
         Target(
@@ -118,12 +118,12 @@ TARGETS: tuple[Target, ...] = (
     *_drain_targets("sqlite", 150_000),
     *_other_targets("sqlite"),
     *_drain_targets("postgres", 100_000),
-    Target("postgres", "drain, one worker process", "server's CPU a job", None, 8, "µs", _SQL, _server_cpu),
+    Target("postgres", "drain, one worker process", "server CPU time per job", None, 8, "µs", _SQL, _server_cpu),
     *_other_targets("postgres"),
     Target(
         "postgres",
         "enqueue and drain under a held snapshot",
-        "last fifth under a held snapshot, of the first",
+        "rate beside an open snapshot, last fifth relative to first fifth",
         0.8,
         None,
         "",

@@ -60,7 +60,7 @@ def measure_dashboard(testbed: Testbed, scale: int) -> Iterator[Measurement]:
     os.sync()
     with running_web_server(testbed, url) as (server, port):
         yield from measure_pages(
-            testbed, server, port, paths, f"a page over {(FINISHED_JOBS + READY_JOBS) * scale:,} jobs"
+            testbed, server, port, paths, f"page load with {(FINISHED_JOBS + READY_JOBS) * scale:,} jobs"
         )
         yield Measurement(
             testbed.engine, "web server's memory", psutil.Process(server).memory_info().rss / 2**20, "MB RSS"
@@ -105,10 +105,14 @@ def measure_pages(testbed: Testbed, server: int, port: int, paths: Sequence[str]
     most_expensive = max(used, key=lambda path: used[path])
     note = ", ".join(f"{path} {ms:.0f}" for ms, path in slowest)
     all_times = [seconds for times in took.values() for seconds in times]
-    yield Measurement(testbed.engine, f"{label}, p95 of all", _p95(all_times) * 1000, "ms")
-    yield Measurement(testbed.engine, f"{label}, p95 of the slowest", slowest[0][0], "ms", note=note)
+    yield Measurement(testbed.engine, f"{label}, all pages, p95", _p95(all_times) * 1000, "ms")
+    yield Measurement(testbed.engine, f"{label}, slowest page, p95", slowest[0][0], "ms", note=note)
     yield Measurement(
-        testbed.engine, f"{label}, CPU of the dearest", used[most_expensive] * 1000, "ms", note=most_expensive or "/"
+        testbed.engine,
+        f"{label}, CPU time of the most expensive page",
+        used[most_expensive] * 1000,
+        "ms",
+        note=most_expensive or "/",
     )
 
 
@@ -123,7 +127,7 @@ def measure_worker_under_load(testbed: Testbed, url: str, server: int, port: int
     request_count = sum(len(interval.took) for interval in quiet)
     used = (server_cpu_seconds(testbed, server) - before) / request_count * 1000
     client_cpu = (time.process_time() - client_cpu) / request_count * 1000
-    label = f"CPU a request, at {request_count / len(quiet):.0f} a second"
+    label = f"CPU time per request, at {request_count / len(quiet):.0f} per second"
     yield Measurement(
         testbed.engine, label, used, "ms", note=f"web server and database; the client uses {client_cpu:.2f} ms more"
     )
@@ -143,8 +147,10 @@ def measure_worker_under_load(testbed: Testbed, url: str, server: int, port: int
     took = [seconds for _, loaded in pairs for seconds in loaded.took]
     note = f"{len(pairs)} seconds of each; {len(took) / len(pairs):.0f} requests a second"
     label = f"drain beside {RATE} requests a second"
-    yield Measurement(testbed.engine, label, beside, "jobs/s", beside / alone, "none of them", note=note)
-    yield Measurement(testbed.engine, f"a request of {RATE} a second beside it, p95", _p95(took) * 1000, "ms")
+    yield Measurement(testbed.engine, label, beside, "jobs/s", beside / alone, "no requests", note=note)
+    yield Measurement(
+        testbed.engine, f"request latency at {RATE} per second during the drain, p95", _p95(took) * 1000, "ms"
+    )
 
 
 def measure_interval(testbed: Testbed, port: int, rate: int) -> Interval:
