@@ -14,7 +14,7 @@
 #   make bench    benchmarks of this machine       ARGS is passed on
 #   make bench-peers   the same work by other job queues, side by side (12 min)   ARGS is passed on
 #   make bench-flow-peers   the same flows by DBOS and Absurd (5 min)   ARGS is passed on
-#   make soak     real processes under faults    ARGS is passed on
+#   make soak     real processes under faults, then random combinations of features   with ARGS, only the former
 
 SHELL     := /bin/bash
 VENV      ?= .venv
@@ -91,6 +91,7 @@ bench-flow-peers: $(COMPLETE)
 
 soak: $(COMPLETE)
 	$(BIN)/python -m tests.soak $(ARGS)
+	$(if $(ARGS),,$(BIN)/python -m tests.combinations)
 
 # Use the first Python >= 3.11 that really runs, because a version manager's shim may be on the path and still fail.
 # Prefer the system's Python if it can create environments. It is built with optimizations, unlike most others.

@@ -57,9 +57,10 @@ def _serve(host: str) -> int:
     from examples.agency.service import service
 
     is_loopback = host == "127.0.0.1"
-    if not is_loopback and "AGENCY_SECRET" not in os.environ:
+    if not is_loopback and tasks.SECRET == tasks.PUBLIC_SECRET:
         print(
-            "The default webhook secret is public. Set AGENCY_SECRET to the sender's signing secret.", file=sys.stderr
+            "The default webhook secret is public. Set CLAY_WEBHOOK_SECRET to the sender's signing secret.",
+            file=sys.stderr,
         )
         return 2
     with tasks.open_app():

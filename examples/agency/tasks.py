@@ -22,7 +22,8 @@ FOLDER = Path(os.environ.get("AGENCY_FOLDER", "made")).absolute()
 """The folder in which generated sites are stored."""
 HOME = os.environ.get("AGENCY_HOME", "http://127.0.0.1:8702")
 """The base URL at which the sites are served."""
-SECRET = os.environ.get("AGENCY_SECRET", "for tests only: set AGENCY_SECRET")
+PUBLIC_SECRET = "for tests only: set CLAY_WEBHOOK_SECRET"
+SECRET = os.environ.get("CLAY_WEBHOOK_SECRET") or os.environ.get("AGENCY_SECRET") or PUBLIC_SECRET
 """The secret with which the sender of leads signs its requests to /hooks/clay."""
 
 app = App()
@@ -31,7 +32,7 @@ app.queue("site", concurrency=3, rate="20/min")
 app.queue("mail", concurrency=10, rate="100/min")
 # Only the first step of a delivery runs in this queue. The later steps run in `handover`.
 app.queue("delivery", concurrency=2, rate="10/min")
-app.prices["claude-3-haiku*"] = Price("0.25", "1.25")  # The prices are in USD per million input and output tokens.
+app.prices["claude-haiku-4-5*"] = Price(1, 5)  # The prices are in USD per million input and output tokens.
 app.budget("claude", "5 USD/day", queue="site")
 
 write_site_text = app.mock(writer.write_offline)(writer.write_with_claude)

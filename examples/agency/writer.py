@@ -12,7 +12,7 @@ import msgspec
 
 from examples.agency.leads import Lead
 
-MODEL = "claude-3-haiku-20240307"
+MODEL = os.environ.get("ANTHROPIC_MODEL") or "claude-haiku-4-5"
 _API_URL = "https://api.anthropic.com"
 
 _PROMPT = """Write the words of a one-page web site for a small company. Answer with JSON alone:

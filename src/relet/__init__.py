@@ -21,7 +21,9 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from relet import errors
     from relet.app import App
-    from relet.app.batch import Batch, chain
+    from relet.app.batch import Batch
+    from relet.app.chains import chain, group
+    from relet.app.enqueue_hooks import Enqueue
     from relet.app.flow import AsyncFlow, Flow
     from relet.app.handles import Job
     from relet.app.inbound import Received
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
     from relet.app.task import Call, Task
     from relet.context import Context, current
     from relet.context.run_info import Fire
+    from relet.errors import JobCancelled, JobFailed, StepFailed
     from relet.job.breaker import Breaker
     from relet.job.outcome import BreakerOpen, Cancel, Reject, RetryLater, Snooze
     from relet.job.prices import Price
@@ -46,9 +49,12 @@ __all__ = [
     "Call",
     "Cancel",
     "Context",
+    "Enqueue",
     "Fire",
     "Flow",
     "Job",
+    "JobCancelled",
+    "JobFailed",
     "Limit",
     "Price",
     "Received",
@@ -58,10 +64,12 @@ __all__ = [
     "Routine",
     "Snooze",
     "State",
+    "StepFailed",
     "Task",
     "chain",
     "current",
     "errors",
+    "group",
 ]
 
 _MODULE_BY_NAME = {
@@ -73,9 +81,12 @@ _MODULE_BY_NAME = {
     "Call": "relet.app.task",
     "Cancel": "relet.job.outcome",
     "Context": "relet.context.context",
+    "Enqueue": "relet.app.enqueue_hooks",
     "Fire": "relet.context.run_info",
     "Flow": "relet.app.flow",
     "Job": "relet.app.handles",
+    "JobCancelled": "relet.errors",
+    "JobFailed": "relet.errors",
     "Limit": "relet.app.limit",
     "Price": "relet.job.prices",
     "Received": "relet.app.inbound",
@@ -85,9 +96,11 @@ _MODULE_BY_NAME = {
     "Routine": "relet.app.routine_class",
     "Snooze": "relet.job.outcome",
     "State": "relet.job.state",
+    "StepFailed": "relet.errors",
     "Task": "relet.app.task",
     "__version__": "relet.runtime.version",
-    "chain": "relet.app.batch",
+    "chain": "relet.app.chains",
+    "group": "relet.app.chains",
     "current": "relet.context.context",
 }
 

@@ -152,29 +152,39 @@ class StepFailed(ReletError):
 
     The step's original exception is not kept, but `kind` holds its class name. Every later run of the flow raises the
     same StepFailed. If the flow does not catch it, the flow becomes a dead letter and its steps are undone.
+
+    `defect` is True if the step failed because of a bug, such as a NameError. The flow's steps are then not undone, so
+    that the flow can continue after a fix.
     """
 
-    def __init__(self, message: str, *, step: str, kind: str, error: str, stack: str, tries: int) -> None:
+    def __init__(
+        self, message: str, *, step: str, kind: str, error: str, stack: str, tries: int, defect: bool = False
+    ) -> None:
         super().__init__(message)
         self.step = step
         self.kind = kind
         self.error = error
         self.stack = stack
         self.tries = tries
+        self.defect = defect
 
 
 class JobFailed(ReletError):
     """The job whose result you were waiting for has failed permanently.
 
-    `error`, `stack` and `attempts` hold its last error, traceback and number of failed attempts.
+    `error`, `stack` and `attempts` hold its last error, traceback and number of failed attempts. When `flow.run` raises
+    this error, `defect` has the same meaning as for `StepFailed`.
     """
 
-    def __init__(self, message: str, *, job_id: UUID, error: str, stack: str, attempts: int) -> None:
+    def __init__(
+        self, message: str, *, job_id: UUID, error: str, stack: str, attempts: int, defect: bool = False
+    ) -> None:
         super().__init__(message)
         self.job_id = job_id
         self.error = error
         self.stack = stack
         self.attempts = attempts
+        self.defect = defect
 
 
 class JobCancelled(ReletError):

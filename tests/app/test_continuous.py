@@ -404,7 +404,7 @@ def test_worker_refuses_to_start_if_scheduled_tasks_have_circular_or_unknown_dep
     def three() -> None: ...
 
     lite.routine(One)
-    with pytest.raises(DefinitionError, match="names 'two', which is not declared"):
+    with pytest.raises(DefinitionError, match="refers to 'two', which is not declared"):
         worker(lite, tmp_path).start()
     lite.routine(Two)
     with pytest.raises(DefinitionError, match=r"none could ever run: .*one -> two -> .*three"):
@@ -441,8 +441,8 @@ def test_routine_base_class_has_an_attribute_for_every_option_of_the_routine_dec
     [
         (Misspelt, "'evry' is not an option; did you mean 'every'"),
         (WithoutRun, "WithoutRun must override run"),
-        (RunWithArgument, "its run must take only self and ctx"),
-        (InitWithArgument, r"InitWithArgument\(\) must take no arguments"),
+        (RunWithArgument, "method must take only self and ctx"),
+        (InitWithArgument, r"constructor of InitWithArgument must take no arguments"),
     ],
 )
 def test_class_based_scheduled_task_with_a_misspelled_option_or_an_invalid_method_is_rejected(

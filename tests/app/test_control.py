@@ -329,7 +329,7 @@ def test_queued_job_can_be_given_a_higher_priority_or_be_postponed(app: App, add
     app.jobs.snooze(first.id)
     work_off(app)
     for change in (lambda: app.jobs.snooze(first.id), lambda: app.jobs.prioritize(first.id, 0)):
-        with pytest.raises(Refused, match="left as it is: it is succeeded"):
+        with pytest.raises(Refused, match="was not changed: it is succeeded"):
             change()
     with pytest.raises(NotFound):
         app.jobs.snooze(uuid4(), "1h")

@@ -260,3 +260,32 @@ def test_parent_job_lists_its_child_and_the_child_lists_its_parent():
             "ready",
             "skip",
         )
+
+
+def test_success_callback_with_hold_runs_after_the_dead_job_of_its_batch_was_retried():
+    with relet_test(app) as t:
+        with app.batch(on_success=number.options(on_dep_failure="hold").call(7)) as batch:
+            batch.add(fails_once.call())
+        t.run_until_idle()
+        (callback,) = app.jobs.list(task=number)
+        assert "Retry its dead jobs" in app.why(callback.id)[0]
+
+        app.dead.retry_all()
+        t.run_until_idle()
+        assert app.job(callback.id).result(0) == 7
+
+
+@app.task(retry=1)
+def fails_once(ctx: Context) -> None:
+    if ctx.job_id not in calls:
+        calls.append(ctx.job_id)
+        raise ValueError("first run")
+
+
+def test_callback_option_that_contradicts_its_trigger_is_refused():
+    held, running = number.options(on_dep_failure="hold").call(1), number.options(on_dep_failure="run").call(1)
+    with relet_test(app):
+        for batch in (app.batch(on_complete=held), app.batch(on_failure=held), app.batch(on_success=running)):
+            with pytest.raises(UsageError, match="has no meaning"):
+                batch.enqueue()
+        assert app.jobs.list() == []

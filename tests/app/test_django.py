@@ -1,6 +1,7 @@
 """Test that an enqueue in a Django atomic block joins its transaction if the app uses the same database."""
 
 import asyncio
+import sqlite3
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext
@@ -19,7 +20,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from relet import App, Task
 from relet.contrib.django import url as url_of
-from relet.errors import JobFailed, NotFound, SettingsError, UsageError
+from relet.errors import JobFailed, NotFound, ReletWarning, SettingsError, UsageError
 from relet.testing import relet_test
 from tests.app.work import work_off
 from tests.support.waiting import until
@@ -140,10 +141,61 @@ def test_job_stored_in_a_different_database_is_not_rolled_back_with_the_atomic_b
         @elsewhere.task(name="noop")
         def noop() -> None: ...
 
-        with transaction.atomic():
+        with transaction.atomic(), pytest.warns(ReletWarning, match="cannot join that transaction") as warned:  # noqa: PT031
+            noop.enqueue()
             noop.enqueue()
             transaction.set_rollback(True)
-        assert work_off(elsewhere) == 1
+        assert [warning.filename for warning in warned] == [__file__]
+        assert work_off(elsewhere) == 2
+
+
+def test_async_enqueue_that_cannot_join_warns_but_enqueue_on_commit_does_not(
+    app: App, tmp_path: Path, recwarn: pytest.WarningsRecorder
+) -> None:
+    with App(f"sqlite:///{tmp_path}/elsewhere.db") as elsewhere:
+
+        @elsewhere.task(name="noop")
+        def noop() -> None: ...
+
+        recwarn.clear()
+        with transaction.atomic():
+            transaction.on_commit(noop.enqueue)
+        async_to_sync(noop.aenqueue)()
+        assert not recwarn.list
+        with transaction.atomic():
+            async_to_sync(noop.aenqueue)()
+        assert "cannot join that transaction" in str(recwarn.pop(ReletWarning).message)
+        assert len(elsewhere.jobs.list()) == 3
+
+
+class TracingProxy:
+    """Wraps a connection as the proxies of the package `wrapt` do, which even report the class of their target."""
+
+    def __init__(self, connection: object) -> None:
+        vars(self)["__wrapped__"] = connection
+
+    __class__ = property(lambda self: type(self.__wrapped__))
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.__wrapped__, name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        setattr(self.__wrapped__, name, value)
+
+
+def test_enqueue_joins_the_transaction_of_a_traced_connection(
+    app: App, add: Task[[int], int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    connect = sqlite3.connect
+    monkeypatch.setattr(sqlite3, "connect", lambda *args, **kwargs: TracingProxy(connect(*args, **kwargs)))
+    app.close()  # The app's own connection is opened again through the patched function.
+    default_connection.connection = proxy = TracingProxy(default_connection.connection)
+    for n in (1, 2):
+        with transaction.atomic():
+            add.enqueue(n)
+            add.options(tx=proxy).enqueue(10 * n)
+            transaction.set_rollback(n == 2)
+    assert sorted(job.args["n"] for job in app.jobs.list()) == [1, 10]
 
 
 def test_unsupported_database_engine_is_rejected() -> None:
@@ -416,3 +468,25 @@ def test_async_enqueue_during_a_slow_orm_query_is_still_rolled_back_with_the_ato
         async_to_sync(view)()
         transaction.set_rollback(True)
     assert work_off(app) == 0
+
+
+@pytest.mark.slow
+def test_enqueue_joins_atomic_block_by_the_database_and_not_by_its_address(
+    migrated_pg_url: str, new_migrated_pg_url: str
+) -> None:
+    params = conninfo_to_dict(migrated_pg_url)
+    address = {key.upper(): params.get(key, "") for key in ("host", "user", "password")}
+    # A leading zero makes the port look different, as the port of a pooler is.
+    address["PORT"] = f"0{params.get('port', 5432)}"
+    with App(migrated_pg_url) as app:
+
+        @app.task
+        def ship() -> None: ...
+
+        for url, jobs_left in ((migrated_pg_url, 0), (new_migrated_pg_url, 1)):
+            use_database(ENGINE="django.db.backends.postgresql", NAME=conninfo_to_dict(url)["dbname"], **address)
+            with transaction.atomic(), pytest.warns(ReletWarning, match="cannot join") if jobs_left else nullcontext():
+                ship.enqueue()
+                transaction.set_rollback(True)
+            use_database(ENGINE="django.db.backends.dummy")
+            assert len(app.jobs.list()) == jobs_left

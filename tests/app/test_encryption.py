@@ -8,6 +8,7 @@ from typing import Any
 
 import psycopg
 import pytest
+from cryptography.exceptions import UnsupportedAlgorithm
 from starlette.testclient import TestClient
 
 from relet import App, Breaker, Context, Flow, Limit
@@ -17,6 +18,7 @@ from relet.errors import PayloadError, Refused, SettingsError, UsageError
 from relet.operations import bulk_actions
 from relet.operations.visitor import Role, Visitor
 from relet.settings import Settings
+from relet.store.db.keyring import Keyring
 from relet.web.decryption import DecryptionGuard
 from relet.web.site import make_site
 from tests.support.receiver import Receiver, status
@@ -301,3 +303,12 @@ def test_decrypted_response_cached_for_an_operator_is_not_served_to_a_viewer(app
         assert PLAINTEXT in web.get("/api/v1/doctor").text
         hidden = web.get("/api/v1/doctor", headers=viewer)
     assert (hidden.status_code, PLAINTEXT in hidden.text) == (200, False)
+
+
+def test_openssl_without_the_cipher_is_reported_with_the_remedy(monkeypatch: pytest.MonkeyPatch):
+    def unsupported(key: bytes) -> None:
+        raise UnsupportedAlgorithm("AES-GCM-SIV is not supported by this version of OpenSSL")
+
+    monkeypatch.setattr("relet.store.db.keyring.AESGCMSIV", unsupported)
+    with pytest.raises(SettingsError, match=r"lacks AES-GCM-SIV.*--only-binary"):
+        Keyring(["A" * 43])

@@ -227,7 +227,7 @@ def test_limits_are_enforced_in_test_harness() -> None:
     [
         (lambda: Limit("a:b"), "with a colon are reserved"),
         (lambda: Limit(""), "it is empty"),
-        (lambda: Limit("stripe"), r"limits nothing\. Pass concurrency=, rate=, or both"),
+        (lambda: Limit("stripe"), r"has neither a concurrency nor a rate\. Pass concurrency=, rate=, or both"),
         (lambda: Limit("a", rate="often"), "is not a rate"),
         (lambda: Limit("a", concurrency=0), "is not a number of jobs"),
         (lambda: Limit("a", rate="1/s", units=0), "units=0 is not a whole number"),
@@ -250,7 +250,7 @@ def test_task_with_invalid_limits_is_rejected_at_declaration() -> None:
         ([Limit("x", rate="1/s", per="{nobody}")], "is not a parameter"),
         ([Limit("x", rate="1/s", units="{nobody}")], "is not a parameter"),
         ([limit, limit], "the same limit is listed twice"),
-        (["stripe"], "expected Limit"),
+        (["stripe"], "must be a Limit"),
         ([Limit("stripe", concurrency=2)], "A limit can have only one rule"),
     ):
         with pytest.raises(DefinitionError, match=message):

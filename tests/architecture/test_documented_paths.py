@@ -38,7 +38,11 @@ def test_import_paths_from_earlier_releases_still_work(path):
 
 
 def test_every_source_file_mentioned_in_the_contributor_guides_exists():
-    existing = [f"/{file.relative_to(ROOT)}" for top in ("src", "tests", "docs") for file in (ROOT / top).rglob("*.*")]
+    existing = [
+        f"/{file.relative_to(ROOT)}"
+        for top in ("src", "tests", "docs", "clients")
+        for file in (ROOT / top).rglob("*.*")
+    ]
 
     missing = [
         f"{guide.relative_to(ROOT)}: {name}"

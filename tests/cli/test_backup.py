@@ -1,10 +1,13 @@
 """`relet backup` writes restorable backups on every database engine."""
 
 import os
+import re
 import subprocess
 from contextlib import closing
 from pathlib import Path
+from uuid import uuid4
 
+import psycopg
 import pytest
 
 from tests.cli.conftest import Cli, SampleStore
@@ -16,7 +19,10 @@ def restored(file: Path, request: pytest.FixtureRequest) -> str:
     if file.suffix == ".db":
         return f"sqlite:///{file}"
     url: str = request.getfixturevalue("pg_url")
-    subprocess.run([find_binaries() / "pg_restore", f"--dbname={url}", file], check=True)
+    subprocess.run(
+        [find_binaries() / "pg_restore", "--single-transaction", "--no-owner", "--no-acl", f"--dbname={url}", file],
+        check=True,
+    )
     return url
 
 
@@ -36,6 +42,29 @@ def test_backup_contains_all_jobs(
     assert [path.name for path in file.parent.iterdir()] == [file.name]
     found = cli("jobs", "ls", "--url", restored(file, request), "--json").json["jobs"]
     assert {job["id"].replace("-", "") for job in found} == jobs
+
+
+@pytest.mark.slow
+def test_documented_worker_role_can_back_up_and_a_missing_grant_is_named(
+    cli: Cli, migrated_pg_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", f"{find_binaries()}{os.pathsep}{os.environ['PATH']}")
+    page = (Path(__file__).parents[2] / "docs/how-to/postgresql.md").read_text()
+    (grants,) = re.findall(r"```sql\n(create role worker.*?)```", page, re.DOTALL)
+    role = f"relet_test_{uuid4().hex[:12]}"
+    url = re.sub(r"//[^@]*@", f"//{role}@", migrated_pg_url)
+    with psycopg.connect(migrated_pg_url, autocommit=True) as owner:
+        owner.execute(grants.replace("worker", role).encode())
+        try:
+            written = cli("backup", str(tmp_path / "first"), "--url", url)
+            owner.execute(f"revoke select on all sequences in schema relet from {role}".encode())
+            refused = cli("backup", str(tmp_path / "second"), "--url", url)
+        finally:
+            owner.execute(f"drop owned by {role}; drop role {role}".encode())
+    assert written.status == 0, written.err
+    assert refused.status == 4
+    assert "grant select on all sequences" in " ".join(refused.err.split())
+    assert list((tmp_path / "second").iterdir()) == []
 
 
 def test_url_passwords_are_not_passed_as_pg_dump_arguments(

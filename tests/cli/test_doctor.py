@@ -18,6 +18,7 @@ from relet.operations.doctor import host
 from relet.operations.doctor.engine import check_clock, check_engine, check_postgres
 from relet.operations.doctor.examine import read_doctor_input
 from relet.operations.doctor.findings import DoctorInput
+from relet.operations.doctor.inbox import check_inbox
 from relet.operations.doctor.jobs import check_dead, check_limits, check_queues, check_stuck, check_workers
 from relet.operations.doctor.schedules import MAX_FINDINGS_PER_KIND, check_schedules
 from relet.operations.doctor.webhooks import check_webhooks
@@ -247,3 +248,16 @@ def test_doctor_reports_disabled_webhooks_and_webhooks_that_no_worker_delivers(s
     shop.store.delete_webhook("gone")
     assert told() == [("ok", "1 webhook: the latest messages were delivered")]
     assert [finding.found for finding in check_workers(doctor_input(shop))] == ["1 worker with 4 slots"]
+
+
+def test_doctor_reports_rows_that_wait_long_in_the_inbox(shop: SampleStore) -> None:
+    shop.open_session("w")
+    transaction = shop.store.begin()
+    transaction.connection.execute("insert into relet_inbox (task) values ('mial')")
+    transaction.commit()
+    assert list(check_inbox(doctor_input(shop))) == []
+
+    (finding,) = check_inbox(doctor_input(shop, later=120_000_000))
+
+    assert "no live worker knows this task" in finding.found
+    assert "if you meant mail" in finding.next

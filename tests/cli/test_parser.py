@@ -72,7 +72,7 @@ def leaves(parser: Parser) -> Iterator[Parser]:
 
 
 def test_every_command_that_prints_data_accepts_the_json_flag() -> None:
-    without = {"relet completion", "relet up", "relet up import", "relet web", "relet worker"}
+    without = {"relet completion", "relet up", "relet up import", "relet web"}
     without |= {"relet cluster node", "relet import celery", "relet mcp"}
     found = {
         leaf.prog: {flag for action in leaf._actions for flag in action.option_strings} for leaf in leaves(build("*"))

@@ -268,6 +268,28 @@ def test_run_once_runs_ready_jobs_and_exits(project: Project) -> None:
     assert project.run("run", "--once").returncode == 1
 
 
+def test_burst_prints_a_summary_and_exits_with_1_after_a_permanent_failure(project: Project) -> None:
+    project.run("migrate")
+    project.run("enqueue", "greet", "Ada")
+    project.run("enqueue", "greet", "Bob", "--delay", "1h")
+    done = project.run("worker", "--burst", "--json")
+    summary = json.loads(done.stdout)
+    assert (done.returncode, summary["complete"], summary["succeeded"], summary["scheduled"]) == (0, True, 1, 1)
+    project.run("enqueue", "fail")
+    done = project.run("worker", "--burst")
+    assert done.returncode == 1
+    assert "0 jobs succeeded, 1 failed permanently\njobs left: 1 due later\nnext due: " in done.stdout
+
+
+def test_burst_that_a_signal_interrupts_exits_with_75(project: Project) -> None:
+    project.run("migrate")
+    project.run("enqueue", "slow", "60")
+    worker = project.start("worker", "--burst", "--grace", "100ms")
+    read_until(worker, "slow started")
+    worker.terminate()
+    assert ended(worker)[0] == 75
+
+
 def test_worker_refuses_to_start_when_the_heartbeat_interval_is_too_long_for_the_lease(project: Project) -> None:
     done = project.run("worker", RELET_HEARTBEAT="60s")
     assert done.returncode == 2

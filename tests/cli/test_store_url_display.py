@@ -1,4 +1,4 @@
-"""Commands show which store they use, and name routines that have no timeout."""
+"""Commands show which store they use, and name routines that have no timeout or no schedule."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from relet import App
-from relet.cli.worker import routines_without_timeout
+from relet.cli.worker import routines_without_schedule, routines_without_timeout
 from relet.settings import Settings
 from tests.cli.conftest import Cli, SampleStore, text
 
@@ -39,3 +39,18 @@ def test_only_scheduled_tasks_without_a_timeout_are_listed_as_lacking_one() -> N
     def bounded() -> None: ...
 
     assert routines_without_timeout(app) == ["endless"]
+
+
+def test_only_triggered_routines_are_listed_as_lacking_a_schedule() -> None:
+    app = App("sqlite:///:memory:")
+
+    @app.routine(every="1h")
+    def hourly() -> None: ...
+
+    @app.routine(continuous=True)
+    def always() -> None: ...
+
+    @app.routine()
+    def on_request() -> None: ...
+
+    assert routines_without_schedule(app) == ["on-request"]

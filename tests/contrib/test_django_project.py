@@ -216,3 +216,101 @@ def test_password_is_hidden_in_django_log_of_failed_task(project: Project, store
     assert f"ERROR:{TASKS}:" in logged
     assert "shop:***@db.example" in logged
     assert "emases-nepo" not in logged
+
+
+DATA_MIGRATION = """
+from django.db import migrations
+
+def backfill(apps, editor):
+    from shop.tasks import count
+    count.enqueue()
+
+class Migration(migrations.Migration):
+    dependencies = [("shop", "0001_initial")]
+    operations = [migrations.RunPython(backfill)]
+"""
+
+
+def test_data_migration_enqueues_in_an_empty_database(project: Project) -> None:
+    project.add("shop/migrations/0002_backfill.py", DATA_MIGRATION)
+    project.manage("migrate")
+    project.manage("test", "shop.tests.WithCommits")
+    with App(project.url) as app:
+        assert [job.task for job in app.jobs.list()] == ["shop.tasks.count"]
+
+
+ROUTINES = """
+@app.routine(cron="0 3 * * *")
+def nightly(): ...
+
+@app.routine(cron="0 3 * * *", tz="Asia/Tokyo")
+def in_tokyo(): ...
+
+@app.routine(every="1h")
+def hourly(): ...
+"""
+PRINT_ZONES = """
+from django.core.management import call_command
+from shop.tasks import *
+call_command("check")
+app.schedules.upsert("ship", ship.call(1), cron="0 3 * * *")
+print([routine.rule.tz for routine in app.schedules_of_code.values()], app.schedules["ship"].status().rule)
+"""
+
+
+@pytest.mark.parametrize("project", ["sqlite"], indirect=True)
+def test_cron_rule_without_zone_is_reported_until_the_project_chooses_a_zone(project: Project) -> None:
+    project.add("shop/tasks.py", ROUTINES)
+    project.add("mysite/settings.py", 'TIME_ZONE = "America/New_York"')
+    output = project.shell(PRINT_ZONES)
+    assert re.search(r"relet.W005.* TIME_ZONE: nightly\.\n", output)
+    assert "ReletWarning: A schedule's cron rule has no time zone" in output
+    assert "['UTC', 'Asia/Tokyo', 'UTC']" in output
+
+    project.add("mysite/settings.py", 'RELET = {"cron_tz": TIME_ZONE}')
+    output = project.shell(PRINT_ZONES)
+    assert "no time zone" not in output
+    assert re.search(r"\['America/New_York', 'Asia/Tokyo', 'UTC'\] .*America/New_York", output)
+
+    project.add("mysite/settings.py", 'RELET = {"cron_tz": "New York"}')
+    assert "(relet.E001) settings.RELET has an invalid 'cron_tz'" in project.manage("check", status=1)
+
+
+CHECK_POOLS = """
+from django.db import connections
+from relet.contrib.django import app
+from relet.contrib.django.apps import check_worker
+
+options = connections.settings["default"]["OPTIONS"]
+for options["pool"] in (True, {"min_size": 9}, {"min_size": 2, "max_size": 10}):
+    print([message.id for message in check_worker()])
+app.worker(slots=10)
+app.worker(slots=11)
+"""
+
+
+@pytest.mark.parametrize("project", ["postgres"], indirect=True)
+def test_pool_smaller_than_the_slots_is_reported_by_a_check_or_at_worker_start(project: Project) -> None:
+    output = project.shell(CHECK_POOLS)
+    assert "['relet.W004']\n['relet.W004']\n[]" in output
+    assert re.findall(r"\(relet.W004\) A worker runs up to (\d+) jobs", output) == ["11"]
+
+
+@pytest.mark.parametrize("project", ["sqlite"], indirect=True)
+def test_logging_setting_does_not_disable_the_log_of_a_worker(project: Project, store: App) -> None:
+    handlers = {"file": {"class": "logging.FileHandler", "filename": "own.txt"}}
+    logging = {"version": 1, "handlers": handlers, "root": {"handlers": ["file"]}}
+    project.add("mysite/settings.py", f"LOGGING = {logging}")
+    job = store.enqueue_by_name("shop.tasks.fail", {"order_id": 404})
+    # Relet's loggers exist before Django applies LOGGING, which it does twice here, as under a WSGI server.
+    code = f"""
+import contextlib, django, relet.work.worker
+from relet.contrib.django.jobs import app
+django.setup()
+with app.worker():
+    with contextlib.suppress(relet.errors.JobFailed):
+        app.job("{job.id}").result({TIMEOUT_S})
+"""
+    project.variables["DJANGO_SETTINGS_MODULE"] = "mysite.settings"
+    project.python("-c", code)
+    assert re.search("shop.tasks.fail failed .*DoesNotExist", (project.path / "own.txt").read_text())

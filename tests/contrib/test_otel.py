@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextvars import Context
+from functools import partial
 from typing import Any
 
 import pytest
-from opentelemetry import propagate
+from opentelemetry import baggage, context, propagate
 from opentelemetry.sdk.metrics import MeterProvider
 from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
@@ -17,7 +18,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace import SpanKind, StatusCode
 from starlette.testclient import TestClient
 
-from relet import App, Retry, Snooze
+from relet import App, AsyncFlow, Reject, Retry, Snooze
 from relet.contrib.otel import instrument
 from relet.errors import Refused
 from relet.web.site import make_site
@@ -218,3 +219,56 @@ def test_span_of_a_failed_enqueue_does_not_reveal_a_password_in_the_error_messag
     assert span.status.status_code is StatusCode.ERROR
     assert "shop:***@db.example" in span.events[0].attributes["exception.message"]
     assert "emases-nepo" not in span.to_json()
+
+
+@pytest.mark.parametrize("delay", [0, 0.02])
+def test_every_run_receives_the_baggage_of_its_own_caller(traced: Traced, delay: float) -> None:
+    seen: list[object] = []
+
+    @traced.app.task(retry=Retry(2, backoff="fixed", first=0.01))
+    def look() -> None:
+        seen.append(baggage.get_baggage("tenant"))
+        if len(seen) == 1:
+            raise OSError("first")
+
+    def enqueue_with_baggage() -> Any:
+        context.attach(baggage.set_baggage("tenant", "acme"))
+        return look.options(delay=delay).enqueue()
+
+    with traced.app.worker(poll="20ms", slots=1):
+        Context().run(enqueue_with_baggage).result("45s")
+        look.enqueue().result("45s")
+    assert seen == ["acme", "acme", None]
+
+
+def test_span_of_a_rejected_job_has_an_error_type(traced: Traced) -> None:
+    @traced.app.task
+    def refuse() -> None:
+        raise Reject("never")
+
+    refuse.enqueue()
+    with traced.app.worker(poll="20ms"):
+        (span,) = traced.spans("process default")
+    assert (span.status.status_code, span.attributes["error.type"]) == (StatusCode.ERROR, "Reject")
+
+
+def test_duplicates_are_not_counted_as_sent_and_durations_have_buckets_in_seconds(traced: Traced) -> None:
+    jobs = [traced.plain.options(unique="one").enqueue() for _ in range(3)]
+    with traced.app.worker(poll="20ms"):
+        jobs[0].result("45s")
+    assert [point.value for point in traced.measured("messaging.client.sent.messages")] == [1]
+    (took,) = traced.measured("messaging.process.duration")
+    assert tuple(took.explicit_bounds[:3]) == (0.005, 0.01, 0.025)
+
+
+def test_steps_have_spans_inside_the_run_of_their_flow(traced: Traced) -> None:
+    @traced.app.task(queue="flows")
+    async def order(flow: AsyncFlow) -> None:
+        await flow.step(partial(traced.plain.fn, 1), name="plain")
+        await flow.step(traced.on_loop.call(), name="async")
+
+    with traced.app.worker(poll="20ms"):
+        order.enqueue().result("45s")
+    steps = [*traced.spans("step plain"), *traced.spans("step async")]
+    assert [parent_of(step) for step in steps] == [id_of(*traced.spans("process flows"))] * 2
+    assert [parent_of(inside) for inside in traced.spans("inside", 2)] == [id_of(step) for step in steps]

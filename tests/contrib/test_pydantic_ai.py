@@ -8,8 +8,16 @@ import pytest
 from pydantic_ai import Agent, DeferredToolRequests, DeferredToolResults, RunContext
 from pydantic_ai.capabilities import ModelFallback
 from pydantic_ai.durable_exec.conformance import DurableEngineSuite, EngineRun
-from pydantic_ai.exceptions import ModelHTTPError
+from pydantic_ai.exceptions import (
+    FallbackExceptionGroup,
+    ModelAuthenticationError,
+    ModelConnectionError,
+    ModelHTTPError,
+    ModelRateLimitError,
+    ModelRequestTimeout,
+)
 from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
+from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import FunctionModel
 from pydantic_ai.models.test import TestModel
 from pydantic_ai.usage import RequestUsage
@@ -230,3 +238,94 @@ def test_streamed_agent_run_does_not_call_its_tool_again_when_the_workflow_resum
             assert "page" in job.result(60)
         assert calls == [1]
         assert [one.kind for one in job.usage].count("output_tokens") == 2
+
+
+def failing_model(error: Exception) -> FunctionModel:
+    async def model(messages, info) -> ModelResponse:
+        raise error
+
+    return FunctionModel(model)
+
+
+def errors_in_two_runs(app: App, t: Harness, model) -> list[Exception]:
+    """Return the error that the agent raises in the run that asks the model, and in a replay of that run."""
+    agent = Agent(model, name="fails", capabilities=[ReletDurability(model_retry=1)])
+    caught: list[Exception] = []
+
+    @app.task(name="ask")
+    async def ask(flow: AsyncFlow) -> None:
+        try:
+            await agent.run("?")
+        except Exception as error:
+            caught.append(error)
+        await flow.sleep("1h")
+
+    ask.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert len(caught) == 2
+    return caught
+
+
+@one_engine
+@pytest.mark.parametrize(
+    "error",
+    [
+        ModelHTTPError.for_category(ModelAuthenticationError, status_code=401, model_name="m", body={"why": "ü\n"}),
+        ModelHTTPError(418, "m", headers={"Retry-After": "8"}),
+        ModelConnectionError("m", "refused", phase="connect"),
+        ModelRequestTimeout("m", 1.5),
+    ],
+    ids=["category", "http", "connection", "timeout"],
+)
+def test_provider_error_keeps_its_class_and_attributes_in_every_run(app: App, t: Harness, error: Exception):
+    attributes = dict(vars(error))
+    for caught in errors_in_two_runs(app, t, failing_model(error)):
+        assert (type(caught), str(caught)) == (type(error), str(error))
+        assert {name: getattr(caught, name) for name in attributes} == attributes
+
+
+@one_engine
+def test_errors_of_all_fallback_models_are_kept_without_cookies_or_a_huge_body(app: App, t: Harness):
+    huge = ModelHTTPError(500, "a", "é" * 100_000, headers={"Set-Cookie": "id=1", "X-Request-Id": "7"})
+    model = FallbackModel(failing_model(huge), failing_model(ModelHTTPError(503, "b")))
+    for caught in errors_in_two_runs(app, t, model):
+        assert isinstance(caught, FallbackExceptionGroup)
+        first, second = caught.exceptions
+        assert (first.status_code, first.headers, second.status_code) == (500, {"x-request-id": "7"}, 503)
+
+
+def test_request_is_repeated_only_after_the_providers_retry_after(app: App, t: Harness):
+    seen = Counter[str]()
+
+    async def model(messages, info) -> ModelResponse:
+        seen["model"] += 1
+        if seen["model"] == 1:
+            headers = {"Retry-After": "600"}
+            raise ModelHTTPError.for_category(ModelRateLimitError, status_code=429, model_name="m", headers=headers)
+        return ModelResponse([TextPart("done")])
+
+    job = declare_agent_flow(app, Agent(FunctionModel(model), name="a", capabilities=[ReletDurability()])).enqueue()
+    for delay, requests in (("1s", 1), ("599s", 1), ("2s", 2)):
+        t.advance(delay)
+        t.run_until_idle()
+        assert seen["model"] == requests
+    assert job.result(0) == "done"
+
+
+@one_engine
+@pytest.mark.parametrize("changes", [False, True])
+def test_log_warns_if_a_tool_changes_the_dependencies(app: App, t: Harness, changes: bool):
+    agent = Agent(TestModel(), name="shop", deps_type=list[str], capabilities=[ReletDurability()])
+
+    @agent.tool
+    def add_to_cart(ctx: RunContext[list[str]]) -> int:
+        ctx.deps.extend(["book"] * changes)
+        return len(ctx.deps)
+
+    @app.task
+    async def shop(flow: AsyncFlow) -> None:
+        await agent.run("Buy a book.", deps=[])
+
+    job = shop.enqueue()
+    t.run_until_idle()
+    assert (job.state, ["deps changed" in line.message for line in job.logs]) == ("succeeded", [True] * changes)

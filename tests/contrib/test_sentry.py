@@ -82,7 +82,7 @@ def events_in(folder: Path) -> dict[str, list[Any]]:
 @pytest.mark.slow
 def test_each_kind_of_permanent_failure_is_reported_once(tmp_path: Path) -> None:
     kinds = ("raises", "child_raises", "thread_hangs", "child_hangs", "times_out", "child_killed", "rejects")
-    deaths = {kind: {} for kind in kinds} | {"misfit": {"other": 1}}
+    deaths = {kind: {} for kind in kinds} | {"misfit": {"password": 1}}
     found = events_of(tmp_path, "dead", **deaths, no_error={}, child_logs={})
     assert len(found.pop("child_logs")) == 1
     assert {task: len(events) for task, events in found.items()} == dict.fromkeys(deaths, 1)

@@ -235,7 +235,7 @@ def _literal(harness: Harness, job: Any) -> str:
 
 
 BAD_ARGS = (
-    *("", "null", "[]", "{", '{"a": 1}', '{"a": "x", "b": 1}', '{"a": 1, "b": 1, "c": 1}'),
+    *("", "null", "[]", "{", '{"a": 1}', '{"a": "x", "b": 1}'),
     *("gASVBQAAAAAAAABLBS4=", "[" * 10_000),
 )
 

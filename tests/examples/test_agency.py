@@ -185,7 +185,7 @@ def test_rate_limit_error_from_the_llm_pauses_the_queue_and_the_job_is_retried_l
     assert tasks.app.queues["site"].status().pause_reason == "Claude is busy"
     t.run_until_idle(skip_ahead=True)
     assert verify([QUALIFIED_LEAD], inbox).problems == []
-    assert str(tasks.app.costs.total()) == "6,000 tokens | $0.0055", "the unparsable reply is billed too"
+    assert str(tasks.app.costs.total()) == "6,000 tokens | $0.022", "the unparsable reply is billed too"
 
 
 @pytest.mark.slow

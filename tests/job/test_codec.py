@@ -171,7 +171,7 @@ def test_argument_round_trips_with_same_type(hint: Any, value: Any) -> None:
     assert type(received) is type(value)
     assert exact(received) == exact(value)
     assert codec.encode_args((received,), {}) == text
-    assert codec.encode_named(json.loads(text)) == text
+    assert codec.encode_named(json.loads(text)) == text.rstrip()
     assert exact(codec.decode_result(codec.encode_result(value))) == exact(value)
 
 

@@ -77,7 +77,7 @@ def test_key_template_is_filled_in_from_the_arguments_and_defaults_of_the_task(t
 @pytest.mark.parametrize(
     ("text", "flaw"),
     [
-        ("order:{oder_id}", "{oder_id} is not a parameter of the task; it has order_id, user"),
+        ("order:{oder_id}", "{oder_id} is not a parameter of the task; its parameters are order_id, user"),
         ("{parts}", "{parts} is not a parameter"),
         ("{}", "{} is not a valid field"),
         ("{0}", "{0} is not a valid field"),

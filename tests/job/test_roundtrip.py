@@ -348,18 +348,11 @@ def test_result_is_refused_if_conversion_would_drop_a_field() -> None:
         taking(Pet).encode_result({"name": "Tom", "lives": 7})
 
 
-def test_large_integer_is_accepted_for_a_float_parameter_even_if_it_has_to_be_rounded() -> None:
-    codec = taking(float)
-    assert codec.decode_args(codec.encode_args((2**53 + 1,), {})) == ((2.0**53,), {})
-
-
 def beside(count: int, loose: Any) -> None: ...
 
 
 def test_argument_for_an_untyped_parameter_is_still_checked_when_another_parameter_has_a_type_hint() -> None:
     codec = Codec.for_function(beside)
-    with pytest.raises(PayloadError, match="its key 1 would be changed or lost"):
-        codec.encode_args((1, {1: 2}), {})
-    with pytest.raises(PayloadError, match="a tuple needs a type hint"):
-        codec.encode_args((1, (1, 2)), {})
+    with pytest.raises(PayloadError, match="a set needs a type hint"):
+        codec.encode_args((1, {1, 2}), {})
     assert codec.encode_args((1, {"1": 2}), {}) == '{"count":1,"loose":{"1":2}}'

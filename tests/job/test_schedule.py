@@ -25,7 +25,7 @@ def test_valid_schedule_dependencies_are_accepted() -> None:
     [
         ({"a": ["b"], "b": ["a"]}, "a -> b -> a"),
         ({"start": ["a"], "a": ["b"], "b": ["c"], "c": ["a"]}, "a -> b -> c -> a"),
-        ({"fetch": [], "process": ["fetsch"]}, r"'process' names 'fetsch'.* Did you mean 'fetch'\?"),
+        ({"fetch": [], "process": ["fetsch"]}, r"'process' refers to 'fetsch'.* Did you mean 'fetch'\?"),
         ({"fetch": [], "process": ["elsewhere"]}, "Declared names: fetch, process"),
     ],
 )

@@ -5,6 +5,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from relet import App
+from relet.app.inbox import InboxJobs
 from relet.clock import DAY, HOUR, SECOND
 from relet.job.breaker import BreakerRule
 from relet.job.budget import rule_of
@@ -17,7 +19,7 @@ from relet.job.limits import QueueRule
 from relet.job.schedule import Mode
 from relet.job.settlement import SettleAnswer
 from relet.job.webhook import webhook_of
-from relet.maintain import admin, flows, notifications, schedules, tasks
+from relet.maintain import admin, due_times, flows, inbox, notifications, schedules, tasks
 from relet.maintain.metrics import WriteMetrics
 from relet.operations.bulk_changes import BulkRequest
 from relet.operations.matching import JobQuery
@@ -329,6 +331,27 @@ def damaged_waiting_schedule(rig: Rig) -> Case:
     return Case(task, ["schedule b"], lambda: 3 - rig.count("job"))
 
 
+@scenario(due_times.CorrectSchedules)
+def schedule_with_outdated_time(rig: Rig) -> Case:
+    rig.store.declare_schedules([schedule(name, cron="0 9 1 1 *") for name in NAMES], "code")
+    ((right,),) = rig.bed.rows("select min(next_at) from relet.schedule")
+    rig.bed.rows(f"update relet.schedule set next_at = next_at + {HOUR}")
+    rig.refuse("update", "schedule", "name", "b")
+    return Case(due_times.CorrectSchedules(), ["schedule b"], f"schedule where next_at <> {right}")
+
+
+@scenario(due_times.CorrectRetries)
+def retry_scheduled_while_the_clock_was_ahead(rig: Rig) -> Case:
+    job_ids = put(rig.store, *news(3))
+    worker = Worker(rig.store)
+    for claim in worker.claim():
+        worker.fail(claim)
+    rig.bed.rows(f"update relet.attempt set ended_at = ended_at + {30 * DAY}")
+    rig.bed.rows(f"update relet.scheduled set run_at = run_at + {30 * DAY}")
+    rig.refuse("update", "scheduled", "job_id", job_ids[1])
+    return Case(due_times.CorrectRetries(), job(job_ids[1]), f"scheduled where run_at > {rig.store.now() + DAY}")
+
+
 def start_continuous_runs(rig: Rig) -> list[bytes]:
     rig.store.declare_schedules([schedule(name, mode=Mode.CONTINUOUS) for name in NAMES], "code")
     return [firing.job_id for firing in sorted(rig.store.fire_due(IDS.jobs, 10).fired)]
@@ -380,8 +403,10 @@ def add_waiting_flows(rig: Rig, pending: int) -> list[bytes]:
 
 def add_event(rig: Rig, *, told: bool) -> bytes:
     event_id = IDS.job()
-    values = f"{rig.bed.literal(event_id)}, 'go', 1, 'ann', {int(told)}, 'null'"
-    rig.bed.rows(f"insert into relet.event (id, name, said_at, said_by, told, value) values ({values})")
+    values = f"{rig.bed.literal(event_id)}, 'go', 1, 'ann', {int(told)}, 'null', " + ("1, 1" if told else "null, null")
+    rig.bed.rows(
+        f"insert into relet.event (id, name, said_at, said_by, told, value, delivered, position) values ({values})"
+    )
     return event_id
 
 
@@ -500,6 +525,17 @@ def webhook_message(rig: Rig) -> Case:
     rig.refuse("insert", "delivery", "job_id", bad)
     item = f"webhook message {number} ops job.cancelled {id_text(bad)}"
     return Case(notifications.CreateWebhookDeliveries(IDS, lambda: None), [item], lambda: 3 - rig.count("delivery"))
+
+
+@scenario(inbox.ProcessInbox)
+def inbox_row(rig: Rig) -> Case:
+    app = App("sqlite:///:memory:")
+    for name in NAMES:
+        app.task(name=name)(lambda: None)
+        rig.bed.rows(f"insert into relet.inbox (task) values ('{name}')")
+    ((number,),) = rig.bed.rows("select id from relet.inbox where task = 'b'")
+    rig.refuse("insert", "job", "task", "b")
+    return Case(inbox.ProcessInbox(InboxJobs(app.tasks, IDS), rig.work, rig.emit), [f"inbox row {number}"], "inbox")
 
 
 @scenario(notifications.PruneDeliveries)

@@ -8,8 +8,9 @@ import pytest
 
 import relet.maintain
 from relet.clock import MINUTE
-from relet.maintain.admin import MarkRelease, RefreshHolds
+from relet.maintain.admin import MarkRelease
 from relet.maintain.metrics import PublishCounts
+from relet.maintain.missing_keys import ReportMissingKeys
 from relet.maintain.pending_check import PendingCheck
 from relet.maintain.standby import AcquireSeat
 from tests.maintain.rig import Rig
@@ -17,7 +18,7 @@ from tests.maintain.scenarios import SCENARIOS, Scenario
 
 WITHOUT_ITEMS = {
     PendingCheck: "It runs one statement that only reads.",
-    RefreshHolds: "It runs one statement that only reads, and decodes none of the rows.",
+    ReportMissingKeys: "It only reads.",
     PublishCounts: "It updates only the row of this worker's session.",
     AcquireSeat: "It updates only the one seat of this worker.",
     MarkRelease: "It writes only the one release of this worker.",

@@ -7,7 +7,7 @@ import pytest
 
 from relet import App
 from relet.errors import Refused, StoreUnavailable
-from relet.job.job import NewJob
+from relet.job.job import NewJob, Options
 from relet.job.moment import from_at
 from relet.job.outcome import Ended
 from relet.job.recurrence import Recurrence
@@ -228,6 +228,16 @@ def test_full_queue_refuses_new_jobs_until_its_backlog_is_more_than_ten_percent_
     task.run(store)
     store.enqueue([NewJob(SESSION, "t")])
     assert [event for event, _ in recorder.events] == ["queue.full", "queue.open"]
+
+
+def test_backlog_of_each_queue_includes_its_waiting_jobs_whatever_other_queues_hold(store: Store) -> None:
+    ids = Ids()
+    for queue, count in (("a", 19), ("b", 19), ("c", 19), ("full", 21)):
+        store.enqueue([NewJob(ids.job(), "t", queue, options=Options(order=queue)) for _ in range(count)])
+
+    EnforceMaxBacklog(20, Recorder().emit).run(store)
+
+    assert [queue.name for queue in store.insights.queues() if queue.closed_at is not None] == ["full"]
 
 
 def test_queue_closed_by_operator_is_not_reopened_automatically(store: Store) -> None:

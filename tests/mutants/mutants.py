@@ -131,9 +131,9 @@ STATEMENTS = (
     Mutant(
         "edge_move", "set parent_id = :parent_id where", "set parent_id = parent_id where :parent_id is not null and"
     ),
-    Mutant("edge_has_viable_call", "f.place / 65536 = e.place / 65536", "true"),
+    Mutant("edge_has_viable_call", "f.place between e.place and e.place + 65535", "true"),
     Mutant("relet.job.unique_conflict", "due = holder.now + max(", "due = holder.created_at + max("),
-    Mutant("relet.job.unique_conflict", "holder.epoch == int(holder.runs)", "holder.epoch == 0"),
+    Mutant("relet.job.unique_conflict", "starts(self.epoch - self.runs)", "starts(self.epoch)"),
     Mutant("relet.job.unique_conflict", "    if job.max_wait_us:", "    if not job.max_wait_us:"),
     # ── maintenance and administration
     Mutant("promote_due", "run_at <= relet.now_us()", "run_at < relet.now_us()"),

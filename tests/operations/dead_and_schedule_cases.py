@@ -52,6 +52,7 @@ def broken_flow(app: App) -> str:
     @app.task(name="order", retry=1)
     def order(flow: Flow) -> None:
         flow.step(pay.call(), name="pay", undo=refund)
+        flow.now()
         raise KeyError
 
     job = order.enqueue()
@@ -59,7 +60,33 @@ def broken_flow(app: App) -> str:
     return str(job.id)
 
 
+def sleeping_flow(app: App) -> str:
+    """Create a flow that sleeps, and return its id."""
+
+    @app.task(name="drip")
+    def drip(flow: Flow) -> None:
+        flow.sleep("30d")
+
+    job = drip.enqueue()
+    work_off(app)
+    return str(job.id)
+
+
 DEAD = (
+    OperationCase(
+        "flows.skip",
+        lambda app, one: app.flows.skip(one, "sleep"),
+        "flows skip ID sleep",
+        ("POST", "/flows/ID/skip", {"step": "sleep"}),
+        sleeping_flow,
+    ),
+    OperationCase(
+        "dead.retry-from",
+        lambda app, one: app.dead.retry_from(one, "now"),
+        "dead retry ID --from now",
+        ("POST", "/dead/ID/retry-from", {"step": "now"}),
+        broken_flow,
+    ),
     OperationCase(
         "dead.undo", lambda app, one: app.dead.undo(one), "dead undo ID", ("POST", "/dead/ID/undo", {}), broken_flow
     ),

@@ -58,9 +58,9 @@ def declare(app: App, step: str = "pay") -> App:
     def flaky(flow: Flow) -> None:
         flow.step(lambda: 1 / 0, name="divide", retry=Retry(max=2, backoff=lambda _: 3600))
 
-    @app.task(name="selfish", unique="one")
-    def selfish(flow: Flow) -> None:
-        flow.run(selfish.call())
+    @app.task(name="blocked")
+    def blocked(flow: Flow) -> None:
+        flow.run(pay.options(unique="taken").call())
 
     return app
 
@@ -170,6 +170,51 @@ def test_the_steps_of_a_failed_flow_can_be_undone_from_every_interface_but_only_
         app.dead.undo(started(app).id)
 
 
+def test_wait_can_be_skipped_from_every_interface(app, site, cli, capsys):
+    jobs = [started(app) for _ in range(4)]
+    assert main(["jobs", "snooze", str(jobs[0].id), "--due", "now", "--url", app.url]) == 0
+    assert f"relet flows skip {jobs[0].id} ok:7" in capsys.readouterr().err
+    app.flows.skip(jobs[0].id, "ok:7")
+    assert cli("flows", "skip", jobs[1].id, "ok:7") == "skipped ok:7\n"
+    assert site.post(f"/api/v1/flows/{jobs[2].id}/skip", json={"step": "ok:7"}).json()["step"] == "ok:7"
+    form = hidden_fields(site.get(f"{PAGES}/jobs/{jobs[3].id}").text, "flows.skip")
+    assert "Skipped." in site.post(f"{PAGES}/do/flows.skip", data=form | {"sure": "yes"}).text
+    with app.worker():
+        assert [job.result("30s") for job in jobs] == [None] * 4
+
+
+def hidden_fields(page: str, operation: str) -> dict[str, str]:
+    form = page.rpartition(f'/do/{operation}"')[2].partition("</form>")[0]
+    return dict(re.findall(r'<input type="hidden" name="(\w+)" value="([^"]*)"', form))
+
+
+def test_dead_flow_can_be_retried_from_a_step_in_every_interface(app, site, cli):
+    links = ["old"]
+
+    @app.task(name="export", retry=1)
+    def export(flow: Flow) -> None:
+        flow.step(list, name="render")
+        link = flow.step(lambda: links[-1], name="link")
+        flow.step(list, name="note")
+        assert link == "new"
+
+    jobs = [started(app, "export") for _ in range(4)]
+    links.append("new")
+    assert cli("dead", "retry", jobs[0].id, "--from", "link", "--dry-run") == "link\nnote\n"
+    cli("dead", "retry", jobs[0].id, jobs[1].id, "--from", "link", status=2)
+    cli("dead", "retry", jobs[0].id, "--from", "link")
+    app.dead.retry_from(jobs[1].id, "link")
+    assert site.post(f"/api/v1/dead/{jobs[2].id}/retry-from", json={"step": "link"}).json()["steps"] == ["link", "note"]
+    page = site.get(f"{PAGES}/jobs/{jobs[3].id}").text
+    assert '<option value="link">' in page
+    form = hidden_fields(page, "dead.retry-from") | {"step": "link"}
+    confirmation = site.post(f"{PAGES}/do/dead.retry-from", data=form).text
+    assert ("link, note" in confirmation, jobs[3].state) == (True, "dead")
+    site.post(f"{PAGES}/do/dead.retry-from", data=hidden_fields(confirmation, "dead.retry-from"))
+    work_off(app)
+    assert [job.state for job in jobs] == ["succeeded"] * 4
+
+
 def test_a_failed_step_is_shown_as_retrying_and_then_as_stopped_when_the_flow_is_cancelled(app):
     job = started(app, "flaky")
     (step,) = app.flows.show(job.id).steps
@@ -234,7 +279,12 @@ def test_the_flows_check_command_fails_when_new_code_renames_a_step_of_an_unfini
 
 
 def test_doctor_reports_a_flow_that_waits_for_itself_and_a_task_that_no_worker_knows(app, cli):
-    job = started(app, "selfish")
+    # Relet refuses such a wait now, but an earlier release may have stored one.
+    prefix = "relet." if app.url.startswith("postgres") else "relet_"
+    holder = app.tasks["pay"].options(unique="taken", delay="1d").enqueue()
+    job = started(app, "blocked")
+    with app.transaction() as db:
+        db.execute(f"update {prefix}step set error = replace(error, '{holder.id}', '{job.id}')")
     started(app)
     del app.tasks["refund"]
     with app.worker():

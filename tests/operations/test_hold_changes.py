@@ -5,8 +5,8 @@ import pytest
 from relet import App
 from relet.clock import DAY, HOUR, SECOND
 from relet.errors import NotFound
-from relet.job.customer import Holds, hold_name
-from relet.maintain.admin import PruneAdminRecords, RefreshHolds
+from relet.job.customer import hold_name
+from relet.maintain.admin import PruneAdminRecords
 from relet.store.port.store import Store
 from relet.testing import Harness
 from tests.operations.shop import charges, make_shop, states
@@ -28,11 +28,9 @@ def store(bed: Bed) -> Store:
 
 
 def may_start(store: Store) -> list[bool]:
-    """Claim all due jobs, and return for each whether a worker that knows the current holds would start it."""
-    holds = Holds()
-    RefreshHolds(holds).run(store)
+    """Claim all due jobs, and return for each whether a worker would start it."""
     store.promote(100)
-    return [holds.outcome(claim) is None for claim in Worker(store, tasks=["charge"]).claim()]
+    return [claim.hold is None for claim in Worker(store, tasks=["charge"]).claim()]
 
 
 @pytest.mark.parametrize("rate", [None, "1/d"], ids=["pause", "slower throttle"])

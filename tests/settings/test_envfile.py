@@ -29,6 +29,14 @@ WRITTEN = {
     '"${NOWHERE:-a b}\\n${EMPTY-c}${EMPTY:-d}"': "a b\nd",
     "'${CITY}'": "${CITY}",
     "C:\\new": "C:\\new",
+    r'"CORP\mailer \d+\.csv C:\Users\\new"': r"CORP\mailer \d+\.csv C:\Users\new",
+    r'"\${CITY} \\${CITY} \0101"': r"${CITY} \Oslo A",
+    '"x"# end': "x",
+    "${CITY:+on}${EMPTY:+a}${EMPTY+b}${NOWHERE+c}": "onb",
+    "${CITY:?need}${EMPTY?need}": "Oslo",
+    "${NOWHERE:-${EMPTY:-${CITY}}}!": "Oslo!",
+    '${CITY:-{"a": ${NOWHERE}}}': "Oslo",
+    "pa${ss:-word": "pa${ss:-word",
 }
 
 
@@ -44,7 +52,10 @@ def test_quotes_comments_and_variables_in_values_are_parsed(tmp_path: Path, writ
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("A=1\nB", "line 2 .* is not NAME=value"),
+        ("A=1\nB C", "line 2 .* is not NAME=value"),
+        ("E=\nA=${E:?need}", "line 2 .* requires the variable E"),
+        ('A="\\0000"', "line 1 .* NUL"),
+        ("A=" + "${NOWHERE:-" * 30 + "}" * 30, "line 1 .* deeper than 20"),
         ("A='x\nB=2", "quotes that begin in line 1"),
         ("A='x' y", "quotes that begin in line 1"),
         ("\nA=${NOWHERE}", "line 2 .* is not set"),
@@ -54,3 +65,13 @@ def test_invalid_syntax_is_rejected_with_line_number(tmp_path: Path, text: str, 
     (tmp_path / ".env").write_text(text)
     with pytest.raises(UsageError, match=message):
         read_env_file(tmp_path / ".env")
+
+
+def test_hash_right_after_the_equals_sign_belongs_to_the_value(tmp_path: Path) -> None:
+    (tmp_path / ".env").write_text("PASSWORD=#x9k # of the database\n2FA=#")
+    assert read_env_file(tmp_path / ".env") == {"PASSWORD": "#x9k", "2FA": "#"}
+
+
+def test_name_without_a_value_passes_on_the_variable_if_it_is_set(tmp_path: Path) -> None:
+    (tmp_path / ".env").write_text("CITY\nNOWHERE\nA=1")
+    assert read_env_file(tmp_path / ".env", {"CITY": "Oslo"}) == {"CITY": "Oslo", "A": "1"}

@@ -42,7 +42,6 @@ class SimTask:
     codec = PlainCodec()
     takes_context = False
     is_async = True
-    tracing = None
     around = Around()
 
     def spares(self, queue: str, error: BaseException) -> tuple[str, ...]:

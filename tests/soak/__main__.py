@@ -70,19 +70,27 @@ SHOWN = (
     "kills",
     "stops",
     "store_restarts",
-    "runs_again",
+    "repeated_runs",
     "late_writes_refused",
     "recovered_kill",
     "lost",
     "settled_twice",
 )
 """The statistics that the reference page shows for a soak run."""
-SHOWN_WHEN_SUPERVISED = ("jobs", "worker_kills", "runs_again", "there_too_often", "strays", "lost", "settled_twice")
+SHOWN_WHEN_SUPERVISED = (
+    "jobs",
+    "worker_kills",
+    "repeated_runs",
+    "poison_jobs",
+    "orphaned_processes",
+    "lost",
+    "settled_twice",
+)
 
 
 def _table(records: list[dict[str, Any]]) -> list[str]:
     machine = f"{time.strftime('%Y-%m-%d')}, {platform.system()} {platform.machine()}, {os.cpu_count()} cores"
-    shown = SHOWN_WHEN_SUPERVISED if "strays" in records[0] else SHOWN
+    shown = SHOWN_WHEN_SUPERVISED if "orphaned_processes" in records[0] else SHOWN
     lines = [
         f"Measured by `make soak`: {machine}, {records[0]['length']} on each engine.",
         "",

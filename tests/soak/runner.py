@@ -172,7 +172,7 @@ def _history(soak: Soak, database: RawDatabase, crew: WorkerPool, faults: Faults
         faults=faults.done,
         counts={
             **{word: faults.counts[word] for word in ("kills", "stops", "terms", "store_restarts", "store_holds")},
-            **({word: faults.counts[word] for word in ("worker_kills", "strays")} if soak.kills else {}),
+            **({word: faults.counts[word] for word in ("worker_kills", "orphaned_processes")} if soak.kills else {}),
             **{f"workers_{how}": count for how, count in sorted(crew.deaths.items())},
             "workers_started": crew.started,
             "calls_refused": sum(line["word"] == "refused" for line in producer_log),

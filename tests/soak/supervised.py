@@ -97,7 +97,7 @@ class SupervisorFaults(Faults):
         due = [pid for at, pid in self._dead if time.monotonic() - at > GONE_S]
         self._dead = [(at, pid) for at, pid in self._dead if pid not in due]
         strays = running(MARK, *(f"{pid}-" for pid in due)) if due else []
-        self.counts["strays"] += len(strays)
+        self.counts["orphaned_processes"] += len(strays)
         self._crew.errors += [f"outlived its supervisor: {process}" for process in strays]
 
 

@@ -30,7 +30,7 @@ def history(end: End = GOOD, **changes: Any) -> History:
 def test_valid_history_has_no_violations() -> None:
     verdict = check_history(history())
     assert verdict.holds, verdict.violations
-    assert (verdict.figures["jobs"], verdict.figures["runs_again"], verdict.figures["lost"]) == (1, 1, 0)
+    assert (verdict.figures["jobs"], verdict.figures["repeated_runs"], verdict.figures["lost"]) == (1, 1, 0)
 
 
 POISON = End("p", "poison", "dead", 1, 0, 3, 100, 900, reason="poison")
@@ -74,7 +74,7 @@ def test_a_job_that_is_dead_lettered_after_eight_worker_crashes_is_not_a_violati
     deaths = [(epoch, "lost") for epoch in range(1, 9)]
     verdict = check_history(history(end, attempts={"a": deaths}))
     assert verdict.holds, verdict.violations
-    assert verdict.figures["there_too_often"] == 1
+    assert verdict.figures["poison_jobs"] == 1
     assert not check_history(history(end._replace(epoch=7), attempts={"a": deaths[:7]})).holds
 
 

@@ -163,14 +163,15 @@ def _check_edges(found: _Snapshot) -> None:
     running or has succeeded has no open edges, and its parents finished as it requires.
     """
     edges, waiting = found.edges, found.waiting
-    open_batches = {row[0] for row in found.batches if row[-1] is None}
+    open_batches = {row[0] for row in found.batches if row[-1] is None or row[2] > 0}
+    retryable_batches = {row[0] for row in found.batches if row[4] and not row[5]}
     open_edges: dict[bytes, int] = defaultdict(int)
     for child, parent, need, hold, outcome in edges:
         name = f"the edge {child.hex()} -> {parent.hex()}"
         if outcome is None:
             open_edges[child] += 1
             assert child in waiting, f"{name} is open, and its child does not wait (I10)"
-            if waiting[child][1] == 1:
+            if waiting[child][1] == 1 and not (hold and parent in retryable_batches):
                 where = [place for place in STATE_TABLES if parent in found.places[place]]
                 lives = parent in open_batches or where[:1] in ([p] for p in LIVE) or (hold and where == ["dead"])
                 assert lives, f"{name} waits for a finished parent (I10)"

@@ -62,7 +62,7 @@ def test_real_environment_overrides_the_local_dotenv_file_which_overrides_the_pl
     (tmp_path / ".env").unlink()
     files.read()
     assert environ == {"CITY": "Rome", "PATH": "/bin", "RELET_MOCK": "1", "RIVER": "Rhine"}
-    (tmp_path / ".env.local").write_text("RIVER\n")
+    (tmp_path / ".env.local").write_text("RIVER Rhine\n")
     with pytest.raises(UsageError, match=r"line 1 of .*\.env\.local"):
         files.read()
 

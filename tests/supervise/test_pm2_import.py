@@ -122,6 +122,38 @@ def test_pm2_apps_with_a_shell_command_or_a_six_field_cron_expression_are_conver
     assert "cron_restart" not in off.section
 
 
+def test_yaml_values_have_the_types_that_pm2_gives_them() -> None:
+    unchanged = ["NO", "off", "yes", "9:30", "2026-03-04", "1.2.3", "1_000", "=", "true", "-7"]
+    values = dict(zip(unchanged, unchanged, strict=True))
+    values |= {"0123": "123", "'0123'": "0123", "0o17": "15", "1e3": "1000", "1.10": "1.1", "TRUE": "true", "": ""}
+    lines = "".join(f"    V{index}: {written}\n" for index, written in enumerate(values))
+    first, second = from_ecosystem(f"- &a\n  script: a.js\n  env:\n{lines}- {{<<: *a, name: no}}", yaml=True)
+    assert list(first.section["env"].values()) == list(values.values())
+    assert first.left_out == (f"env.V{len(values) - 1} has no value, so it is empty",)
+    assert (second.name, second.section) == ("no", first.section)
+
+
+def test_unknown_environment_is_rejected_and_an_app_without_it_gets_a_note() -> None:
+    with pytest.raises(UsageError, match=r"no app in the file has env_stage\. .* one of: staging"):
+        from_ecosystem(FILE, "stage")
+    _, other = from_ecosystem('[{"script": "a.py", "env_live": {}}, {"script": "b.py"}]', "live")
+    assert other.left_out == ("this app has no env_live, so only its env is used",)
+
+
+def test_broken_json_is_reported_as_json() -> None:
+    with pytest.raises(UsageError, match=r"not valid JSON: .* line 2 column"):
+        from_ecosystem('{"apps": [\n{"script" "a.py"}]}')
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [("# none\n", "has no line"), ("web: a\nweb: b", "two process types are called 'web'"), ("env: a", "is a key of")],
+)
+def test_procfile_that_gives_no_usable_programs_is_rejected(text: str, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
+        from_procfile(text)
+
+
 def test_long_leading_comments_do_not_hang_parser() -> None:
     rule = "/" * 5_000
     with pytest.raises(UsageError, match="line 3 is code"):

@@ -15,7 +15,8 @@ def test_cluster_health_hides_addresses_from_unauthenticated_callers(
 ):
     viewer, expected = bearer(), app.cluster_health()
 
-    assert closed_site.get("/cluster/health").json() == {"is_healthy": True, "node_count": 1, "has_leader": True}
+    for path in ("/cluster/health", "/hiqlite/health"):
+        assert closed_site.get(path).json() == {"is_healthy": True, "node_count": 1, "has_leader": True}
     assert closed_site.get("/api/v1/cluster/health").status_code == 401
     for path in ("/cluster/health", "/api/v1/cluster/health"):
         assert closed_site.get(path, headers=viewer).json()["leader"] == expected.leader

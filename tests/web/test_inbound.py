@@ -233,3 +233,35 @@ def test_inbound_webhook_with_weak_secret_or_invalid_definition_is_rejected(app:
 
     with pytest.raises(DefinitionError, match="must take the event as its only required parameter"):
         app.inbound("x", secret=PLAIN)(two)
+
+
+def test_standard_secret_without_prefix_is_accepted_as_base64_and_as_text(app: App):
+    bare = SECRET.removeprefix("whsec_")
+
+    @app.inbound("bare", secret=bare)
+    def received(event: Received) -> None: ...
+
+    as_text = base64.b64encode(bare.encode()).decode()
+    with TestClient(make_site(app).asgi) as site:
+        answers = [
+            site.post("/hooks/bare", content=BODY, headers=signed(f"msg_{number}", secret=secret)).status_code
+            for number, secret in enumerate((bare, as_text, OLD_SECRET))
+        ]
+    assert answers == [202, 202, 401]
+
+
+@pytest.mark.parametrize(
+    ("size", "status", "logged"),
+    [(300_000, 422, "raise the setting max_payload"), (5_000_000, 413, "exceeds 4,194,304")],
+)
+def test_oversized_event_is_refused_and_logged(
+    hooked: App, caplog: pytest.LogCaptureFixture, size: int, status: int, logged: str
+):
+    body = b"x" * size
+    with TestClient(hooked.dashboard()) as site:
+        answer = site.post("/hooks/github", content=body, headers={"x-hub-signature-256": f"sha256={hmac_hex(body)}"})
+    assert answer.status_code == status
+    (message,) = caplog.messages
+    assert "POST /hooks/github" in message
+    assert logged in message
+    assert not list(hooked.jobs.list())

@@ -4,7 +4,7 @@ from uuid import uuid4
 
 from starlette.testclient import TestClient
 
-from relet import App
+from relet import App, Flow
 from tests.app.work import work_off
 from tests.support.waiting import until
 
@@ -39,6 +39,16 @@ def test_new_job_endpoint_accepts_json_and_requires_a_task_name(app: App, open_s
     unsaid = open_site.post("/new-job", data={"to": "ann"})
     assert (unsaid.status_code, "task=NAME" in unsaid.json()["detail"]) == (400, True)
     assert len(app.jobs.list()) == 1
+
+
+def test_new_job_endpoint_enqueues_the_only_flow_of_an_app(app: App, open_site: TestClient):
+    def crawl(flow: Flow, url: str) -> None: ...
+
+    app.task(name="crawl")(crawl)
+    made = open_site.post("/new-job", data={"url": "test-job.com"})
+    assert (made.status_code, [job.task for job in app.jobs.list()]) == (201, ["crawl"])
+    app.task(name="crawl_again")(crawl)
+    assert open_site.post("/new-job", data={"url": "test-job.com"}).status_code == 400
 
 
 def test_dead_letters_are_listed_resolved_and_deleted_in_legacy_format(app: App, open_site: TestClient):
@@ -94,6 +104,17 @@ def test_stats_endpoints_report_running_worker(app: App, open_site: TestClient):
     (share,) = whole["distribution"]
     assert (share["worker_id"], share["active_jobs"], share["status"]) == (stats["worker_id"], 0, "active")
     assert open_site.post("/distributed/recover-orphans").json()["recovered"] == 0
+
+
+def test_distribution_counts_the_finished_jobs_of_each_worker(app: App, open_site: TestClient):
+    def finished() -> tuple[int, int]:
+        shares = open_site.get("/distributed/stats").json()["distribution"]
+        return sum(share["jobs_completed"] for share in shares), sum(share["jobs_failed"] for share in shares)
+
+    for to in ("ann", "bob", "bad"):
+        open_site.post("/new-job", json={"task": "mail.send", "to": to})
+    with app.worker(queues={"email": 1}, heartbeat="100ms"):
+        until(lambda: finished() == (2, 1))
 
 
 def test_internal_worker_that_only_delivers_webhooks_is_left_out_of_the_worker_stats(app: App, open_site: TestClient):

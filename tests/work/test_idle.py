@@ -48,6 +48,9 @@ class IdleWorker:
         self.store.count_ends(10)
         self.store.set_budget("b", rule_of("b", "5 USD/day", queue="default"), "ann")
         former.leave()
+        self.bed.rows("insert into relet.inbox (task) values ('of another worker')")
+        self.store.close_queue("drained", "ann", "")
+        self.bed.rows("""insert into relet.inbox (task, options) values ('never', '{"queue": "drained"}')""")
         self.bed.advance(HOUR)
 
     def idle(self, us: int) -> None:

@@ -26,7 +26,7 @@ from relet.app.routine_class import (
     routine_name_of,
     routine_options_of,
 )
-from relet.app.routine_options import RoutineOptions, build_routine_definition, task_options
+from relet.app.routine_options import RoutineOptions, build_routine_definition, task_options, with_default_zone
 from relet.app.task import AnyTask, Call, Task
 from relet.app.wasm.declare import WasmMixin
 from relet.errors import DefinitionError
@@ -37,6 +37,7 @@ from relet.job.duration import Duration
 from relet.job.ids import as_uuid
 from relet.job.inbound import KnownBy, Style
 from relet.job.limits import rule_of, tenant_of, weight_of
+from relet.job.schedule import ScheduleKind
 from relet.job.uptime import OBJECTIVE
 from relet.operations.python import run_operation
 from relet.runtime.clock import Clock, Ids
@@ -225,13 +226,17 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
 
         return declare if cls is None else declare(cls)
 
+    def default_cron_zone(self, kind: ScheduleKind, name: str) -> str:  # noqa: ARG002  Django's app overrides this
+        """Return the time zone for a routine or schedule whose cron rule names none."""
+        return "UTC"
+
     def _declare_routine(self, fn: Callable[..., Any], name: str | None, given: RoutineOptions) -> Task[..., Any]:
         if is_routine_class(fn):
             options = routine_options_of(fn)
             options.update(given)
             return self._declare_routine(routine_function_of(fn), name or routine_name_of(fn), options)
         task = self._declare(fn, None, task_options(given))
-        definition = build_routine_definition(task, name, given)
+        definition = with_default_zone(build_routine_definition(task, name, given), given, self.default_cron_zone)
         existing = self.schedules_of_code.get(definition.name)
         if existing is not None and existing.task != task.name:
             raise DefinitionError(
@@ -358,8 +363,10 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         It logs to the logger `relet`, unless you pass `emit` to receive its events.
         """
         from relet.logs.events import EventLogger
+        from relet.logs.output import enable_own_loggers
         from relet.work.worker import Worker
 
+        enable_own_loggers()
         emit = tee(given.pop("emit", None) or EventLogger(self.patience), self.hooks)
         return Worker(self, self.settings, emit=emit, **given)
 
@@ -386,10 +393,12 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         for direct requests from this host, as `relet web` does by default. Do not use it behind a proxy, because not every proxy
         can be detected. With either, list the server's host names in `hosts`, or any web site could use it from your browser.
         """
+        from relet.logs.events import EventLogger
         from relet.web.site import make_site
 
+        emit = EventLogger(self.patience)
         return make_site(
-            self, open_to_all=open_to_all, open_to_local=open_to_local, identify=identify, hosts=hosts
+            self, open_to_all=open_to_all, open_to_local=open_to_local, identify=identify, hosts=hosts, emit=emit
         ).asgi
 
     def inline(self) -> AbstractContextManager[Harness]:

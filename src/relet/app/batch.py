@@ -1,6 +1,6 @@
-"""Batches and chains, which enqueue several calls together.
+"""Batches, which enqueue several calls together.
 
-A chain runs its calls one after another. A batch tracks its jobs, and enqueues callbacks when they have finished.
+A batch tracks its jobs, and enqueues callbacks when they have finished.
 
     with app.batch("import", on_success=publish.call(), on_failure=alarm.call()) as batch:
         batch.add_many(load.call(path) for path in paths)
@@ -12,25 +12,43 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from itertools import pairwise
 from types import TracebackType
 from typing import Any, Self
 from uuid import UUID
 
 from relet.app.aio import Waiting, await_, wait
+from relet.app.chains import Chain as Chain  # noqa: PLC0414  a released import path
+from relet.app.chains import chain as chain  # noqa: PLC0414  a released import path
 from relet.app.enqueue import Callbacks, EnqueueMixin
 from relet.app.handles import Job, poll_until_ended
 from relet.app.task import Call
 from relet.errors import NotFound, UsageError
 from relet.job.duration import Duration
 from relet.job.ids import as_uuid
-from relet.job.job import NewBatch, ParentEnd
+from relet.job.job import After, NewBatch, ParentEnd
 from relet.operations import batches
 from relet.operations.pages import paginate
 from relet.operations.python import iterate_items, run_operation
 from relet.records.jobs import BatchInfo
 
 _CALLBACK_TRIGGERS = {"on_complete": ParentEnd.END, "on_success": ParentEnd.SUCCESS, "on_failure": ParentEnd.FAILURE}
+_POINTLESS_OPTIONS = {"on_complete": "hold", "on_success": "run", "on_failure": "hold"}
+"""For each kind of callback, the value of `on_dep_failure` that contradicts its trigger."""
+
+
+def _trigger_of(name: str, call: Call[Any], batch_id: bytes) -> After:
+    """Return a callback's dependency on its batch. Raises UsageError if its `on_dep_failure` can have no effect."""
+    need = _CALLBACK_TRIGGERS[name]
+    if not isinstance(call, Call):  # pyright: ignore[reportUnnecessaryIsInstance]  the enqueue reports the wrong type
+        return After(batch_id, need)
+    options = call.task.said
+    if options.on_dep_failure == _POINTLESS_OPTIONS[name] and not (call.parents or options.after):
+        raise UsageError(
+            f"on_dep_failure={options.on_dep_failure!r} has no meaning for the batch's {name} callback. Nothing was "
+            "enqueued. Use on_complete to run after any outcome, or on_success with on_dep_failure='hold' to wait for "
+            "the retries of dead jobs."
+        )
+    return After(batch_id, need, hold=need is ParentEnd.SUCCESS and options.on_dep_failure == "hold")
 
 
 class Batch:
@@ -113,7 +131,9 @@ class Batch:
     def walk(self, state: str = "") -> Iterator[Job[Any]]:
         """Iterate over the batch's jobs, oldest first; `state` may be "open", "succeeded", "dead" or "cancelled"."""
         if state not in ("", "open", "succeeded", "dead", "cancelled"):
-            raise UsageError(f"state={state!r}; use 'open', 'succeeded', 'dead' or 'cancelled'.")
+            raise UsageError(
+                f"state={state!r} is not the state of a batch. Use 'open', 'succeeded', 'dead' or 'cancelled'."
+            )
         fetch_page = partial(run_operation, self._app, batches.members, id=self.id, state=state or None)
         return (Job(self._app, job_id.bytes, None) for job_id in paginate(fetch_page, lambda page: page.jobs, "after"))
 
@@ -138,8 +158,8 @@ class Batch:
 
     def _build_batch(self) -> tuple[list[Call[Any]], NewBatch, Callbacks]:
         if self._is_enqueued:
-            raise UsageError(f"Batch {self.id} is already enqueued.")
-        callbacks = [(call, _CALLBACK_TRIGGERS[name]) for name, call in self._callbacks.items()]
+            raise UsageError(f"Batch {self.id} is already enqueued. To run more jobs, create another batch.")
+        callbacks = [(call, _trigger_of(name, call, self._id_bytes)) for name, call in self._callbacks.items()]
         return self._calls, NewBatch(self._id_bytes, self.label), callbacks
 
     def _mark_enqueued(self, jobs: list[Job[Any]]) -> None:
@@ -181,43 +201,3 @@ class Batches:
         return list(
             iterate_items(self._app, batches.ls, lambda page: page.batches, before=last, limit=limit, **filters)
         )
-
-
-class Chain:
-    """A sequence of calls in which each runs after the previous one has succeeded.
-
-    Iterate over it to get the calls, for example for `app.enqueue_many`.
-    """
-
-    def __init__(self, calls: tuple[Call[Any], ...]) -> None:
-        self.calls = calls
-
-    def enqueue(self, *, tx: object | None = None) -> list[Job[Any]]:
-        """Enqueue all calls in one transaction, and return their jobs in order.
-
-        The result of the last job is the result of the chain.
-        """
-        return self.calls[0].task.app.enqueue_many(self.calls, tx=tx)
-
-    async def aenqueue(self, *, tx: object | None = None) -> list[Job[Any]]:
-        """The async version of `enqueue`."""
-        return await self.calls[0].task.app.aenqueue_many(self.calls, tx=tx)
-
-    def __iter__(self) -> Iterator[Call[Any]]:
-        return iter(self.calls)
-
-    def __repr__(self) -> str:
-        return f"<Chain of {', '.join(call.task.name for call in self.calls)}>"
-
-
-def chain(*calls: Call[Any]) -> Chain:
-    """Run calls in sequence, each after the previous one has succeeded: `chain(fetch.call(1), clean.call()).enqueue()`.
-
-    Each job finds the previous result in `ctx.parents[0].result`. If a job dies or is cancelled, the later ones are cancelled,
-    unless their `on_dep_failure` is "run" or "hold". Raises UsageError if there are no calls.
-    """
-    if not calls or not all(type(call) is Call for call in calls):
-        raise UsageError("chain(…) takes calls of tasks: chain(fetch.call(1), store.call()).")
-    for before, call in pairwise(calls):
-        call.after(before)
-    return Chain(calls)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import inspect
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from threading import Lock, Thread
 from typing import Any, TypedDict, TypeVar, Unpack
@@ -105,6 +105,18 @@ class Dead(AdminNamespace):
         """
         run_operation(self._app, dead.retry, by, id=as_uuid(job_id), patch=dict(patch or {}))
         self._app.shared.note_written(as_uuid(job_id).bytes)
+
+    def retry_from(self, job_id: UUID | str, step: str, *, dry_run: bool = False, by: str = "") -> Sequence[str]:
+        """Retry a dead flow, and run `step` and all later steps again. Return their labels; `dry_run` only lists them.
+
+        `step` is a label such as "link" or "mail[ann]". Raises NotFound, UniqueConflict, and Refused if one of those
+        steps would have to be undone first or is an unfinished child job.
+        """
+        from relet.operations import flows
+
+        reset = run_operation(self._app, flows.retry_from, by, id=as_uuid(job_id), step=step, dry_run=dry_run)
+        self._app.shared.note_written(reset.id.bytes)
+        return reset.steps
 
     def retry_all(
         self,

@@ -16,7 +16,6 @@ from relet.app.options import TaskOptions, check_option_names, parse_task_option
 from relet.app.task import AnyTask, AsyncTask, Producer, Task
 from relet.context import Context
 from relet.context.prices import Prices
-from relet.context.tracing import Tracing
 from relet.errors import DefinitionError
 from relet.job.breaker import Breaker, task_breaker
 from relet.job.budget import BudgetRule as Budget
@@ -48,6 +47,7 @@ class TaskDecorator(Protocol):
 
 
 AroundRun = TypeVar("AroundRun", bound=Callable[..., Iterator[None] | AsyncIterator[None]])
+AroundEnqueue = TypeVar("AroundEnqueue", bound=Callable[..., Iterator[None]])
 AroundWorker = TypeVar("AroundWorker", bound=Callable[[], Iterator[None] | AsyncIterator[None]])
 
 
@@ -82,10 +82,8 @@ class TaskMixin(Producer):
         """
         self.prices = Prices()
         """The token prices of language models, from which `ctx.llm` computes a job's cost."""
-        self.tracing: Tracing | None = None
-        """The tracing integration, which is called for each enqueue and wraps each run. None if tracing is off."""
         self.around = Around()
-        """The hooks that were registered with `around_run` and `around_worker`."""
+        """The hooks that were registered with `around_run`, `around_enqueue` and `around_worker`."""
         self.max_payload_bytes = MAX_BYTES
 
     @overload
@@ -132,17 +130,31 @@ class TaskMixin(Producer):
         An `async` hook is for async tasks. The hook that was declared first is the outermost. Raises DefinitionError.
         """
         if len(given) == 1 and not isinstance(given[0], (Task, str)):
-            self.around.runs.append(Hook(given[0], takes_context=True))
+            self.around.runs.append(Hook(given[0], "run"))
             return given[0]
         names = [
             each.name if isinstance(each, Task) else str(each) for each in cast("tuple[AnyTask | str, ...]", given)
         ]
 
         def declare(fn: AroundRun) -> AroundRun:
-            self.around.runs.append(Hook(fn, names, takes_context=True))
+            self.around.runs.append(Hook(fn, "run", names))
             return fn
 
         return declare
+
+    def around_enqueue(self, hook: AroundEnqueue, /) -> AroundEnqueue:
+        """Register a generator that wraps each enqueue, to pass the caller's context to its jobs.
+
+            @app.around_enqueue
+            def send_request_id(enqueue: Enqueue) -> Iterator[None]:
+                enqueue.headers["request_id"] = request_id.get()    # the job reads ctx.headers["request_id"]
+                yield                                               # the jobs are written here
+
+        The hook runs once for each call, in the caller's context. If it raises before the `yield`, nothing is enqueued.
+        Exceptions that it raises after the `yield` are only logged. Raises DefinitionError.
+        """
+        self.around.enqueues.append(Hook(hook, "enqueue"))
+        return hook
 
     def around_worker(self, hook: AroundWorker, /) -> AroundWorker:
         """Register a generator that sets up and tears down each process that runs jobs, child processes included.
@@ -155,7 +167,7 @@ class TaskMixin(Producer):
         If the hook raises before the `yield`, the worker does not start. An `async` hook runs on the event loop of the async
         tasks, a plain one in its own thread. Raises DefinitionError.
         """
-        self.around.workers.append(Hook(hook, takes_context=False))
+        self.around.workers.append(Hook(hook, "worker"))
         return hook
 
     def _declare(self, fn: Callable[..., Any], name: str | None, given: TaskOptions) -> Task[..., Any]:
@@ -234,7 +246,7 @@ def _main_module() -> str:
 
 def _check_function(name: str, fn: object) -> None:
     if not callable(fn):
-        raise DefinitionError(f"task {name!r}: {fn!r} is not a function.")
+        raise DefinitionError(f"task {name!r}: {fn!r} is not a function. Apply the task decorator to a function.")
     if inspect.isgeneratorfunction(fn) or inspect.isasyncgenfunction(fn):
         raise DefinitionError(
             f"task {name!r}: a generator function cannot be a task, because calling it does not run its body. "

@@ -7,37 +7,48 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, suppress
 from contextvars import ContextVar
 from functools import partial
+from itertools import takewhile
 from typing import Any, TypeVar, Unpack
 from uuid import UUID
 
 from relet.app.binding import AppTransaction, Binding, BoundTransaction, bind_transaction
 from relet.app.connect import StoreOverrideMixin
 from relet.app.declare import TaskMixin
+from relet.app.enqueue_hooks import run_enqueue_hooks
 from relet.app.handles import Job, decode_stored_result
-from relet.app.new_jobs import add_call_position, build_job_by_name, build_jobs, check_calls, link_to_batch
+from relet.app.new_jobs import add_call_position, build_job_by_name, build_jobs, check_calls, link_to_batch, takes_input
 from relet.app.options import CallOptions, check_option_names
 from relet.app.run_now import DetachedRun, Trial, run_detached
+from relet.app.stacklevel import caller_stacklevel
+from relet.app.successors import after_running_flow
 from relet.app.task import Call
 from relet.app.under_test import is_test_running
 from relet.context.context import Context, ParentResult, current
 from relet.errors import ReletWarning, SettingsError, UniqueConflict, UsageError
-from relet.job.job import NewBatch, NewJob, ParentEnd
+from relet.job.envelope import require_decrypted
+from relet.job.job import After, NewBatch, NewJob
 from relet.job.state import State
 from relet.runtime.clock import Clock, Ids
 from relet.settings import Settings
 from relet.store.connections.caller import loop_runs_here
-from relet.store.external_tx.django import find_django_transaction, has_django, has_orm_transaction, run_in_orm_thread
+from relet.store.external_tx.django import (
+    find_django_transaction,
+    has_django,
+    has_orm_transaction,
+    open_atomic_block,
+    run_in_orm_thread,
+)
 from relet.store.external_tx.location import StoreLocation
 from relet.store.external_tx.transactions import Transactions, kind_of
 from relet.store.port.dependencies import ParentRow
 from relet.store.port.values import Enqueued
 
 R = TypeVar("R")
-Callbacks = Sequence[tuple[Call[Any], ParentEnd]]
-"""The callbacks of a batch. Each is a call, paired with the outcome of the batch that triggers it."""
+Callbacks = Sequence[tuple[Call[Any], After]]
+"""The callbacks of a batch. Each is a call, paired with its dependency on the batch."""
 
 
 class EnqueueMixin(TaskMixin, StoreOverrideMixin):
@@ -49,6 +60,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         self._binding: Binding = ContextVar("relet_tx", default=None)
         self._transactions: Transactions | None = None
         self._warned_on_loop = False
+        self._warned_in_atomic = False
         self.when_enqueued: Callable[[], object] | None = None
         """A callback that runs after each enqueue. `app.inline()` sets it in tests to run the new jobs immediately."""
         self.prices.of_settings = lambda: self.settings.prices
@@ -107,6 +119,12 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         tx = self._resolve_transaction(given.get("tx"))
         ((stored_id, created),) = self._write_jobs(jobs, tx)
         return Job(self, stored_id, task, created, self._is_in_transaction(tx))
+
+    def write_job(self, job: NewJob) -> Job[Any]:
+        """Enqueue a job that is already built. This implements `app.jobs.again`."""
+        tx = self._resolve_transaction(None)
+        ((stored_id, created),) = self._write_jobs([job], tx)
+        return Job(self, stored_id, self.tasks.get(job.task), created, self._is_in_transaction(tx))
 
     def try_out(self, call: Call[R]) -> Trial[R]:
         """Run one call immediately in this process, without a store. This implements `task.run_now`."""
@@ -179,12 +197,12 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         When a batch is enqueued, `calls` must list the batch's members first and the calls in `callbacks` last.
         """
         _ = self.settings  # Reading the settings applies `max_payload`, the size limit for arguments, to the tasks.
-        if len(calls) == 1 and not calls[0].parents:
+        if len(calls) == 1 and not calls[0].parents and not takes_input(calls[0]):
             call = calls[0]
             jobs = [call.task.new_job(self.ids.job(), call.args, call.kwargs)]
         else:
             jobs = build_jobs(calls, self.ids.jobs(len(calls)))
-        return jobs if batch is None else link_to_batch(jobs, batch, [need for _, need in callbacks])
+        return jobs if batch is None else link_to_batch(jobs, batch, [trigger for _, trigger in callbacks])
 
     def submit_batch(
         self, calls: Sequence[Call[Any]], batch: NewBatch, callbacks: Callbacks, tx: object | None
@@ -221,6 +239,18 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             rows = store.insights.results(job_id)
         return [self._parent_result(row) for row in rows]
 
+    def stored_parent_results(self, job_id: bytes) -> list[str]:
+        """Return the JSON results of the jobs that this job depends on, with null for each that did not succeed.
+
+        The list ends before the first parent that succeeded and was deleted since. Raises Refused and StoreError.
+        """
+        with self.shared.use() as store:
+            rows = store.insights.results(job_id)
+        return [
+            require_decrypted(row.result or "null", "The result") if row.state == State.SUCCEEDED else "null"
+            for row in takewhile(lambda row: row.task is not None or row.outcome != "succeeded", rows)
+        ]
+
     def _parent_result(self, row: ParentRow) -> ParentResult:
         decode = (
             partial(decode_stored_result, self.tasks.get(row.task or ""), row.result)
@@ -229,40 +259,55 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         )
         return ParentResult(UUID(bytes=row.parent_id), row.task, row.outcome or "open", decode)
 
-    def _trace_enqueue(self, jobs: Sequence[NewJob]) -> AbstractContextManager[Sequence[NewJob]]:
-        """Return a context manager that yields the jobs to write, with a trace context attached if tracing is on."""
-        return nullcontext(jobs) if self.tracing is None or not jobs else self.tracing.sending(jobs)
-
     def _write_jobs(
         self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch] = ()
     ) -> list[Enqueued]:
-        """Write the jobs in the caller's transaction `tx`, or through the app's shared connection if `tx` is None."""
-        with self._trace_enqueue(jobs) as traced_jobs:
-            try:
-                if tx is not None:
-                    return self.transactions.enqueue(tx, traced_jobs, batches)
-                return self._after_write(self.shared.enqueue(traced_jobs, batches))
-            except UniqueConflict as error:
-                raise add_call_position(error, jobs) from None
+        """Write the jobs inside the enqueue hooks, if there are any."""
+        jobs = after_running_flow(jobs)
+        if not self.around.enqueues:
+            return self._store_jobs(jobs, tx, batches)
+        with run_enqueue_hooks(self.around.enqueues, jobs) as (jobs, created):
+            answers = self._store_jobs(jobs, tx, batches)
+            created.update(job_id for job_id, is_new in answers if is_new)
+            return answers
 
     async def _awrite_jobs(
         self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch]
     ) -> list[Enqueued]:
-        with self._trace_enqueue(jobs) as traced_jobs:
+        jobs = after_running_flow(jobs)
+        if not self.around.enqueues:
+            return await self._astore_jobs(jobs, tx, batches)
+        with run_enqueue_hooks(self.around.enqueues, jobs) as (jobs, created):
+            answers = await self._astore_jobs(jobs, tx, batches)
+            created.update(job_id for job_id, is_new in answers if is_new)
+            return answers
+
+    def _store_jobs(self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch]) -> list[Enqueued]:
+        """Write the jobs in the caller's transaction `tx`, or through the app's shared connection if `tx` is None."""
+        try:
+            if tx is not None:
+                return self.transactions.enqueue(tx, jobs, batches)
+            return self._after_write(self.shared.enqueue(jobs, batches))
+        except UniqueConflict as error:
+            raise add_call_position(error, jobs) from None
+
+    async def _astore_jobs(
+        self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch]
+    ) -> list[Enqueued]:
+        try:
+            if tx is not None:
+                return await self.transactions.aenqueue(tx, jobs, batches)
+            # Queue the jobs for writing before waiting for a free thread.
+            # The first free thread can then write the jobs of all concurrent callers in one commit.
+            pending = self.shared.leave(jobs, batches)
             try:
-                if tx is not None:
-                    return await self.transactions.aenqueue(tx, traced_jobs, batches)
-                # Queue the jobs for writing before waiting for a free thread.
-                # The first free thread can then write the jobs of all concurrent callers in one commit.
-                pending = self.shared.leave(traced_jobs, batches)
-                try:
-                    return self._after_write(await self.threads.run(pending.wait_for_commit))
-                except BaseException:
-                    # The caller was cancelled, so jobs whose write has not begun must not be written later.
-                    pending.withdraw()
-                    raise
-            except UniqueConflict as error:
-                raise add_call_position(error, jobs) from None
+                return self._after_write(await self.threads.run(pending.wait_for_commit))
+            except BaseException:
+                # The caller was cancelled, so jobs whose write has not begun must not be written later.
+                pending.withdraw()
+                raise
+        except UniqueConflict as error:
+            raise add_call_position(error, jobs) from None
 
     def _after_write(self, answers: list[Enqueued]) -> list[Enqueued]:
         """Run the test-only steps that follow an enqueue, and return the enqueue results `answers` unchanged.
@@ -321,7 +366,24 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
             return given
         # Relet's own CLI commands and HTTP handlers ignore a Django connection that only has autocommit off.
         # They use their own store connection, and nothing would commit Django's connection afterwards.
-        return find_django_transaction(lambda: self.transactions.location, manual=not self.shared.is_brought)
+        joined = find_django_transaction(lambda: self.transactions.location, manual=not self.shared.is_brought)
+        if joined is None and store_tx is None and not self._warned_in_atomic and not self.shared.is_brought:
+            self._warn_in_atomic_block()
+        return joined
+
+    def _warn_in_atomic_block(self) -> None:
+        """Warn, once per app, if the caller is in a Django `atomic()` block that the job cannot join."""
+        if (alias := open_atomic_block()) is None:
+            return
+        self._warned_in_atomic = True
+        warnings.warn(
+            f"A job or event was written inside atomic() on Django's database {alias!r}, but it cannot join that "
+            f"transaction, because jobs are stored in {self.settings.shown_url}. It takes effect at once, even if the "
+            "transaction rolls back. Enqueue in transaction.on_commit(), or store jobs in that database. "
+            "(This warning is shown only once.)",
+            ReletWarning,
+            stacklevel=caller_stacklevel(),
+        )
 
     async def _should_join_django_transaction(self, given: object | None) -> bool:
         """Return whether an async enqueue should write its jobs in an open Django transaction.
@@ -335,7 +397,10 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         binding = self._binding.get()
         if (binding is not None and binding.is_active) or self.shared.is_brought:
             return False
-        return await has_orm_transaction(StoreLocation(self._program_url or self.url), in_test=self._is_overridden)
+        location = StoreLocation(self._program_url or self.url) if self._is_overridden else self.transactions.location
+        # An enqueue that cannot join also goes through the ORM's thread once, where it issues the warning.
+        may_warn = not (self._warned_in_atomic or self._is_overridden)
+        return await has_orm_transaction(location, in_test=self._is_overridden, anywhere=may_warn)
 
     def warn_on_loop(self, said: str, better: str, level: int) -> None:
         """Warn, once per app, if a blocking call is made in a thread that runs an event loop.

@@ -123,7 +123,7 @@ class Figures(AdminNamespace):
         span_us = to_us(step, name="step")
         if span_us <= 0 or span_us % MINUTE or (span_us > HOUR and span_us % HOUR):
             raise UsageError(
-                f"step: {step!r} is neither whole minutes, up to an hour, nor whole hours. Use a step such as '5m' or "
+                f"step: {step!r} is not a valid interval. Use whole minutes up to an hour, or whole hours, such as '5m' or "
                 "'2h'."
             )
         with self._app.shared.use() as store:

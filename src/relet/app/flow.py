@@ -14,15 +14,17 @@ result instead of running again. Records are found by name and key, so a name th
 from __future__ import annotations
 
 import copy
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
 from datetime import datetime
-from typing import Any, Protocol, Self, TypeVar, overload
-from uuid import UUID
+from itertools import count
+from typing import Any, Literal, NoReturn, Protocol, Self, TypeVar, assert_never, overload
+from uuid import UUID, uuid5
 
+from relet.app.flow_calls import must_be_awaited
 from relet.app.task import AnyTask, Call, Task
 from relet.context.context import Context, ContextBackend
 from relet.context.run_info import RunInfo
-from relet.errors import UsageError
+from relet.errors import JobCancelled, JobFailed, UsageError
 from relet.job.duration import Duration
 from relet.job.moment import from_at
 from relet.job.retry import Retry
@@ -48,25 +50,55 @@ class FlowRunMethods(Protocol):
         self, calls: list[tuple[str, Call[Any]]], name: str | None, undo: AnyTask | None
     ) -> list[Any]: ...
 
+    async def outcomes(self, calls: list[tuple[str, Call[Any]]], name: str | None) -> list[Any]: ...
+
+    async def start(self, call: Call[Any], name: str | None, key: str) -> UUID: ...
+
     async def sleep(self, until: datetime | Duration, key: str) -> None: ...
 
     async def wait_for(self, event: str, hint: Any, timeout: datetime | Duration | None, key: str) -> Any: ...
 
+    async def first(
+        self, events: Mapping[str, Any], timeout: datetime | Duration | None, key: str
+    ) -> tuple[str, Any] | None: ...
+
+    async def next_message(self, event: str, hint: Any, idle: Duration | None, key: str) -> tuple[str, Any] | None: ...
+
+    async def again(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NoReturn: ...
+
+    def share_events(self, call: Call[Any], name: str | None, key: str) -> None: ...
+
     async def now(self, key: str) -> datetime: ...
+
+    def note_key_read(self) -> None: ...
+
+    def halt_with_error(self, error: Exception) -> NoReturn: ...
 
 
 class FlowContext(Context):
     """The common base class of `Flow` and `AsyncFlow`."""
 
-    def __init__(self, facts: RunInfo, line: ContextBackend, verbs: FlowRunMethods, created_at: int) -> None:
+    def __init__(
+        self, facts: RunInfo, line: ContextBackend, verbs: FlowRunMethods, created_at: int, round_: int = 1
+    ) -> None:
         super().__init__(facts, line)
         self._methods = verbs
         self._created_at = created_at
+        self._round = round_
         self._prefix = ""
 
     @property
+    def idempotency_key(self) -> str:
+        """A key that is unique to this flow and the same in all its runs, until the flow calls `again`.
+
+        It is the same in all steps. A step reads its own key from its `Context`, or from `relet.current()`.
+        """
+        self._methods.note_key_read()
+        return str(self.job_id if self._round == 1 else uuid5(self.job_id, f"round {self._round}"))
+
+    @property
     def enqueued_at(self) -> datetime:
-        """The time at which the flow was enqueued, in UTC.
+        """The time at which the flow was enqueued or last called `again`, in UTC.
 
         Use it to distinguish flows that began before a deploy from later ones.
         """
@@ -82,26 +114,38 @@ class FlowContext(Context):
         scoped._prefix = self._full_key(key)
         return scoped
 
+    def _turns(self, key: Key | None) -> Iterator[Self]:
+        """Return the views of this flow for the first, second and later events of a mailbox."""
+        return map((self if key is None else self.under(key)).under, count(1))
+
     def _full_key(self, key: object) -> str:
         if key is None:
             return self._prefix
-        if not isinstance(key, Key):
-            raise UsageError(
-                "A key must be the same in every run, because the flow uses it to find a step's saved result. Pass a "
-                f"str, an int or a UUID, not {shown(key)}."
-            )
-        return checked_name(f"{self._prefix}/{key}" if self._prefix else str(key), "A key")
+        try:
+            return _prefixed_key(self._prefix, key)
+        except UsageError as error:
+            self._methods.halt_with_error(error)
 
-    async def _run_all(self, calls: Mapping[K, Call[R]], key: Key | None, name: str | None) -> dict[K, R]:
+    async def _run_all(
+        self, calls: Mapping[K, Call[Any]], key: Key | None, name: str | None, return_exceptions: bool
+    ) -> dict[K, Any]:
         if not isinstance(calls, Mapping):  # pyright: ignore[reportUnnecessaryIsInstance]  passing a list is a common mistake
-            raise UsageError(
-                "run_all takes a mapping from keys to calls: flow.run_all({item.id: task.call(item.id) for …})."
-            )
+            message = "run_all takes a mapping from keys to calls: flow.run_all({item.id: task.call(item.id) for …})."
+            self._methods.halt_with_error(UsageError(message))
         scope = self if key is None else self.under(key)
-        results = await self._methods.results(
-            [(scope._full_key(each), call) for each, call in calls.items()], name, None
-        )
+        keyed = [(scope._full_key(each), call) for each, call in calls.items()]
+        methods = self._methods
+        results = await (methods.outcomes(keyed, name) if return_exceptions else methods.results(keyed, name, None))
         return dict(zip(calls, results, strict=True))
+
+
+def _prefixed_key(prefix: str, key: object) -> str:
+    if not isinstance(key, Key):
+        raise UsageError(
+            "A key must be the same in every run, because the flow uses it to find a step's saved result. Pass a "
+            f"str, an int or a UUID, not {shown(key)}."
+        )
+    return checked_name(f"{prefix}/{key}" if prefix else str(key), "A key")
 
 
 class Flow(FlowContext):
@@ -124,21 +168,66 @@ class Flow(FlowContext):
         once. The result is always decoded to the function's return type, even the first time.
 
         `name` defaults to the function's name, and `retry` to the task's retry policy. `undo` is called with the result
-        if the flow is abandoned and its steps are undone. Raises StepFailed when the last try has failed, and
-        UsageError for invalid arguments.
+        if the flow is abandoned and its steps are undone. Raises StepFailed when the last try has failed. An
+        invalid call fails the flow's attempt with a UsageError, which the flow's code cannot catch.
         """
         return run_synchronously(self._methods.step(what, name, self._full_key(key), undo, retry))
 
     def run(
-        self, call: Call[R], /, *, key: Key | None = None, name: str | None = None, undo: Task[[R], Any] | None = None
+        self,
+        call: Call[R],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        undo: Task[[R], Any] | None = None,
+        share_events: bool = False,
     ) -> R:
-        """Enqueue `call` as a child job, exactly once, and wait for its result. Raises JobFailed and JobCancelled."""
+        """Enqueue `call` as a child job, exactly once, and wait for its result. Raises JobFailed and JobCancelled.
+
+        With `share_events`, a child flow also receives the events that reached this flow before the child was enqueued.
+        """
+        if share_events:
+            self._methods.share_events(call, name, self._full_key(key))
         return run_synchronously(self._methods.results([(self._full_key(key), call)], name, undo))[0]
 
-    def run_all(self, calls: Mapping[K, Call[R]], /, *, key: Key | None = None, name: str | None = None) -> dict[K, R]:
-        """Enqueue the calls as one batch, wait until all have ended, and return their results under the same keys. Raises
-        JobFailed or JobCancelled for the first that did not succeed."""
-        return run_synchronously(self._run_all(calls, key, name))
+    @overload
+    def run_all(
+        self,
+        calls: Mapping[K, Call[R]],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        return_exceptions: Literal[False] = False,
+    ) -> dict[K, R]: ...
+    @overload
+    def run_all(
+        self, calls: Mapping[K, Call[R]], /, *, key: Key | None = None, name: str | None = None, return_exceptions: bool
+    ) -> dict[K, R | JobFailed | JobCancelled]: ...
+    def run_all(
+        self,
+        calls: Mapping[K, Call[R]],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        return_exceptions: bool = False,
+    ) -> dict[K, R] | dict[K, R | JobFailed | JobCancelled]:
+        """Enqueue the calls as one batch, wait until all have ended, and return their results under the same keys.
+
+        Raises JobFailed or JobCancelled for the first job that did not succeed, or the first that failed of a defect.
+        With `return_exceptions`, each such error is returned in place of its job's result instead.
+        """
+        return run_synchronously(self._run_all(calls, key, name, return_exceptions))
+
+    def start(self, call: Call[Any], /, *, key: Key | None = None, name: str | None = None) -> UUID:
+        """Enqueue `call` exactly once, and return the job's id without waiting for the job.
+
+        The job is independent: the flow never cancels or undoes it. If its unique key is taken, the call's
+        `on_conflict` applies, so this may return the id of an existing job or raise UniqueConflict.
+        """
+        return run_synchronously(self._methods.start(call, name, self._full_key(key)))
 
     def sleep(self, until: datetime | Duration, /, *, key: Key | None = None) -> None:
         """Wait for a duration, or until a moment, without occupying a worker. A crash or restart does not reset the timer."""
@@ -163,6 +252,44 @@ class Flow(FlowContext):
         does not fit the type is skipped, with a line in the job's log.
         """
         return run_synchronously(self._methods.wait_for(event, type_, timeout, self._full_key(key)))
+
+    def first(
+        self, events: Mapping[str, Any], /, *, timeout: datetime | Duration | None = None, key: Key | None = None
+    ) -> tuple[str, Any] | None:
+        """Wait for the earliest of several events, and return its name and value, or None after `timeout`.
+
+        `events` maps each name to the type of its value. The winner is recorded, so a later event cannot replace it.
+        """
+        return run_synchronously(self._methods.first(events, timeout, self._full_key(key)))
+
+    @overload
+    def each(
+        self, event: str, type_: type[R], /, *, idle: Duration | None = None, key: Key | None = None
+    ) -> Iterator[tuple[Self, R]]: ...
+    @overload
+    def each(
+        self, event: str, type_: Any = Any, /, *, idle: Duration | None = None, key: Key | None = None
+    ) -> Iterator[tuple[Self, Any]]: ...
+    def each(
+        self, event: str, type_: Any = Any, /, *, idle: Duration | None = None, key: Key | None = None
+    ) -> Iterator[tuple[Self, Any]]:
+        """Yield `(turn, value)` once for every event of this name since the flow was enqueued, in order.
+
+        `turn` is `flow.under(n)` for the n-th event, so its steps need no keys. The loop ends after waiting for `idle`.
+        An event whose value does not fit the type is skipped, with a line in the job's log.
+        """
+        for turn in self._turns(key):
+            if (message := run_synchronously(self._methods.next_message(event, type_, idle, turn._prefix))) is None:
+                return
+            yield turn, message[1]
+
+    def again(self, /, *args: Any, **kwargs: Any) -> NoReturn:
+        """End this round as a success, and run the flow again with these arguments and without records.
+
+        The job keeps its id, keys and deadline, and the steps so far can no longer be undone. The attempt fails if a
+        child job or another asyncio task of the flow is unfinished.
+        """
+        assert_never(run_synchronously(self._methods.again(args, kwargs)))
 
     def now(self, *, key: Key | None = None) -> datetime:
         """Return the store's time (UTC) at which the flow first reached this call.
@@ -200,6 +327,7 @@ class AsyncFlow(FlowContext):
         name: str | None = None,
         retry: Retry | int | None = None,
     ) -> R: ...
+    @must_be_awaited
     async def step(
         self,
         what: Call[Any] | Callable[[], Any],
@@ -213,18 +341,55 @@ class AsyncFlow(FlowContext):
         """Run a step and record its result, as `Flow.step` does. A function that is not async runs in a thread."""
         return await self._methods.step(what, name, self._full_key(key), undo, retry)
 
+    @must_be_awaited
     async def run(
-        self, call: Call[R], /, *, key: Key | None = None, name: str | None = None, undo: Task[[R], Any] | None = None
+        self,
+        call: Call[R],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        undo: Task[[R], Any] | None = None,
+        share_events: bool = False,
     ) -> R:
         """Enqueue `call` as a child job and wait for its result, as `Flow.run` does."""
+        if share_events:
+            self._methods.share_events(call, name, self._full_key(key))
         return (await self._methods.results([(self._full_key(key), call)], name, undo))[0]
 
+    @overload
     async def run_all(
-        self, calls: Mapping[K, Call[R]], /, *, key: Key | None = None, name: str | None = None
-    ) -> dict[K, R]:
+        self,
+        calls: Mapping[K, Call[R]],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        return_exceptions: Literal[False] = False,
+    ) -> dict[K, R]: ...
+    @overload
+    async def run_all(
+        self, calls: Mapping[K, Call[R]], /, *, key: Key | None = None, name: str | None = None, return_exceptions: bool
+    ) -> dict[K, R | JobFailed | JobCancelled]: ...
+    @must_be_awaited
+    async def run_all(
+        self,
+        calls: Mapping[K, Call[R]],
+        /,
+        *,
+        key: Key | None = None,
+        name: str | None = None,
+        return_exceptions: bool = False,
+    ) -> dict[K, R] | dict[K, R | JobFailed | JobCancelled]:
         """Enqueue the calls as one batch and wait for their results, as `Flow.run_all` does."""
-        return await self._run_all(calls, key, name)
+        return await self._run_all(calls, key, name, return_exceptions)
 
+    @must_be_awaited
+    async def start(self, call: Call[Any], /, *, key: Key | None = None, name: str | None = None) -> UUID:
+        """Enqueue `call` and return the job's id without waiting for the job, as `Flow.start` does."""
+        return await self._methods.start(call, name, self._full_key(key))
+
+    @must_be_awaited
     async def sleep(self, until: datetime | Duration, /, *, key: Key | None = None) -> None:
         """Wait for a duration or until a moment, as `Flow.sleep` does."""
         await self._methods.sleep(until, self._full_key(key))
@@ -239,15 +404,60 @@ class AsyncFlow(FlowContext):
     async def wait_for(
         self, event: str, type_: Any = Any, /, *, timeout: datetime | Duration | None = None, key: Key | None = None
     ) -> Any: ...
+    @must_be_awaited
     async def wait_for(
         self, event: str, type_: Any = Any, /, *, timeout: datetime | Duration | None = None, key: Key | None = None
     ) -> Any:
         """Wait for an event and return its value, as `Flow.wait_for` does."""
         return await self._methods.wait_for(event, type_, timeout, self._full_key(key))
 
+    @must_be_awaited
+    async def first(
+        self, events: Mapping[str, Any], /, *, timeout: datetime | Duration | None = None, key: Key | None = None
+    ) -> tuple[str, Any] | None:
+        """Wait for the earliest of several events, as `Flow.first` does."""
+        return await self._methods.first(events, timeout, self._full_key(key))
+
+    @overload
+    def each(
+        self, event: str, type_: type[R], /, *, idle: Duration | None = None, key: Key | None = None
+    ) -> AsyncIterator[tuple[Self, R]]: ...
+    @overload
+    def each(
+        self, event: str, type_: Any = Any, /, *, idle: Duration | None = None, key: Key | None = None
+    ) -> AsyncIterator[tuple[Self, Any]]: ...
+    def each(
+        self, event: str, type_: Any = Any, /, *, idle: Duration | None = None, key: Key | None = None
+    ) -> AsyncIterator[tuple[Self, Any]]:
+        """Yield every event of this name once, as `Flow.each` does. Use it with `async for`."""
+        return _Mailbox(self._turns(key), lambda turn: self._methods.next_message(event, type_, idle, turn._prefix))
+
+    async def again(self, /, *args: Any, **kwargs: Any) -> NoReturn:
+        """End this round and run the flow again with these arguments, as `Flow.again` does."""
+        await self._methods.again(args, kwargs)
+
+    @must_be_awaited
     async def now(self, *, key: Key | None = None) -> datetime:
         """Return the time at which the flow first reached this call, as `Flow.now` does."""
         return await self._methods.now(self._full_key(key))
+
+
+class _Mailbox(AsyncIterator[tuple[R, Any]]):
+    """The iterator of `AsyncFlow.each`.
+
+    It is not an async generator, because asyncio would start a task to close one that the flow's code has left early.
+    """
+
+    def __init__(self, turns: Iterator[R], receive: Callable[[R], Awaitable[tuple[str, Any] | None]]) -> None:
+        self._turns = turns
+        self._receive = receive
+
+    async def __anext__(self) -> tuple[R, Any]:
+        turn = next(self._turns, None)
+        if turn is None or (message := await self._receive(turn)) is None:
+            self._turns = iter(())
+            raise StopAsyncIteration
+        return turn, message[1]
 
 
 def run_synchronously(body: Coroutine[Any, Any, R]) -> R:

@@ -35,7 +35,10 @@ def declare_flow(task: AnyTask, context: type) -> list[AnyTask]:
             "It can call remote tasks with flow.run(…)."
         )
     if task.spec.idle_us is not None:
-        raise DefinitionError(f"task {task.name!r}: a flow cannot be continuous. Let a continuous routine enqueue it.")
+        raise DefinitionError(
+            f"task {task.name!r}: a flow cannot have continuous=True. "
+            "Declare a separate continuous routine that enqueues the flow."
+        )
     task.spec = replace(task.spec, flow="flow")
     name = task_name(task.name + UNDO_SUFFIX)
     fn = _undo_function(task)

@@ -12,7 +12,7 @@ from relet.records.flows import FlowInfo, FlowSteps
 
 
 class Flows:
-    """`app.flows`: inspect durable flows, and send them events."""
+    """`app.flows`: inspect durable flows, send them events, and skip their sleeps."""
 
     def __init__(self, app: OperationApp) -> None:
         self._app = app
@@ -40,6 +40,14 @@ class Flows:
         Raises NotFound.
         """
         return run_operation(self._app, flows.steps, id=job_id)
+
+    def skip(self, job_id: UUID | str, step: str, *, by: str = "") -> None:
+        """End a flow's sleep now, or let its wait for an event time out now.
+
+        `step` is a label from `show`, such as "sleep[reminder]". Raises NotFound, and Refused if the step has ended, is
+        of another kind, or is a wait without a timeout.
+        """
+        run_operation(self._app, flows.skip, by, id=job_id, step=step)
 
     def emit(self, event: str, value: Any = True, *, by: str = "") -> int:
         """Send an event as `app.emit` does, and record it in the audit log, for example for a manual approval.

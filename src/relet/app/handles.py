@@ -135,7 +135,10 @@ class Job(JobAdvice, Generic[R_co]):
 
     @property
     def progress(self) -> Progress | None:
-        """The percentage and message that the running job last gave to `ctx.progress`, or None. Raises NotFound."""
+        """The percentage and message that the running job last gave to `ctx.progress`, or None.
+
+        A flow keeps its progress while it waits. Raises NotFound.
+        """
         self._app.warn_on_loop("job.progress", "job.ainfo()", 3)
         row = self._read_row()
         return None if row.percent is None else Progress(row.percent, row.message or "")

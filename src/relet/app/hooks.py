@@ -1,4 +1,4 @@
-"""Hooks that wrap each run of a task (`app.around_run`) or the life of each worker process (`app.around_worker`).
+"""Hooks that wrap each run (`app.around_run`), enqueue (`app.around_enqueue`) or worker process (`app.around_worker`).
 
 A hook is a generator function with one `yield`. The code before the `yield` runs before the work, and the code after it
 runs afterwards. Both run in the same context as the work, so the task sees context variables that the hook sets.
@@ -9,17 +9,29 @@ This module also has the wrapper behind `app.mock`, which calls a stand-in inste
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from functools import wraps
-from typing import Any, ParamSpec, Protocol, TypeVar, cast
+from typing import Any, Literal, ParamSpec, Protocol, TypeVar, cast
 
-from relet.context import current
+from relet.context import Context, current
 from relet.errors import DefinitionError, UsageError, Verdict
+from relet.job.steps import StepRow
 from relet.job.textsafe import describe
 from relet.logs import get_logger
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+HookKind = Literal["run", "enqueue", "worker"]
+StepHook = Callable[[Context, StepRow], AbstractContextManager[object]]
+"""A function that returns a context manager for one try of a flow step, given the step's context and row."""
+
+_ARGUMENTS: Mapping[HookKind, str] = {
+    "run": "it is called with only the Context of the run",
+    "enqueue": "it is called with only the Enqueue",
+    "worker": "it is called without arguments",
+}
 
 
 class HookedTask(Protocol):
@@ -36,20 +48,26 @@ class HookedTask(Protocol):
 class Hook:
     """One hook: a generator function, and the tasks to which it applies."""
 
-    __slots__ = ("begin", "is_async", "name", "tasks")
+    __slots__ = ("_fn", "_takes_argument", "is_async", "kind", "name", "tasks")
 
-    def __init__(self, fn: Callable[..., Any], tasks: Collection[str] = (), *, takes_context: bool) -> None:
+    def __init__(self, fn: Callable[..., Any], kind: HookKind, tasks: Collection[str] = ()) -> None:
         """Check the hook's function. Raises DefinitionError.
 
-        `tasks` holds the names of the tasks to wrap, and is empty for all tasks. `takes_context` is true if the
-        function may have one parameter, which receives the run's context.
+        `tasks` holds the names of the tasks to wrap, and is empty for all tasks. The function may have one
+        parameter, unless it wraps a worker.
         """
+        self.kind = kind
         self.name = getattr(fn, "__qualname__", None) or repr(fn)
         self.is_async = inspect.isasyncgenfunction(fn)
         if not self.is_async and not inspect.isgeneratorfunction(fn):
             raise DefinitionError(
                 f"hook {self.name!r} is not a generator function. Write it with a single `yield` at the point where "
                 "the work should run, and do not decorate it with @contextmanager."
+            )
+        if self.is_async and kind == "enqueue":
+            raise DefinitionError(
+                f"hook {self.name!r} is async, but `enqueue` may be called without an event loop. Write the hook with "
+                "`def`. It then applies to `aenqueue` too."
             )
         without_default = [
             parameter for parameter in inspect.signature(fn).parameters.values() if parameter.default is parameter.empty
@@ -59,14 +77,18 @@ class Hook:
             for parameter in without_default
             if parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
         ]
-        if len(required) > takes_context or any(parameter.kind is parameter.KEYWORD_ONLY for parameter in required):
-            raise DefinitionError(
-                f"hook {self.name!r} has parameters that Relet cannot fill: "
-                f"{'it is called with only the Context of the run' if takes_context else 'it is called without arguments'}."
-            )
-        self.begin: Callable[[], Any] = (lambda: fn(current())) if required else fn
-        """Calls the hook's function and returns its generator."""
+        allowed = 0 if kind == "worker" else 1
+        if len(required) > allowed or any(parameter.kind is parameter.KEYWORD_ONLY for parameter in required):
+            raise DefinitionError(f"hook {self.name!r} has parameters that Relet cannot fill: {_ARGUMENTS[kind]}.")
+        self._fn = fn
+        self._takes_argument = bool(required)
         self.tasks = frozenset(tasks)
+
+    def begin(self, argument: object = None) -> Any:
+        """Call the hook's function and return its generator. The default argument is the current run's context."""
+        if not self._takes_argument:
+            return self._fn()
+        return self._fn(current() if argument is None else argument)
 
     def applies_to(self, task: HookedTask) -> bool:
         """Return whether the hook applies to this task.
@@ -112,7 +134,21 @@ class Around:
 
     def __init__(self) -> None:
         self.runs: list[Hook] = []
+        self.enqueues: list[Hook] = []
         self.workers: list[Hook] = []
+        self.steps: dict[str, StepHook] = {}
+        """The hooks around each try of a flow step, by the name of the integration that registered them."""
+        self.request: Callable[[Mapping[str, str]], AbstractContextManager[object]] = nullcontext
+        """The hook of a tracing integration around each request to the HTTP API. It receives the request's headers."""
+
+    def integrate(self, name: str, enqueue: Callable[..., Any], run: Callable[..., Any], step: StepHook) -> None:
+        """Register the hooks of an integration such as Sentry, and remove those that it has registered before.
+
+        They become the outermost hooks, because the app's own hooks may fail, or turn an error into a `Snooze`.
+        """
+        for hooks, hook in ((self.enqueues, Hook(enqueue, "enqueue")), (self.runs, Hook(run, "run"))):
+            hooks[:] = [hook, *(other for other in hooks if other.name != hook.name)]
+        self.steps[name] = step
 
     def check(self, tasks: Iterable[HookedTask]) -> None:
         """Raise DefinitionError if an async hook would wrap a synchronous task in `tasks`."""
@@ -140,9 +176,9 @@ class HookScope:
 
     __slots__ = ("_generator", "_hook")
 
-    def __init__(self, hook: Hook) -> None:
+    def __init__(self, hook: Hook, argument: object = None) -> None:
         self._hook = hook
-        self._generator = hook.begin()
+        self._generator = hook.begin(argument)
 
     def __enter__(self) -> None:
         for _ in self._generator:
@@ -196,7 +232,7 @@ def _handle_hook_error(hook: Hook, error: BaseException | None, hook_error: Base
         isinstance(error, (StopIteration, StopAsyncIteration)) and hook_error.__cause__ is error
     ):
         return
-    if isinstance(hook_error, Verdict) or not isinstance(hook_error, Exception):
+    if (isinstance(hook_error, Verdict) and hook.kind != "enqueue") or not isinstance(hook_error, Exception):
         raise hook_error
     _log_hook_error(hook, hook_error)
 
@@ -212,6 +248,10 @@ def _log_hook_error(hook: Hook, hook_error: Exception) -> None:
 
 
 def _never_yielded_error(hook: Hook) -> UsageError:
+    if hook.kind == "enqueue":
+        return UsageError(
+            f"hook {hook.name!r} ended before its `yield`, so nothing was enqueued. It must always yield."
+        )
     return UsageError(
         f"hook {hook.name!r} ended before its `yield`, so the function was not called. To postpone a job, raise Snooze."
     )

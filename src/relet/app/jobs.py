@@ -223,7 +223,7 @@ class Jobs(AdminNamespace):
         run_operation(self._app, jobs.delete, by, id=as_uuid(job_id))
 
     def again(self, job_id: UUID | str, *, patch: Mapping[str, Any] | None = None, by: str = "") -> Job[Any]:
-        """Enqueue a copy of a job that has run, with the same task, queue and priority; `patch` overrides arguments by name.
+        """Enqueue a copy of a job, with the same task and options. `patch` overrides arguments by name.
 
         Raises NotFound, PayloadError (the arguments do not fit the task), and Refused (they cannot be read).
         """
@@ -233,7 +233,7 @@ class Jobs(AdminNamespace):
 
 def _raise_if_unchanged(change: Change) -> None:
     if not change.done:
-        raise Refused(f"Job {change.id} was left as it is: {change.why}.")
+        raise Refused(f"Job {change.id} was not changed: {change.why}.")
 
 
 def _chunks(ids: Sequence[T]) -> Iterator[Sequence[T]]:

@@ -46,7 +46,9 @@ class Limit:
     def __post_init__(self) -> None:
         limit_name(self.name)
         if not self.rule.active:
-            raise UsageError(f"limit {self.name!r} limits nothing. Pass concurrency=, rate=, or both.")
+            raise UsageError(
+                f"Limit {self.name!r} has neither a concurrency nor a rate. Pass concurrency=, rate=, or both."
+            )
         if not isinstance(self.units, str):
             _parse_units(self.units, self.name)
 
@@ -88,7 +90,9 @@ def parse_limits(limits: Sequence[Limit], signature: inspect.Signature, task: st
     task_limits: list[TaskLimit] = []
     for limit in limits:
         if not isinstance(limit, Limit):  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
-            raise DefinitionError(f"task {task!r}: limits: expected Limit(…), got a {type(limit).__name__}.")
+            raise DefinitionError(
+                f"task {task!r}: each item of limits must be a Limit(…), but one is a {type(limit).__name__}."
+            )
         per = KeyTemplate.parse(limit.per, signature, task) if limit.per else None
         units = KeyTemplate.parse(limit.units, signature, task) if isinstance(limit.units, str) else None
         task_limits.append(TaskLimit(limit, per, units))

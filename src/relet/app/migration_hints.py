@@ -11,7 +11,8 @@ from typing import NoReturn
 _TASK_ADVICE = {
     "delay send": "{task}.enqueue(…)",
     "apply_async send_with_options schedule": "{task}.options(delay=…, at=…, queue=…).enqueue(…)",
-    "s si signature message": "{task}.call(…), for relet.chain, app.batch and app.enqueue_many",
+    "s": "{task}.partial(…) in a relet.chain, and otherwise {task}.call(…)",
+    "si signature message": "{task}.call(…), for relet.chain, app.batch and app.enqueue_many",
     "map starmap chunks": "app.enqueue_many({task}.call(x) for x in …)",
     "apply call_local": "{task}(…) or {task}.run_now(…)",
     "retry": "raise RetryLater(delay)",

@@ -8,19 +8,22 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn, TypeGuard, TypeVar
 
 from msgspec.structs import replace
 
 from relet.app.options import CallOptions, CallSpec, TaskSpec, apply_call_options
-from relet.app.task import Call, Producer, Task, build_job
+from relet.app.task import Call, CallResults, PartialCall, Producer, Task, build_job
 from relet.errors import PayloadError, UniqueConflict, UsageError
 from relet.job.by_name import encode_by_name
-from relet.job.job import After, NewBatch, NewJob, Options, ParentEnd
+from relet.job.chain_input import InputShape
+from relet.job.job import After, NewBatch, NewJob, Options
 from relet.job.keys import HashKey
 from relet.job.names import task_name
+from relet.job.requirements import CURRENT_FLOWS
 
 R = TypeVar("R")
+_CALL_TYPES: tuple[type[object], ...] = (Call, PartialCall)
 
 
 def build_jobs(calls: Sequence[Call[Any]], ids: Sequence[bytes]) -> list[NewJob]:
@@ -32,10 +35,16 @@ def build_jobs(calls: Sequence[Call[Any]], ids: Sequence[bytes]) -> list[NewJob]
     add = jobs.append
     try:
         for call, job_id in zip(calls, ids, strict=True):
-            add(call.task.new_job(job_id, call.args, call.kwargs))
+            build = call.task.new_job_with_input if takes_input(call) else call.task.new_job
+            add(build(job_id, call.args, call.kwargs))
     except UsageError as error:
         _raise_with_call_position(error, len(jobs))
-    return link_dependencies(calls, jobs) if any(call.parents for call in calls) else jobs
+    return link_dependencies(calls, jobs) if any(call.parents or takes_input(call) for call in calls) else jobs
+
+
+def takes_input(call: Call[Any]) -> TypeGuard[PartialCall[Any]]:
+    """Return whether a chain supplies the first argument of this call."""
+    return isinstance(call, PartialCall) and call.input is not None
 
 
 def link_dependencies(calls: Sequence[Call[Any]], jobs: Sequence[NewJob]) -> list[NewJob]:
@@ -43,25 +52,49 @@ def link_dependencies(calls: Sequence[Call[Any]], jobs: Sequence[NewJob]) -> lis
 
     Raises UsageError if a parent call is not among `calls`.
     """
-    ids = {id(call): job.id for call, job in zip(calls, jobs, strict=True)}
+    by_call = {id(call): job for call, job in zip(calls, jobs, strict=True)}
     linked_jobs: list[NewJob] = []
     for position, (call, job) in enumerate(zip(calls, jobs, strict=True)):
-        missing_parent = next((p for p in call.parents if isinstance(p, Call) and id(p) not in ids), None)
+        missing_parent = next((p for p in call.parents if isinstance(p, Call) and id(p) not in by_call), None)
         if missing_parent is not None:
             raise UsageError(
                 f"call {position}: {call!r} depends on {missing_parent!r}, which is not enqueued with it. Nothing was enqueued. "
                 "Enqueue both in one app.enqueue_many([…]), or enqueue the parent first and pass its job to after()."
             )
-        parents = [ids[id(parent)] if isinstance(parent, Call) else parent for parent in call.parents]
-        linked_jobs.append(replace(job, after=call.task.bonds(parents)) if parents else job)
+        parents = [by_call[id(parent)].id if isinstance(parent, Call) else parent for parent in call.parents]
+        linked = replace(job, after=call.task.bonds(parents)) if parents else job
+        linked_jobs.append(_with_input(linked, call.input, by_call) if takes_input(call) else linked)
     return linked_jobs
+
+
+def _with_input(job: NewJob, source: CallResults | None, by_call: Mapping[int, NewJob]) -> NewJob:
+    """Return the job with a record of the parents whose results are its first argument. These parents come first."""
+    positions: dict[bytes, int] = {}
+    unique_keys: dict[tuple[str, str], bytes] = {}
+
+    def shape_of(results: CallResults | None) -> InputShape:
+        if isinstance(results, list):
+            return [shape_of(member) for member in results]
+        parent = by_call[id(results)]
+        key = parent.options.unique
+        if key is not None and unique_keys.setdefault((parent.task, key), parent.id) != parent.id:
+            raise UsageError(
+                f"Two calls of {parent.task} in a group have the same unique key, so they would make one job and "
+                f"{job.task} would miss a result. Nothing was enqueued. Remove the duplicate."
+            )
+        return positions.setdefault(parent.id, len(positions))
+
+    options = replace(job.options, input=shape_of(source))
+    after = sorted(job.after, key=lambda dependency: positions.get(dependency.parent_id, len(positions)))
+    # A worker of an older version would run the job without its first argument.
+    return replace(job, options=options, after=tuple(after), needs=tuple(sorted({*job.needs, CURRENT_FLOWS})))
 
 
 def check_calls(app: Producer, calls: Iterable[Call[R]]) -> list[Call[R]]:
     """Return the calls as a list. Raises UsageError unless each is a `Call` of one of this app's tasks."""
     call_list = list(calls)
     for position, call in enumerate(call_list):
-        if type(call) is not Call:
+        if type(call) not in _CALL_TYPES:
             raise UsageError(
                 f"call {position}: expected a call of a task, got a {type(call).__name__}. Write task.call(…). "
                 "Nothing was enqueued."
@@ -113,13 +146,12 @@ def build_job_by_name(
     return build_job(make_id(), name, TaskSpec(), call_options, encoded, lambda: arguments, hash_key)
 
 
-def link_to_batch(jobs: Sequence[NewJob], batch: NewBatch, needs: Sequence[ParentEnd]) -> list[NewJob]:
+def link_to_batch(jobs: Sequence[NewJob], batch: NewBatch, triggers: Sequence[After]) -> list[NewJob]:
     """Return the jobs linked to the batch, as its members or as its callbacks.
 
-    The last `len(needs)` jobs are the callbacks. `needs` gives the batch outcome, such as success, that each one waits
-    for.
+    The last `len(triggers)` jobs are the callbacks. `triggers` gives each one's dependency on the batch.
     """
-    member_count = len(jobs) - len(needs)
+    member_count = len(jobs) - len(triggers)
     name = batch.id.hex()
     last_options = None
     options = Options(batch=name)
@@ -131,7 +163,6 @@ def link_to_batch(jobs: Sequence[NewJob], batch: NewBatch, needs: Sequence[Paren
             options = replace(job.options, batch=name)
         members.append(replace(job, options=options))
     callbacks = [
-        replace(job, after=(*job.after, After(batch.id, need)))
-        for job, need in zip(jobs[member_count:], needs, strict=True)
+        replace(job, after=(*job.after, trigger)) for job, trigger in zip(jobs[member_count:], triggers, strict=True)
     ]
     return [*members, *callbacks]

@@ -307,7 +307,7 @@ def _build_task_spec(task: str, signature: inspect.Signature, given: TaskOptions
 def _check_task_spec(task: str, spec: TaskSpec) -> None:
     if spec.executor not in _EXECUTORS:
         raise DefinitionError(
-            f"task {task!r}: executor={spec.executor!r}; use 'auto', 'thread', 'process' or 'remote'."
+            f"task {task!r}: executor={spec.executor!r} is not valid. Use 'auto', 'thread', 'process' or 'remote'."
         )
     has_process_limits = spec.memory_bytes is not None or spec.cpu_us is not None
     if has_process_limits and spec.executor != "process":
@@ -317,7 +317,7 @@ def _check_task_spec(task: str, spec: TaskSpec) -> None:
     if not isinstance(spec.breaker, Breaker | None):  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
         raise DefinitionError(f"task {task!r}: breaker={spec.breaker!r} is not a Breaker(…).")
     if spec.max_crashes < 1:
-        raise DefinitionError(f"task {task!r}: max_crashes={spec.max_crashes}; it must be at least 1.")
+        raise DefinitionError(f"task {task!r}: max_crashes={spec.max_crashes} is too low. It must be at least 1.")
 
 
 def apply_call_options(before: CallSpec, task: str, signature: inspect.Signature, given: CallOptions) -> CallSpec:
@@ -363,9 +363,9 @@ def _apply_order_options(spec: Spec, task: str, signature: inspect.Signature, gi
     elif order is False:
         spec = replace(spec, order=False)
     elif order is not None:
-        raise UsageError(f"order={order!r}; give a key template, such as 'account:{{account_id}}'.")
+        raise UsageError(f"order={order!r} is not text. Give a key template, such as 'account:{{account_id}}'.")
     if on_dead not in (None, "hold", "continue"):
-        raise UsageError(f"order_on_dead={on_dead!r}; use 'hold' or 'continue'.")
+        raise UsageError(f"order_on_dead={on_dead!r} is not valid. Use 'hold' or 'continue'.")
     return spec if on_dead is None else replace(spec, order_on_dead=on_dead)
 
 
@@ -400,7 +400,7 @@ def parent_id(parent: object) -> bytes:
 
 def _check_on_dep_failure(given: OnDepFailure | None) -> OnDepFailure | None:
     if given is not None and given not in ("skip", "run", "hold"):
-        raise UsageError(f"on_dep_failure={given!r}; use 'skip', 'run' or 'hold'.")
+        raise UsageError(f"on_dep_failure={given!r} is not valid. Use 'skip', 'run' or 'hold'.")
     return given
 
 
@@ -433,7 +433,7 @@ def _apply_job_options(before: Options, delay_us: int, given: CallOptions) -> Op
 def _parse_start_time(before: CallSpec, delay: Duration | None, at: datetime | None) -> tuple[int, int | None]:
     """Return the job's delay in microseconds and its absolute start time. At most one of the two is set."""
     if delay is not None and at is not None:
-        raise UsageError("delay and at both set the job's start time. Pass only one of them.")
+        raise UsageError("The options `delay` and `at` both set the job's start time. Pass only one of them.")
     if at is not None:
         return 0, to_at(at, name="at")
     if delay is not None:
@@ -449,7 +449,7 @@ def _parse_conflict_options(
     Passing `debounce` implies `on_conflict="debounce"`.
     """
     if on_conflict is not None and on_conflict not in _ON_CONFLICT:
-        raise UsageError(f"on_conflict={on_conflict!r}; use 'existing', 'raise', 'replace' or 'debounce'.")
+        raise UsageError(f"on_conflict={on_conflict!r} is not valid. Use 'existing', 'raise', 'replace' or 'debounce'.")
     if debounce is None:
         if on_conflict == "debounce":
             raise UsageError("on_conflict='debounce' needs a time window. Set one, such as debounce='10s'.")
@@ -483,5 +483,5 @@ def _parse_time_limit(duration: Duration | None, name: str) -> int | None:
         return None
     us = to_us(duration, name=name)
     if us == 0:
-        raise UsageError(f"{name} must be longer than zero.")
+        raise UsageError(f"The duration {name} must be longer than zero.")
     return us

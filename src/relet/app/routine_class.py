@@ -170,6 +170,7 @@ def _check_run_method(cls: type[Routine]) -> Any:
     ]
     if len(required) != 2 or inspect.signature(cls).parameters:
         raise DefinitionError(
-            f"routine {name!r}: {cls.__name__}() must take no arguments, and its run must take only self and ctx."
+            f"routine {name!r}: the constructor of {cls.__name__} must take no arguments, "
+            "and its run() method must take only self and ctx."
         )
     return result

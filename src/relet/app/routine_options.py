@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypedDict, cast
 
 from msgspec.structs import replace
@@ -91,6 +91,13 @@ def build_schedule(job: NewJob, name: str, kind: ScheduleKind, mode: Mode, given
     )
 
 
+def with_default_zone(schedule: Schedule, given: WhenOptions, zone_for: Callable[[ScheduleKind, str], str]) -> Schedule:
+    """Return the schedule in the app's default time zone, if its options have a cron rule and no `tz`."""
+    if schedule.rule is None or not schedule.rule.cron or "tz" in given:
+        return schedule
+    return replace(schedule, rule=replace(schedule.rule, tz=zone_for(schedule.kind, schedule.name)))
+
+
 def _parse_names(option: str, names: Sequence[str]) -> tuple[str, ...]:
     """Validate an option that lists other periodic tasks, such as `depends_on`, and return the names.
 
@@ -123,7 +130,8 @@ class RoutineOptions(WhenOptions, total=False):
     max_consecutive_failures: int | None
     """Disable the periodic task after this many of its jobs in a row have failed permanently.
 
-    The default is 5, and None means never.
+    It then stays disabled until you enable it. None means never. Without this option the limit is 5, and the disabled
+    task tries again at least hourly, and resumes when it succeeds.
     """
     queue: str
     priority: Priority
@@ -164,7 +172,9 @@ def build_routine_definition(task: Task[..., Any], name: str | None, given: Rout
     try:
         task.spec = replace(task.spec, idle_us=idle_us(given))
         if task.spec.idle_us is not None and task.spec.executor == "remote":
-            raise UsageError("a remote worker cannot run a continuous routine; give it every= or cron=.")
+            raise UsageError(
+                "a remote worker cannot run a continuous routine. Schedule the routine with every= or cron= instead."
+            )
         return _build_routine_schedule(task, routine_name, given)
     except DefinitionError:
         raise
@@ -190,6 +200,7 @@ def _build_routine_schedule(task: Task[..., Any], name: str, given: RoutineOptio
         standby=given.get("standby", 0),
         blocks=_parse_names("blocks", given.get("blocks", ())),
         max_failures=given.get("max_consecutive_failures", MAX_FAILURES),
+        recovers="max_consecutive_failures" not in given,
     )
 
 

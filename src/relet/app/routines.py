@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from relet.app.base import AdminApp, Handle, Handles
 from relet.app.new_jobs import build_job_by_name, check_calls
 from relet.app.options import CallOptions, check_option_names
-from relet.app.routine_options import WhenOptions, build_schedule
+from relet.app.routine_options import WhenOptions, build_schedule, with_default_zone
 from relet.app.task import Call, Producer
 from relet.errors import UsageError
 from relet.job.job import NewJob
@@ -212,7 +212,7 @@ class Schedules(Handles[ScheduleHandle]):
                 f"Schedule {name!r}: its call cannot depend on jobs or be written in a transaction (tx). "
                 "Nothing was changed. To wait for other routines or schedules, use depends_on."
             )
-        return self._put(_build_definition(name, call.task.new_job(bytes(16), call.args, call.kwargs), given), by)
+        return self._put(self._build(name, call.task.new_job(bytes(16), call.args, call.kwargs), given), by)
 
     def upsert_by_name(
         self,
@@ -240,11 +240,14 @@ class Schedules(Handles[ScheduleHandle]):
         job = build_job_by_name(
             local_task, task, arguments, options, lambda: bytes(16), lambda: self._app.settings.hash_key
         )
-        return _build_definition(name, job, given)
+        return self._build(name, job, given)
 
     def list(self) -> list[ScheduleStatus]:
         """List all schedules that were added at run time, by name."""
         return run_operation(self._app, schedules.schedules).schedules
+
+    def _build(self, name: str, job: NewJob, given: ScheduleOptions) -> Definition:
+        return with_default_zone(_build_definition(name, job, given), given, cast("Any", self._app).default_cron_zone)
 
     def _put(self, definition: Definition, by: str) -> ScheduleHandle:
         done = run_and_count(self._app, _PUT, by, name=definition.name, definition=definition)

@@ -19,9 +19,10 @@ from relet.context.prices import Prices
 from relet.context.run_info import ParentResult, RunInfo
 from relet.errors import UsageError, Verdict
 from relet.job.codec import Codec
+from relet.job.job import Claim
 from relet.records import LogEntry, UsageEntry
 from relet.runtime.clock import SECOND, Clock, Ids
-from relet.store.connections.current import RUNNING
+from relet.store.connections.current import RUNNING, ReplayedCode
 from relet.store.connections.shared_connection import SharedConnection
 from relet.store.port.values import JobProgress as ProgressNote
 from relet.store.port.values import JobUpdate, JobUsage, LogLine
@@ -105,6 +106,16 @@ class DetachedRun:
         transaction.
         """
         return None if self._enclosing_run is None else self._enclosing_run.transaction
+
+    @property
+    def flow_claim(self) -> Claim | None:
+        """The claim of the flow that called this task directly, if any."""
+        return None if self._enclosing_run is None else self._enclosing_run.flow_claim
+
+    @property
+    def between_steps(self) -> ReplayedCode | None:
+        """The code of the flow that called this task directly, outside a step, if any."""
+        return None if self._enclosing_run is None else self._enclosing_run.between_steps
 
     def wait_for(self, job_id: bytes) -> None:
         """Do nothing. A real job would free its worker slot while it waits for another job, but this call

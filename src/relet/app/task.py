@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import copy
 import functools
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from pkgutil import resolve_name
 from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack
 
 from msgspec.structs import replace
@@ -33,10 +34,10 @@ from relet.app.options import (
     parent_id,
 )
 from relet.app.run_now import Trial
+from relet.app.task_reference import import_name
 from relet.context import Context
 from relet.context.prices import Prices
 from relet.context.run_info import ParentResult
-from relet.context.tracing import Tracing
 from relet.errors import UsageError
 from relet.job.breaker import Breaker, queue_breaker, task_breaker
 from relet.job.codec import Codec
@@ -88,6 +89,21 @@ class Call(Generic[R_co]):
         return f"<Call of {self.task.name}>"
 
 
+CallResults = Call[Any] | list[Any]
+"""The call whose result is passed on, or for a group a list of such values."""
+
+
+class PartialCall(Call[R_co]):
+    """A call that gets the result of the previous step of a chain as its first argument."""
+
+    __slots__ = ("input",)
+
+    def __init__(self, task: Task[..., R_co], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        super().__init__(task, args, kwargs)
+        self.input: CallResults | None = None
+        """The source of the first argument. Without a previous step it is None, and the call is an ordinary one."""
+
+
 class Producer(Protocol):
     """The attributes and methods of `App` that a `Task` needs, mainly to enqueue its jobs."""
 
@@ -95,9 +111,8 @@ class Producer(Protocol):
     """The circuit breakers that the app declares in code, by name."""
     prices: Prices
     """The token prices of language models, from which `ctx.llm` computes a job's cost."""
-    tracing: Tracing | None
     around: Around
-    """The app's `around_run` and `around_worker` hooks."""
+    """The app's hooks."""
 
     def submit(self, call: Call[R]) -> Job[R]:
         """Enqueue one call."""
@@ -127,6 +142,10 @@ class Producer(Protocol):
 
     def left_by_parents(self, job_id: bytes) -> list[ParentResult]:
         """Return the results of the jobs that this job depends on."""
+        ...
+
+    def stored_parent_results(self, job_id: bytes) -> list[str]:
+        """Return the JSON results of the jobs that this job depends on, with null for each that did not succeed."""
         ...
 
     def keep_at(self, url: str) -> None:
@@ -169,13 +188,8 @@ class Task(TaskAdvice, Generic[P, R]):
         return self.app.prices
 
     @property
-    def tracing(self) -> Tracing | None:
-        """The tracing integration of the task's app, or None if tracing is off."""
-        return self.app.tracing
-
-    @property
     def around(self) -> Around:
-        """The `around_run` and `around_worker` hooks of the task's app."""
+        """The hooks of the task's app."""
         return self.app.around
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -189,6 +203,13 @@ class Task(TaskAdvice, Generic[P, R]):
     def call(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Return a `Call` with these arguments, for `app.enqueue_many`, a batch, a chain or a flow; nothing is enqueued yet."""
         return Call(self, args, kwargs)
+
+    def partial(self, *args: Any, **kwargs: Any) -> Call[R]:
+        """Return a `Call` for a chain, which passes the previous step's result before these arguments, as Celery's `s` does.
+
+        In the first step of a chain, or outside a chain, it is the same as `call`.
+        """
+        return PartialCall(self, args, kwargs)
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Store a job that calls the task with these arguments, and return its `Job`. Once it is committed, the job survives any
@@ -277,6 +298,27 @@ class Task(TaskAdvice, Generic[P, R]):
             self.app.hash_key,
         )
 
+    def new_job_with_input(self, job_id: bytes, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
+        """Build the job for a call whose first argument a chain supplies later. Raises PayloadError and UsageError."""
+        first = self.codec.input_parameter
+        if first is None or self.spec.flow:
+            reason = "it is a flow" if self.spec.flow else "it has no positional parameter"
+            raise UsageError(
+                f"{self.name} cannot take the previous result of a chain, because {reason}. Nothing was enqueued. "
+                "Write call(…) instead of partial(…)."
+            )
+        if unique_key_template(self.spec, self._call_options) is not None:
+            raise UsageError(
+                f"{self.name} has a unique key, so a job with another chain's result could take the place of this one. "
+                "Nothing was enqueued. Write options(unique=False).partial(…)."
+            )
+        codec = self.codec.without_input
+        codec.max_bytes = self.codec.max_bytes
+        encoded = codec.encode_args(args, kwargs)
+        return self.job_of(
+            job_id, encoded, lambda: _ArgumentsWithoutInput(self.name, first.name, codec.arguments(encoded))
+        )
+
     def job_of(self, job_id: bytes, encoded: str, arguments: Callable[[], Mapping[str, Any]]) -> NewJob:
         """Build a job from arguments that are already encoded.
 
@@ -319,6 +361,18 @@ class Task(TaskAdvice, Generic[P, R]):
     def __repr__(self) -> str:
         return f"<Task {self.name}>"
 
+    def __reduce__(self) -> tuple[Callable[[str], Any], tuple[str]]:
+        """Pickle the task by its name, as Python does for a function, so that a process pool can call it."""
+        return resolve_name, (import_name(self),)
+
+    def __copy__(self) -> Self:
+        other = object.__new__(type(self))
+        vars(other).update(vars(self))
+        return other
+
+    def __deepcopy__(self, _memo: object) -> Self:
+        return self
+
 
 class AsyncTask(Task[P, R]):
     """A task whose function is `async def`.
@@ -334,6 +388,29 @@ class AsyncTask(Task[P, R]):
 
 
 AnyTask = Task[..., Any]
+
+
+class _ArgumentsWithoutInput(Mapping[str, Any]):
+    """The arguments for key templates, which refuse the parameter that a chain supplies only when the job runs."""
+
+    def __init__(self, task: str, missing: str, values: Mapping[str, Any]) -> None:
+        self._task = task
+        self._missing = missing
+        self._values = values
+
+    def __getitem__(self, name: str) -> Any:
+        if name == self._missing:
+            raise UsageError(
+                f"A key of {self._task} (order, fair_by or a limit) uses {name!r}, which is the previous result of the "
+                "chain and not known yet. Nothing was enqueued. Build the key from another parameter."
+            )
+        return self._values[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._values)
+
+    def __len__(self) -> int:
+        return len(self._values)
 
 
 def _render_key_templates(

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, cast
 
-from relet.errors import UsageError
+from relet.errors import Refused, UsageError
 from relet.job.state import State
 from relet.store.connections.shared_connection import SharedConnection
 from relet.store.port.rows import JobFilter
@@ -198,8 +198,10 @@ def remove_rolled_back_jobs(store: Store, job_ids: Sequence[bytes]) -> None:
     """Remove a test's jobs without a trace, because their transaction was rolled back."""
     for job_id in reversed(job_ids):
         store.cancel(job_id, "its transaction was rolled back", "test", 0)
-        if store.delete_job(job_id) is State.DEAD:
-            store.delete_dead(job_id)
+    for job_id in reversed(job_ids):
+        with suppress(Refused):  # A job from outside the transaction may still need this one.
+            if store.delete_job(job_id) is State.DEAD:
+                store.delete_dead(job_id)
 
 
 def empty_on_django_flush(store: Store) -> Callable[[], object]:

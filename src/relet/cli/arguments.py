@@ -72,7 +72,7 @@ def _positional_names(unnamed: Sequence[str], signature: Signature | None, argum
                 f"The argument {extra} has no name, and the task's code is not loaded to look the name up. Write "
                 "name=value."
             )
-        raise UsageError(f"{extra} is one argument too many. The task is called as {signature}.")
+        raise UsageError(f"The argument {extra} is one argument too many. The task's signature is {signature}.")
     return names[: len(unnamed)]
 
 
@@ -80,5 +80,7 @@ def parse_arguments_object(text: str | bytes, where: str) -> dict[str, Any]:
     """Parse a JSON object that maps argument names to values. Raises UsageError for anything else."""
     value = parse_json(text, where)
     if not isinstance(value, dict):
-        raise UsageError(f"{where}: {shown(text)} is not a JSON object of arguments by name.")
+        raise UsageError(
+            f'{where}: {shown(text)} is not a JSON object of arguments by name. Write it like {{"user_id": 7}}.'
+        )
     return cast("dict[str, Any]", value)

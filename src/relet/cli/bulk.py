@@ -80,7 +80,12 @@ def run_stop(host: CommandHost, args: Namespace, out: Output) -> None:
 
 
 def run_undo(host: CommandHost, args: Namespace, out: Output) -> int:
-    return _run_to_completion(host, out, host.perform(bulk_actions.undo, id=args.id))
+    status = _run_to_completion(host, out, host.perform(bulk_actions.undo, id=args.id))
+    if host.perform(bulk_actions.show, id=args.id).state != "stopped":
+        return status
+    for job in host.perform(bulk_actions.jobs, id=args.id, limit=1).jobs:
+        out.info(f"the undo stopped at {job.id}: {to_output(job)['why']}")
+    return Exit.REFUSED
 
 
 def _run_to_completion(host: CommandHost, out: Output, action: BulkAction) -> int:

@@ -124,12 +124,18 @@ def _convert_schedule(celery: Any, beat_schedule: Any, *, relative: bool) -> dic
     schedule: Any = schedules.maybe_schedule(beat_schedule, relative, celery)
     if schedule.__class__ is schedules.crontab:
         if schedule.nowfun is not None:
-            raise UsageError("the schedule's crontab uses a custom clock (nowfun); write it with cron= and tz=")
+            raise UsageError(
+                "the Celery crontab uses a custom clock (nowfun), which cannot be imported; write it with cron= and tz= by hand"
+            )
         if not (celery.conf.timezone or celery.conf.enable_utc):
-            raise UsageError("the schedule uses the local time of beat's host; set Celery's timezone, and import again")
+            raise UsageError(
+                "the schedule uses the local time of the host of Celery beat; set Celery's timezone, and import again"
+            )
         return {"cron": cron_of(schedule), "tz": str(celery.conf.timezone or "UTC")}
     if schedule.__class__ is not schedules.schedule:
-        raise UsageError(f"a {schedule.__class__.__name__} schedule is neither an interval nor a crontab")
+        raise UsageError(
+            f"a {schedule.__class__.__name__} schedule is neither an interval nor a crontab, so it cannot be imported"
+        )
     if schedule.relative:
         raise UsageError(
             "the Celery option relative=True rounds the schedule's interval to the clock; write it with cron="

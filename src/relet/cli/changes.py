@@ -24,6 +24,9 @@ from relet.records.formatting import plural
 from relet.records.jobs import Change
 from relet.store.port.store import Store
 
+_COPY_ID = " as "
+"""The text that precedes the id of a copy in an outcome, as in "re-enqueued as ID"."""
+
 MAX_IDS_PER_CALL = 500
 """The maximum number of ids in one call of a bulk operation."""
 
@@ -33,7 +36,7 @@ differ.
 
 Users' scripts depend on both spellings.
 """
-TEXT_OUTCOMES = {"put off": "snoozed", "taken back": "released"}
+TEXT_OUTCOMES = {"enqueued anew": "re-enqueued", "put off": "snoozed", "taken back": "released"}
 """Clearer names for some job outcomes, used in text output only."""
 
 SingleAction = Operation[Change] | Callable[[CommandHost, str], Change]
@@ -121,7 +124,7 @@ def _report(out: Output, action: JobAction, changes: list[Change]) -> tuple[int,
         Column("why", lambda change: change.why, flexible=True),
     ]
     out.records("changes", changes, columns)
-    counts = Counter(map(_outcome_text, changes))
+    counts = Counter(_outcome_text(change).partition(_COPY_ID)[0] for change in changes)
     refused = counts.pop("", 0)
     summaries = [f"{outcome} {plural(count, action.noun)}" for outcome, count in counts.items()]
     summaries = summaries or [f"{action.past_tense} {plural(0, action.noun)}"]
@@ -130,7 +133,8 @@ def _report(out: Output, action: JobAction, changes: list[Change]) -> tuple[int,
 
 
 def _outcome_text(change: Change) -> str:
-    return TEXT_OUTCOMES.get(change.did, change.did)
+    did, separator, copy_id = change.did.partition(_COPY_ID)
+    return TEXT_OUTCOMES.get(did, did) + separator + copy_id
 
 
 def nothing_matches(noun: str) -> CommandError:

@@ -99,4 +99,11 @@ SUGGESTED_COMMANDS: dict[str, str] = {
 }
 """Words that users try as top-level commands, mapped to the command that is suggested instead."""
 
+NEED_POSIX: dict[str, str] = {
+    "up": "run `relet worker` and `relet web` in separate terminals",
+    "demo": "begin with `relet init` instead",
+    "cluster": "use a sqlite:/// or postgresql:// store",
+}
+"""The commands that Windows cannot run, mapped to what its users can do instead."""
+
 BY_NAME = {command.name: command for command in COMMANDS}

@@ -9,6 +9,7 @@ from typing import Any
 
 from relet.cli.arguments import parse_arguments_object
 from relet.cli.changes import JobAction, apply_action
+from relet.cli.exits import Exit
 from relet.cli.flags import add_dead_filter, add_selection_arguments, resolve_dead_letter_id
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
@@ -40,6 +41,7 @@ def configure(parser: Parser) -> None:
     for subparser in (retry, resolve, remove):
         add_selection_arguments(subparser, add_dead_filter)
     _add_argument_flags(retry)
+    retry.add_argument("--from", dest="step", metavar="STEP", help="for one flow: run this and all later steps again")
     resolve.add_argument("--notes", default="", help="what was done about it")
     resolve.add_argument("--reopen", action="store_true", help="mark them as unresolved instead")
     remove.add_argument("--resolved", action="store_true", help="with a filter: only resolved ones")
@@ -130,10 +132,23 @@ def run_stats(host: CommandHost, _args: Namespace, out: Output) -> None:
 # ── changing ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 def run_retry(host: CommandHost, args: Namespace, out: Output) -> int:
     arguments = new_arguments(args)
+    if args.step is not None:
+        return _retry_from(host, args, out, arguments)
     try:
         return apply_action(host, args, out, _action("retry", "retried", dead.retry_many, dead.retry), **arguments)[0]
     except PayloadError as error:
         raise Refused(str(error)) from None
+
+
+def _retry_from(host: CommandHost, args: Namespace, out: Output, arguments: dict[str, Any]) -> int:
+    if len(args.ids) != 1 or args.all or arguments or _filter_values(args):
+        raise UsageError("--from is for exactly one dead flow, without filters or new arguments. Nothing was changed.")
+    job_id = resolve_dead_letter_id(host.store, args.ids[0])
+    reset = host.perform(flows.retry_from, id=job_id, step=args.step, dry_run=args.dry_run)
+    out.record(reset, lambda: map(out.safe_line, to_output(reset)["steps"]))
+    steps = plural(len(reset.steps), "step")
+    out.info(f"would reset {steps}; nothing was changed" if args.dry_run else f"reset {steps}, and retried the flow")
+    return Exit.OK
 
 
 def run_resolve(host: CommandHost, args: Namespace, out: Output) -> int:

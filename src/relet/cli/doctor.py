@@ -29,12 +29,11 @@ from relet.operations.doctor.tasks import check_timeouts, check_waiting
 from relet.records.formatting import plural
 from relet.records.status import Finding
 from relet.runtime.clock import Clock, SystemClock
+from relet.runtime.platform.processes import HAS_POSIX_PROCESSES
 from relet.settings import Settings
 from relet.settings.sources import project_dir
 from relet.store.open import open_store, sqlite_file
 from relet.store.schema import read_schema_state
-from relet.supervise.control import AskStatus, call_supervisor
-from relet.supervise.state_dir import FOLDER, StateDirectory
 
 _LEVEL_MARKS = {
     "ok": ("✓", "ok", "32"),
@@ -115,6 +114,11 @@ def _check_app(settings: Settings) -> tuple[list[Finding], dict[str, AnyTask]]:
 
 def _check_supervisor() -> Findings:
     """Check the processes of `relet up`, if it was ever started in this project."""
+    if not HAS_POSIX_PROCESSES:
+        return
+    from relet.supervise.control import AskStatus, call_supervisor
+    from relet.supervise.state_dir import FOLDER, StateDirectory
+
     state_dir = StateDirectory(project_dir(Path.cwd()) / FOLDER)
     if not state_dir.folder.exists():
         return

@@ -124,7 +124,9 @@ def parse_task_call(app: App | None, args: Namespace, out: Output) -> dict[str, 
     try:
         task = None if app is None else find_task(app.tasks, args.task)
     except NotFound as error:
-        raise NotFound(f"{error} If its code is elsewhere, repeat the command with --by-name") from None
+        raise NotFound(
+            f"{error} If the task is defined in another code base, repeat the command with --by-name"
+        ) from None
     arguments = read_arguments(args.arguments, task.codec.signature if task else None, out.stdin)
     return {"task": task.name if task else args.task, "args": arguments}
 
@@ -139,7 +141,7 @@ def _resolve_parent_id(store: Store, text: str) -> str:
 
 def _parse_tags(args: Namespace) -> dict[str, str] | None:
     if wrong := next((tag for tag in args.tag if not tag.partition("=")[1]), None):
-        raise UsageError(f"--tag: {wrong!r} is not NAME=VALUE.")
+        raise UsageError(f"--tag: {wrong!r} is not NAME=VALUE. Write it like team=billing.")
     return dict(tag.split("=", 1) for tag in args.tag) or None
 
 

@@ -1,4 +1,4 @@
-"""`relet flows`: list and watch flows, emit their events, and check them against new code."""
+"""`relet flows`: list and watch flows, emit their events, skip their sleeps, and check them against new code."""
 
 from __future__ import annotations
 
@@ -35,6 +35,9 @@ def configure(parser: Parser) -> None:
     emit = subcommands.add("emit", "emit an event to the flows that wait for it", run_emit)
     emit.add_argument("event", help="the event's name")
     emit.add_argument("value", nargs="?", default="true", help="JSON, or - to read it from stdin (true)")
+    skip = subcommands.add("skip", "end a flow's sleep now, or let its wait for an event time out now", run_skip)
+    skip.add_argument("id", help="job id, or its first digits")
+    skip.add_argument("step", help="the sleep or the event, as `flows ls` shows it, such as 'sleep[reminder]'")
     check = subcommands.add("check", "check that unfinished flows can continue with this code; exit status 6 if not")
     check.set_store_handler(flows_check.run).add_argument("--task", help="only flows of this task")
 
@@ -67,6 +70,11 @@ def run_emit(host: CommandHost, args: Namespace, out: Output) -> None:
     out.record(result, lambda: [f"delivered to {plural(result.answered, 'waiting flow')}"])
     if not result.answered:
         out.info("the event is kept for existing flows that wait for it later; to list waiting flows: relet flows ls")
+
+
+def run_skip(host: CommandHost, args: Namespace, out: Output) -> None:
+    skipped = host.perform(flows.skip, id=resolve_job_id(host.store, args.id), step=args.step)
+    out.record(skipped, lambda: [out.safe_line(f"skipped {skipped.step}")])
 
 
 def _parse_value(text: str, out: Output) -> Any:

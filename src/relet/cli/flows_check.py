@@ -63,6 +63,9 @@ def _to_records(checked: Iterable[FlowCheckResult], out: Output) -> Iterator[Flo
             result.inserted,
             result.unknown,
             result.error,
+            result.stranded,
+            result.replaced,
+            result.unfit,
         )
 
 
@@ -74,6 +77,8 @@ def _summary_lines(checks: Iterable[FlowCheck]) -> Iterator[str]:
     for (ok, task, _), flows in sorted(groups.items()):
         yield safe_text(f"{'ok' if ok else 'PROBLEM':<8} {task}: {plural(len(flows), 'flow')}, such as {flows[0].id}")
         yield from (safe_text(f"{'':<9}{line}") for line in _findings(flows[0]) or ["would finish"])
+        if flows[0].stranded:
+            yield f"{'':<9}stays asleep after the deploy, until you run: relet jobs snooze {flows[0].id} --due now"
 
 
 def _findings(flow: FlowCheck) -> list[str]:
@@ -82,6 +87,9 @@ def _findings(flow: FlowCheck) -> list[str]:
         "needs tasks that this code lacks": listed(flow.unknown_tasks),
         "recorded, but no longer called": listed(flow.unused),
         "would run although later steps are done": listed(flow.inserted),
+        "would repeat under another name or key": listed(flow.replaced),
+        "has results that no longer fit": listed(flow.unfit),
+        "waits for what this code does not reach": listed(flow.stranded),
         "continues at": listed(flow.next_steps),
         "keeps waiting for": listed(flow.waits),
     }

@@ -5,7 +5,6 @@ Commands such as listing or cancelling jobs therefore need only a store URL.
 
 from __future__ import annotations
 
-import os
 from argparse import Namespace
 from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import ExitStack
@@ -22,6 +21,7 @@ from relet.operations.perform import convert_input, perform
 from relet.operations.visitor import Role, Visitor, user_name
 from relet.runtime.clock import Clock, Ids, SystemClock
 from relet.runtime.forksafe import cached_property
+from relet.runtime.platform.host import node_name
 from relet.settings import Settings
 from relet.store.port.store import Store
 from relet.store.shared import SharedStore
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from relet.app import App
     from relet.app.handles import Job
     from relet.job.breaker import Breaker
+    from relet.job.job import NewJob
 
 P = TypeVar("P", bound=ListPage)
 T = TypeVar("T")
@@ -118,13 +119,24 @@ class CommandHost(ExitStack):
 
     def enqueue_by_name(self, name: str, arguments: Mapping[str, Any], **given: Any) -> Job[Any]:
         """Enqueue a job through the App. Without an App, only the syntax of names and JSON is validated."""
+        app = self._producer()
+        with app.shared.through(self.store):
+            return app.enqueue_by_name(name, arguments, **given)
+
+    def write_job(self, job: NewJob) -> Job[Any]:
+        """Enqueue a job that is already built, such as the copy of a stored job."""
+        app = self._producer()
+        with app.shared.through(self.store):
+            return app.write_job(job)
+
+    def _producer(self) -> App:
+        """Return the user's App, or else an empty one, connected to the command's store."""
         from relet.app import App
 
         app = self.app or App(settings=self.settings)
         if app.url != self.settings.url:
             app.settings = app.settings.override({"url": self.settings.url})
-        with app.shared.through(self.store):
-            return app.enqueue_by_name(name, arguments, **given)
+        return app
 
     @cached_property
     def visitor(self) -> Visitor:
@@ -202,5 +214,4 @@ class CommandHost(ExitStack):
 
 def current_user() -> str:
     """Return "user@host" for the current user, as recorded in the audit log."""
-    host = os.uname().nodename if hasattr(os, "uname") else os.environ.get("COMPUTERNAME", "")
-    return f"{user_name()}@{host}".encode("ascii", "replace").decode()
+    return f"{user_name()}@{node_name()}".encode("ascii", "replace").decode()

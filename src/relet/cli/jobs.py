@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import timedelta
 from functools import partial
+from shlex import quote
 
 from relet.cli.changes import JobAction, SingleAction, apply_action
 from relet.cli.flags import add_job_filter, add_selection_arguments, job_filter_values, resolve_job_id
@@ -15,7 +16,9 @@ from relet.cli.parser import Parser, Subcommands, positive_int
 from relet.cli.table import Column
 from relet.job.costs import spent_text, sum_by_unit, unit_of
 from relet.job.duration import format_us, to_us
+from relet.job.ids import as_uuid
 from relet.job.state import State
+from relet.job.steps import StepKind
 from relet.operations import jobs, reorder, rerun
 from relet.operations.bulk import Changes
 from relet.operations.operation import Operation
@@ -59,9 +62,22 @@ def run_action(name: str, host: CommandHost, args: Namespace, out: Output) -> in
             f"a running job is notified within a second, and has {format_us(grace_us)} to stop. After that, a job in "
             "its own process is killed. Any other job is abandoned: a thread keeps running, but its result is discarded"
         )
+    if name == "snooze":
+        _point_to_skip(host, out, changes[:MAX_CHECKED_FOR_SLEEPS])
     return status
 
 
+def _point_to_skip(host: CommandHost, out: Output, changes: Sequence[Change]) -> None:
+    """Explain that a snooze does not end a sleep, if one of these jobs is a sleeping flow."""
+    for job_id in (change.id for change in changes if change.done):
+        rows = host.store.insights.steps(as_uuid(job_id).bytes, only_open=True)
+        if timed := [row for row in rows if row.kind in (StepKind.SLEEP, StepKind.WAIT) and row.due_at is not None]:
+            command = f"relet flows skip {job_id} {quote(timed[0].label)}"
+            out.info(f"a snooze does not shorten the sleep or the timeout of a flow; to end it now: {command}")
+            return
+
+
+MAX_CHECKED_FOR_SLEEPS = 20
 LOG_LINES = 200
 
 

@@ -164,7 +164,9 @@ def _check_scope(scope: str, role: Role) -> None:
         close = nearest(scope, BY_NAME) or "jobs.*"
         raise UsageError(f"--scope {scope!r} matches no operation. Write one such as {close!r}.")
     if min(roles) > role:
-        raise UsageError(f"--scope {scope!r} needs --role {min(roles).word}.")
+        raise UsageError(
+            f"--scope {scope!r} needs --role {min(roles).word} or higher. Raise the role, or remove the scope."
+        )
 
 
 def _defaults(operation: AnyOperation) -> dict[str, Any]:

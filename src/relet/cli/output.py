@@ -18,6 +18,7 @@ from relet.cli.exits import CommandError, Exit
 from relet.cli.table import PLAIN, Column, Style, format_table
 from relet.cli.width import terminal_width
 from relet.records.output import safe_text, to_output
+from relet.runtime.platform.terminal import enable_ansi_codes
 
 TYPED_CONFIRMATION_THRESHOLD = 1_000
 """To confirm a change of more items than this, the user must type the action's name instead of "y"."""
@@ -163,7 +164,7 @@ def _to_json(value: object, indent: int | None = None) -> str:
 
 
 def _detect_style(stream: TextIO, *, no_color: bool) -> Style:
-    dumb = os.environ.get("TERM") == "dumb" or not stream.isatty()
+    dumb = not enable_ansi_codes(stream)
     plain = no_color or bool(os.environ.get("NO_COLOR")) or (dumb and not os.environ.get("FORCE_COLOR"))
     unicode = (stream.encoding or "").lower().replace("-", "") == "utf8"
     return Style(colour=not plain, glyphs=unicode and not dumb)

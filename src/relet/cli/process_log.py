@@ -11,6 +11,7 @@ from relet.logs.output import set_up
 from relet.runtime.clock import SystemClock
 from relet.runtime.events import Emitter
 from relet.settings import Settings
+from relet.store.connections.current import unless_replayed
 
 
 @contextmanager
@@ -26,6 +27,7 @@ def logging_to(settings: Settings, out: Output, worker: str = "") -> Generator[E
         level=settings.log_level,
         level_is_default="log_level" not in settings.given,
         context=lambda: _job_log_fields() or worker_fields,
+        gate=unless_replayed,
         colour=out.style.colour,
     )
     try:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from relet.cli.commands import BY_NAME, COMMANDS, GROUPS, SUGGESTED_COMMANDS
+from relet.cli.commands import BY_NAME, COMMANDS, GROUPS, NEED_POSIX, SUGGESTED_COMMANDS
 from relet.cli.parser import Parser, Subcommands
 
 if TYPE_CHECKING:
@@ -36,11 +36,20 @@ def build(wanted: str | None = None) -> Parser:
     subcommands = Subcommands(parser)
     for command in (BY_NAME[wanted],) if wanted in BY_NAME else COMMANDS:
         added = subcommands.add(command.name, command.summary)
-        if wanted in (command.name, "*"):
+        if wanted in (command.name, "*") and not _platform_refusal(command.name):
             module, _, function = command.module.partition(":")
             getattr(import_module(f"relet.cli.{module}"), function or "configure")(added)
             added.add_shared_flags()
     return parser
+
+
+def _platform_refusal(command: str) -> str:
+    """Return the sentence that refuses a command on this operating system, or "" if the command can run."""
+    if command not in NEED_POSIX:
+        return ""
+    from relet.runtime.platform.processes import refusal
+
+    return refusal(f"`relet {command}`", NEED_POSIX[command])
 
 
 _OPTIONS = (
@@ -107,6 +116,8 @@ def _parse(arguments: list[str]) -> Namespace:
         sys.stdout.write(overview())
         raise SystemExit(0)
     parser = build(first)
+    if message := _platform_refusal(first):
+        parser.exit(2, f"relet: {message}\n")
     if first in SUGGESTED_COMMANDS:
         parser.usage_error(f"command: there is no {first!r}", f"relet {SUGGESTED_COMMANDS[first]}")
     if first.startswith("-"):

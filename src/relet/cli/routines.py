@@ -129,7 +129,7 @@ def columns(now: int, noun: str = "routine") -> list[Column]:
 
 def _next_due_text(routine: RoutineStatus, now: int) -> str:
     """Format the next due time, such as "in 3m", or "3m ago" if it has passed and no worker has created the job yet."""
-    due_at = routine.next_due_at
+    due_at = routine.next_due_at or (routine.next_trial_at if routine.mode != "triggered" else None)
     return ago(due_at, now) + (" ago" if due_at is not None and to_epoch_us(due_at) <= now else "")
 
 
@@ -139,13 +139,14 @@ def _note(routine: RoutineStatus) -> str:
     The word "paused" or "disabled" is left out if the table's state column already shows it.
     """
     state = routine.state
+    trial = "" if routine.next_trial_at is None else "; it resumes when a run succeeds"
     holds = {
         "disabled": (routine.disabled_by, routine.disable_reason),
         "paused": (routine.paused_by, routine.pause_reason),
     }
     for held, (by, reason) in holds.items():
         if by is not None:
-            return ("" if state == held else f"{held} ") + f"by {by}" + (f": {reason}" if reason else "")
+            return ("" if state == held else f"{held} ") + f"by {by}" + (f": {reason}" if reason else "") + trial
     if state == "unreadable":
         return "created by a newer version of Relet; only that version runs it"
     if routine.standing_by is not None and routine.standing_by < routine.standby:

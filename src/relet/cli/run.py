@@ -20,20 +20,14 @@ from relet.job.suggest import find_task
 from relet.job.textsafe import describe, stack_of
 from relet.records.formatting import plural
 from relet.records.output import redact_data, safe_text
-from relet.runtime.clock import SECOND, Clock, SystemClock, pause
+from relet.runtime.clock import SECOND
 from relet.settings import Settings
 
 if TYPE_CHECKING:
     from relet.app.run_now import Trial
-    from relet.store.port.store import Store
-    from relet.work.worker import Worker
 
-POLL_INTERVAL_US = SECOND // 20
-STALLED_US = 2 * SECOND
-"""If no ready job starts for this long, `relet run --once` concludes that its worker cannot run them.
-
-The task may be unknown, the worker may lack a capability, or the queue may be paused.
-"""
+PATIENCE_US = 30 * SECOND
+"""How long `relet run --once` waits for a store that has stopped answering."""
 
 
 def configure(parser: Parser) -> None:
@@ -91,20 +85,25 @@ def _print_trial(trial: Trial[Any], out: Output) -> None:
 
 
 def _run_once(args: Namespace, out: Output) -> int:
-    """Run a worker until no job is ready, for example from cron. Exit with status 1 if a job failed."""
+    """Run a burst, like `relet worker --burst`, but exit with status 1 if any attempt failed."""
+    from relet.cli.burst import check_store_answered
     from relet.cli.process_log import logging_to
     from relet.cli.worker import tune_interpreter
+    from relet.work.burst import Burst
 
     queues = ",".join(args.queues) if args.queues else None
-    flags = {"url": args.url, "app": args.app, "slots": args.slots, "queues": queues}
+    flags = {"url": args.url, "app": args.app, "slots": args.slots, "queues": queues, "seat": "", "tier": 0}
     found = find_app(Settings.load(flags))
     app = found.app
     app.settings = app.settings.override(flags)
     out.info(f"App {found.import_path} ({found.rule}), store {app.settings.whole_url}")
     with logging_to(app.settings, out, app.settings.worker) as emit, closing(app.open_store()) as store:
         tune_interpreter(app)
-        with app.worker(emit=emit) as worker:
-            jobs_remain = _wait_until_idle(worker, store, SystemClock())
+        burst = Burst(PATIENCE_US)
+        with app.worker(emit=emit, burst=burst) as worker:
+            worker.wait()
+        check_store_answered(burst)
+        jobs_remain = bool(store.ranks(tuple(worker.settings.queues)))
     status = worker.status()
     done = status.jobs_completed
     failed = status.jobs_failed
@@ -116,20 +115,3 @@ def _run_once(args: Namespace, out: Output) -> int:
         out.info("this worker cannot run some of the ready jobs; see: relet status")
     app.close()
     return Exit.JOB_FAILED if failed else Exit.OK
-
-
-def _wait_until_idle(worker: Worker, store: Store, clock: Clock) -> bool:
-    """Wait until the worker is idle and no job is ready. Return True if ready jobs remain that it cannot run."""
-    last_progress_at = clock.steady()
-    last_finished = 0
-    while True:
-        pause(POLL_INTERVAL_US)
-        status = worker.status()
-        finished = status.jobs_completed + status.jobs_failed
-        if status.active_jobs or finished != last_finished or not status.holds_lease:
-            last_progress_at = clock.steady()
-            last_finished = finished
-            continue
-        ready = bool(store.ranks(tuple(worker.settings.queues)))
-        if not ready or clock.steady() - last_progress_at > STALLED_US:
-            return ready

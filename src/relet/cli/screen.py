@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import select
-import sys
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from typing import TextIO
+
+from relet.runtime.platform.terminal import HAS_FULL_SCREEN
 
 _ENTER = "\x1b[?1049h\x1b[?25l\x1b[?7l"
 """Switch to the alternate screen, which preserves the user's scrollback, hide the cursor, and disable line wrapping."""
@@ -67,7 +68,7 @@ class Screen:
 
 def can_draw(stdin: TextIO, stdout: TextIO) -> bool:
     """Whether stdin and stdout are a terminal that supports ANSI codes."""
-    capable = os.environ.get("TERM", "dumb") != "dumb" and sys.platform != "win32"
+    capable = os.environ.get("TERM", "dumb") != "dumb" and HAS_FULL_SCREEN
     return capable and stdin.isatty() and stdout.isatty()
 
 

@@ -1,4 +1,4 @@
-"""`relet worker`: run jobs until the process is stopped.
+"""`relet worker`: run jobs until the process is stopped, or with `--burst` until nothing is due.
 
 After the first stop signal, the worker finishes its running jobs and exits. A second signal requeues those jobs
 instead, and a third exits immediately.
@@ -10,6 +10,7 @@ import gc
 import os
 import sys
 from argparse import Namespace
+from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 from relet.cli.exits import Exit
@@ -17,8 +18,9 @@ from relet.cli.output import Output
 from relet.cli.parser import Parser, add_message_flags
 from relet.cli.process_log import logging_to
 from relet.cli.target import warn_about_sqlite_library
-from relet.errors import StoreUnavailable
+from relet.errors import StoreUnavailable, UsageError
 from relet.job.duration import format_us, to_us
+from relet.job.schedule import Mode
 from relet.logs.output import print_at_once
 from relet.records.formatting import plural
 from relet.runtime.clock import SECOND, SystemClock, pause
@@ -29,6 +31,7 @@ from relet.work.signals import WorkerLifecycle, enable_stack_dumps
 
 if TYPE_CHECKING:
     from relet.app import App
+    from relet.work.burst import Burst
     from relet.work.supervised.worker import SupervisedWorker
     from relet.work.worker import Worker
 
@@ -62,7 +65,7 @@ _LIFECYCLE_MESSAGES = {
 def configure(parser: Parser) -> None:
     parser.set_handler(run)
     parser.suggests_app_flag = True
-    parser.usage = "relet worker [-A MODULE[:ATTR]] [-q QUEUE=SHARE] [--slots NUMBER] [option …]"
+    parser.usage = "relet worker [-A MODULE[:ATTR]] [-q QUEUE=SHARE] [--slots NUMBER] [--burst] [option …]"
     common = parser.add_argument_group(
         "common settings", "also settable in the environment (RELET_SLOTS=20) or in relet.toml"
     )
@@ -80,9 +83,14 @@ def configure(parser: Parser) -> None:
         "--patience",
         metavar="DURATION",
         default="30s",
-        help="how long to wait at start for an unreachable store (30s)",
+        help="how long to wait for an unreachable store at start, and during a burst (30s)",
     )
-    add_message_flags(parser.add_argument_group("output"))
+    parser.add_argument("--burst", action="store_true", help="run everything that is due, and exit")
+    output = parser.add_argument_group("output")
+    output.add_argument(
+        "--json", dest="form", action="store_const", const="json", default="text", help="with --burst: a JSON summary"
+    )
+    add_message_flags(output)
 
 
 def _metavar(unit: str) -> str:
@@ -100,15 +108,20 @@ def settings_from_flags(args: Namespace) -> dict[str, object]:
 
 
 def run(args: Namespace, out: Output) -> int:
+    if args.form != "text" and not args.burst:
+        raise UsageError("--json formats the summary of --burst. For log lines as JSON, use --log-format json.")
     flags = settings_from_flags(args)
+    patience_us = to_us(args.patience, name="--patience")
     from relet.cli.lookup import find_app
+    from relet.work.burst import Burst
 
     enable_stack_dumps()
     supervision = _connect_to_supervisor()
     found = find_app(Settings.load(flags))
     found.app.settings = found.app.settings.override(flags)
-    _await_store(found.app, to_us(args.patience, name="--patience"), out)
-    status = _run_worker(found.app, f"{found.import_path} ({found.rule})", supervision, out)
+    _await_store(found.app, patience_us, out)
+    burst = Burst(patience_us) if args.burst else None
+    status = _run_worker(found.app, f"{found.import_path} ({found.rule})", supervision, burst, out)
     if supervision.supervisor_client is not None:
         supervision.supervisor_client.close()
     return status
@@ -146,7 +159,9 @@ def _await_store(app: App, timeout_us: int, out: Output) -> None:
             pause(min(RETRY_US, max(0, deadline - clock.steady())))
 
 
-def _run_worker(app: App, app_label: str, supervision: SupervisedWorker, out: Output) -> int:
+def _run_worker(app: App, app_label: str, supervision: SupervisedWorker, burst: Burst | None, out: Output) -> int:
+    clock = SystemClock()
+    started_at = clock.steady()
     # Log lines are written by a separate thread, so direct prints could appear out of order among them.
     # Print directly only before logging starts and after it has stopped.
     print_at_once()
@@ -157,7 +172,7 @@ def _run_worker(app: App, app_label: str, supervision: SupervisedWorker, out: Ou
         workers: list[Worker] = []
 
         def start_worker() -> Worker:
-            workers.append(app.worker(emit=tee(emit, supervision.on_event)))
+            workers.append(app.worker(emit=tee(emit, supervision.on_event), burst=burst))
             supervision.start(workers[-1], app.open_store)
             return workers[-1]
 
@@ -169,13 +184,26 @@ def _run_worker(app: App, app_label: str, supervision: SupervisedWorker, out: Ou
         # Install the signal handlers first, so that a signal during startup also stops the worker gracefully.
         _install_signal_handlers(lifecycle, supervised=supervised)
         _print_banner(app, app_label, out, supervised=supervised)
+        if burst is not None:
+            _note_continuous_routines(app, out)
         try:
             lifecycle.run()
         finally:
             app.close()
     requeued = any(worker.gave_back for worker in workers)
     out.info("stopped; unfinished jobs were requeued" if requeued else "stopped")
-    return Exit.FORCED if lifecycle.shutdown_requests > 1 else Exit.UNFINISHED if requeued else Exit.OK
+    status = Exit.UNFINISHED if requeued else Exit.OK
+    if burst is not None:
+        from relet.cli.burst import report_burst
+
+        with closing(app):
+            status = report_burst(app, burst, workers, clock.steady() - started_at, out)
+    return Exit.FORCED if lifecycle.shutdown_requests > 1 else status
+
+
+def _note_continuous_routines(app: App, out: Output) -> None:
+    if names := [name for name, task in app.tasks.items() if task.spec.idle_us is not None]:
+        out.info(f"a burst does not run continuous routines, because they never end: {', '.join(names)}")
 
 
 def _install_signal_handlers(lifecycle: WorkerLifecycle, *, supervised: bool) -> None:
@@ -185,7 +213,7 @@ def _install_signal_handlers(lifecycle: WorkerLifecycle, *, supervised: bool) ->
     renewing its lease, and other workers would take over its jobs. A worker under `relet up` ignores Ctrl-Z, and pauses
     only at its supervisor's request.
     """
-    lifecycle.install_handlers({"SIGTERM": lifecycle.end, "SIGINT": lifecycle.end})
+    lifecycle.install_handlers({"SIGTERM": lifecycle.end, "SIGINT": lifecycle.end, "SIGBREAK": lifecycle.end})
     on_suspend, on_continue = (None, None) if supervised else (lifecycle.pause, lifecycle.resume)
     others = {"SIGTSTP": on_suspend, "SIGCONT": on_continue, "SIGTTIN": None, "SIGTTOU": None, "SIGUSR1": None}
     lifecycle.install_handlers({"SIGHUP": lifecycle.end, **others}, only_if_default=True)
@@ -213,6 +241,11 @@ def routines_without_timeout(app: App) -> list[str]:
     ]
 
 
+def routines_without_schedule(app: App) -> list[str]:
+    """Return the names of the routines that run only when they are triggered."""
+    return [name for name, schedule in app.schedules_of_code.items() if schedule.mode is Mode.TRIGGERED]
+
+
 def _print_banner(app: App, app_label: str, out: Output, *, supervised: bool) -> None:
     """Print the worker's configuration.
 
@@ -224,11 +257,13 @@ def _print_banner(app: App, app_label: str, out: Output, *, supervised: bool) ->
     mocked = f"these functions are not called: {', '.join(app.mocked)}" if app.mocked else "the app declares none"
     mocks = "" if settings.mock == "0" else mocked
     endless = ", ".join(routines_without_timeout(app))
+    unscheduled = ", ".join(routines_without_schedule(app))
     if supervised:
         out.info(
             f"{app_label}: {tasks}; {settings.whole_url}; queues: {queues}"
             + (f"; MOCKS are on: {mocks}" if mocks else "")
             + (f"; routines without a timeout: {endless}" if endless else "")
+            + (f"; routines that run only when triggered: {unscheduled}" if unscheduled else "")
         )
         return
     out.info(f"relet {__version__}, worker {settings.worker}, pid {os.getpid()}")
@@ -242,6 +277,8 @@ def _print_banner(app: App, app_label: str, out: Output, *, supervised: bool) ->
     )
     if endless:
         out.info(f"  note    routines without a timeout, so a run that hangs blocks later runs: {endless}")
+    if unscheduled:
+        out.info(f"  note    routines without every= or cron=, which run only when triggered: {unscheduled}")
     if mocks:
         out.info(f"  MOCKS   are on: {mocks}")
     warn_about_sqlite_library(settings, out)

@@ -213,6 +213,11 @@ class Context:
         return self._info.tags
 
     @property
+    def headers(self) -> Mapping[str, str]:
+        """The context of the code that enqueued the job, such as a request id, as `around_enqueue` hooks set it."""
+        return self._info.headers
+
+    @property
     def limits(self) -> PassedLimits:
         """The shared concurrency and rate limits (`Limit`) that apply to this job, by name: `ctx.limits["stripe"]`."""
         return PassedLimits(self._info.gates, self._backend.note)

@@ -51,8 +51,8 @@ class PassedLimits:
     def __getitem__(self, name: str) -> PassedLimit:
         """Return the limit with this name. Raises UsageError if the job is not subject to it."""
         if name not in self._by_name:
-            known = ", ".join(self._by_name) or "no limits"
-            raise UsageError(f"This job has no limit named {name!r}. It has {known}.")
+            known = ", ".join(self._by_name) or "none"
+            raise UsageError(f"This job has no limit named {name!r}. Its limits are: {known}.")
         return self._by_name[name]
 
     def __iter__(self) -> Iterator[PassedLimit]:

@@ -38,7 +38,7 @@ class Prices(MutableMapping[str, Price]):
 
     def __setitem__(self, model: str, price: Price) -> None:
         if not isinstance(price, Price):  # pyright: ignore[reportUnnecessaryIsInstance]  callers without a type checker
-            raise UsageError(f"app.prices[{shown(model)}]: {shown(price)} is not a Price.")
+            raise UsageError(f"app.prices[{shown(model)}]: {shown(price)} is not a Price. Assign a relet.Price object.")
         self._from_code[model] = price
 
     def __delitem__(self, model: str) -> None:

@@ -66,6 +66,7 @@ class RunInfo(msgspec.Struct):
     fired: Fired | None = None
     trace: str | None = None
     prices: Prices = msgspec.field(default_factory=Prices)
+    headers: Mapping[str, str] = msgspec.field(default_factory=dict[str, str])
     lines: Iterator[int] = msgspec.field(default_factory=count)
     """Sequence numbers for the run's log lines, so that a line that is sent twice is stored only once."""
     entries: Iterator[int] = msgspec.field(default_factory=count)

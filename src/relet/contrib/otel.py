@@ -9,27 +9,27 @@ context is stored with the job.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
-from functools import wraps
+import inspect
+from collections import Counter
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol
-from uuid import UUID
 
-import msgspec
-from msgspec.structs import replace
 from opentelemetry import metrics, propagate, trace
 from opentelemetry.context import Context as TraceContext
 from opentelemetry.context import attach, detach
-from opentelemetry.metrics import MeterProvider
+from opentelemetry.metrics import Histogram, Meter, MeterProvider
 from opentelemetry.trace import Link, Span, SpanKind, Status, StatusCode, TracerProvider
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from relet.context import Context, current
-from relet.context.tracing import Tracing
+from relet.app.enqueue_hooks import Enqueue
+from relet.app.hooks import Around
+from relet.context import Context
 from relet.errors import Verdict  # noqa: F401  # pyright: ignore[reportUnusedImport]  kept as a public import
 from relet.job.error_matching import verdict_in
-from relet.job.job import NewJob, Options
 from relet.job.redacted_error import RedactedError
+from relet.job.steps import StepRow
+from relet.job.trace import DELAYED, decode_trace
 from relet.runtime.clock import ticks
 from relet.runtime.version import __version__
 
@@ -47,113 +47,72 @@ CLIENT = "messaging.client.id"
 TASK = "relet.task"
 ATTEMPT = "relet.attempt"
 CLAIM = "relet.claim"
+STEP = "relet.step"
+ERROR_TYPE = "error.type"
 SENT = "messaging.client.sent.messages"
 CONSUMED = "messaging.client.consumed.messages"
 DURATION = "messaging.process.duration"
 
-LATER = "relet-later"
-"""A key in a job's stored trace context that marks the job as enqueued with a delay or for a later time."""
+DURATION_BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10, 30, 60, 300, 900, 3600)
+"""Bucket boundaries in seconds: those of the semantic conventions, which end at 10, and five more for long jobs."""
 
 
 class Traced(Protocol):
     """The protocol that an app must implement to be traced with OpenTelemetry by `instrument`."""
 
-    tracing: Tracing | None
+    around: Around
 
 
 def instrument(
     app: Traced, *, tracer_provider: TracerProvider | None = None, meter_provider: MeterProvider | None = None
 ) -> None:
-    """Record traces and metrics for the jobs that this app enqueues and runs. Call it once, before a worker starts.
+    """Record traces and metrics for the jobs that this app enqueues and runs. Call it before a worker starts.
 
     A job's first run continues the trace of the code that enqueued it. A delayed job or a repeated run starts a new
-    trace with a link to the original one. Otherwise a trace would last as long as the job waits.
+    trace with a link to the original one. Otherwise a trace would last as long as the job waits. Every run receives
+    the baggage of the code that enqueued the job. Calling this again replaces the providers.
     """
-    app.tracing = OpenTelemetry(tracer_provider, meter_provider)
+    hooks = OpenTelemetry(tracer_provider, meter_provider)
+    app.around.integrate("opentelemetry", hooks.around_enqueue, hooks.around_run, hooks.around_step)
+    app.around.request = _around_request
 
 
 class OpenTelemetry:
-    """The tracing hooks that record OpenTelemetry spans and metrics for one app."""
+    """The hooks that record OpenTelemetry spans and metrics for one app."""
 
     def __init__(self, tracers: TracerProvider | None, meters: MeterProvider | None) -> None:
         self._tracer = trace.get_tracer("relet", __version__, tracers)
         meter = metrics.get_meter("relet", __version__, meters)
         self._sent = meter.create_counter(SENT, "{message}", "Jobs that were enqueued.")
         self._consumed = meter.create_counter(CONSUMED, "{message}", "Runs that have finished.")
-        self._duration = meter.create_histogram(DURATION, "s", "How long runs took.")
+        self._duration = _create_duration_histogram(meter)
 
-    def _span(
-        self,
-        name: str,
-        kind: SpanKind,
-        attributes: Mapping[str, Any],
-        parent: TraceContext | None = None,
-        links: Sequence[Link] = (),
-    ) -> AbstractContextManager[Span]:
-        """Start a span with automatic exception recording turned off, because the SDK would export
-        unredacted errors.
-        """
-        return self._tracer.start_as_current_span(
-            name, parent, kind, attributes, links, record_exception=False, set_status_on_exception=False
-        )
-
-    # ── enqueueing ────────────────────────────────────────────────────────────────────────────────────────────────
-    @contextmanager
-    def sending(self, jobs: Sequence[NewJob]) -> Generator[Sequence[NewJob]]:
-        queues = {job.queue for job in jobs}
+    def around_enqueue(self, enqueue: Enqueue) -> Generator[None]:
+        jobs = enqueue.jobs
         attributes: dict[str, Any] = {**SYSTEM, OPERATION: "submit", OPERATION_TYPE: "send"}
-        if len(queues) == 1:
+        name = "submit"
+        if len({job.queue for job in jobs}) == 1:
             attributes[DESTINATION] = jobs[0].queue
+            name = f"submit {jobs[0].queue}"
         if len(jobs) == 1:
-            attributes |= {MESSAGE: _job_id_text(jobs[0].id), TASK: jobs[0].task}
+            attributes |= {MESSAGE: str(jobs[0].id), TASK: jobs[0].task}
         else:
             attributes[MESSAGES] = len(jobs)
-        name = f"submit {jobs[0].queue}" if len(queues) == 1 else "submit"
         with self._span(name, SpanKind.PRODUCER, attributes) as span:
+            propagate.inject(enqueue.trace)
             try:
-                yield _with_trace_context(jobs)
+                yield
             except Exception as error:
                 _record_error(span, error)
                 raise
-        for queue in queues:
-            self._sent.add(sum(job.queue == queue for job in jobs), {**SYSTEM, OPERATION: "submit", DESTINATION: queue})
+        for queue, count in Counter(job.queue for job in enqueue.jobs if job.created).items():
+            self._sent.add(count, {**SYSTEM, OPERATION: "submit", DESTINATION: queue})
 
-    @contextmanager
-    def received(self, headers: Mapping[str, str]) -> Generator[None]:
-        # If the surrounding web application already traces this request, keep its span and ignore the headers.
-        if trace.get_current_span().get_span_context().is_valid:
-            yield
-            return
-        token = attach(TraceContextTextMapPropagator().extract(headers))
-        try:
-            yield
-        finally:
-            detach(token)
-
-    # ── running ───────────────────────────────────────────────────────────────────────────────────────────────────
-    def around(self, fn: Callable[..., Any], *, is_async: bool) -> Callable[..., Any]:
-        if is_async:
-
-            @wraps(fn)
-            async def run_async(*args: Any, **kwargs: Any) -> Any:
-                with self._process(current()):
-                    return await fn(*args, **kwargs)
-
-            return run_async
-
-        @wraps(fn)
-        def run(*args: Any, **kwargs: Any) -> Any:
-            with self._process(current()):
-                return fn(*args, **kwargs)
-
-        return run
-
-    @contextmanager
-    def _process(self, ctx: Context) -> Generator[None]:
-        common_attributes = {**SYSTEM, DESTINATION: ctx.queue, OPERATION: "process"}
-        attributes = common_attributes | {
+    def around_run(self, ctx: Context) -> Generator[None]:
+        metric_attributes = {**SYSTEM, DESTINATION: ctx.queue, OPERATION: "process"}
+        attributes = metric_attributes | {
             OPERATION_TYPE: "process",
-            MESSAGE: _job_id_text(ctx.job_id.bytes),
+            MESSAGE: str(ctx.job_id),
             CLIENT: ctx.lease.worker_id,
             TASK: ctx.task,
             ATTEMPT: ctx.attempt,
@@ -161,80 +120,93 @@ class OpenTelemetry:
         }
         parent, links = _parent_and_links(ctx)
         started_at = ticks()
-        error_type = ""
-        with self._span(f"process {ctx.queue}", SpanKind.CONSUMER, attributes, parent, links) as span:
+        with _attached(parent), self._span(f"process {ctx.queue}", SpanKind.CONSUMER, attributes, links) as span:
             try:
                 yield
             except BaseException as error:
-                # A task raises Snooze, Cancel and the like on purpose, so they are not recorded as errors on the span.
-                if verdict_in(error) is not None:
-                    raise
-                error_type = type(error).__qualname__
-                _record_error(span, error)
+                if _is_failure(ctx, error):
+                    metric_attributes[ERROR_TYPE] = type(error).__qualname__
+                    _record_error(span, error)
                 raise
             finally:
-                metric_attributes = common_attributes | ({"error.type": error_type} if error_type else {})
                 self._duration.record((ticks() - started_at) / 1e9, metric_attributes)
                 self._consumed.add(1, metric_attributes)
+
+    @contextmanager
+    def around_step(self, ctx: Context, row: StepRow) -> Generator[None]:
+        attributes = {STEP: row.label, MESSAGE: str(ctx.job_id), ATTEMPT: ctx.attempt}
+        with self._span(f"step {row.name}", SpanKind.INTERNAL, attributes) as span:
+            try:
+                yield
+            except BaseException as error:
+                if _is_failure(ctx, error):
+                    _record_error(span, error)
+                raise
+
+    def _span(
+        self, name: str, kind: SpanKind, attributes: Mapping[str, Any], links: Sequence[Link] = ()
+    ) -> AbstractContextManager[Span]:
+        """Start a span without automatic exception recording, because the SDK would export unredacted errors."""
+        return self._tracer.start_as_current_span(
+            name, None, kind, attributes, links, record_exception=False, set_status_on_exception=False
+        )
+
+
+def _create_duration_histogram(meter: Meter) -> Histogram:
+    # OpenTelemetry accepts bucket boundaries from an instrumentation since version 1.30.
+    option = "explicit_bucket_boundaries_advisory"
+    accepts_buckets = option in inspect.signature(meter.create_histogram).parameters
+    options: dict[str, Any] = {option: DURATION_BUCKETS} if accepts_buckets else {}
+    return meter.create_histogram(DURATION, "s", "How long runs took.", **options)
+
+
+@contextmanager
+def _around_request(headers: Mapping[str, str]) -> Generator[None]:
+    """Continue the trace that is named in the headers of an HTTP request."""
+    # If the surrounding web application already traces this request, keep its span and ignore the headers.
+    if trace.get_current_span().get_span_context().is_valid:
+        yield
+        return
+    with _attached(TraceContextTextMapPropagator().extract(headers)):
+        yield
+
+
+@contextmanager
+def _attached(context: TraceContext) -> Generator[None]:
+    token = attach(context)
+    try:
+        yield
+    finally:
+        detach(token)
+
+
+def _is_failure(ctx: Context, error: BaseException) -> bool:
+    """Return whether the error marks a span as failed.
+
+    A task raises `Snooze`, `Reject` and the like on purpose. They count only if they make the job a dead letter.
+    """
+    return verdict_in(error) is None or ctx.is_final(error)
 
 
 def _record_error(span: Span, error: BaseException) -> None:
     """Mark a span as failed, and add the redacted error to it."""
     span.set_status(Status(StatusCode.ERROR, type(error).__qualname__))
+    span.set_attribute(ERROR_TYPE, type(error).__qualname__)
     if span.is_recording():
         redacted = RedactedError.of(error)
         texts = {"exception.message": redacted.message, "exception.stacktrace": redacted.traceback}
         span.record_exception(redacted.exception(), texts)
 
 
-def _with_trace_context(jobs: Sequence[NewJob]) -> list[NewJob]:
-    """Return copies of the jobs that carry the current trace context."""
-    carrier: dict[str, str] = {}
-    propagate.inject(carrier)
-    if not carrier:
-        return list(jobs)
-    immediate_trace, delayed_trace = (
-        msgspec.json.encode(fields).decode() for fields in (carrier, {**carrier, LATER: "1"})
-    )
-    last_options: Options | None = None
-    options = Options()
-    traced_jobs: list[NewJob] = []
-    for job in jobs:
-        if job.delay_us > 0 or job.run_at is not None:
-            traced_jobs.append(
-                replace(job, options=replace(job.options, trace=delayed_trace), trace=carrier.get("traceparent"))
-            )
-            continue
-        # Jobs that are enqueued together share one Options object, so reuse its copy until a different one appears.
-        if job.options is not last_options:
-            last_options = job.options
-            options = replace(job.options, trace=immediate_trace)
-        traced_jobs.append(replace(job, options=options, trace=carrier.get("traceparent")))
-    return traced_jobs
-
-
-def _parent_and_links(ctx: Context) -> tuple[TraceContext | None, list[Link]]:
-    """Return the parent context and the links for the span of a run.
+def _parent_and_links(ctx: Context) -> tuple[TraceContext, list[Link]]:
+    """Return the context in which a run's span starts, which holds the caller's baggage, and the span's links.
 
     The first run of a job without a delay continues the trace that enqueued it. Any other run starts a new trace that
     links to that one.
     """
-    carrier = _decode_carrier(ctx.trace)
-    if not carrier:
-        return TraceContext(), []
+    carrier = decode_trace(ctx.trace)
     origin = propagate.extract(carrier, TraceContext())
-    if ctx.lease.token == 1 and LATER not in carrier:
+    if ctx.lease.token == 1 and DELAYED not in carrier:
         return origin, []
     origin_span = trace.get_current_span(origin).get_span_context()
-    return TraceContext(), [Link(origin_span)] if origin_span.is_valid else []
-
-
-def _decode_carrier(text: str | None) -> Mapping[str, str]:
-    """Decode a job's stored trace context. An unreadable value gives an empty result, which starts a new trace."""
-    with suppress(msgspec.MsgspecError):
-        return msgspec.json.decode(text or "{}", type=dict[str, str])
-    return {}
-
-
-def _job_id_text(job_id: bytes) -> str:
-    return str(UUID(bytes=job_id))
+    return trace.set_span_in_context(trace.INVALID_SPAN, origin), [Link(origin_span)] if origin_span.is_valid else []

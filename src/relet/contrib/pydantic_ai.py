@@ -20,7 +20,7 @@ import json
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, field, fields, replace
 from datetime import datetime
 from hashlib import blake2b
 from typing import Any, ClassVar, cast
@@ -36,9 +36,11 @@ from pydantic_core import to_jsonable_python
 
 from relet.app.flow import AsyncFlow, Flow
 from relet.context.context import Context, current
+from relet.contrib.pydantic_ai_errors import add_details, provider_errors, rebuild
 from relet.errors import StepFailed, UsageError
 from relet.job.error_matching import OUTAGE_ATTEMPTS
 from relet.job.retry import Retry
+from relet.runtime.clock import DAY, SECOND, Rng
 from relet.work.flows.branches import mark_as_helper_task
 
 __all__ = ["ReletDurability"]
@@ -49,6 +51,7 @@ _ESCAPED = "$escaped"
 
 Relet cannot store a raw NUL, so such a result is saved under this key as JSON text, in which the NUL is escaped.
 """
+_LONGEST_REQUESTED_WAIT_US = DAY
 _PERMANENT_ERRORS = (*durable.NON_RETRYABLE_ERRORS, exceptions.ModelRequestRejectedError)
 
 
@@ -161,6 +164,26 @@ class _Numbering:
         return self.next_number(flow, agent)
 
 
+@dataclass(frozen=True)
+class _StepRetry(Retry):
+    """The retry policy of one step, which waits at least as long as the provider asked in its `Retry-After` header."""
+
+    requested_us: list[int] = field(default_factory=list[int], compare=False)
+    """The wait that the provider requested in each failed try of this run, or 0."""
+
+    @classmethod
+    def of(cls, retry: Retry) -> _StepRetry:
+        return cls(**{option.name: getattr(retry, option.name) for option in fields(Retry) if option.init})
+
+    def observe(self, error: BaseException) -> None:
+        """Remember the wait that this error requests. Among several models, the first that is available again counts."""
+        seconds = min((member.retry_after or 0 for member in provider_errors(error)), default=0)
+        self.requested_us.append(int(min(seconds * SECOND, _LONGEST_REQUESTED_WAIT_US)))
+
+    def wait_us(self, failed: int, rng: Rng) -> int:
+        return max([super().wait_us(failed, rng), *self.requested_us[-1:]])
+
+
 class _StepBackend(durable.JournalCallableOperationBackend[Retry]):
     def __init__(
         self, agent: str, model: str | None, policies: durable.DurableOperationConfig[Retry], numbering: _Numbering
@@ -181,8 +204,22 @@ class _StepBackend(durable.JournalCallableOperationBackend[Retry]):
         cache_key: tuple[object, ...],
         config: Retry,
     ) -> object:
+        retry = _StepRetry.of(config)
+
         async def step() -> Any:
-            payload: Any = await body()
+            deps_before = _describe_deps(cache_key)
+            try:
+                payload: Any = await body()
+            except Exception as error:
+                retry.observe(error)
+                add_details(error)
+                raise
+            if _describe_deps(cache_key) != deps_before:
+                current().log(
+                    f"The agent's deps changed during the step {name}. A replay skips that step, so the change is lost "
+                    "when the flow resumes. Return the data from the tool, or keep it in a database.",
+                    level="warning",
+                )
             if isinstance(operation_id, durable.ModelRequestId | durable.ModelCompactMessagesId):
                 _report_usage(durable.JSON_CODEC.load(ModelResponse, payload.get("response", payload)))
             text = json.dumps(payload)
@@ -193,9 +230,10 @@ class _StepBackend(durable.JournalCallableOperationBackend[Retry]):
         position = _position_key(operation_id, cache_key).removeprefix(f"{flow.job_id}:")
         key = f"{position}/{self._numbering.next_number(flow, (name, position))}"
         try:
-            recorded: Any = await flow.step(step, name=name, key=key, retry=config)
+            recorded: Any = await flow.step(step, name=name, key=key, retry=retry)
         except StepFailed as failed:
-            if (error := _rebuild_error(operation_id, failed)) is None:
+            model_name = operation_id.model_name if isinstance(operation_id, durable.ModelRequestId) else None
+            if (error := rebuild(failed, model_name)) is None:
                 raise
             raise error from failed
         return json.loads(recorded[_ESCAPED]) if recorded.__class__ is dict and _ESCAPED in recorded else recorded
@@ -215,23 +253,21 @@ def _position_key(operation: durable.DurableOperationId, inputs: tuple[object, .
     return "/".join([*parts, _digest(details)] if details else parts)
 
 
+def _describe_deps(inputs: tuple[object, ...]) -> str:
+    """Return a text that changes when the `deps` of the agent's run are modified. It is only compared, never logged.
+
+    It uses `repr`, because serializing the dependencies could consume an iterator among them.
+    """
+    all_deps = [cast("RunContext[Any]", value).deps for value in inputs if isinstance(value, RunContext)]
+    with suppress(Exception):  # `repr` calls the user's own classes.
+        return repr([getattr(deps, "__dict__", None) or deps for deps in all_deps])
+    return ""
+
+
 def _digest(value: object) -> str:
     jsonable = to_jsonable_python(value, bytes_mode="base64", fallback=lambda other: other.__class__.__name__)
-    without_timestamps = json.loads(json.dumps(jsonable), object_hook=lambda fields: {**fields, "timestamp": None})
+    without_timestamps = json.loads(json.dumps(jsonable), object_hook=lambda members: {**members, "timestamp": None})
     return blake2b(json.dumps(without_timestamps, sort_keys=True).encode(), digest_size=8).hexdigest()
-
-
-def _rebuild_error(operation: durable.DurableOperationId, failed: StepFailed) -> Exception | None:
-    """Rebuild the pydantic-ai exception of a failed flow step, or return None if it needs no conversion.
-
-    Relet stores only the class name and the message of a step's error. pydantic-ai needs its own exception classes, for
-    example to fall back to another model.
-    """
-    error_class = getattr(exceptions, failed.kind, Exception)
-    if isinstance(operation, durable.ModelRequestId) and issubclass(error_class, exceptions.ModelAPIError):
-        base_class = next(cls for cls in error_class.__mro__ if cls.__init__ is exceptions.ModelAPIError.__init__)
-        return base_class(operation.model_name, failed.error)
-    return exceptions.UserError(failed.error) if error_class is exceptions.UserError else None
 
 
 def _report_usage(response: ModelResponse) -> None:

@@ -1,4 +1,4 @@
-"""Report failed jobs to Sentry.
+"""Report failed jobs to Sentry, and continue the trace of the code that enqueued them.
 
     sentry_sdk.init(dsn=…)          # Call these in the app's module, which child processes import too.
     instrument(app)
@@ -8,11 +8,16 @@ to mark it as reported.
 
 A job can also fail permanently without such an exception: through a timeout, a killed child process, or arguments that
 no longer match the function. Its dead letter lacks the note, and is sent to Sentry as a message.
+
+The exception of a flow step is held back until it is known whether the flow handles it. If the flow dies of it, Sentry
+gets the step's exception instead of the flow's `StepFailed`, which has none of the step's frames.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial
 from threading import current_thread, main_thread
 from typing import TYPE_CHECKING, Any, Literal, cast
@@ -21,12 +26,14 @@ import sentry_sdk
 from sentry_sdk.integrations import logging as sentry_logging
 
 from relet.app import App
-from relet.app.hooks import Hook
+from relet.app.enqueue_hooks import Enqueue
 from relet.context import Context
-from relet.errors import LeaseLost, UsageError, Verdict
+from relet.contrib import sentry_spans
+from relet.errors import LeaseLost, StepFailed, UsageError, Verdict
 from relet.job.cause import cause_key
-from relet.job.error_matching import leaf_errors
+from relet.job.error_matching import causes, leaf_errors
 from relet.job.redact import redact_value
+from relet.job.steps import StepRow
 from relet.records import DeadJob
 from relet.records.output import redact_data, to_output
 from relet.records.record import decode_object
@@ -48,26 +55,82 @@ def instrument(app: App, *, when: Literal["dead", "failed"] = "dead") -> None:
     if when not in ("dead", "failed"):
         raise UsageError(f"instrument(when={when!r}) is not valid. Use 'dead' or 'failed'.")
 
-    def sentry(ctx: Context) -> Generator[None]:
+    if "sentry" not in app.around.steps:
+        app.on_dead()(partial(_report_dead, app))
+        _filter_log_events(app)
+    hooks = _SentryHooks(app, report_retries=when == "failed")
+    app.around.integrate("sentry", hooks.around_enqueue, hooks.around_run, hooks.around_step)
+
+
+class _SentryHooks:
+    """The hooks that trace the jobs of one app and report their errors."""
+
+    def __init__(self, app: App, *, report_retries: bool) -> None:
+        self._app = app
+        self._report_retries = report_retries
+        self._step_errors: ContextVar[dict[str, BaseException]] = ContextVar("relet_sentry_step_errors")
+        """The exceptions of the steps that have failed permanently in the current run, by the step's label."""
+
+    def around_enqueue(self, enqueue: Enqueue) -> Generator[None]:
+        if not sentry_sdk.is_initialized():
+            yield
+            return
+        first, *others = enqueue.jobs
+        name = f"{first.task} and {len(others):,} more" if others else first.task
+        with sentry_spans.child_span("queue.publish", name, {"messaging.destination.name": first.queue}):
+            enqueue.trace.update(sentry_spans.outgoing_fields())
+            yield
+
+    def around_run(self, ctx: Context) -> Generator[None]:
+        step_errors: dict[str, BaseException] = {}
+        token = self._step_errors.set(step_errors)
         with sentry_sdk.isolation_scope() as scope:
             scope.add_event_processor(_redact_event)
             _tag_scope(scope, ctx.task, queue=ctx.queue, job=ctx.job_id, attempt=ctx.attempt, claim=ctx.epoch)
-            if _sends_arguments(app) and (claim := getattr(RUNNING.get(), "claim", None)):
+            if _sends_arguments(self._app) and (claim := getattr(RUNNING.get(), "claim", None)):
                 scope.set_context("relet", {"arguments": redact_data(decode_object(claim.args))})
             try:
+                with sentry_spans.run_span(ctx):
+                    try:
+                        yield
+                    except BaseException as error:
+                        self._report_run_error(ctx, error, step_errors)
+                        raise
+            finally:
+                step_errors.clear()  # The tracebacks refer back to this frame.
+                self._step_errors.reset(token)
+
+    @contextmanager
+    def around_step(self, ctx: Context, row: StepRow) -> Generator[None]:
+        with sentry_spans.child_span("function", row.name, {"relet.step": row.label}):
+            try:
                 yield
-            except BaseException as error:
-                if not ctx.cancelled and _is_error(error) and (when == "failed" or ctx.is_final(error)):
-                    _capture(error)
+            except Exception as error:
+                if not ctx.cancelled and _is_error(error):
+                    if self._report_retries:
+                        _capture(error, tags={"relet.step": row.label}, handled=True)
+                    if ctx.is_final(error):
+                        self._step_errors.get({})[row.label] = error
                 raise
 
-    hook = Hook(sentry, takes_context=True)
-    other_hooks = [other for other in app.around.runs if other.name != hook.name]
-    if len(other_hooks) == len(app.around.runs):
-        app.on_dead()(partial(_report_dead, app))
-        _filter_log_events(app)
-    # Make the Sentry hook the outermost one, because other hooks may fail or turn an error into a Snooze.
-    app.around.runs[:] = [hook, *other_hooks]
+    def _report_run_error(self, ctx: Context, error: BaseException, step_errors: Mapping[str, BaseException]) -> None:
+        if ctx.cancelled or not _is_error(error):
+            return
+        is_final = ctx.is_final(error)
+        if not is_final and not self._report_retries:
+            return
+        failed_step = next((cause for cause in causes(error) if isinstance(cause, StepFailed)), None)
+        if failed_step is None:
+            _capture(error, handled=not is_final)
+            return
+        if _CAPTURED_NOTE in failed_step.stack:  # The step's error was sent when it was raised.
+            return
+        tags = {"relet.step": failed_step.step}
+        if (step_error := step_errors.get(failed_step.step)) is not None:
+            _capture(step_error, annotate=error, tags=tags)
+        else:
+            # The step failed in an earlier run of the flow, or timed out, so only its stored traceback is left.
+            _capture(error, tags=tags, contexts={"relet_step": {"stack": redact_value(failed_step.stack)}})
 
 
 def _tag_scope(scope: sentry_sdk.Scope, task: str, **tags: object) -> None:
@@ -123,12 +186,27 @@ def _is_error(error: BaseException) -> bool:
     return not any(isinstance(leaf, (Verdict, LeaseLost)) for leaf in leaf_errors(error))
 
 
-def _capture(error: BaseException) -> None:
+def _capture(
+    error: BaseException, *, handled: bool = False, annotate: BaseException | None = None, **scope_fields: Any
+) -> None:
+    """Send the error to Sentry, and add a note about that to `annotate`, which defaults to the error itself.
+
+    `handled` is False if the job dies of the error.
+    """
     # Sentry has no DSN, or `sentry_sdk.init` was not called in this process.
     if sentry_sdk.get_client().transport is None:
         return
-    event_id = sentry_sdk.capture_exception(error)
-    error.add_note(f"{_CAPTURED_NOTE} as event {event_id}." if event_id else f"{_CAPTURED_NOTE}.")
+
+    def set_mechanism(event: Event, _hint: Hint) -> Event:
+        for entry in event.get("exception", {}).get("values", [])[-1:]:
+            entry["mechanism"] = {**entry.get("mechanism", {}), "type": "relet", "handled": handled}
+        return event
+
+    with sentry_sdk.new_scope() as scope:
+        scope.add_event_processor(set_mechanism)
+        event_id = sentry_sdk.capture_exception(error, **scope_fields)
+    annotated = error if annotate is None else annotate
+    annotated.add_note(f"{_CAPTURED_NOTE} as event {event_id}." if event_id else f"{_CAPTURED_NOTE}.")
     # Only a child process runs jobs in its main thread. It may be killed soon, so flush the Sentry event now.
     if current_thread() is main_thread():
         sentry_sdk.flush()

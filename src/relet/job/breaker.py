@@ -113,7 +113,9 @@ class Breaker:
                 _check_count(count, name, 1_000_000)
         _check_count(self.probes, "probes", MAX_PROBES)
         if self.rate is not None and not (isinstance(self.rate, (int, float)) and 0 < self.rate <= 1):  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
-            raise UsageError(f"Breaker(rate={shown(self.rate)}): use a fraction above 0 and up to 1, such as 0.5.")
+            raise UsageError(
+                f"Breaker(rate={shown(self.rate)}) is not valid. Use a fraction above 0 and up to 1, such as 0.5."
+            )
         rate = None if self.rate is None else float(self.rate)
         cool_us = _checked_duration_us(self.cool, "cool")
         object.__setattr__(
@@ -127,13 +129,13 @@ class Breaker:
 
 def _check_count(count: object, name: str, maximum: int) -> None:
     if not isinstance(count, int) or isinstance(count, bool) or not 1 <= count <= maximum:
-        raise UsageError(f"Breaker({name}={shown(count)}): give a whole number from 1 to {maximum:,}.")
+        raise UsageError(f"Breaker({name}={shown(count)}) is not valid. Give a whole number from 1 to {maximum:,}.")
 
 
 def _checked_duration_us(duration: Duration, name: str) -> int:
     us = to_us(duration, name=name)
     if not _SHORTEST_US <= us <= _LONGEST_US:
-        raise UsageError(f"Breaker({name}={shown(duration)}): give a duration from 100ms to 366d.")
+        raise UsageError(f"Breaker({name}={shown(duration)}) is not valid. Give a duration from 100ms to 366d.")
     return us
 
 

@@ -128,7 +128,7 @@ def parse_amount(text: object) -> tuple[str, str, Window]:
     match = _AMOUNT.fullmatch(text) if isinstance(text, str) else None
     if match is None:
         raise UsageError(
-            f"budget {shown(text)}: write an amount and a window, such as 20 USD/day or 5000000 tokens/month."
+            f"The budget {shown(text)} is not valid. Write an amount and a window, such as 20 USD/day or 5000000 tokens/month."
         )
     amount, unit, window = match.groups()
     checked = amount_of("budget", amount.replace("_", ""))
@@ -192,7 +192,9 @@ def rule_of(
 
 def _check_options(name: str, closes: Sequence[str], limit: str, per: str, on_exceeded: str) -> None:
     if on_exceeded not in ("pause", "reject"):
-        raise UsageError(f"budget {shown(name)}: on_exceeded={shown(on_exceeded)} is neither pause nor reject.")
+        raise UsageError(
+            f"budget {shown(name)}: on_exceeded={shown(on_exceeded)} is not valid. Use 'pause' or 'reject'."
+        )
     if per not in ("", TENANT):
         raise UsageError(f"budget {shown(name)}: per={shown(per)} is not valid. Use 'tenant', or leave it out.")
     if on_exceeded == "reject" and (per or not closes):
@@ -229,3 +231,8 @@ def decode_rule(text: str) -> BudgetRule:
 def by_budget(name: str) -> str:
     """Return the actor name to record when a budget, and not a user, pauses or closes a queue or a limit."""
     return f"budget {name}"
+
+
+def is_by_budget(actor: str) -> bool:
+    """Return whether this recorded actor is a budget."""
+    return actor.startswith(by_budget(""))

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import msgspec
 
-from relet.job import payload
+from relet.job import payload, trailer
 from relet.job.payload import MAX_BYTES, encode_hook, refuse
 from relet.job.roundtrip import equal, find_difference, is_record
 from relet.job.type_hints import CheckLevel, decode_hook
@@ -26,17 +26,20 @@ def encode_by_name(arguments: Mapping[str, Any], *, task: str, max_bytes: int = 
             problem = _find_altered_record(value, name)
             if problem:
                 refuse(f"the arguments of task {task!r}", *problem)
-    return text
+    elif not any(isinstance(value, trailer.Carrier) for value in arguments.values()):
+        return text
+    return trailer.attach(text, trailer.collect(dict(arguments), with_bytes=True))
 
 
 def encode_event(event: str, value: object, *, max_bytes: int) -> str:
     """Encode the value of an event as JSON, with the same checks as `encode_by_name`. Raises `PayloadError`."""
     subject = f"the value of event {event!r}"
     text = payload.encode(value, subject, max_bytes=max_bytes)
-    problem = None if equal(msgspec.json.decode(text), value) else _find_altered_record(value, "")
-    if problem:
+    if equal(msgspec.json.decode(text), value) and not isinstance(value, trailer.Carrier):
+        return text
+    if problem := _find_altered_record(value, ""):
         refuse(subject, *problem)
-    return text
+    return trailer.attach(text, trailer.collect(value, with_bytes=True))
 
 
 def _find_altered_record(value: Any, path: str) -> tuple[str, str] | None:

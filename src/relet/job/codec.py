@@ -9,7 +9,7 @@ its own name. An omitted argument is not stored, so it takes the default of the 
 
 Every value is decoded once before it is sent, and compared with the original (`relet.job.roundtrip`). A wrong argument
 is therefore refused in the caller, and the worker receives exactly what was passed. `relet.job.payload` defines the
-allowed values, and `relet.job.type_hints` the supported type hints.
+allowed values, `relet.job.type_hints` the supported type hints, and `relet.job.trailer` what is stored beside the JSON.
 """
 
 from __future__ import annotations
@@ -22,15 +22,35 @@ from functools import partial
 from typing import Any, NoReturn, Union, get_args, get_origin
 
 import msgspec
-from msgspec import UNSET, Struct, UnsetType
+from msgspec import UNSET, Struct
 
 from relet.errors import DefinitionError, PayloadError
+from relet.job import trailer
 from relet.job.by_name import encode_by_name
 from relet.job.envelope import PREFIX, require_decrypted
-from relet.job.payload import DUMP_MODES, MAX_BYTES, encode, encode_hook, refuse, validate_payload
+from relet.job.parameters import (
+    CallPlan,
+    arguments_struct,
+    binding_error,
+    decoder_type,
+    injected_parameters,
+    passed_arguments,
+    payload_signature,
+)
+from relet.job.payload import (
+    DUMP_MODES,
+    MAX_BYTES,
+    NOTHING_WRITTEN,
+    encode,
+    encode_hook,
+    json_form,
+    refuse,
+    validate_payload,
+)
 from relet.job.roundtrip import Difference, equal, find_difference
+from relet.job.shapes import Shape, find_unknown_field, path_text, shape_of, with_whole_numbers
+from relet.job.textsafe import one_line
 from relet.job.type_hints import (
-    UNTYPED,
     CheckLevel,
     HintError,
     RequiredChecks,
@@ -40,8 +60,8 @@ from relet.job.type_hints import (
     required_checks,
     with_int64_bounds,
 )
+from relet.runtime.forksafe import cached_property
 
-_POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 UNHINTED_RESULT_CHECKS = 10
 """The number of results that are checked for a task without a return type hint.
 
@@ -49,11 +69,23 @@ The check detects values that a JSON round trip would change. Later results are 
 """
 STORED_UNCHANGED = "The stored value was not changed."
 
+_DECODE_ERRORS = (msgspec.DecodeError, ValueError, RecursionError)
+_EXTRA_KEYS = "extra_keys"
+"""The detail that marks a result which had keys unknown to the code that returned it, so that they may be ignored."""
+_EXPECTED_FORMS = (
+    ("datetime", "2030-01-31T09:00:00Z"),
+    ("date", "2030-01-31"),
+    ("time", "09:00:00"),
+    ("duration", "PT90S"),
+)
+
 
 class Codec:
     """The JSON encoder and decoder for one task's arguments and result. It is safe to share between threads."""
 
-    def __init__(self, task: str, signature: inspect.Signature, result: Any, max_bytes: int) -> None:
+    def __init__(
+        self, task: str, signature: inspect.Signature, result: Any, max_bytes: int, injected: Mapping[str, str]
+    ) -> None:
         self._set_task_name(task)
         self.signature = signature
         """The task's signature, reduced to the parameters whose arguments are stored with a job.
@@ -61,20 +93,24 @@ class Codec:
         Its type hints are resolved.
         """
         self.max_bytes = max_bytes
+        self._injected = injected
         parameters = signature.parameters.values()
         needs = {p.name: _required_checks(task, f"parameter {p.name!r}", p.annotation) for p in parameters}
         self._check_levels = {name: need.level for name, need in needs.items()}
         self._scalars = all(level is CheckLevel.PLAIN for level in self._check_levels.values())
+        self._untyped = [name for name, level in self._check_levels.items() if level is CheckLevel.JSON]
+        self._has_details = any(need.details for need in needs.values())
+        self._has_records = any(need.records for need in needs.values())
         self._sets = any(need.sets for need in needs.values())
         self._equality = min((need.equality for need in needs.values()), default=CheckLevel.CLASS)
         self._dump_modes = _dump_mode_count(needs.values())
-        self._record = _arguments_struct(task, signature)
+        self._record = arguments_struct(task, signature)
         self._decoder = msgspec.json.Decoder(self._record, dec_hook=decode_hook)
-        self._plan = _CallPlan.of(signature)
+        self._plan = CallPlan.of(signature)
         self._result = _required_checks(task, "its result", result)
         self._result_checks_left = UNHINTED_RESULT_CHECKS if self._result.level is CheckLevel.JSON else 0
         self._result_dump_modes = _dump_mode_count((self._result,))
-        self._result_decoder = msgspec.json.Decoder(_decoder_type(result), dec_hook=decode_hook)
+        self._result_decoder = msgspec.json.Decoder(decoder_type(result), dec_hook=decode_hook)
 
     @classmethod
     def for_function(
@@ -88,16 +124,18 @@ class Codec:
     ) -> Codec:
         """Build the codec for a task's function. This is called once, when the task is defined.
 
-        `skip_first` omits the first parameter, which is the Context. `leave_out` names parameters that the worker
-        injects. `max_bytes` limits the JSON size of a job's arguments, and of its result. Raises `DefinitionError` for
-        type hints that cannot be resolved or represented in JSON.
+        `skip_first` omits the first parameter, which is the Context. `leave_out` names further parameters that are
+        injected. `max_bytes` limits the JSON size of a job's arguments, and of its result. Raises `DefinitionError` for
+        type hints that cannot be resolved or represented in JSON, unless their parameter has a default.
         """
         name = task or f"{function.__module__}.{getattr(function, '__qualname__', type(function).__qualname__)}"
         try:
             signature, result = hints_of(function)
         except HintError as flaw:
             raise DefinitionError(f"task {name!r}: {flaw}.") from None
-        return cls(name, _payload_signature(signature, skip_first, leave_out), _result_hint(result), max_bytes)
+        injected = injected_parameters(payload_signature(signature, skip_first, leave_out))
+        stored = payload_signature(signature, skip_first, {*leave_out, *injected})
+        return cls(name, stored, _result_hint(result), max_bytes, injected)
 
     def renamed(self, task: str) -> Codec:
         """Return a copy of the codec that uses the name `task` in its error messages."""
@@ -112,7 +150,12 @@ class Codec:
 
     def encode_args(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
         """Encode the arguments of a call as JSON. Raises `PayloadError`, which names the task and the invalid value."""
+        if self._injected:
+            self._refuse_injected(kwargs)
         sent = self._bind(args, kwargs)
+        for name in self._untyped:
+            if (value := getattr(sent, name)) is not UNSET:
+                setattr(sent, name, json_form(value))
         return (
             self._encode_checked_args(sent)
             if self._dump_modes == 1
@@ -125,27 +168,67 @@ class Codec:
         Values may be in their JSON form, for example a UUID or a date as text, or a dataclass as a dictionary. Raises
         `PayloadError`.
         """
+        self._refuse_injected(arguments)
         text = encode_by_name(arguments, task=self.task, max_bytes=self.max_bytes)
-        decoded = self._decode(self._decoder, text, self._arguments_label, None)
+        decoded = self._decode_arguments(text, NOTHING_WRITTEN)
         return _encode_in_first_valid_mode(self._dump_modes, partial(self._encode_checked_args, decoded))
 
     def decode_args(self, text: str) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Decode stored JSON into positional and keyword arguments.
 
-        Raises `PayloadError` if they do not fit the function.
+        Raises `PayloadError` if they do not fit the function, which includes fields that its classes do not have.
         """
         if text.startswith(PREFIX):
             require_decrypted(text, "The arguments")
-        try:
-            record = self._decoder.decode(text)
-        except (msgspec.DecodeError, ValueError, RecursionError):
-            # The fast decoder failed. Decode again to get an error that names the invalid argument and the reason.
-            record = self._decode_stored(text)
+        record = self._decode_arguments(text, STORED_UNCHANGED)
         return (msgspec.structs.astuple(record), {}) if self._plan.is_flat else self._plan.spread(record)
 
     def arguments(self, text: str) -> dict[str, Any]:
         """Decode the arguments that the caller passed into a dictionary by parameter name. Raises `PayloadError`."""
-        return _passed_arguments(self._decode_stored(text))
+        return passed_arguments(self._decode_arguments(text, STORED_UNCHANGED))
+
+    def result_as_argument(self, result: str) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """Decode another task's stored result as this task's first argument. Raises `PayloadError`.
+
+        The parameter's class may have fewer fields than the result, so unknown fields are ignored.
+        """
+        text = trailer.as_member(next(iter(self.signature.parameters), ""), require_decrypted(result, "The result"))
+        record = self._decode(self._decoder, text, self._arguments_label, None, trailer.read(text), STORED_UNCHANGED)
+        return self._plan.spread(record)
+
+    @property
+    def input_parameter(self) -> inspect.Parameter | None:
+        """The parameter that takes the previous result of a chain, or None if the task has no positional parameter."""
+        first = next(iter(self.signature.parameters.values()), None)
+        return None if first is None or first.kind in (first.KEYWORD_ONLY, first.VAR_KEYWORD) else first
+
+    @cached_property
+    def without_input(self) -> Codec:
+        """The codec for the arguments that follow the previous result of a chain."""
+        first = self.input_parameter
+        if first is None or first.kind is first.VAR_POSITIONAL:
+            return self
+        signature = self.signature.replace(parameters=list(self.signature.parameters.values())[1:])
+        injected = {**self._injected, first.name: "it takes the previous result of the chain"}
+        return Codec(self.task, signature, Any, self.max_bytes, injected)
+
+    def unknown_argument(self, text: str) -> str:
+        """Return the path of a parameter or field in the stored arguments that this code does not have, or ""."""
+        return _unknown_path(self._shape, text)
+
+    def unknown_result_field(self, text: str) -> str:
+        """Return the path of a field in a stored result that the code which returned it had and this code lacks, or ""."""
+        if not self._result.records or _EXTRA_KEYS in trailer.read(text):
+            return ""
+        return _unknown_path(self._result_shape, text)
+
+    @cached_property
+    def _shape(self) -> Shape:
+        return shape_of(self._record)
+
+    @cached_property
+    def _result_shape(self) -> Shape:
+        return shape_of(self._result_decoder.type)
 
     def encode_result(self, value: Any) -> str:
         """Encode the function's return value as JSON. Without a return type hint, it is later decoded as plain JSON
@@ -157,43 +240,31 @@ class Codec:
         """
         if self._result.level is CheckLevel.PLAIN and not isinstance(value, bytes | bytearray | memoryview):
             text = encode(value, self._result_label, max_bytes=self.max_bytes, scalars=True)
-            self._decode(self._result_decoder, text, self._result_label, value)
+            received = self._decode(self._result_decoder, text, self._result_label, value)
+            if received != value and (difference := find_difference(value, received, level=CheckLevel.VALUE)):
+                refuse(self._result_label, *difference, stored=text)
             return text
         return _encode_in_first_valid_mode(self._result_dump_modes, partial(self._encode_checked_result, value))
 
     def _encode_checked_result(self, value: Any, dump_mode: int) -> str:
-        level, sets, equality, _ = self._result
-        text = encode(value, self._result_label, max_bytes=self.max_bytes, sets=sets, dump_mode=dump_mode)
-        if level is CheckLevel.JSON:
-            return text
-        received = self._decode(self._result_decoder, text, self._result_label, value)
-        difference = None
-        if equality is CheckLevel.PLAIN or not equal(value, received):
-            difference = find_difference(value, received, level=CheckLevel.VALUE) or self._find_bytes_for_str(
-                value, dump_mode
+        needs = self._result
+        if needs.level is CheckLevel.JSON:
+            try:
+                return encode(value, self._result_label, max_bytes=self.max_bytes)
+            except PayloadError:  # `json.dumps` also accepts None and booleans as keys.
+                return encode(json_form(value), self._result_label, max_bytes=self.max_bytes)
+        text = encode(value, self._result_label, max_bytes=self.max_bytes, sets=needs.sets, dump_mode=dump_mode)
+        details = trailer.collect(value) if needs.details else {}
+        received = self._decode(self._result_decoder, text, self._result_label, value, details)
+        if needs.equality is CheckLevel.PLAIN or not equal(value, received):
+            difference = find_difference(value, received, level=CheckLevel.VALUE) or _find_bytes_for_str(
+                value, self._result_decoder.type, dump_mode
             )
-        if difference:
-            refuse(self._result_label, *difference, stored=text)
-        return text
-
-    def _find_bytes_for_str(self, value: Any, dump_mode: int) -> Difference | None:
-        """Find a `bytes` value in a result where the return type hint expects `str`.
-
-        In JSON, bytes become base64 text and can no longer be recognized. The value is therefore validated against the
-        hint before it is encoded.
-        """
-        binary_types = (bytes, bytearray, memoryview)
-        try:
-            plain = msgspec.to_builtins(
-                value, builtin_types=binary_types, enc_hook=partial(encode_hook, dump_mode=dump_mode)
-            )
-            msgspec.convert(plain, self._result_decoder.type, str_keys=True, dec_hook=decode_hook)
-        # A TypeError is raised if the result contains a `msgspec.Raw` value, which can only be encoded as JSON.
-        except (msgspec.ValidationError, TypeError) as error:
-            if "got `bytes`" in str(error):
-                path, _ = _path_and_problem(error)
-                return path, "bytes would come back as Base64 text; decode them, or use bytes in the type hint"
-        return None
+            if difference:
+                refuse(self._result_label, *difference, stored=text)
+        if needs.records and _unknown_path(self._result_shape, text):
+            details[_EXTRA_KEYS] = True
+        return trailer.attach(text, details)
 
     def change_without_hint(self, value: Any, text: str) -> str:
         """Describe how a JSON round trip changes a result that has no type hint, such as "a date would arrive as a
@@ -215,11 +286,11 @@ class Codec:
         """Decode a stored result according to the function's return type hint. Raises `PayloadError`."""
         if text.startswith(PREFIX):
             require_decrypted(text, "The result")
-        return self._decode(self._result_decoder, text, self._result_label, None, consequence=STORED_UNCHANGED)
+        return self._decode(self._result_decoder, text, self._result_label, None, trailer.read(text), STORED_UNCHANGED)
 
     def check_args(self, text: str) -> None:
         """Raise `PayloadError` unless the JSON arguments in `text` match the task's parameters."""
-        self._decode(self._decoder, text, self._arguments_label, None)
+        self._decode_arguments(text, NOTHING_WRITTEN)
 
     def check_result(self, text: str) -> None:
         """Raise `PayloadError` unless the JSON result in `text` matches the task's return type hint."""
@@ -235,12 +306,15 @@ class Codec:
         text = encode(
             sent, self._arguments_label, max_bytes=self.max_bytes, scalars=scalars, sets=self._sets, dump_mode=dump_mode
         )
-        received = self._decode(self._decoder, text, self._arguments_label, sent)
+        details = trailer.collect(sent) if self._has_details else None
+        received = self._decode(self._decoder, text, self._arguments_label, sent, details)
         if not (
             _same_classes(sent, received) if scalars else self._equality is CheckLevel.CLASS and equal(sent, received)
         ):
             self._raise_if_changed(sent, received)
-        return text
+        if self._has_records:
+            self._refuse_unknown_field(text, NOTHING_WRITTEN)
+        return trailer.attach(text, details) if details else text
 
     def _raise_if_changed(self, sent: Struct, received: Struct) -> None:
         for name, level in self._check_levels.items():
@@ -258,68 +332,87 @@ class Codec:
                 bound[self._plan.var_positional] = list(bound[self._plan.var_positional])
             return self._record(**bound)
         except TypeError as error:
-            refuse(self._arguments_label, "", _binding_error(self.signature, args, kwargs) or str(error))
+            problem = binding_error(self.signature, args, kwargs) or str(error)
+            notes = "".join(f". {name!r} cannot be passed: {reason}" for name, reason in self._injected.items())
+            refuse(self._arguments_label, "", problem + notes)
 
-    def _decode_stored(self, text: str) -> Any:
-        return self._decode(self._decoder, text, self._arguments_label, None, consequence=STORED_UNCHANGED)
+    def _refuse_injected(self, given: Collection[str]) -> None:
+        for name, reason in self._injected.items():
+            if name in given:
+                refuse(self._arguments_label, name, f"this parameter cannot be passed: {reason}")
 
-    def _decode(self, decoder: Any, text: str, subject: str, sent: Any, **error_options: str) -> Any:
+    def _decode_arguments(self, text: str, consequence: str) -> Struct:
+        """Decode arguments that were encoded by other code, or without any."""
+        if self._has_records:
+            self._refuse_unknown_field(text, consequence)
+        if not text.endswith(trailer.END):
+            try:
+                return self._decoder.decode(text)
+            except _DECODE_ERRORS:
+                pass  # The slower path below tries harder, and names the invalid argument.
+        details = trailer.read(text)
+        with suppress(*_DECODE_ERRORS):
+            plain = msgspec.json.decode(text)
+            whole = with_whole_numbers(self._shape, plain)
+            # Encoding the text again could shorten long decimals, so it is done only if a number has changed.
+            if (changed := msgspec.json.encode(whole)) != msgspec.json.encode(plain):
+                text = changed.decode()
+        return self._decode(self._decoder, text, self._arguments_label, None, details, consequence)
+
+    def _refuse_unknown_field(self, text: str, consequence: str) -> None:
+        if path := self.unknown_argument(text):
+            is_nested = "." in path or "[" in path
+            problem = "the type hint has no such field" if is_nested else f"the task has no parameter {path}"
+            refuse(self._arguments_label, path if is_nested else "", problem, consequence=consequence)
+
+    def _decode(
+        self,
+        decoder: Any,
+        text: str,
+        subject: str,
+        sent: Any,
+        details: trailer.Details | None = None,
+        consequence: str = NOTHING_WRITTEN,
+    ) -> Any:
         try:
-            return decoder.decode(text)
-        except (msgspec.DecodeError, ValueError, RecursionError) as error:
+            if not details:
+                return decoder.decode(text)
+            value = trailer.restore(decoder.decode(text), details)
+        except _DECODE_ERRORS as error:
             # Decoding failed. First check for a more specific cause, such as a NaN that was encoded as null.
             validate_payload(sent, subject)
             path, flaw = _path_and_problem(error)
-            refuse(subject, path, flaw + _alias_advice(sent, path), **error_options)
+            refuse(subject, path, flaw + _alias_advice(sent, path), consequence=consequence)
+        if trailer.has_bytes(details) and (difference := _find_bytes_for_str(value, decoder.type, 0)):
+            refuse(subject, *difference, consequence=consequence)
+        return value
 
 
-class _CallPlan(msgspec.Struct, frozen=True):
-    """A precomputed plan for passing decoded arguments to the task's function."""
+def _unknown_path(shape: Shape, text: str) -> str:
+    try:
+        path = find_unknown_field(shape, msgspec.json.decode(text))
+    except _DECODE_ERRORS:
+        return ""  # Decoding by the type hint reports the invalid JSON.
+    return "" if path is None else one_line(path_text(path)) or '""'
 
-    positional: tuple[inspect.Parameter, ...]
-    var_positional: str | None
-    var_keyword: str | None
-    is_direct: bool
-    """Whether a call's `args` and `kwargs` can be passed unchanged to the msgspec struct that encodes them."""
-    is_flat: bool
-    """Whether every parameter of the task's function is positional and required."""
 
-    @classmethod
-    def of(cls, signature: inspect.Signature) -> _CallPlan:
-        parameters = signature.parameters.values()
-        kinds = {p.kind: p.name for p in parameters}
-        positional = tuple(p for p in parameters if p.kind in _POSITIONAL)
-        rest = kinds.get(inspect.Parameter.VAR_POSITIONAL)
-        named = kinds.get(inspect.Parameter.VAR_KEYWORD)
-        return cls(
-            positional=positional,
-            var_positional=rest,
-            var_keyword=named,
-            is_direct=not (rest or named) and inspect.Parameter.POSITIONAL_ONLY not in kinds,
-            is_flat=len(positional) == len(parameters) and all(p.default is p.empty for p in positional),
+def _find_bytes_for_str(value: Any, hint: Any, dump_mode: int) -> Difference | None:
+    """Find a `bytes` value where the type hint expects `str`.
+
+    In JSON, bytes become base64 text and can no longer be recognized. The value is therefore validated against the hint
+    without being encoded.
+    """
+    binary_types = (bytes, bytearray, memoryview)
+    try:
+        plain = msgspec.to_builtins(
+            value, builtin_types=binary_types, enc_hook=partial(encode_hook, dump_mode=dump_mode)
         )
-
-    def spread(self, record: Struct) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        given = _passed_arguments(record)
-        rest = given.pop(self.var_positional, ()) if self.var_positional else ()
-        named: dict[str, Any] = given.pop(self.var_keyword, {}) if self.var_keyword else {}
-        args = [given.pop(p.name, p.default) for p in self.positional[: self._positional_count(given, bool(rest))]]
-        return (*args, *rest), given | named
-
-    def _positional_count(self, given: Mapping[str, Any], has_rest: bool) -> int:
-        """Return how many of the decoded arguments to pass to the task's function by position.
-
-        If there are `*args` values, all positional parameters are passed by position. Otherwise this covers the
-        positional-only parameters, and the parameters after them up to the first one that the caller omitted.
-        """
-        if has_rest:
-            return len(self.positional)
-        count = 0
-        for n, parameter in enumerate(self.positional):
-            is_given = parameter.name in given
-            if is_given and (n == count or parameter.kind is parameter.POSITIONAL_ONLY):
-                count = n + 1
-        return count
+        msgspec.convert(plain, hint, str_keys=True, dec_hook=decode_hook)
+    # A TypeError is raised if the value contains a `msgspec.Raw`, which can only be encoded as JSON.
+    except (msgspec.ValidationError, TypeError) as error:
+        if "got `bytes`" in str(error):
+            return _path_and_problem(error)[0], trailer.BYTES_AS_TEXT
+    return None
 
 
 def _alias_advice(sent: Any, path: str) -> str:
@@ -332,29 +425,6 @@ def _alias_advice(sent: Any, path: str) -> str:
 
 def _same_classes(sent: Struct, received: Struct) -> bool:
     return [*map(type, msgspec.structs.astuple(sent))] == [*map(type, msgspec.structs.astuple(received))]
-
-
-def _passed_arguments(record: Struct) -> dict[str, Any]:
-    return {name: value for name, value in msgspec.structs.asdict(record).items() if value is not UNSET}
-
-
-def _payload_signature(signature: inspect.Signature, skip_first: bool, leave_out: Collection[str]) -> inspect.Signature:
-    """Return the task's signature with only the parameters whose arguments are stored with a job.
-
-    This omits the `Context` and the parameters that the worker injects (`leave_out`). Parameters that follow an
-    injected positional parameter become keyword-only.
-    """
-    carried: list[inspect.Parameter] = []
-    gap = False
-    for parameter in list(signature.parameters.values())[1 if skip_first else 0 :]:
-        if parameter.name in leave_out:
-            gap = gap or parameter.kind in _POSITIONAL
-        elif gap and parameter.kind in _POSITIONAL:
-            carried.append(parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY))
-        else:
-            carried.append(parameter)
-    carried.sort(key=lambda p: p.kind)
-    return signature.replace(parameters=carried, return_annotation=signature.empty)
 
 
 def _result_hint(hint: Any) -> Any:
@@ -394,49 +464,6 @@ def _required_checks(task: str, subject: str, hint: Any) -> RequiredChecks:
         raise DefinitionError(f"task {task!r}, {subject}: {flaw}.") from None
 
 
-def _arguments_struct(task: str, signature: inspect.Signature) -> type[Struct]:
-    """Build a struct with one field per parameter, so that msgspec binds, encodes and decodes arguments in C."""
-    parameters = signature.parameters.values()
-    try:
-        positional = msgspec.defstruct(
-            "Arguments", [_struct_field(p) for p in parameters if p.kind in _POSITIONAL], forbid_unknown_fields=True
-        )
-        return msgspec.defstruct(
-            "Arguments",
-            [_struct_field(p) for p in parameters if p.kind not in _POSITIONAL],
-            bases=(positional,),
-            kw_only=True,
-            forbid_unknown_fields=True,
-        )
-    except (TypeError, ValueError, RuntimeError) as error:
-        advice = "rename parameters that begin with two underscores"
-        raise DefinitionError(f"task {task!r}: its parameters are not supported ({error}); {advice}.") from None
-
-
-def _struct_field(parameter: inspect.Parameter) -> tuple[str, Any] | tuple[str, Any, Any]:
-    hint = _decoder_type(parameter.annotation)
-    if parameter.kind is parameter.VAR_POSITIONAL:
-        return parameter.name, Union[list[hint], UnsetType], UNSET  # noqa: UP007  the union is built at run time
-    if parameter.kind is parameter.VAR_KEYWORD:
-        return parameter.name, Union[dict[str, hint], UnsetType], UNSET  # noqa: UP007  the union is built at run time
-    if parameter.default is parameter.empty:
-        return parameter.name, hint
-    return parameter.name, Union[hint, UnsetType], UNSET  # noqa: UP007  the union is built at run time
-
-
-def _decoder_type(hint: Any) -> Any:
-    return Any if any(hint is bare for bare in UNTYPED) else with_int64_bounds(hint)
-
-
-def _binding_error(signature: inspect.Signature, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
-    """Return Python's own error message for arguments that do not fit the signature, or an empty string."""
-    try:
-        signature.bind(*args, **kwargs)
-    except TypeError as error:
-        return str(error)
-    return ""
-
-
 def _path_and_problem(error: BaseException) -> tuple[str, str]:
     """Split a msgspec error into a path and a problem.
 
@@ -450,4 +477,9 @@ def _path_and_problem(error: BaseException) -> tuple[str, str]:
         flaw = flaw.replace("Object missing required field", "missing the argument").replace(
             "Object contains unknown field", "the task has no parameter"
         )
+    for kind, example in _EXPECTED_FORMS:
+        if flaw.endswith((f"RFC3339 encoded {kind}", f"ISO8601 {kind}")) or flaw.startswith(
+            (f"Expected {kind},", f"Expected {kind} |")
+        ):
+            flaw += f'; write it like "{example}"'
     return path.rstrip("`").removeprefix("."), flaw[:1].lower() + flaw[1:]

@@ -38,6 +38,7 @@ _FIELDS = (
     ("day of the week", "0 to 7 (0 and 7 are Sunday), or sun to sat; mon#1 is the first Monday, 5L the last Friday", 7),
 )
 _EXAMPLE = 'Example: "30 9 * * mon-fri" is 09:30 on Monday to Friday.'
+_ORDINALS = {"1": "1st", "2": "2nd", "3": "3rd"}
 _LONGEST_TEXT = 200
 _PROBED_FROM = datetime(2000, 1, 1)  # noqa: DTZ001 - local times have no time zone
 _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - a local time
@@ -88,6 +89,8 @@ class Cron(msgspec.Struct, frozen=True):
     def explain(self) -> str:
         """Describe the expression in English, for example "at 09:30 on Monday to Friday"."""
         text = self.sim.explain().replace(" through ", " to ")
+        # cronsim writes "21th", "22th", "23th" and "31th".
+        text = re.sub(r"\b([2-5])([123])th\b", lambda day: day[1] + _ORDINALS[day[2]], text)
         return text[0].lower() + text[1:]
 
     def _count_earlier_that_day(self, local: int) -> int:

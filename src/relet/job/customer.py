@@ -7,10 +7,11 @@ from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple, cast
 
 import msgspec
+from msgspec.structs import replace
 
 from relet.errors import UsageError
 from relet.job.costs import tenant_of
-from relet.job.job import Claim, Options, decode_options
+from relet.job.job import Claim, options_of
 from relet.job.outcome import Ended, Outcome
 from relet.job.redact import is_secret_name
 from relet.runtime.clock import DAY
@@ -69,7 +70,7 @@ def field_values(field: str, args: Sequence[str], options: Sequence[str | None])
         first, *path = field.removeprefix(ARGS).split(".")
         values = [arguments.get(first) for arguments in _decode_arguments(args)]
         return list(map(_scalar_text, [argument(item, path) for item in values] if path else values))
-    tenants = [tenant_of(_options_or_default(item)) if item else "" for item in options]
+    tenants = [tenant_of(options_of(item)) if item else "" for item in options]
     if field == TENANT or all(tenants):
         return tenants
     return [
@@ -98,13 +99,6 @@ def _decode_arguments(args: Sequence[str]) -> list[dict[str, Any]]:
         return list(map(_ARGUMENTS.decode, args))
     except (msgspec.MsgspecError, RecursionError):
         return [_decode_arguments((text,))[0] for text in args] if len(args) > 1 else [{}]
-
-
-def _options_or_default(text: str | None) -> Options:
-    try:
-        return decode_options(text)
-    except msgspec.MsgspecError:
-        return Options()
 
 
 _ARGUMENTS = msgspec.json.Decoder(dict[str, Any])
@@ -144,7 +138,7 @@ class CustomerHold(NamedTuple):
         """
         return (
             hold_name(self.field, field_value(self.field, args, options)) == self.name
-            and self.ticket not in _options_or_default(options).admitted
+            and self.ticket not in options_of(options).admitted
         )
 
     @property
@@ -154,25 +148,24 @@ class CustomerHold(NamedTuple):
         It does not count as an attempt.
         """
         why = f"its customer is {'throttled' if self.rate else 'paused'}"
-        return Outcome(Ended.SNOOZE, error=why, delay_us=PARKED_US, breaker=self.name)
+        return Outcome(Ended.SNOOZE, error=why, delay_us=PARKED_US, breaker=self.name, started=False)
 
 
-class Holds:
-    """A worker's cached list of customer pauses and throttles. One thread updates it while other threads read it."""
+def apply_holds(claims: Iterable[Claim], holds: Iterable[CustomerHold]) -> tuple[Claim, ...]:
+    """Return the claims, with `Claim.hold` set on each one that a customer's pause or throttle blocks."""
+    by_name = {hold.name: hold for hold in holds}
+    if not by_name:
+        return tuple(claims)
+    fields = sorted({hold.field for hold in by_name.values()})
 
-    def __init__(self, holds: Iterable[CustomerHold] = ()) -> None:
-        self.known = tuple(holds)
+    def checked(claim: Claim) -> Claim:
+        for field in fields:
+            hold = by_name.get(hold_name(field, field_value(field, claim.args, claim.options)))
+            if hold is not None and hold.blocks_job(claim.args, claim.options):
+                return replace(claim, hold=hold.outcome)
+        return claim
 
-    def update(self, holds: Iterable[CustomerHold]) -> None:
-        """Replace the cached list with the customer pauses and throttles that are now in effect."""
-        self.known = tuple(holds)
-
-    def outcome(self, claim: Claim) -> Outcome | None:
-        """Check a claimed job against the customer pauses and throttles.
-
-        Return an outcome that postpones the job if one of them blocks it, or None if the job may start.
-        """
-        return next((hold.outcome for hold in self.known if hold.blocks_job(claim.args, claim.options)), None)
+    return tuple(map(checked, claims))
 
 
 def hold_name(field: str, value: str) -> str:

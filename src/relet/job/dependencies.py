@@ -6,12 +6,13 @@ This module does no I/O.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from heapq import heappop, heappush
 from uuid import UUID
 
 from msgspec.structs import replace
 
 from relet.errors import UsageError
-from relet.job.job import After, NewJob, ParentEnd
+from relet.job.job import NewJob, ParentEnd
 from relet.job.state import State
 
 
@@ -31,23 +32,9 @@ def mark_parents(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
     """Set `is_parent` on each job that another job in the list depends on. Raises UsageError for a dependency cycle."""
     if not any(job.after for job in jobs):
         return jobs
-    topological_order(_with_order_key_dependencies(jobs))
+    topological_order(jobs)
     parents = parents_of(jobs)
     return [_mark_parent(job, is_parent=job.id in parents) for job in jobs]
-
-
-def _with_order_key_dependencies(jobs: Sequence[NewJob]) -> list[NewJob]:
-    """Return the jobs with dependencies added for their order keys.
-
-    Jobs that share an order key run one at a time, so each is made to depend on the previous job with its key.
-    """
-    last: dict[str | None, bytes] = {}
-    chained: list[NewJob] = []
-    for job in jobs:
-        before = last.get(job.options.order) if job.options.order else None
-        chained.append(job if before is None else replace(job, after=(*job.after, After(before))))
-        last[job.options.order] = job.id
-    return chained
 
 
 def _mark_parent(job: NewJob, *, is_parent: bool) -> NewJob:
@@ -59,31 +46,36 @@ def _mark_parent(job: NewJob, *, is_parent: bool) -> NewJob:
 
 
 def topological_order(jobs: Sequence[NewJob]) -> list[NewJob]:
-    """Sort the jobs so that each comes after its parents. Raises UsageError with the cycle if there is one.
+    """Sort the jobs so that each comes after all jobs that it waits for, and otherwise keep their order.
 
-    A batch depends on its own jobs, so a job that depends on its own batch forms a cycle.
+    Raises UsageError with the cycle if there is one, for example if a job depends on its own batch.
     """
     known = {job.id: job for job in jobs}
     open_parents = _dependency_graph(jobs)
-    children: dict[bytes, list[bytes]] = {}
-    for child, parents in open_parents.items():
+    nodes = list(open_parents)
+    children: dict[bytes, list[int]] = {}
+    for index, parents in enumerate(open_parents.values()):
         for parent in parents:
-            children.setdefault(parent, []).append(child)
-    ready = [node for node, parents in open_parents.items() if not parents]
-    for node in ready:  # `ready` grows during this loop, as jobs whose parents are all sorted are appended.
-        for child in children.get(node, ()):
-            open_parents[child].discard(node)
-            if not open_parents[child]:
-                ready.append(child)
-    if len(ready) < len(open_parents):
+            children.setdefault(parent, []).append(index)
+    ready = [index for index, node in enumerate(nodes) if not open_parents[node]]
+    ordered: list[bytes] = []
+    while ready:
+        node = nodes[heappop(ready)]
+        ordered.append(node)
+        for index in children.get(node, ()):
+            open_parents[nodes[index]].discard(node)
+            if not open_parents[nodes[index]]:
+                heappush(ready, index)
+    if len(ordered) < len(nodes):
         raise UsageError(_cycle_message(known, open_parents))
-    return [known[node] for node in ready if node in known]
+    return [known[node] for node in ordered if node in known]
 
 
 def _dependency_graph(jobs: Sequence[NewJob]) -> dict[bytes, set[bytes]]:
     """Build the dependency graph within `jobs`, as a map from each id to the ids that it waits for.
 
-    A batch that one of the jobs depends on is included as a node that waits for its member jobs.
+    A batch that one of the jobs depends on is included as a node that waits for its member jobs. A job with an
+    order key waits for the previous job with that key.
     """
     parent_ids = parents_of(jobs)
     graph: dict[bytes, set[bytes]] = {job.id: set() for job in jobs}
@@ -91,8 +83,13 @@ def _dependency_graph(jobs: Sequence[NewJob]) -> dict[bytes, set[bytes]]:
         batch = None if job.options.batch is None else bytes.fromhex(job.options.batch)
         if batch in parent_ids:
             graph.setdefault(batch, set()).add(job.id)
+    last_in_line: dict[str, bytes] = {}
     for job in jobs:
         graph[job.id] |= {after.parent_id for after in job.after if after.parent_id in graph}
+        if (key := job.options.order) is not None:
+            if key in last_in_line:
+                graph[job.id].add(last_in_line[key])
+            last_in_line[key] = job.id
     return graph
 
 

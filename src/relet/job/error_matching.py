@@ -11,7 +11,7 @@ import errno
 import re
 from collections.abc import Iterator
 
-from relet.errors import JobCancelled, JobFailed, StepFailed, Verdict
+from relet.errors import JobCancelled, JobFailed, StepFailed, UsageError, Verdict
 from relet.job.outcome import Cancel, Reject, RetryLater, Snooze
 from relet.job.textsafe import members_of
 
@@ -20,6 +20,9 @@ ErrorTypes = tuple[type[BaseException], ...]
 _CATCH_ALL = (Exception, BaseException)
 """Exception types that match any error. Listing one of them does not count as naming an error's type explicitly."""
 _MAX_DEPTH = 50
+
+_DEFECTS = (NameError, AttributeError, TypeError, ImportError, SyntaxError, UsageError)
+"""Exception types that indicate a bug. KeyError and ValueError are left out, because they often carry a decision."""
 
 OUTAGE_ATTEMPTS = 10
 """The default number of attempts for a job that fails because an external service is down.
@@ -88,6 +91,19 @@ def is_final_flow_error(error: BaseException) -> bool:
     retry of the flow would raise it again.
     """
     return any(isinstance(each, (StepFailed, JobFailed, JobCancelled)) for each in causes(error))
+
+
+def is_defect(error: BaseException, give_up_on: ErrorTypes = ()) -> bool:
+    """Return whether the error, or any member of an exception group, indicates a bug in the code.
+
+    The failure of a step or child job counts if a bug caused it. A type that `give_up_on` names is expected by its
+    task, and does not count.
+    """
+    listed = give_up_on if isinstance(give_up_on, tuple) else (give_up_on,)  # pyright: ignore[reportUnnecessaryIsInstance]  a single class is accepted too
+    expected = tuple(kind for kind in listed if issubclass(kind, _DEFECTS))
+    return any(isinstance(leaf, _DEFECTS) and not isinstance(leaf, expected) for leaf in leaf_errors(error)) or any(
+        isinstance(cause, (StepFailed, JobFailed)) and cause.defect for cause in causes(error)
+    )
 
 
 def verdict_in(error: BaseException) -> Verdict | None:

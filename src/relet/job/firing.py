@@ -144,6 +144,25 @@ def progress_after_change(
     )
 
 
+def progress_after_zone_change(schedule: Schedule, progress: ScheduleProgress, now: int) -> ScheduleProgress:
+    """Return the progress with the next due time that today's rules of the schedule's time zone give.
+
+    The progress is unchanged if the rules are the ones that it was computed with. Raises UsageError if this host does
+    not know the zone.
+    """
+    rule = schedule.rule
+    if rule is None or not rule.cron or progress.next_at is None:
+        return progress
+    first = rule.next_after(progress.settled_until)
+    if first is None or first == progress.next_at:
+        return progress
+    second = rule.next_after(first)
+    if second is None or abs(first - progress.next_at) <= abs(second - progress.next_at):
+        return progress._replace(next_at=first)
+    # The new rules move the due time that was fired last to `first`. Skip it when it has passed, so it runs only once.
+    return progress._replace(settled_until=first, next_at=second) if first <= now else progress
+
+
 def plan_firings(schedule: Schedule, progress: ScheduleProgress, facts: ScheduleFacts) -> FiringPlan:
     """Decide which due times of the schedule get a job now.
 

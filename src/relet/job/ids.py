@@ -17,7 +17,7 @@ def as_uuid(given: UUID | str, what: str = "job") -> UUID:
     try:
         return UUID(given)
     except ValueError:
-        raise UsageError(f"{given!r} is not a {what} id.") from None
+        raise UsageError(f"{given!r} is not a {what} id. An id is a UUID.") from None
 
 
 def id_text(raw: bytes) -> str:

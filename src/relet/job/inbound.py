@@ -8,7 +8,6 @@ delivery id. This module does no I/O.
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Literal
 
@@ -65,10 +64,11 @@ class SenderKey(msgspec.Struct, frozen=True):
 
     Stripe and Slack use these as the HMAC key. Stripe does so even though its secrets begin with `whsec_`.
     """
-    decoded: bytes
-    """The base64-decoded content of a whsec_ secret, as Standard Webhooks specifies.
+    standard: tuple[bytes, ...]
+    """The keys that may sign a Standard Webhooks request.
 
-    For other secrets, same as `raw`.
+    The standard's key is the base64-decoded secret. A secret without the prefix `whsec_` may be base64 or plain text,
+    so both readings are accepted.
     """
 
 
@@ -77,19 +77,30 @@ def key_of(secret: str, style: Style) -> SenderKey:
 
     Raises DefinitionError if the secret is malformed or short enough to guess.
     """
-    raw = key = secret.encode()
-    if style == "standard" and secret.startswith(PREFIX):
-        try:
-            key = base64.b64decode(secret.removeprefix(PREFIX), validate=True)
-        except (binascii.Error, ValueError):
-            # A Stripe secret also begins with whsec_, but is alphanumeric and need not be valid base64.
-            if not secret.removeprefix(PREFIX).isalnum():
-                raise DefinitionError(f"The secret begins with {PREFIX} but the rest is not base64.") from None
-    if len(key) < MIN_SECRET_BYTES:
+    raw = secret.encode()
+    decoded = _from_base64(secret.removeprefix(PREFIX))
+    if style != "standard" or not secret.startswith(PREFIX):
+        keys = (raw,) if decoded is None or len(decoded) < MIN_SECRET_BYTES else (raw, decoded)
+    elif decoded is not None:
+        keys = (decoded,)
+    elif secret.removeprefix(PREFIX).isalnum():  # A Stripe secret also begins with whsec_, but need not be base64.
+        keys = (raw,)
+    else:
         raise DefinitionError(
-            f"The secret has {len(key)} bytes and can be guessed. Use at least {MIN_SECRET_BYTES} bytes."
+            f"The webhook secret begins with {PREFIX} but the rest is not base64. Copy it again from the sender."
         )
-    return SenderKey(raw, key)
+    if len(keys[0]) < MIN_SECRET_BYTES:
+        raise DefinitionError(
+            f"The secret has {len(keys[0])} bytes and can be guessed. Use at least {MIN_SECRET_BYTES} bytes."
+        )
+    return SenderKey(raw, keys)
+
+
+def _from_base64(text: str) -> bytes | None:
+    try:
+        return base64.b64decode(text, validate=True)
+    except ValueError:
+        return None
 
 
 def verify_request(
@@ -108,13 +119,13 @@ def verify_request(
         signature = headers.get("x-hub-signature-256", "")
         delivery = headers.get("x-github-delivery", "")
         _check_signature(
-            (key.decoded for key in keys),
+            (key.raw for key in keys),
             body,
             [signature.removeprefix("sha256=")] if signature.startswith("sha256=") else [],
         )
         key = delivery if known_by == "delivery" and delivery else _digest(body)
         return InboundEvent(key, delivery, headers.get("x-github-event", ""))
-    _check_signature((key.decoded for key in keys), body, [headers.get(header, "").removeprefix("sha256=")])
+    _check_signature((key.raw for key in keys), body, [headers.get(header, "").removeprefix("sha256=")])
     return InboundEvent(_digest(body), "", headers.get("x-event-type", ""))
 
 
@@ -141,7 +152,7 @@ def _verify_standard(keys: Sequence[SenderKey], headers: Mapping[str, str], body
         for candidate in headers.get(f"{prefix}-signature", "").split()
         if candidate.startswith("v1,")
     ]
-    _check_signature((key.decoded for key in keys), f"{event_id}.{at}.".encode() + body, signatures)
+    _check_signature((form for key in keys for form in key.standard), f"{event_id}.{at}.".encode() + body, signatures)
     return InboundEvent(event_id, event_id, "")
 
 

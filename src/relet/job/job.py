@@ -2,9 +2,11 @@
 
 from collections.abc import Callable
 from enum import IntFlag, StrEnum
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import msgspec
+
+from relet.job.outcome import Outcome
 
 MAX_ATTEMPTS = 3
 MAX_CRASHES = 3
@@ -56,6 +58,11 @@ class Flag(IntFlag):
     """The job undoes the completed steps of a flow.
 
     Purging jobs does not remove it. It is deleted if the flow turns out to need no undoing.
+    """
+    RESUMES = 2048
+    """The job is a flow that continues after a wait, so its next claim counts towards no rate limit.
+
+    The flag is set or cleared each time that a run of the job ends in `scheduled`.
     """
     ORDERED = 4096
     """The job has an order key.
@@ -136,6 +143,8 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     """The tenant that the job belongs to when its queue is shared fairly among tenants."""
     admitted: tuple[str, ...] = ()
     """Markers of the per-customer throttles that have already allowed this job to start. See `relet.job.customer`."""
+    headers: dict[str, str] = {}
+    """The context of the code that enqueued the job, such as a request id, as `around_enqueue` hooks set it."""
     trace: str | None = None
     """The trace context of the code that enqueued the job, used to trace the job's runs."""
     notify: str | None = None
@@ -145,6 +154,11 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
 
     It is set when an operator postpones or retries the job. Any expiry or deadline of at most this many microseconds
     after the enqueue is then ignored, including the task's defaults.
+    """
+    backdated_us: int = 0
+    """The part of the job's expiry and deadline that had already elapsed when it was enqueued.
+
+    It is set for a copy that restores a cancelled job.
     """
     flow: str | None = None
     """The id of the flow that waits for this job, in hexadecimal."""
@@ -162,6 +176,20 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
 
     It is set only for a job with a unique key, and is cleared when a later enqueue replaces the job's arguments.
     """
+    false_starts: int = 0
+    """The number of the job's claims that ended before its function was called.
+
+    For example, a worker gives a claimed job back if its customer is paused or a circuit breaker has opened.
+    """
+    input: int | list[Any] | None = None
+    """The parents whose results are the job's first argument. See `relet.job.chain_input`."""
+
+    def starts(self, claims: int) -> int:
+        """Return how many times the job's function was started, given the number of times that the job was claimed.
+
+        A claim that is still open, or whose worker died, counts as a start.
+        """
+        return max(0, claims - self.false_starts)
 
     def bound(self, own_us: int | None, of_task_us: int | None) -> int | None:
         """Return the expiry or deadline that applies to the job: its own (`own_us`), or else its task's (`of_task_us`).
@@ -170,7 +198,23 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
         has overridden it.
         """
         bound_us = of_task_us if own_us is None else own_us
-        return None if bound_us is None or (self.lifted_us is not None and bound_us <= self.lifted_us) else bound_us
+        if bound_us is None:
+            return None
+        bound_us -= self.backdated_us
+        return None if self.lifted_us is not None and bound_us <= self.lifted_us else bound_us
+
+    @property
+    def time_limits(self) -> "TimeLimits":
+        """The options that postponing the job may change."""
+        return TimeLimits(self.expires_us, self.deadline_us, self.lifted_us)
+
+
+class TimeLimits(NamedTuple):
+    """The fields of `Options` that decide when a job expires and reaches its deadline."""
+
+    expires_us: int | None
+    deadline_us: int | None
+    lifted_us: int | None
 
 
 class NewJob(msgspec.Struct, frozen=True, gc=False):
@@ -295,6 +339,8 @@ class Claim(msgspec.Struct, frozen=True, gc=False):
     """The cancellation reason, if cancellation was requested before the job was claimed."""
     ready_at: int = 0
     """The time at which the job became ready, or 0 if that is unknown."""
+    hold: Outcome | None = None
+    """The outcome that postpones the job, if its customer was paused or throttled when the job was claimed."""
 
 
 _encoder = msgspec.json.Encoder()
@@ -310,3 +356,14 @@ def encode_options(options: Options) -> str | None:
 def decode_options(text: str | None) -> Options:
     """Decode stored options. Unknown fields, written by a newer version, are ignored."""
     return _DEFAULT if text is None else _decoder.decode(text)
+
+
+def options_of(text: str | None) -> Options:
+    """Decode a job's options, or return the defaults if they are unreadable.
+
+    Unreadable options are reported later, by the worker that runs the job.
+    """
+    try:
+        return decode_options(text)
+    except msgspec.MsgspecError:
+        return _DEFAULT

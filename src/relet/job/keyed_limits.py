@@ -12,9 +12,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from relet.job.limits import MAX_LIMIT, LimitTally, QueueRule, Rate, next_at, used
-from relet.runtime.clock import FAR_FUTURE, MS, SECOND
+from relet.runtime.clock import DAY, FAR_FUTURE, MS, SECOND
 
 GateKey = tuple[str, str]
 """The name of a limit and the key for which it is counted, such as a customer id."""
@@ -24,6 +25,9 @@ LimitRequest = tuple[str, str, int]
 
 PRIORITY_HEAD_START_US = 600 * SECOND
 """The head start that each priority level gives a job among the jobs that wait for a concurrency or rate limit."""
+
+RESUMING_HEAD_START_US = 3_650 * DAY
+"""The head start that puts a resuming flow ahead of all the jobs that wait for a rate limit."""
 
 BUSY_US = 50 * MS
 """The delay before rechecking a limit if another transaction has locked one of its waiting jobs.
@@ -51,6 +55,8 @@ class Candidate(msgspec.Struct, frozen=True):
     """Whether the job is due. It is False if the job was postponed while it waited for a limit."""
     at: GateKey | None = None
     """The name and key of the limit for which the job is currently waiting, if any."""
+    resumes: bool = False
+    """Whether the job is a flow that has just woken. It asks for no units, but still needs concurrency slots."""
 
     @property
     def job_id(self) -> bytes:
@@ -117,7 +123,10 @@ class KeyedLimit(msgspec.Struct):
         return (
             not self.paused
             and self.slots < limit
-            and all(self._used[rate.window_us] + weight(rate, units) <= rate.units for rate in self.rule.rates)
+            and (
+                units == 0
+                or all(self._used[rate.window_us] + weight(rate, units) <= rate.units for rate in self.rule.rates)
+            )
         )
 
     def admits(self, candidate: Candidate) -> bool:
@@ -185,6 +194,17 @@ class KeyedLimit(msgspec.Struct):
         units = self.head.units_at(self.key)
         waits = [next_at(rate, self.tallies, self.now, weight(rate, units)) for rate in self.rule.rates]
         return max((at for at in waits if at is not None), default=None)
+
+
+def ahead_if_resuming(candidate: Candidate, gates: Mapping[GateKey, KeyedLimit]) -> Candidate:
+    """Move a flow that has just woken ahead of the other waiting jobs, if one of its limits has a rate.
+
+    The flow needs nothing of the rate, so it must not queue behind jobs that wait for the rate.
+    """
+    keys = ((name, key) for name, key, _ in candidate.asked)
+    if not (candidate.resumes and any(key in gates and gates[key].rule.rates for key in keys)):
+        return candidate
+    return replace(candidate, order=(candidate.order[0] - RESUMING_HEAD_START_US, candidate.job_id))
 
 
 def weight(rate: Rate, units: int) -> int:

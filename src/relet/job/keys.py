@@ -171,12 +171,14 @@ def _separator_characters(separator: str) -> frozenset[str]:
 def _parse_field(written: str, signature: inspect.Signature, escaped: frozenset[str], suffix: str) -> _Field:
     name, _, spec = written.rpartition(":")
     if not _FIELD.fullmatch(name):
-        raise ValueError(f"{{{name}}} is not a valid field; use a parameter or its public attribute: {{order.id}}")
+        raise ValueError(
+            f"{{{name}}} is not a valid field of a key template; use a parameter or its public attribute: {{order.id}}"
+        )
     path = tuple(name.split("."))
     known = {p.name: p for p in signature.parameters.values() if p.kind is not p.VAR_POSITIONAL}
     parameter = known.get(path[0])
     if parameter is None:
-        raise ValueError(f"{{{name}}} is not a parameter of the task; it has {', '.join(known) or 'none'}")
+        raise ValueError(f"{{{name}}} is not a parameter of the task; its parameters are {', '.join(known) or 'none'}")
     if parameter.kind is not parameter.VAR_KEYWORD:
         _check_path(name, path[1:], parameter.annotation)
     default = _MISSING if parameter.default is parameter.empty else parameter.default

@@ -33,6 +33,7 @@ MAX_LIMIT = 1_000_000_000
 MAX_RATES = 8
 
 _FORMAT_ADVICE = 'Use a rate such as "50/min", "10/s", "5/30s" or "500/min;20000/day".'
+_COUNT = re.compile(r"\d{1,20}")
 _RATE = re.compile(r"([0-9]{1,10})\s*/\s*([0-9][0-9a-z. ]*|[a-z]+)", re.ASCII | re.IGNORECASE)
 _WINDOW_BY_NAME = {
     **dict.fromkeys(("s", "sec", "second"), "1s"),
@@ -153,12 +154,16 @@ def parse_rule(text: str) -> QueueRule:
     """Parse a rule from text such as "5 50/min 2/worker". Raises UsageError."""
     words = re.split(r"[\s;]+", text.strip())
     if words == [""]:
-        raise UsageError('The limit is empty. Write it like "5 50/min 2/worker".')
-    counts = [word for word in words if word.isdecimal()]
+        raise UsageError(
+            'The limit is empty. Write it like "5 50/min 2/worker" (5 jobs at once, 50 a minute, 2 on each worker).'
+        )
+    counts = [word for word in words if _COUNT.fullmatch(word)]
     per_worker = [word.partition("/")[0] for word in words if word.endswith("/worker")]
     rates = [word for word in words if word not in counts and not word.endswith("/worker")]
-    if len(counts) > 1 or len(per_worker) > 1 or not all(word.isdecimal() for word in per_worker):
-        raise UsageError(f'{shown(text)} is not a valid limit. Write it like "5 50/min 2/worker".')
+    if len(counts) > 1 or len(per_worker) > 1 or not all(map(_COUNT.fullmatch, per_worker)):
+        raise UsageError(
+            f'{shown(text)} is not a valid limit. Write it like "5 50/min 2/worker" (5 at once, 50 a minute, 2 per worker).'
+        )
     return rule_of(
         int(counts[0]) if counts else None, ";".join(rates) or None, int(per_worker[0]) if per_worker else None
     )

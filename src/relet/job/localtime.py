@@ -28,6 +28,7 @@ from relet.job.suggest import nearest
 from relet.job.textsafe import shown
 from relet.runtime.clock import DAY, MINUTE, SECOND
 
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 _LONGEST_STRETCH = 30 * DAY
 _LONGEST_NAME = 60
@@ -64,7 +65,8 @@ class Stretch(msgspec.Struct, frozen=True):
 
 def offset_at(zone: tzinfo, at: int) -> int:
     """Return the zone's UTC offset at the time `at`, in microseconds."""
-    offset = datetime.fromtimestamp(at // SECOND, zone).utcoffset()
+    # Avoid `fromtimestamp`, which fails on Windows before 1970 and after the year 3000.
+    offset = (_EPOCH + timedelta(0, at // SECOND)).astimezone(zone).utcoffset()
     return 0 if offset is None else offset // _MICROSECOND
 
 

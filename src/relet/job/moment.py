@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime, timedelta
 
 from relet.errors import UsageError
@@ -9,6 +10,8 @@ from relet.job.duration import Duration, to_us
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
+_ASCTIME = re.compile(r"[A-Za-z]{3} [A-Za-z]{3} +\d\d? \d\d:\d\d:\d\d \d{4}")
+"""The obsolete form of an HTTP date, which recipients must accept. It is in UTC: "Sun Nov  6 08:49:37 1994"."""
 
 LAST_AT = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // _MICROSECOND
 """The last microsecond of the year 9999, which is the latest time that a datetime can represent."""
@@ -58,6 +61,12 @@ def span_or_at(when: datetime | Duration, *, name: str) -> tuple[int, int | None
     return to_us(moment, name=name), None
 
 
+def end_of_wait(when: datetime | Duration, *, name: str) -> tuple[int, int | None]:
+    """Parse the end of a wait as `span_or_at` does, but let a negative duration end at once, as a past moment does."""
+    seconds = when.total_seconds() if isinstance(when, timedelta) else when
+    return (0, None) if isinstance(seconds, (int, float)) and seconds < 0 else span_or_at(when, name=name)
+
+
 def ends_at(when: datetime | Duration, now: int, *, name: str) -> int:
     """Convert a duration from `now`, or an absolute time, to a timestamp. Accepts the same forms as `span_or_at`."""
     span_us, at = span_or_at(when, name=name)
@@ -76,14 +85,15 @@ def iso_date(text: datetime | str) -> datetime | str:
 
 def http_date(text: str) -> datetime | str:
     """Parse an HTTP date (RFC 9110, 5.6.7: "Sun, 06 Nov 1994 08:49:37 GMT"). Return any other text unchanged."""
-    if not text.rstrip().endswith("GMT"):
+    if not text.rstrip().endswith("GMT") and not _ASCTIME.fullmatch(text.strip()):
         return text
     from email.utils import parsedate_to_datetime
 
     try:
-        return parsedate_to_datetime(text)
-    except ValueError:
+        moment = parsedate_to_datetime(text)
+    except (ValueError, OverflowError):
         return text
+    return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
 
 
 _ADVICE = "Use datetime.now(UTC), or when.astimezone() for a time in this host's time zone."

@@ -72,7 +72,7 @@ def checked_name(kind: str, text: str, limit: int) -> str:
     """Validate and return a name of at most `limit` bytes. Raises `UsageError`, whose message begins with `kind`."""
     flaw = None if _is_plain(text, limit) else _name_problem(text, limit)
     if flaw:
-        raise UsageError(f"{kind} {shown(text)}: {flaw}.")
+        raise UsageError(f"{kind} {shown(text)} is not valid: {flaw}.")
     return text
 
 

@@ -111,6 +111,14 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     """For a postponed job, the name of what blocked it: an open circuit breaker, or a customer's pause or throttle."""
     outage: bool = False
     """For a failure, whether the error indicates that an external service is unavailable."""
+    is_release: bool = False
+    """For a postponed job, whether the worker gave it back, so that the job's counter of releases grows."""
+    started: bool = True
+    """False if the claim ended before the task's function was called. The job can then still expire."""
+    defect: bool = False
+    """For a failure, whether it was caused by a defect in the code. A flow that dies of such a failure is not undone."""
+    resumes: bool = False
+    """For a waiting flow, True if its next run continues this one, and is not a retry or a new round."""
 
 
 class FlowSuspended(Verdict):

@@ -15,7 +15,7 @@ import json
 import math
 import re
 from collections.abc import Mapping
-from datetime import datetime, timedelta
+from datetime import date, datetime, time, timedelta
 from functools import partial
 from inspect import Signature
 from pathlib import PurePath
@@ -39,6 +39,7 @@ _PATH_CHARS = 120
 
 
 NOTHING_WRITTEN = "Nothing was written."
+NANOSECONDS_LOST = "its nanoseconds would be lost; round it to microseconds, for example with .round('us')"
 
 
 def refuse(
@@ -72,9 +73,42 @@ def encode_hook(value: Any, dump_mode: int = 0) -> Any:
         return float(value)
     if isinstance(value, int):
         return int(value)
+    if isinstance(value, date | time | timedelta):
+        return _standard_time_value(value)
     if not hasattr(value, "model_dump"):
         raise TypeError(f"JSON cannot represent a value of class {type(value).__name__}")
     return value.model_dump(mode="json", **DUMP_MODES[dump_mode])
+
+
+def has_nanoseconds(value: object) -> bool:
+    """Return whether a time value of pandas is more precise than the standard library's classes."""
+    return bool(getattr(value, "nanosecond", 0) or getattr(value, "nanoseconds", 0))
+
+
+def _standard_time_value(value: Any) -> Any:
+    """Convert an instance of a subclass of a `datetime` module class, as pandas and freezegun have, to that class."""
+    if value != value:  # pandas.NaT differs from itself.
+        raise TypeError(f"{value} is not a point in time; pass None instead")
+    if has_nanoseconds(value):
+        raise TypeError(NANOSECONDS_LOST)
+    # The class is taken from the value, because freezegun replaces the names that this module has imported.
+    base: Any = next(cls for cls in type(value).__mro__ if cls.__module__ == "datetime")
+    if base.__name__ == "timedelta":
+        return base(value.days, value.seconds, value.microseconds)
+    day = () if base.__name__ == "time" else (value.year, value.month, value.day)
+    if base.__name__ == "date":
+        return base(*day)
+    return base(*day, value.hour, value.minute, value.second, value.microsecond, value.tzinfo, fold=value.fold)
+
+
+def json_form(value: Any) -> Any:
+    """Return what `json.loads(json.dumps(value))` returns. If that fails or loses a key, return `value` itself."""
+    if value is None or type(value) in (str, int, float, bool):
+        return value
+    try:
+        return json.loads(json.dumps(value), object_pairs_hook=_dict_without_duplicates)
+    except (TypeError, ValueError, RecursionError):
+        return value
 
 
 _ENCODERS = tuple(msgspec.json.Encoder(enc_hook=partial(encode_hook, dump_mode=way)) for way in range(len(DUMP_MODES)))
@@ -137,19 +171,35 @@ def parse_json(text: str | bytes, subject: str) -> Any:
 def parse_argument_text(text: str, name: str, signature: Signature | None) -> Any:
     """Interpret an argument that a user typed on a command line or in a form.
 
-    The text is parsed as JSON if possible. It stays text if it is not JSON or if the parameter's type is `str`. Raises
-    `PayloadError`.
+    The text is parsed as JSON if possible. It stays text if it is not JSON, or if the parameter takes text and not the
+    parsed value, as `str | None` does for `12345`. Raises `PayloadError`.
     """
     parameter = signature.parameters.get(name) if signature else None
-    if parameter is not None and parameter.annotation is str:
+    hint = Any if parameter is None else parameter.annotation
+    if hint is str:
         return text
     try:
-        json.loads(text)
+        parsed = json.loads(text)
     except ValueError:
         return text
     except RecursionError:
-        pass  # The JSON is nested too deeply. `parse_json` raises a clear error for that.
-    return parse_json(text, name)
+        return parse_json(text, name)  # The JSON is nested too deeply. `parse_json` raises a clear error for that.
+    return text if _fits(text, hint) and not _fits(parsed, hint) else parse_json(text, name)
+
+
+def _fits(value: object, hint: Any) -> bool:
+    """Return whether a plain JSON value can be decoded by a type hint."""
+
+    def path_only(cls: Any, given: object) -> object:
+        if not issubclass(cls, PurePath):
+            raise TypeError
+        return cls(cast("str", given))
+
+    try:
+        msgspec.convert(value, hint, dec_hook=path_only)
+    except (msgspec.ValidationError, TypeError):
+        return False
+    return True
 
 
 def validate_payload(value: object, subject: str) -> None:
@@ -317,7 +367,7 @@ def _dict_without_duplicates(pairs: list[tuple[str, object]]) -> dict[str, objec
     members: dict[str, object] = {}
     for name, value in pairs:
         if name in members:
-            raise ValueError(f"the key {shown(name)} appears twice")
+            raise ValueError(f"the key {shown(name)} appears twice in one JSON object")
         members[name] = value
     return members
 

@@ -87,7 +87,7 @@ class Price:
 
     def __str__(self) -> str:
         unit = "" if self.unit == "USD" else f" {self.unit}"
-        cached = [self.cache_read, self.cache_write] if self.cache_read or self.cache_write else []
+        cached = [] if self.cache_read is None and self.cache_write is None else [self.cache_read, self.cache_write]
         return "/".join("" if each is None else format(each, "f") for each in (self.input, self.output, *cached)) + unit
 
 
@@ -96,7 +96,9 @@ def parse_price(text: str) -> Price:
     numbers, _, unit = text.strip().partition(" ")
     parts = numbers.split("/")
     if len(parts) not in (2, 4):
-        raise UsageError(f"price {shown(text)}: write input/output per million tokens, such as 0.25/1.25.")
+        raise UsageError(
+            f"The price {shown(text)} is not valid. Write the input and output price per million tokens, such as 0.25/1.25."
+        )
     read, write = parts[2:] or ("", "")
     return Price(parts[0], parts[1], cache_read=read or None, cache_write=write or None, unit=unit.strip() or "USD")
 
@@ -132,12 +134,12 @@ def _checked_price(price: object, name: str) -> Decimal:
         number = Decimal(price)
     except InvalidOperation:
         number = Decimal("nan")
-    if not number.is_finite() or not 0 <= number <= MAX_PRICE:
+    if not number.is_finite() or not 0 <= number <= MAX_PRICE or abs(number.adjusted()) > _EXACT.prec:
         raise UsageError(f"price {name}={shown(price)} is not a valid price per million tokens.")
     return number
 
 
 def _checked_currency(unit: str) -> str:
     if not (unit.isascii() and unit.isalpha() and unit.isupper() and len(unit) <= 10):
-        raise UsageError(f"price unit {shown(unit)}: write a currency, such as USD.")
+        raise UsageError(f"The price unit {shown(unit)} is not valid. Write a currency, such as USD.")
     return unit

@@ -15,6 +15,12 @@ from relet.job.textsafe import shown
 
 Scalar = str | int | bool
 
+CURRENT_FLOWS = "relet_flows=2"
+"""The requirement of a flow, or of a job that takes a chain's result, which older versions of Relet would misread.
+
+Every worker of this version offers it, without any setting.
+"""
+
 
 def tokens(needs: Mapping[str, Scalar]) -> tuple[str, ...]:
     """Convert a job's worker requirements to sorted strings: `{"gpu": "a100"}` becomes `("gpu=a100",)`.

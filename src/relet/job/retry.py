@@ -47,7 +47,7 @@ class Retry:
             raise DefinitionError(f"Retry(max={self.max}): a job needs at least 1 attempt.")
         if isinstance(self.backoff, str) and self.backoff not in ("exp", "fixed", "linear"):
             raise DefinitionError(
-                f"Retry(backoff={self.backoff!r}): use 'exp', 'fixed', 'linear', a list or a function."
+                f"Retry(backoff={self.backoff!r}) is not valid. Use 'exp', 'fixed', 'linear', a list or a function."
             )
         if not isinstance(self.backoff, str) and not callable(self.backoff) and not self.backoff:
             raise DefinitionError("Retry(backoff=[]): the list of waits is empty; give at least one wait.")

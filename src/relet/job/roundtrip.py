@@ -10,12 +10,14 @@ from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from enum import Enum
 from pathlib import PurePath
 from typing import Any, cast
 from uuid import UUID
 
 import msgspec
 
+from relet.job.payload import NANOSECONDS_LOST, has_nanoseconds
 from relet.job.textsafe import shown
 from relet.job.type_hints import CheckLevel
 
@@ -28,7 +30,8 @@ _PLAIN = frozenset((str, int, float, bool, type(None)))
 _SIMPLE = _PLAIN | {bytes, datetime, date, timedelta, UUID, Decimal}
 """Classes whose instances contain no nested values."""
 _COMPARED_AS_TEXT = (Decimal, datetime)
-_JSON = _PLAIN | {list, dict}
+_JSON = (str, int, float, type(None), list, tuple, dict)
+"""The classes that `json.dumps` accepts, together with their subclasses."""
 _MISSING = object()
 
 _ALTERED = "a different value would arrive"
@@ -46,25 +49,65 @@ def find_difference(
         return path, _ALTERED
     if kind is type(received) and kind in _SIMPLE:
         return None if sent is received or _equal_or_incomparable(sent, received) else (path, _ALTERED)
-    if level is CheckLevel.JSON and kind not in _JSON:
+    if level is CheckLevel.JSON and not isinstance(sent, _JSON):
         return (
             path,
             f"{_a_type(sent)} needs a type hint on its parameter; without one only JSON values are allowed",
         )
+    if change := _hidden_change(sent, received):
+        return path, change
     if isinstance(received, dict):
         return _dict_difference(sent, cast("dict[Any, Any]", received), path, level)
     if isinstance(received, _ARRAYS):
         return _array_difference(sent, cast("list[Any]", received), path, level)
     if level is not CheckLevel.VALUE and not _arrives_as(sent, received):
-        hint = f"; name {kind.__name__} in the type hint" if _fields(kind) else ""
+        hint = f"; name {kind.__name__} in the type hint" if field_names(kind) else ""
         return path, f"{_a_type(sent)} would arrive as {_a_type(received)}{hint}"
-    if _fields(type(received)):
+    if field_names(type(received)):
         return _record_difference(sent, received, path, level)
     if kind is type(received) and not _equal_or_incomparable(sent, received):
         return path, _secret_value_message(sent) if hasattr(kind, "get_secret_value") else _ALTERED
-    if isinstance(sent, time) and isinstance(received, time) and sent.tzinfo and not received.tzinfo:
-        return path, "a time would arrive without its zone, which needs a date; pass the zone's name separately"
     return None
+
+
+def _hidden_change(sent: Any, received: Any) -> str:
+    """Describe a change that is refused at every level although a conversion is allowed, or return an empty string."""
+    if type(received) is float and isinstance(sent, int) and sent != received:
+        return f"the integer {sent} would be rounded to a float; use int or Decimal in the type hint"
+    if isinstance(received, date | timedelta) and has_nanoseconds(sent) and not has_nanoseconds(received):
+        return NANOSECONDS_LOST
+    if isinstance(sent, time) and isinstance(received, time) and sent.tzinfo and not received.tzinfo:
+        return "a time would arrive without its zone, which needs a date; pass the zone's name separately"
+    sent_class = cast("type[object]", type(sent))
+    if _is_other_class(sent_class, type(received)):
+        if isinstance(sent, tuple) and isinstance(received, tuple):
+            return _renamed_values(sent, received)
+        return f"{_a_type(sent)} would arrive as {_a_type(received)}; name {sent_class.__name__} in the type hint"
+    return ""
+
+
+def _renamed_values(sent: Any, received: Any) -> str:
+    same_names = all(one == other for one, other in zip(sent._fields, received._fields, strict=False))
+    ending = "" if same_names else ", with its values under other names"
+    return f"{_a_type(sent)} would arrive as {_a_type(received)}{ending}"
+
+
+def _is_other_class(sent: Any, received: Any) -> bool:
+    """Return whether both are classes with a meaning of their own, and a `sent` is not a kind of `received`."""
+    if issubclass(sent, received) or not (_is_named_type(sent) and _is_named_type(received)):
+        return False
+    # `Page(…)` is a `Page[int]`, although pydantic makes the latter a subclass.
+    received = getattr(received, "__pydantic_generic_metadata__", {}).get("origin") or received
+    # Names are compared, because reloading a module creates its classes again.
+    return all(
+        (cls.__module__, cls.__qualname__) != (received.__module__, received.__qualname__) for cls in sent.__mro__
+    )
+
+
+def _is_named_type(cls: Any) -> bool:
+    """Return whether a class is a record, a named tuple or an enum."""
+    marks = ("__dataclass_fields__", "__attrs_attrs__", "model_dump", "_field_defaults")
+    return issubclass(cls, Enum | msgspec.Struct) or any(hasattr(cls, mark) for mark in marks)
 
 
 def equal(one: Any, other: Any) -> bool:
@@ -77,7 +120,7 @@ def equal(one: Any, other: Any) -> bool:
 
 def is_record(value: Any) -> bool:
     """Return whether the value is a msgspec struct, a dataclass, an attrs instance or a pydantic model."""
-    return bool(_fields(type(value)))
+    return bool(field_names(type(value)))
 
 
 def _a_type(value: Any) -> str:
@@ -115,7 +158,7 @@ def _arrives_as(sent: Any, received: Any) -> bool:
     if isinstance(received, PurePath):
         return isinstance(sent, PurePath)
     # Accept a subclass only for a scalar type. A subclass of a dataclass or model would lose its extra fields.
-    return isinstance(sent, kind) and not _fields(kind) and not hasattr(kind, "model_dump")
+    return isinstance(sent, kind) and not field_names(kind) and not hasattr(kind, "model_dump")
 
 
 def _dict_difference(sent: Any, received: dict[Any, Any], path: str, level: CheckLevel) -> Difference | None:
@@ -137,16 +180,10 @@ def _array_difference(sent: Any, received: Any, path: str, level: CheckLevel) ->
     sent_items = cast("list[Any]", sent)
     received_items = cast("list[Any]", received)
     if isinstance(received, AbstractSet) or (level is CheckLevel.VALUE and isinstance(sent, AbstractSet)):
-        same = level is CheckLevel.VALUE or set(sent_items) == received
+        same = _same_members(sent_items, received_items, level)
         return None if same else (path, "its members would not arrive unchanged")
     if isinstance(sent, AbstractSet):
         return path, f"{_a_type(sent)} would arrive as a list, in any order"
-    names = zip(getattr(sent_items, "_fields", ()), getattr(received_items, "_fields", ()), strict=False)
-    if any(one != other for one, other in names):
-        return (
-            path,
-            f"{_a_type(sent)} would arrive as {_a_type(received)}, with its values under other names",
-        )
     if len(sent_items) != len(received_items):
         defaults_added = level is CheckLevel.VALUE and len(sent_items) < len(received_items)
         return (
@@ -167,9 +204,21 @@ def _array_difference(sent: Any, received: Any, path: str, level: CheckLevel) ->
     return _first_difference(path, zip(range(len(received_items)), sent_items, received_items, strict=True), level)
 
 
+def _same_members(sent: Iterable[Any], received: Iterable[Any], level: CheckLevel) -> bool:
+    """Compare the members of two collections, of which at least one is a set and has no order."""
+    arrived: dict[type[Any], Any] = {type(member): member for member in received}
+    if len(arrived) == 1 and float not in arrived:
+        (example,) = arrived.values()
+        if any(_hidden_change(member, example) for member in sent):
+            return False
+    if float in arrived and int not in arrived and any(isinstance(each, int) and each != float(each) for each in sent):
+        return False
+    return level is CheckLevel.VALUE or set(sent) == received
+
+
 def _record_difference(sent: Any, received: Any, path: str, level: CheckLevel) -> Difference | None:
     cls = cast("type[Any]", type(received))
-    names = _fields(cls)
+    names = field_names(cls)
     if type(sent) is not cls:
         lost = next((name for name in _members(sent, cls) if name not in names), None)
         if lost is not None:
@@ -209,7 +258,7 @@ def _members(sent: Any, cls: Any) -> Iterable[str]:
     # Do not check a dict's keys against a msgspec struct or pydantic model, whose fields may be renamed in JSON.
     if isinstance(sent, Mapping):
         return () if hasattr(cls, "model_dump") or issubclass(cls, msgspec.Struct) else cast("Mapping[str, Any]", sent)
-    return _fields(type(sent))
+    return field_names(type(sent))
 
 
 def _first_difference(path: str, members: Iterable[tuple[Any, Any, Any]], level: CheckLevel) -> Difference | None:
@@ -224,7 +273,7 @@ def _first_difference(path: str, members: Iterable[tuple[Any, Any, Any]], level:
     return None
 
 
-def _fields(cls: Any) -> list[str]:
+def field_names(cls: Any) -> list[str]:
     """Return the field names of a msgspec struct, dataclass, attrs class or pydantic model, or else an empty list."""
     if issubclass(cls, msgspec.Struct):
         return list(cls.__struct_fields__)

@@ -86,6 +86,8 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     """The schedules whose runs must never overlap with runs of this one. The exclusion applies in both directions."""
     max_failures: int | None = None
     """The schedule is disabled once this many of its jobs in a row have failed permanently. None means never."""
+    recovers: bool = False
+    """Whether the schedule tries again by itself after `max_failures` has disabled it. See `relet.job.trials`."""
     enabled: bool = True
     """Whether the schedule is enabled when it is created. Operators can enable or disable it afterwards."""
 
@@ -97,7 +99,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
                 f"Its mode is {self.mode}."
             )
         if self.name in self.depends_on:
-            raise UsageError(f"Schedule {self.name!r} cannot depend on itself.")
+            raise UsageError(f"Schedule {self.name!r} cannot depend on itself. Remove it from its own dependencies.")
         if self.name in self.blocks:
             raise UsageError(
                 f"Schedule {self.name!r} cannot block itself. Remove its own name from blocks=. Use overlap= to keep "
@@ -138,7 +140,7 @@ def check_references(schedules: Mapping[str, Schedule]) -> None:
                     else f"Declared names: {', '.join(sorted(schedules))}."
                 )
                 raise DefinitionError(
-                    f"{schedule.kind} {schedule.name!r} names {name!r}, which is not declared as a routine or "
+                    f"{schedule.kind} {schedule.name!r} refers to {name!r}, which is not declared as a routine or "
                     f"schedule. {hint}"
                 )
         for name in schedule.blocks:

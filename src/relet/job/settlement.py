@@ -89,6 +89,12 @@ class Settle(msgspec.Struct, frozen=True, gc=False):
 
     It is used for logging and is not stored.
     """
+    started: bool = True
+    """False if the task's function was not called. The store then counts the claim in `Options.false_starts`."""
+    defect: bool = False
+    """True if the run failed because of a defect in the code. It is stored if the job becomes a dead letter."""
+    resumes: bool = False
+    """True if the job gets `Flag.RESUMES`."""
 
     @property
     def is_failure(self) -> bool:
@@ -146,7 +152,7 @@ def settle(claim: Claim, outcome: Outcome, policy: Policy, rng: Rng, ran: RunTim
     """Decide the job's next state after a run, by applying the retry policy to the run's outcome."""
     if outcome.ended is _SUCCESS:
         return success(claim, outcome.result, ran)
-    counters = _update_counters(claim.counters, outcome.ended)
+    counters = _update_counters(claim.counters, outcome)
     to, reason = _next_state(counters, outcome, policy)
     return Settle(
         claim.job_id,
@@ -164,12 +170,15 @@ def settle(claim: Claim, outcome: Outcome, policy: Policy, rng: Rng, ran: RunTim
         task=claim.task,
         ran=ran,
         max_attempts=policy.max_crashes if outcome.ended is Ended.CRASH else policy.attempts_for(outcome),
+        started=outcome.started,
+        defect=outcome.defect,
+        resumes=outcome.resumes,
     )
 
 
 def is_dead(claim: Claim, outcome: Outcome, policy: Policy) -> bool:
     """Return whether a run with this outcome makes the job a dead letter under the given retry policy."""
-    return _next_state(_update_counters(claim.counters, outcome.ended), outcome, policy)[0] is State.DEAD
+    return _next_state(_update_counters(claim.counters, outcome), outcome, policy)[0] is State.DEAD
 
 
 _SUCCESS = Ended.SUCCESS
@@ -179,12 +188,13 @@ _SUCCEEDED = State.SUCCEEDED
 _FAILED = frozenset({Ended.FAILURE, Ended.TIMEOUT, Ended.RETRY_LATER, Ended.CHILD_DIED})
 
 
-def _update_counters(counters: Counters, ended: Ended) -> Counters:
+def _update_counters(counters: Counters, outcome: Outcome) -> Counters:
+    ended = outcome.ended
     if ended in _FAILED or ended is Ended.REJECT:
         return counters._replace(attempt=counters.attempt + 1)
     if ended is Ended.CRASH:
         return counters._replace(crashes=counters.crashes + 1)
-    if ended is Ended.RELEASE:
+    if ended is Ended.RELEASE or outcome.is_release:
         return counters._replace(releases=counters.releases + 1)
     return counters
 

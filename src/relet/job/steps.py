@@ -5,6 +5,7 @@ There is one row for each step, sleep, wait and child job, identified by name an
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import StrEnum
 
 import msgspec
@@ -22,6 +23,12 @@ FOREVER_US = 36_500 * DAY
 
 NAME_BYTES = 1_000
 """The size limit of a step's name and of its key. Together they must fit into a PostgreSQL index entry."""
+
+MAILBOX_PREFIX = "$each:"
+"""The prefix of the record names of `flow.each`. It keeps older versions of Relet from answering those records."""
+
+FIRST_WINNER = "$first"
+"""The value of `task` in the record of the wait that has won a `flow.first`."""
 
 StepKey = tuple[str, str]
 """The name and the key that identify a step within a flow."""
@@ -103,12 +110,22 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     error: str = ""
     stack: str = ""
     said_by: str = ""
-    """If this step waited for an event, the user or program that emitted the event. `name` is the event's name."""
+    """If this step waited for an event, the user or program that emitted the event."""
+    result_no: int = 0
+    """The position of this result in the order in which an async flow receives its results, or 0 if it has none."""
+    defect: int = 0
+    """1 if the step or child job failed because of a defect in the code. A flow that dies of it is not undone."""
 
     @property
     def label(self) -> str:
         """The step's display name: `name[key]`, such as `mail[ann]`, or just the name if the step has no key."""
-        return f"{self.name}[{self.key}]" if self.key else self.name
+        name = self.event if self.kind is StepKind.WAIT else self.name
+        return f"{name}[{self.key}]" if self.key else name
+
+    @property
+    def event(self) -> str:
+        """The name of the event, if this step waits for one."""
+        return event_of(self.name)
 
     @property
     def has_succeeded(self) -> bool:
@@ -125,6 +142,17 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
         If the flow is currently running, the step is in progress.
         """
         return self.kind is StepKind.STEP and self.state is StepState.OPEN and self.due_at is None
+
+
+def event_of(record_name: str) -> str:
+    """Return the name of the event that a wait with this record name receives."""
+    return record_name.removeprefix(MAILBOX_PREFIX)
+
+
+def can_resume(rows: Sequence[StepRow]) -> bool:
+    """Return whether the call that waits for these rows has its answer: any of its events, or all of its child jobs."""
+    finished = [row for row in rows if row.state is not StepState.OPEN]
+    return len(finished) == len(rows) or any(row.kind is StepKind.WAIT for row in finished)
 
 
 def checked_name(name: object, what: str) -> str:

@@ -9,10 +9,13 @@ from __future__ import annotations
 
 import enum
 import functools
+import importlib
 import inspect
+import sys
 import types
 import typing
 from collections.abc import Callable
+from datetime import date
 from pathlib import PurePath
 from typing import Any, NamedTuple, cast
 
@@ -22,7 +25,10 @@ from msgspec import inspect as tree
 from relet.job.payload import MAX_INT, MIN_INT
 
 UNTYPED: tuple[object, ...] = (inspect.Parameter.empty, Any, object)
-"""Annotations that count as no type hint, so that only plain JSON values are allowed."""
+"""Annotations that count as no type hint, so that a value arrives in the form that `json.dumps` gives it."""
+
+_RELET_NAMES = ("Context", "Flow", "AsyncFlow", "Snooze", "RetryLater", "Reject", "Cancel")
+"""The names that are taken from Relet if a task's module imports them only under `TYPE_CHECKING`."""
 
 _SCALARS = (tree.IntType, tree.StrType, tree.FloatType, tree.BoolType, tree.NoneType, tree.UnionType)
 _KEYS = (
@@ -41,6 +47,17 @@ _INT64 = typing.Annotated[int, msgspec.Meta(ge=MIN_INT, le=MAX_INT)]
 
 class HintError(Exception):
     """Raised for a type hint that payloads do not support. The message is a clause to embed in another error."""
+
+
+class Unresolved(NamedTuple):
+    """Stands for a type hint that uses a name which does not exist at run time."""
+
+    name: str
+
+    def error(self) -> HintError:
+        """Return the error to raise where the hint is needed."""
+        advice = "import it outside of TYPE_CHECKING, at the top of the module"
+        return HintError(f"a type hint names {self.name!r}, which cannot be found; {advice}")
 
 
 class CheckLevel(enum.IntEnum):
@@ -77,12 +94,18 @@ class RequiredChecks(NamedTuple):
     """Whether values may contain pydantic models, for which several sets of `model_dump` options may have
     to be tried.
     """
+    details: bool = False
+    """Whether values may have details that are stored in a trailer (`relet.job.trailer`)."""
+    records: bool = False
+    """Whether values may contain classes with fields, of which other code may know more."""
 
 
 def required_checks(hint: Any) -> RequiredChecks:
     """Return the checks that values of this type hint need. Raises `HintError` for an unsupported hint."""
     if any(hint is bare for bare in UNTYPED):
         return RequiredChecks(CheckLevel.JSON)
+    if isinstance(hint, Unresolved):
+        raise hint.error()
     try:
         msgspec.json.Decoder(hint)
         root = tree.type_info(hint)
@@ -93,9 +116,14 @@ def required_checks(hint: Any) -> RequiredChecks:
         _check_supported(node)
     plain = all(isinstance(node, _SCALARS) and _is_bounded(node) for node in nodes)
     sets = any(isinstance(node, tree.SetType | tree.FrozenSetType) for node in nodes)
-    models = any(isinstance(node, tree.CustomType) and _is_model(node.cls) for node in nodes)
+    models = any(isinstance(node, tree.CustomType) and is_model(node.cls) for node in nodes)
     return RequiredChecks(
-        CheckLevel.PLAIN if plain else CheckLevel.CLASS, sets, min(map(_level_guaranteed_by_equality, nodes)), models
+        CheckLevel.PLAIN if plain else CheckLevel.CLASS,
+        sets,
+        min(map(_level_guaranteed_by_equality, nodes)),
+        models,
+        details=models or any(isinstance(node, tree.DateTimeType) or _is_date(node) for node in nodes),
+        records=models or any(hasattr(node, "fields") for node in nodes),
     )
 
 
@@ -114,28 +142,63 @@ def is_union(hint: Any) -> bool:
 
 
 def hints_of(function: Callable[..., Any]) -> tuple[inspect.Signature, Any]:
-    """Return a function's signature with resolved type hints, and its return type hint. Raises `HintError`."""
+    """Return a function's signature with resolved type hints, and its return type hint. Raises `HintError`.
+
+    A parameter with a default gets the hint `Unresolved` if its own hint cannot be resolved.
+    """
     target = _function_of(function)
     try:
-        signature = inspect.signature(function)
-        hints = typing.get_type_hints(target, include_extras=True)
-    except NameError as error:
-        advice = "import it outside of TYPE_CHECKING, at the top of the module"
-        raise HintError(f"a type hint names {error.name!r}, which cannot be found; {advice}") from None
+        try:
+            signature = inspect.signature(function)
+            hints = typing.get_type_hints(target, include_extras=True)
+        except NameError:
+            signature = _unevaluated_signature(function)
+            hints = _resolve_each(signature, target)
     except (TypeError, ValueError, SyntaxError, AttributeError) as error:
         raise HintError(f"the function's type hints cannot be read: {error}") from None
+    for name, hint in hints.items():
+        parameter = signature.parameters.get(name)
+        if isinstance(hint, Unresolved) and (parameter is None or parameter.default is parameter.empty):
+            raise hint.error()
     parameters = [p.replace(annotation=hints.get(p.name, p.empty)) for p in signature.parameters.values()]
     return signature.replace(parameters=parameters), hints.get("return", inspect.Signature.empty)
 
 
+def _unevaluated_signature(function: Callable[..., Any]) -> inspect.Signature:
+    if sys.version_info >= (3, 14):  # Annotations are evaluated on access, unless they are requested as text.
+        from annotationlib import Format
+
+        return inspect.signature(function, annotation_format=Format.STRING)
+    return inspect.signature(function)
+
+
+def _resolve_each(signature: inspect.Signature, function: Any) -> dict[str, Any]:
+    """Resolve each type hint separately, so that one missing name does not hide the other hints."""
+    function = inspect.unwrap(function)
+    module_names = getattr(function, "__globals__", None) or vars(sys.modules[function.__module__])
+    # These classes are defined in higher layers, which are loaded by the time that a task is declared.
+    relet = importlib.import_module("relet")
+    names = {"relet": relet} | {name: getattr(relet, name) for name in _RELET_NAMES} | module_names
+    names |= {variable.__name__: variable for variable in getattr(function, "__type_params__", ())}
+    written = {name: p.annotation for name, p in signature.parameters.items()} | {"return": signature.return_annotation}
+    hints: dict[str, Any] = {}
+    for name, annotation in written.items():
+        try:
+            holder = types.SimpleNamespace(__annotations__={name: annotation})
+            hints |= typing.get_type_hints(holder, names, {}, include_extras=True)
+        except NameError as error:
+            hints[name] = Unresolved(error.name or str(annotation))
+    return hints
+
+
 def decode_hook(cls: Any, value: Any) -> Any:
-    """Decode a path or a pydantic model. This is msgspec's `dec_hook`, the inverse of `payload.encode_hook`."""
+    """Decode a path, a subclass of `date` or a pydantic model. This is the inverse of `payload.encode_hook`."""
     if cls is object:
         return value
-    if _is_path(cls):
+    if issubclass(cls, PurePath | date):
         if not isinstance(value, str):
             raise ValueError(f"Expected `{cls.__name__}`, got `{type(value).__name__}`")
-        return cls(value)
+        return cls.fromisoformat(value) if issubclass(cls, date) else cls(value)
     try:
         return cls.model_validate_json(msgspec.json.encode(value))
     except ValueError as error:
@@ -192,8 +255,10 @@ def _level_guaranteed_by_equality(node: tree.Type) -> CheckLevel:
     """Return the strictest `CheckLevel` that a plain `==` can verify for the JSON round trip of a value of
     this type.
     """
-    if isinstance(node, tree.AnyType | tree.DecimalType | tree.EnumType):
-        return CheckLevel.VALUE  # Equal values may differ in class: 1 == Decimal(1), and "red" == Color.RED.
+    if isinstance(node, tree.AnyType | tree.DecimalType):
+        return CheckLevel.VALUE  # Equal values may differ in class: 1 == Decimal(1).
+    if isinstance(node, tree.EnumType):
+        return CheckLevel.PLAIN  # Members of different enums are equal if both are based on `str` or `int`.
     if isinstance(node, tree.NamedTupleType | tree.TimeType):
         # `==` can miss a change in these types: it ignores the field names of a named tuple.
         # For a `time`, `==` ignores a time zone whose offset depends on the date.
@@ -203,7 +268,7 @@ def _level_guaranteed_by_equality(node: tree.Type) -> CheckLevel:
         return CheckLevel.CLASS
     code = getattr(cls.__eq__, "__code__", None)
     is_generated = (
-        cls.__eq__.__module__ == "pydantic.main" if _is_model(cls) else code is None or code.co_filename[:1] == "<"
+        cls.__eq__.__module__ == "pydantic.main" if is_model(cls) else code is None or code.co_filename[:1] == "<"
     )
     excluded_fields = [
         field for field in _declared_fields(cls) if not getattr(field, "compare", getattr(field, "eq", True))
@@ -226,11 +291,11 @@ def _is_bounded(node: tree.Type) -> bool:
 
 def _check_supported(node: tree.Type) -> None:
     if isinstance(node, tree.RawType | tree.ExtType):
-        raise HintError("raw msgspec messages are not supported (msgspec.Raw and msgspec.msgpack.Ext)")
+        raise HintError("raw msgspec messages are not supported as type hints (msgspec.Raw and msgspec.msgpack.Ext)")
     if isinstance(node, tree.DictType) and not isinstance(node.key_type, _KEYS):
         advice = "keys may be text, integers, enums, UUIDs, dates or decimals"
         raise HintError(f"a dictionary with keys of {_kind(node.key_type)} is not supported; {advice}")
-    if isinstance(node, tree.CustomType) and not _is_known(node.cls):
+    if isinstance(node, tree.CustomType) and not _is_known(node.cls) and not _is_date(node):
         advice = "use a list, a dataclass, or another type that has a JSON form"
         raise HintError(f"{_hint_text(node.cls)} cannot be encoded as JSON; {advice}")
 
@@ -240,10 +305,16 @@ def _kind(node: tree.Type) -> str:
 
 
 def _is_known(cls: Any) -> bool:
-    return cls is object or _is_path(cls) or _is_model(cls)
+    return cls is object or _is_path(cls) or is_model(cls)
 
 
-def _is_model(cls: Any) -> bool:
+def _is_date(node: tree.Type) -> bool:
+    """Return whether the type is a subclass of `date` or `datetime`, as `datetime` itself is under freezegun."""
+    return isinstance(node, tree.CustomType) and isinstance(node.cls, type) and issubclass(node.cls, date)  # pyright: ignore[reportUnnecessaryIsInstance]  msgspec also reports other hints as custom
+
+
+def is_model(cls: Any) -> bool:
+    """Return whether a class is a pydantic model."""
     return hasattr(cls, "model_validate_json") and hasattr(cls, "model_dump")
 
 

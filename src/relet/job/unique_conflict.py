@@ -18,7 +18,7 @@ POSITIONS_PER_CALL = 1 << 16
 
 Calls with the same unique key can be merged into one job. A parent's position then shows which call added it.
 """
-LAST_CALL = (1 << 15) - 1
+MAX_POSITION = (1 << 31) - 1
 PREVIOUS_RUN_POSITION = -1
 """The reserved position, in a new job's list of parent jobs, of a running job with the same unique key.
 
@@ -59,6 +59,11 @@ class KeyHolder(NamedTuple):
     def runs(self) -> bool:
         """Whether the job is running."""
         return self.state is State.RUNNING
+
+    @property
+    def has_started(self) -> bool:
+        """Whether the job's function was started by an earlier claim, not counting a claim that is still open."""
+        return self.options.starts(self.epoch - self.runs) > 0
 
 
 class ConflictAction(Enum):
@@ -110,7 +115,7 @@ def abandonment_reason(job: NewJob, holder: KeyHolder) -> str:
         return "its cancellation was requested"
     age = (holder.now if holder.claimed_at is None else holder.claimed_at) - holder.created_at
     expires = holder.options.bound(holder.options.expires_us, job.expires_us)
-    if expires is not None and age > expires and holder.epoch == int(holder.runs):
+    if expires is not None and age > expires and not holder.has_started:
         return "it was not started before it expired"
     deadline = holder.options.bound(holder.options.deadline_us, job.deadline_us)
     if deadline is not None and holder.now - holder.created_at > deadline:
@@ -141,14 +146,13 @@ def merge_call(job: NewJob, holder: KeyHolder) -> tuple[str, Options]:
         fire=holder_options.fire,
         trace=holder_options.trace,
         lifted_us=holder_options.lifted_us,
+        false_starts=holder_options.false_starts,
     )
     latest = replace(latest, order=holder_options.order, order_continues=holder_options.order_continues)
     return job.args, _with_bounds(latest, job, bounds)
 
 
-def parents_to_relax(
-    call_parents: Mapping[bytes, str], holder: KeyHolder, holder_parents: Mapping[bytes, str]
-) -> list[bytes]:
+def parents_to_relax(call_parents: Mapping[bytes, str], holder_parents: Mapping[bytes, str]) -> list[bytes]:
     """Return the parent jobs whose outcome should no longer matter once a duplicate enqueue is merged into a job.
 
     A job is skipped if a parent does not end as required. That must not happen because of a condition that the new call
@@ -157,7 +161,7 @@ def parents_to_relax(
     `call_parents` and `holder_parents` map parent ids to required outcomes, for the new call and for the existing job.
     If the new call adds a parent, the result is empty, because each call's parents are then tracked separately.
     """
-    if call_parents and (holder.flags & Flag.MERGED or not call_parents.keys() <= holder_parents.keys()):
+    if not call_parents.keys() <= holder_parents.keys():
         return []
     if len(holder_parents) > 1 and any(
         need not in (ParentEnd.END, holder_parents[parent]) for parent, need in call_parents.items()
@@ -169,6 +173,15 @@ def parents_to_relax(
         for parent, need in sorted(holder_parents.items())
         if need not in (ParentEnd.END, call_parents.get(parent))
     ]
+
+
+def first_position_of_call(last_position: int) -> int:
+    """Return the position of the first parent that a merged call adds, given the job's highest position so far.
+
+    Each call starts a new block of positions. When the blocks have run out, further calls share the last one.
+    """
+    next_block = POSITIONS_PER_CALL * (1 + last_position // POSITIONS_PER_CALL)
+    return next_block if next_block <= MAX_POSITION else last_position + 1
 
 
 def takes_arguments(job: NewJob) -> bool:
@@ -211,4 +224,5 @@ def _with_bounds(options: Options, job: NewJob, bounds: dict[str, int | None]) -
     A value equal to the task's default is not stored.
     """
     task_defaults = {"expires_us": job.expires_us, "deadline_us": job.deadline_us}
-    return replace(options, **{name: None if us == task_defaults[name] else us for name, us in bounds.items()})
+    own = {name: None if us == task_defaults[name] else us for name, us in bounds.items()}
+    return replace(options, backdated_us=0, **own)

@@ -133,7 +133,7 @@ def webhook_of(
 ) -> Webhook:
     """Validate the settings of a receiver and return it as a `Webhook`. Raises UsageError."""
     if form not in get_args(Format):
-        raise UsageError(f"format={shown(form)}: use 'standard' or 'cloudevents'.")
+        raise UsageError(f"format={shown(form)} is not a webhook format. Use 'standard' or 'cloudevents'.")
     return Webhook(
         webhook_name(name),
         checked_url(url),
@@ -190,7 +190,7 @@ def checked_url(url: str) -> str:
     """
     flaw = _url_problem(url)
     if flaw:
-        raise UsageError(f"webhook address {shown(url)}: {flaw}.")
+        raise UsageError(f"The webhook address {shown(url)} cannot be used: {flaw}.")
     return url
 
 

@@ -14,6 +14,14 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "worker.draining": (logging.INFO, "draining: claiming no new jobs, {busy} still running"),
     "worker.stopped": (logging.INFO, "worker {worker} has stopped"),
     "web.defect": (logging.ERROR, "request {number} failed: {method} {path}: {error}"),
+    "web.too_large": (logging.WARNING, "refused {method} {path}, because its body exceeds {limit} bytes"),
+    "hook.refused": (
+        logging.ERROR,
+        (
+            "POST /hooks/{hook} refused the signed event {event_id}, and its sender may not repeat it. "
+            "To accept larger events, raise the setting max_payload. {error}"
+        ),
+    ),
     "worker.asked": (logging.INFO, "received the command to {verb}"),
     "session.opened": (logging.INFO, "opened a session with a lease of {lease}"),
     "seat.taken": (logging.INFO, "now the active worker for seat {seat}; claiming jobs"),
@@ -41,6 +49,7 @@ MESSAGES: dict[str, tuple[int, str]] = {
         logging.ERROR,
         "queue {queue} is closed because {most} jobs are waiting; new jobs are refused until the backlog shrinks",
     ),
+    "inbox.rejected": (logging.ERROR, "{task} was not enqueued and is the dead letter {job}: {error}"),
     "queue.open": (logging.INFO, "queue {queue} is open again: {waiting} jobs are waiting"),
     "job.claimed": (logging.DEBUG, "claimed"),
     "job.started": (logging.INFO, "{task} started"),
@@ -69,6 +78,13 @@ MESSAGES: dict[str, tuple[int, str]] = {
         (
             "{task} did not stop within its grace period and was abandoned; "
             "it may still be running, but its result will not be saved"
+        ),
+    ),
+    "worker.key_missing": (
+        logging.WARNING,
+        (
+            "jobs in queue {queue} are encrypted with key {key_id}, which this worker does not have, so it cannot run "
+            "them; add the key to RELET_KEYS and restart the worker"
         ),
     ),
     "job.held_up": (
@@ -105,7 +121,11 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "schedule.fired": (logging.INFO, "schedule {schedule} was due and created job {job}"),
     "schedule.passed": (logging.INFO, "schedule {schedule} was due but was skipped: {reason}"),
     "schedule.shut_out": (logging.WARNING, "schedule {schedule} was due but could not create a job: {reason}"),
-    "schedule.disabled": (logging.ERROR, "schedule {schedule} is disabled until you enable it: {reason}"),
+    "schedule.disabled": (
+        logging.ERROR,
+        "schedule {schedule} is disabled: {reason}. For the next step: relet why {schedule}",
+    ),
+    "schedule.recovered": (logging.INFO, "schedule {schedule} has succeeded, and is enabled again"),
     "schedule.trimmed": (logging.INFO, "job {job} of schedule {schedule} was cancelled: {reason}"),
     "schedule.unreadable": (
         logging.ERROR,

@@ -12,7 +12,9 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from io import TextIOWrapper
+from operator import call
 from typing import Any, Generic, TextIO, TypeVar, cast
 
 from relet.logs import get_logger
@@ -22,6 +24,9 @@ MAX_QUEUED_LINES = 10_000
 
 Line = TypeVar("Line")
 
+Gate = Callable[[Callable[[], object]], object]
+"""A function that decides whether and when a line is written. It receives the function that writes the line."""
+
 
 def set_up(
     stream: TextIO,
@@ -30,6 +35,7 @@ def set_up(
     level: str,
     level_is_default: bool = False,
     context: JobContext = dict[str, object],
+    gate: Gate = call,
     colour: bool = False,
     root: logging.Logger | None = None,
 ) -> logging.Handler | None:
@@ -37,23 +43,23 @@ def set_up(
 
     Returns None if the application has set up logging itself. `form` is "pretty" or "json". `root` is the logger that
     gets the handler, by default the root logger. If `level_is_default` is true, `level` does not override a level that
-    the application has set on the logger `relet`.
+    the application has set on the logger `relet`. The application's own lines pass through `gate`.
     """
     root = root or logging.root
     logger = get_logger()
     if not level_is_default or logger.level == logging.NOTSET:
         logger.setLevel(level.upper())
-    _enable_own_loggers()
+    enable_own_loggers()
     if root.handlers:
         return None
     formatter = JsonFormatter(context) if form == "json" else PrettyFormatter(context, colour=colour)
-    handler = LineHandler(stream, formatter)
+    handler = LineHandler(stream, formatter, gate)
     root.addHandler(handler)
     root.setLevel(level.upper())
     return handler
 
 
-def _enable_own_loggers() -> None:
+def enable_own_loggers() -> None:
     """Re-enable Relet's loggers.
 
     By default, `dictConfig` disables all existing loggers, which would hide every failure.
@@ -61,6 +67,11 @@ def _enable_own_loggers() -> None:
     for name, logger in tuple(logging.root.manager.loggerDict.items()):
         if name.partition(".")[0] == "relet" and isinstance(logger, logging.Logger):
             logger.disabled = False
+
+
+def is_own_record(record: logging.LogRecord) -> bool:
+    """Return whether one of Relet's loggers created this record."""
+    return record.name.partition(".")[0] == "relet"
 
 
 def print_at_once() -> None:
@@ -126,8 +137,9 @@ class LineWriter(Generic[Line]):
 class LineHandler(logging.Handler):
     """Formats records in the calling thread, and writes them to `stream` in a background thread."""
 
-    def __init__(self, stream: TextIO, formatter: logging.Formatter) -> None:
+    def __init__(self, stream: TextIO, formatter: logging.Formatter, gate: Gate = call) -> None:
         super().__init__()
+        self._gate = gate
         self.setFormatter(formatter)
         self._stream = stream
         self._lines = LineWriter[str](self._write)
@@ -137,7 +149,7 @@ class LineHandler(logging.Handler):
             line = self.format(record)
         except Exception:  # noqa: BLE001  a record that cannot be formatted must not fail the code that logs it
             line = f"a log record of {record.name} could not be formatted: {record.pathname}, line {record.lineno}"
-        self._lines.add(line)
+        (call if is_own_record(record) else self._gate)(partial(self._lines.add, line))
 
     def close(self) -> None:
         """Write the queued lines, for one second at most."""

@@ -4,27 +4,10 @@ letters by cause, and recording deployments.
 
 from __future__ import annotations
 
-from relet.job.customer import Holds
-from relet.maintain.tasks import BATCH, BATCH_PAUSE_US
+from relet.maintain.tasks import BATCH, BATCH_PAUSE_US, MAX_TRANSACTION_US
 from relet.runtime.clock import DAY, SECOND, Ids
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.store import Store
-
-
-class RefreshHolds:
-    """Refresh this worker's list of the customers that are paused or throttled."""
-
-    name = "load customer holds"
-    every_us = SECOND
-    runs_when = PendingWork.HOLDS
-
-    def __init__(self, holds: Holds) -> None:
-        self._holds = holds
-
-    def run(self, store: Store) -> int | None:
-        self._holds.update(store.insights.holds())
-        # Keep polling while any customer is paused or throttled, in order to notice when that ends.
-        return self.every_us if self._holds.known else None
 
 
 class WakeHeldJobs:
@@ -57,24 +40,30 @@ class AdvanceBulk:
 
 
 class TrackCauses:
-    """Group dead letters by cause (the same task and error), and raise an alert when a cause is new or has recurred."""
+    """Group dead letters by cause (the same task and error), and raise an alert when a cause is new or has recurred.
+
+    The first run reads all unresolved dead letters, and later runs only the new ones. A dead letter is dated before its
+    transaction commits, so once a minute a run reads further back, in order to find the ones that were committed late.
+    """
 
     name = "causes"
     every_us = 5 * SECOND
     runs_when = PendingWork.DEAD
 
     def __init__(self) -> None:
-        self._seen = (0, 0)
+        self._ran_at = 0
+        self._looked_back_at = 0
 
     def run(self, store: Store) -> int | None:
-        news = store.insights.causes_version()
-        if news != self._seen:
-            store.track_causes()
-            # If an error made this run skip a group of dead letters, the next run retries it.
-            if not store.isolation.has_skipped_items:
-                self._seen = news
-        # Keep polling while any group of dead letters exists, in order to notice when the last one is gone.
-        return self.every_us if any(news) else None
+        now = store.now()
+        looks_back = not 0 <= now - self._looked_back_at < MAX_TRANSACTION_US
+        since = min(now, self._looked_back_at) - MAX_TRANSACTION_US if looks_back else min(now, self._ran_at)
+        store.track_causes(since)
+        # If an error made this run skip a group of dead letters, the next run retries it.
+        if not store.isolation.has_skipped_items:
+            self._ran_at = now
+            self._looked_back_at = now if looks_back else self._looked_back_at
+        return None
 
 
 class PruneAdminRecords:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from functools import partial
 
 from relet.maintain.tasks import BATCH, NotifyWork
-from relet.runtime.clock import MS, SECOND
+from relet.runtime.clock import HOUR, MS, SECOND
+from relet.store.port.flows import EventHorizon
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.store import Store
 
@@ -38,13 +40,37 @@ class SweepFlows:
     every_us = 60 * SECOND
     runs_when = PendingWork.ENDS
 
-    def __init__(self, keep_us: int) -> None:
+    def __init__(self, keep_us: int, plain_tasks: Collection[str] = ()) -> None:
+        """`plain_tasks` names the worker's tasks that are not flows. Their dead letters keep no events."""
         self._keep_us = keep_us
+        self._plain_tasks = plain_tasks
         self._after: bytes | None = None
+        self._horizon: EventHorizon | None = None
+        """The horizon up to which events are being deleted, or None if there are no more to delete."""
+        self._checked_at: int | None = None
 
     def run(self, store: Store) -> int | None:
         self._after = store.isolation.run_one(
             "check of flows", partial(store.sweep_flows, self._after or bytes(16), BATCH)
         )
-        more = store.prune_events(self._keep_us, BATCH) == BATCH
-        return SECOND if more or self._after else None
+        self._horizon = self._horizon or self._new_horizon(store)
+        if self._horizon is not None:
+            pruned = store.prune_events(self._keep_us, BATCH, self._horizon)
+            if pruned < BATCH and not store.isolation.has_skipped_items:
+                self._horizon = None
+            elif pruned == BATCH:
+                return SECOND
+        return SECOND if self._after else None
+
+    def _new_horizon(self, store: Store) -> EventHorizon | None:
+        """Compute the horizon if there are old events, but at most hourly, because that reads every unfinished job."""
+        now = store.now()
+        if self._checked_at is not None and abs(now - self._checked_at) < min(HOUR, self._keep_us):
+            return None
+        self._checked_at = now
+        if not store.has_old_events(self._keep_us):
+            return None
+        after = bytes(16) if self._plain_tasks else None
+        while after is not None:
+            after = store.mark_plain_dead(self._plain_tasks, after, BATCH)
+        return store.event_horizon()

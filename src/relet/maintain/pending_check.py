@@ -5,7 +5,7 @@ This keeps the number of queries from an idle worker low.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from relet.runtime.clock import FAR_PAST, MS, SECOND, Clock
 from relet.store.port.pending_work import PendingWork
@@ -43,8 +43,12 @@ class PendingCheck:
         clock: Clock,
         progress: Callable[[], object],
         session: Callable[[], bytes | None] = lambda: None,
+        tasks: Iterable[str] = (),
     ) -> None:
-        """`progress` returns a value that changes whenever a job finishes on this worker."""
+        """`progress` returns a value that changes whenever a job finishes on this worker.
+
+        `tasks` names the tasks whose inbox rows this worker can enqueue.
+        """
         self.every_us = min(poll_us, IDLE_US)
         self.pending: frozenset[PendingWork] = frozenset(PendingWork)
         """The kinds of work that the last check found."""
@@ -54,6 +58,7 @@ class PendingCheck:
         `PendingCheck` also detects those commands. It found none in its last run, and runs again by this time.
         """
         self._session = session
+        self._tasks = tasks
         self._clock = clock
         self._progress = progress
         self._seen = progress()
@@ -62,7 +67,7 @@ class PendingCheck:
     def run(self, store: Store) -> int | None:
         session_id = self._session()
         # Report the queue depths as due `IDLE_US` early, because this result may be that old when it is used.
-        self.pending = store.pending_work(SOON_US, DEPTH_US - IDLE_US, session_id)
+        self.pending = store.pending_work(SOON_US, DEPTH_US - IDLE_US, session_id, list(self._tasks))
         now = self._clock.steady()
         progress = self._progress()
         if session_id is not None and PendingWork.SESSION_CHANGED not in self.pending:

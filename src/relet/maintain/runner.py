@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from threading import Condition, Thread
+from typing import NamedTuple
 
 from relet.errors import StoreError
 from relet.job.textsafe import describe, stack_of
 from relet.maintain.pending_check import PendingCheck
-from relet.maintain.tasks import BATCH_PAUSE_US, MaintenanceTask
-from relet.runtime.clock import FAR_FUTURE, SECOND, Clock, Rng
+from relet.maintain.schedules import FireSchedules
+from relet.maintain.tasks import BATCH_PAUSE_US, EXIT_CAUSE_WAIT_US, MaintenanceTask, Promote, Reclaim, ReclaimLocal
+from relet.runtime.clock import FAR_FUTURE, MS, SECOND, Clock, Rng
 from relet.runtime.events import Emitter
 from relet.store.connections.connectivity import Connectivity, fail_fast_in_this_thread
 from relet.store.db.quarantine import Quarantine
@@ -23,6 +26,15 @@ FALLBACK_INTERVAL_US = 600 * SECOND
 
 This is a safety net, so that work that `PendingCheck` misses is delayed but still done.
 """
+_SWEEP = "sweep"
+"""The name under which a requested sweep waits for its turn among the tasks."""
+
+
+class SweepResult(NamedTuple):
+    """The result of running, once, each maintenance task that can make jobs ready."""
+
+    has_more_work: bool
+    failed: bool
 
 
 class MaintenanceRunner:
@@ -57,13 +69,15 @@ class MaintenanceRunner:
         self._store: Store | None = None
         self._changed = Condition()
         self._finished = False
+        self._sweep: Future[SweepResult] = Future()
         self._thread = Thread(target=self._serve, name="relet-maintenance", daemon=True)
 
     def start(self) -> None:
         """Start the thread. Repeated calls do nothing."""
         if self._thread.ident is None and not self._finished:
             now = self._clock.steady()
-            self._due = dict.fromkeys(self._tasks, now)
+            with self._changed:
+                self._due = dict.fromkeys([*self._tasks, *self._due], now)
             self._thread.start()
 
     def expedite(self, name: str, in_us: int) -> None:
@@ -73,6 +87,15 @@ class MaintenanceRunner:
             if at < self._due.get(name, FAR_FUTURE):
                 self._due[name] = at
                 self._changed.notify()
+
+    def sweep(self) -> Future[SweepResult]:
+        """Request one run of each task that can make jobs ready, whether or not work was detected for it.
+
+        The sweep follows the tasks that are already due. Wait for its result before requesting another one.
+        """
+        self._sweep = Future()
+        self.expedite(_SWEEP, 0)
+        return self._sweep
 
     def finish(self, timeout_us: int) -> None:
         """Stop the thread after its current task, and wait for it for at most `timeout_us`."""
@@ -84,11 +107,20 @@ class MaintenanceRunner:
 
     def _serve(self) -> None:
         while (name := self._next()) is not None:
+            if name == _SWEEP:
+                self._sweep.set_result(self._run_sweep())
+                continue
             task = self._tasks[name]
             delay_us = self.run_once(task)
             with self._changed:
                 self._schedule(task, delay_us)
         self._close()
+
+    def _run_sweep(self) -> SweepResult:
+        names = [name for name in self._tasks if name in self._runs_when or name in (Reclaim.name, ReclaimLocal.name)]
+        delays = {name: self.run_once(self._tasks[name]) for name in names}
+        has_more_work = any(_has_left_work(name, delay_us) for name, delay_us in delays.items())
+        return SweepResult(has_more_work, failed=not self._retry_us.keys().isdisjoint(names))
 
     def _schedule(self, task: MaintenanceTask, delay_us: int | None) -> None:
         """Schedule the task's next run, unless `expedite` has already set an earlier time.
@@ -155,3 +187,10 @@ class MaintenanceRunner:
         if store is not None:
             with suppress(StoreError):
                 store.close()
+
+
+def _has_left_work(name: str, delay_us: int | None) -> bool:
+    """Return whether a task has left work undone, which it signals by asking to run again after a short pause."""
+    # These two tasks also return the time until something is next due, which may be just as short.
+    longest_pause_us = MS if name in (Promote.name, FireSchedules.name) else EXIT_CAUSE_WAIT_US
+    return delay_us is not None and delay_us <= longest_pause_us

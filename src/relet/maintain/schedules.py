@@ -37,6 +37,8 @@ class FireSchedules(msgspec.Struct):
     ids: Ids
     notify_work: NotifyWork
     emit: Emitter
+    fired_once: set[str] | None = None
+    """If each schedule may fire only once, as in a burst, the names of the schedules that have fired."""
     _unreadable: frozenset[str] = frozenset()
 
     def run(self, store: Store) -> int | None:
@@ -47,12 +49,14 @@ class FireSchedules(msgspec.Struct):
         if due_in_us > 0:
             return None if due_in_us > SOON_US else min(due_in_us, self.every_us)
         unreadable: set[str] = set()
-        still_due: set[str] = set()
+        still_due = set(self.fired_once or ())
         for _ in range(MAX_BATCHES):
             result = store.fire_due(self.ids.jobs, BATCH, still_due)
             self._report(result)
             unreadable |= {schedule for schedule, _ in result.unreadable}
             still_due |= set(result.left)
+            if self.fired_once is not None:
+                self.fired_once.update(firing.schedule for firing in result.fired)
             if result.looked < BATCH:
                 break
         self._unreadable = frozenset(unreadable)
@@ -71,6 +75,8 @@ class FireSchedules(msgspec.Struct):
                 self.emit("schedule.unreadable", schedule=schedule, error=error)
         for schedule, reason in result.disabled:
             self.emit("schedule.disabled", schedule=schedule, reason=reason)
+        for schedule in result.recovered:
+            self.emit("schedule.recovered", schedule=schedule)
 
     def _report_skipped(self, result: FiringRound) -> None:
         """Report the scheduled runs that were skipped.

@@ -357,12 +357,21 @@ class EnforceMaxBacklog:
         self._emit = emit
 
     def run(self, store: Store) -> int | None:
-        for queue in store.insights.queues(self._max_backlog):
+        for queue in self._count_jobs(store):
             store.isolation.run_one(f"queue {queue.name}", partial(self._close_or_reopen, store, queue))
         return None
 
+    def _count_jobs(self, store: Store) -> list[QueueRow]:
+        """Return the queues with exact counts. All queues share the cap on counting, so it is raised until it suffices."""
+        cap = 2 * self._max_backlog
+        while True:
+            queues = store.insights.queues(cap)
+            if max(sum(queue.waiting for queue in queues), sum(queue.scheduled for queue in queues)) < cap:
+                return queues
+            cap *= 8
+
     def _close_or_reopen(self, store: Store, queue: QueueRow) -> None:
-        waiting = queue.ready + queue.scheduled
+        waiting = queue.ready + queue.scheduled + queue.waiting
         if waiting >= self._max_backlog and queue.closed_at is None:
             reason = (
                 f"{self._max_backlog:,} jobs are waiting; the queue reopens automatically below {self._reopen_below:,}"

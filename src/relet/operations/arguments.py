@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Protocol, cast
+from typing import Any, Protocol
 
 import msgspec
 
@@ -12,6 +12,7 @@ from relet.job.by_name import encode_by_name
 from relet.job.codec import Codec
 from relet.job.envelope import require_decrypted
 from relet.job.payload import parse_argument_text
+from relet.job.trailer import stored_arguments
 from relet.operations.operation import Invocation, Name
 from relet.store.db.options import options_of
 
@@ -105,12 +106,9 @@ def _decode_arguments(codec: Codec, text: str) -> dict[str, Any]:
 
 def _decode_raw(text: str) -> dict[str, Any]:
     try:
-        decoded = msgspec.json.decode(text or "{}")
+        return stored_arguments(text or "{}")
     except (msgspec.DecodeError, RecursionError):
-        decoded = None
-    if not isinstance(decoded, dict):
         raise Refused(
             "The job's stored arguments cannot be read, so the job was not changed. "
             "Pass a complete set of new arguments instead."
-        )
-    return cast("dict[str, Any]", decoded)
+        ) from None

@@ -4,6 +4,7 @@ undo.
 
 from __future__ import annotations
 
+from shlex import quote
 from typing import Annotated, Literal
 from uuid import UUID
 
@@ -180,7 +181,8 @@ def stop(call: Invocation, params: OneBulk) -> BulkAction:
 def undo(call: Invocation, params: OneBulk) -> BulkAction:
     """Undo a bulk action.
 
-    Cancelled jobs return as copies with new ids. Retried jobs that have not started yet become dead again.
+    Cancelled jobs return as copies with new ids. Retried jobs that have not started yet become dead again. If
+    a job's queue is closed, the undo is refused or stops at that job. It can be repeated when the queue is open.
     """
     row = _require_row(call.store, params.id)
     request = request_of(row)
@@ -190,7 +192,7 @@ def undo(call: Invocation, params: OneBulk) -> BulkAction:
             f"Jobs were {kind_of(request).past} by this bulk action, which cannot be undone. Nothing was changed."
         )
     if request.verb in ("cancel", "delete"):
-        _require_encryption_keys(call.store, row.id)
+        _require_restorable(call.store, row.id, enqueues=request.verb == "cancel")
     if not call.store.move_bulk(row.id, ("selecting", "running", "done", "stopped"), "undoing"):
         raise Refused(f"Bulk action {params.id} has already been undone. Nothing was changed.")
     action = _run_first_steps(call, row.id)
@@ -206,12 +208,12 @@ def _audit_action(call: Invocation, action: BulkAction, changed: int) -> None:
     call.audit.done, call.audit.became = changed if action.ended_at else None, {"bulk_action": action.id}
 
 
-def _require_encryption_keys(store: Store, action_id: bytes) -> None:
-    """Raise Refused if this process lacks an encryption key that it needs to undo the bulk action.
+def _require_restorable(store: Store, action_id: bytes, *, enqueues: bool) -> None:
+    """Raise Refused if the undo needs an encryption key that this process lacks, or `enqueues` into a closed queue.
 
-    Cancelling or deleting jobs needs no key, but restoring them does. This is checked in advance because an action can
-    be undone only once. Only the first jobs are checked, as a sample.
+    Cancelling or deleting jobs needs no key, but restoring them does. Only the first jobs are checked, as a sample.
     """
+    queues: set[str] = set()
     available = (None, *(store.encryption.key_ids if store.encryption else ()))
     for item in store.insights.bulk_items(action_id, "done", bulk.BATCH_SIZE):
         job = store.insights.job(item.job_id)
@@ -219,6 +221,14 @@ def _require_encryption_keys(store: Store, action_id: bytes) -> None:
             raise Refused(
                 f"The jobs cannot be restored here: key {key_id} is not in RELET_KEYS. Nothing was changed. "
                 "Undo the action where that key is set."
+            )
+        if job is not None and enqueues:
+            queues.add(job.queue)
+    for queue in (store.insights.queue(name, 1) for name in sorted(queues)):
+        if queue.closed_at is not None:
+            raise Refused(
+                f"The jobs cannot be restored now, because queue {queue.name!r} was closed by {queue.closed_by}. "
+                f"Nothing was changed. Open it with `relet queues resume {quote(queue.name)}`, and undo the action again."
             )
 
 

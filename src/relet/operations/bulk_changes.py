@@ -9,12 +9,13 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import NotFound, Refused, UsageError
-from relet.job.envelope import key_of, require_decrypted
+from relet.job.envelope import key_of
+from relet.job.firing import KEPT_UP
 from relet.job.ids import id_text
-from relet.job.job import NewJob, ParentEnd
+from relet.job.job import NewJob, ParentEnd, TimeLimits
 from relet.job.state import State
+from relet.operations.job_copy import copy_of, restored_copy_of
 from relet.operations.matching import PENDING_STATES, JobQuery
-from relet.records.record import decode_string_list
 from relet.runtime.clock import Ids
 from relet.store.db.options import options_of
 from relet.store.port.admin import DeadLetterFacts
@@ -74,6 +75,8 @@ class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     """
     letter: DeadLetterFacts | None = None
     """The job's dead letter, saved when the action retries the job so that an undo can restore it."""
+    time_limits: TimeLimits | None = None
+    """The job's expiry and deadline, saved when the action snoozes the job so that an undo can restore them."""
 
 
 class Backup(msgspec.Struct, frozen=True):
@@ -95,6 +98,11 @@ class BulkRun(NamedTuple):
     ids: Ids
     undo_data: dict[bytes, JobSnapshot | Backup]
     """The data needed to undo the change to each job, by job id. The change functions fill it in."""
+    blocked: dict[bytes, str]
+    """The jobs that an undo cannot restore for now, for example because their queue is closed, with the reasons.
+
+    The undo then stops, and leaves these jobs for the next undo.
+    """
 
     @property
     def reason(self) -> str:
@@ -142,44 +150,65 @@ def _cancel(run: BulkRun, jobs: Jobs) -> list[str]:
     return [why_not(row.id) for row, _ in jobs]
 
 
-def _undo_cancel(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
-    """Undo a cancellation by enqueuing a copy of the job.
+def _undo_cancel(run: BulkRun, jobs: Jobs) -> list[str]:
+    """Undo cancellations by enqueuing a copy of each job.
 
     The original job must stay cancelled, because its cancellation may already have been reported elsewhere.
     """
+    now = run.store.now()
+
+    def restore(_run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
+        if run.blocked:  # Restoring later jobs first would change the order of jobs that have an order key.
+            return run.blocked.setdefault(row.id, next(iter(run.blocked.values())))
+        if why := _why_not_restorable(run, row):
+            return why
+        try:
+            return _enqueue_copy(run, restored_copy_of(row, _copy_id(run, row, snapshot), snapshot.run_at, now))
+        except Refused as error:
+            return run.blocked.setdefault(row.id, str(error))
+
+    return _for_each_job(restore)(run, jobs)
+
+
+def _why_not_restorable(run: BulkRun, row: JobRow) -> str:
+    """Return why a copy cannot take the place of this job, or "" if it can."""
     if row.epoch and run.store.insights.steps(row.id):
         return "it is a flow that had started, and a copy would repeat its steps"
-    return _refusal_unless(row.state, State.CANCELLED) or _enqueue_copy(run, row, snapshot)
+    if (fire := options_of(row.options).fire) is not None:
+        schedule = run.store.insights.schedule(fire.schedule)
+        if fire.cause == KEPT_UP or (schedule is not None and schedule.definition.overlap != "allow"):
+            return f"it is a run of {fire.schedule}, and a copy could run at the same time as that schedule's next run"
+    return _refusal_unless(row.state, State.CANCELLED) or _why_not_independent(run, row)
 
 
 def _run_again(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
-    return _refusal_unless(row.state, *FINISHED) or _enqueue_copy(run, row, snapshot)
+    why = _refusal_unless(row.state, *FINISHED) or _why_not_independent(run, row)
+    return why or _enqueue_copy(run, copy_of(row, _copy_id(run, row, snapshot)))
 
 
-def _enqueue_copy(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
+def _why_not_independent(run: BulkRun, row: JobRow) -> str:
+    """Return how the job is tied to other jobs, which its copy would not be. Return "" if it is not."""
     if not all(_is_unique_key_predecessor(run, row, edge) for edge in run.store.insights.parents(row.id)):
         return "it depends on other jobs, which a copy would not wait for"
     if options_of(row.options).flow is not None:
         return "it is part of a flow, which would not wait for a copy"
+    return ""
+
+
+def _copy_id(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> bytes:
     # Copies of jobs with an order key need fresh, increasing ids, because later bulk actions sort them by id.
     # The ids that were assigned when the jobs were selected are in the wrong order (newest job first).
     if snapshot.provisional:
         snapshot = run.undo_data[row.id] = replace(snapshot, copy_id=run.ids.job(), provisional=False)
-    options = replace(options_of(row.options), batch=None, fire=None, admitted=(), lifted_us=None)
-    options = replace(options, copied_by=None if options.unique is None else run.id.hex())
-    needs = tuple(decode_string_list(row.needs))
-    job = NewJob(
-        snapshot.copy_id,
-        row.task,
-        row.queue,
-        row.priority,
-        require_decrypted(row.args, "The arguments"),
-        options,
-        needs,
-        run_at=snapshot.run_at,
-    )
-    ((stored_id, _),) = run.store.enqueue([job])
-    return "" if stored_id == job.id else _handle_unique_conflict(run, job, stored_id)
+    return snapshot.copy_id
+
+
+def _enqueue_copy(run: BulkRun, copy: NewJob) -> str:
+    """Enqueue a copy. Return the reason why it was not enqueued, or "" if it was."""
+    if copy.options.unique is not None:
+        copy = replace(copy, options=replace(copy.options, copied_by=run.id.hex()))
+    ((stored_id, _),) = run.store.enqueue([copy])
+    return "" if stored_id == copy.id else _handle_unique_conflict(run, copy, stored_id)
 
 
 def _is_unique_key_predecessor(run: BulkRun, row: JobRow, edge: EdgeRow) -> bool:
@@ -218,18 +247,19 @@ def _cancel_copies(run: BulkRun, jobs: Jobs) -> list[str]:
     ]
 
 
-def _snooze(run: BulkRun, row: JobRow, _snapshot: JobSnapshot) -> str:
+def _snooze(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
+    run.undo_data[row.id] = replace(snapshot, time_limits=options_of(row.options).time_limits)
     return _refusal_unless(run.store.snooze(row.id, run.request.run_at), *PENDING_STATES)
 
 
 def _undo_snooze(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
-    """Undo a snooze by restoring the job's previous due time.
+    """Undo a snooze by restoring the job's previous due time, expiry and deadline.
 
     A flow is made due now instead, because the event that it was waiting for may have arrived in the meantime. If not,
     the flow resumes waiting by itself.
     """
     run_at = None if run.store.insights.steps(row.id) else snapshot.run_at
-    return _refusal_unless(run.store.snooze(row.id, run_at), *PENDING_STATES)
+    return _refusal_unless(run.store.snooze(row.id, run_at, snapshot.time_limits), *PENDING_STATES)
 
 
 def _prioritize(run: BulkRun, row: JobRow, _snapshot: JobSnapshot) -> str:
@@ -280,7 +310,9 @@ def _resolve(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
     return "" if run.store.resolve_dead(row.id, True, run.by, note) else "it is not dead"
 
 
-def _reopen(run: BulkRun, row: JobRow, _snapshot: JobSnapshot) -> str:
+def _reopen(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
+    if row.epoch != snapshot.epoch:
+        return "it has run again since it was selected"
     return "" if run.store.resolve_dead(row.id, False, run.by, "") else "it is not dead"
 
 
@@ -349,9 +381,7 @@ class BulkKind(NamedTuple):
 
 _DEAD = (State.DEAD,)
 BULK_KINDS: Mapping[str, BulkKind] = {
-    "cancel": BulkKind(
-        "cancelled", "jobs.cancel-matching", (*PENDING_STATES, State.RUNNING), _cancel, _for_each_job(_undo_cancel)
-    ),
+    "cancel": BulkKind("cancelled", "jobs.cancel-matching", (*PENDING_STATES, State.RUNNING), _cancel, _undo_cancel),
     "snooze": BulkKind(
         "rescheduled",
         "jobs.snooze-matching",

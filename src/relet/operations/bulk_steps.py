@@ -2,9 +2,11 @@
 
     selecting → running → done → undoing → undone
 
-An action that is selecting or running can also be stopped, or undone directly. Steps are run by the process that
-started the action and by any worker. An action therefore needs no free worker slot, and outlives the request or process
-that started it.
+An action that is selecting or running can also be stopped, or undone directly. An undo that meets a closed queue stops,
+and can be repeated.
+
+Steps are run by the process that started the action and by any worker. An action therefore needs no free worker slot,
+and outlives the request or process that started it.
 
 A process holds a lease on the action while it runs a step. The transaction that changes a job also records the change,
 and checks the lease and the action's state. A process that has lost the lease therefore changes nothing.
@@ -63,7 +65,8 @@ JobBatch = list[tuple[JobRow | None, BulkItem]]
 class SelectionCursor(msgspec.Struct, frozen=True):
     """The position that a bulk action has reached in scanning for matching jobs.
 
-    It consists of the index of the job state being scanned, and the id of the last job scanned in that state.
+    It consists of the index of the job state being scanned, and the id of the last job scanned in that state. A
+    running bulk cancel uses `before` again, for its pass over the waiting jobs.
     """
 
     state: int = 0
@@ -149,16 +152,22 @@ def _leased_step(store: Store, row: BulkRow, token: bytes, ids: Ids) -> bool:
     if row.state == "selecting":
         jobs, cursor = _select_next_jobs(store, request_of(row), row)
         items = [_pending_item(store, job, copy_id) for job, copy_id in zip(jobs, ids.jobs(len(jobs)), strict=True)]
-        store.settle_bulk(row._replace(position=_json(cursor)), token, items, "selecting" if cursor else "running")
+        position = SelectionCursor() if cursor is None and request_of(row).verb == "cancel" else cursor
+        store.settle_bulk(row._replace(position=_json(position)), token, items, "selecting" if cursor else "running")
         return True
+    waiting = _next_waiting_items(store, row, STEP_SIZE)
+    if not waiting:
+        row = row._replace(position=_json(None))
 
     def change(selection: Selection) -> int:
         return retry_after_disconnect(SystemClock(), _change_step, store, row, token, ids, selection)
 
     changed = sum(store.isolation.batch(f"jobs of bulk action {id_text(row.id)}", change, STEP_SIZE))
     more = bool(_next_items(store, row, 1))
+    if waiting:
+        row = row._replace(position=_json(SelectionCursor(before=waiting[-1].job_id)))
     store.settle_bulk(row, token, (), row.state if more else "done" if row.state == "running" else "undone")
-    return changed > 0 or not more
+    return changed > 0 or bool(waiting) or not more
 
 
 def _change_step(store: Store, row: BulkRow, token: bytes, ids: Ids, selection: Selection) -> int:
@@ -169,7 +178,7 @@ def _change_step(store: Store, row: BulkRow, token: bytes, ids: Ids, selection: 
     """
     with _visibility(store, decrypts=True):
         return _change_next_jobs(
-            BulkRun(store, row.id, request_of(row), row.created_by, ids, {}), row, token, selection
+            BulkRun(store, row.id, request_of(row), row.created_by, ids, {}, {}), row, token, selection
         )
 
 
@@ -241,18 +250,32 @@ def _change_next_jobs(run: BulkRun, row: BulkRow, token: bytes, selection: Selec
     kind = kind_of(run.request)
     change, (_, *outcomes) = (kind.do, _DO_OUTCOMES) if row.state == "running" else (kind.undo, _UNDO_OUTCOMES)
     assert change is not None, "only an action that supports undo can be in the state 'undoing'"
-    items = selection.take(_next_items(store, row, selection.read_limit), "job")
+    candidates = _next_waiting_items(store, row, selection.read_limit) or _next_items(store, row, selection.read_limit)
+    items = sorted(selection.take(candidates, "job"))
     for jobs in _batches(store, row.id, items, one_per_transaction=kind.one_per_transaction):
         with store.fence_bulk(row, token) as record:
             if record is None:
                 return len(items)
             record += _apply_change(run, change, jobs, *outcomes)
+        if run.blocked:
+            store.move_bulk(row.id, ("undoing",), "stopped")
+            break
     if items:
         # Ignore errors, because a maintenance task also resolves dependencies and reports any job that fails.
         with suppress(Exception):
             # Copied jobs that have a limit or an order key cannot start until their dependencies are resolved.
             store.resolve_dependencies(STEP_SIZE)
     return len(items)
+
+
+def _next_waiting_items(store: Store, row: BulkRow, limit: int) -> list[BulkItem]:
+    """Return the next entries of a bulk cancel whose jobs wait for other jobs, newest first.
+
+    These jobs are cancelled first. Otherwise, cancelling the job that one of them waits for would let it start, for
+    example as the next job of an order key. The action's position is null once they are all cancelled.
+    """
+    cursor = msgspec.json.decode(row.position, type=SelectionCursor | None) if row.state == "running" else None
+    return [] if cursor is None else store.insights.waiting_bulk_items(row.id, limit, cursor.before)
 
 
 def _next_items(store: Store, row: BulkRow, limit: int) -> list[BulkItem]:
@@ -295,6 +318,9 @@ def _apply_change(
             why = restore_deleted(run, item.job_id, backup)
         else:
             why = storable(refusals.get(item.job_id, "it is deleted"))
+        if item.job_id in run.blocked:
+            yield item._replace(why=why)
+            continue
         undo_data = run.undo_data.get(item.job_id)
         yield BulkItem(
             item.job_id,

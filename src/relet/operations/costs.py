@@ -66,10 +66,10 @@ def _validate_grouping(by: Sequence[str]) -> Sequence[str]:
     for name in by:
         if name not in (*GROUP_FIELDS, *TIME_GROUPS):
             raise UsageError(
-                f"by={shown(name)}: unknown grouping; costs are summed by {', '.join((*GROUP_FIELDS, *TIME_GROUPS))}."
+                f"by={shown(name)}: unknown grouping; costs can be grouped by {', '.join((*GROUP_FIELDS, *TIME_GROUPS))}."
             )
     if all(name in by for name in TIME_GROUPS):
-        raise UsageError("by: use either day or hour, not both.")
+        raise UsageError("Costs can be grouped by day or by hour, but not by both.")
     return by
 
 

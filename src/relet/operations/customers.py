@@ -220,4 +220,4 @@ def _read_hold(call: Invocation, params: OneCustomer) -> HoldInfo:
     for customer_hold in call.store.insights.holds():
         if customer_hold.name == hold_name(params.field, params.value):
             return HoldInfo.of(customer_hold)
-    raise NotFound(f"{params.field} {params.value!r} is neither paused nor throttled.")
+    raise NotFound(f"{params.field} {params.value!r} is neither paused nor throttled, so there is nothing to resume.")

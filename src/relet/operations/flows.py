@@ -1,4 +1,4 @@
-"""Operations on flows (multi-step jobs): list them, show their steps, send them events, and undo their steps."""
+"""Operations on flows (multi-step jobs): list them, send them events, and show, skip, repeat or undo their steps."""
 
 from __future__ import annotations
 
@@ -13,14 +13,17 @@ from relet.job.by_name import encode_event
 from relet.job.ids import as_uuid, id_or_none
 from relet.job.moment import from_at
 from relet.job.steps import NAME_BYTES, checked_name
+from relet.job.trailer import stored_value
 from relet.operations.operation import Id, Input, Invocation, Name, PageSize, act, query
 from relet.operations.selection import OneJob, require_job
 from relet.records.flows import FlowInfo, FlowSteps, StepInfo
+from relet.records.output import RedactedText
 from relet.records.record import Record
 from relet.store.port.flows import FlowFilter, FlowRow, NewEvent
 from relet.store.port.insights import Insights
 
 EventName = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_BYTES)]
+StepLabel = Annotated[str, msgspec.Meta(min_length=1, max_length=2 * NAME_BYTES + 2)]
 
 
 class ListFlows(Input):
@@ -111,15 +114,64 @@ def to_event_value(event: str, value: object) -> Any:
     Call this before passing the value to the `emit` operation, because building the operation's input would drop None
     and convert other values.
     """
-    return msgspec.json.decode(_encode_value(event, value, sys.maxsize))
+    return stored_value(_encode_value(event, value, sys.maxsize))
 
 
 def _encode_value(event: str, value: object, max_bytes: int) -> str:
     if value is None:
         raise UsageError(
-            "The value of an event cannot be null, because null means a timeout to a flow. Nothing was emitted."
+            "The value of an event cannot be null, because a waiting flow would take null for a timeout. Nothing was emitted."
         )
     return encode_event(event, value, max_bytes=max_bytes)
+
+
+class OneStep(OneJob):
+    """A flow and one of its steps."""
+
+    step: StepLabel
+    """The step's name, followed by its key in brackets if several steps have that name, such as `sleep[reminder]`."""
+
+
+class StepSkipped(Record, frozen=True):
+    """A flow, and its sleep or wait that is now due."""
+
+    id: UUID
+    step: RedactedText
+
+
+@act("flows.skip", "/flows/{id}/skip")
+def skip(call: Invocation, params: OneStep) -> StepSkipped:
+    """End a flow's sleep now, or let its wait for an event time out now."""
+    job = require_job(call.store, params.id)
+    row = call.store.skip_step(job.id, params.step, call.by)
+    call.audit.done = 1
+    return StepSkipped(UUID(bytes=job.id), row.label)
+
+
+class RetryFrom(OneStep):
+    """A dead flow, and the first of its steps that is to run again."""
+
+    dry_run: bool = False
+
+
+class StepsReset(Record, frozen=True):
+    """A flow that was retried from a chosen step, or would be in a dry run."""
+
+    id: UUID
+    steps: list[RedactedText]
+    """The chosen step and all that the flow first reached after it. Their results are discarded."""
+    dry_run: bool
+
+
+@act("dead.retry-from", "/dead/{id}/retry-from")
+def retry_from(call: Invocation, params: RetryFrom) -> StepsReset:
+    """Retry a dead flow, and run this step and all later ones again. With `dry_run`, only list those steps."""
+    job_id = as_uuid(params.id)
+    rows = call.store.retry_flow_from(job_id.bytes, params.step, call.by, dry_run=params.dry_run)
+    if rows is None:
+        raise NotFound(f"There is no dead letter {job_id}. It may have been retried or deleted.")
+    call.audit.done = int(not params.dry_run)
+    return StepsReset(job_id, [row.label for row in rows], params.dry_run)
 
 
 class UndoStarted(Record, frozen=True):

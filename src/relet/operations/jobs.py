@@ -231,7 +231,7 @@ def enqueue(call: Invocation, params: EnqueueJob) -> EnqueuedJob:
     """
     declared: Mapping[str, Any] = {} if params.by_name else call.app.tasks
     task = find_task(declared, params.task).name if declared else params.task
-    return enqueue_once(call, task, params.args, _enqueue_options(params))
+    return enqueue_once(call, task, params.args, enqueue_options(params))
 
 
 def enqueue_once(call: Invocation, task: str, args: Mapping[str, Any], options: Mapping[str, Any]) -> EnqueuedJob:
@@ -241,7 +241,7 @@ def enqueue_once(call: Invocation, task: str, args: Mapping[str, Any], options: 
     return EnqueuedJob(job.id, task, job.created)
 
 
-def _enqueue_options(params: EnqueueJob) -> dict[str, Any]:
+def enqueue_options(params: EnqueueJob) -> dict[str, Any]:
     """Return the enqueue options that are set in the input. The app validates them."""
     fields = msgspec.structs.asdict(params)
     options = {
@@ -342,7 +342,7 @@ def search(call: Invocation, params: SearchJobs) -> SearchPage:
     matcher = build_matcher(lambda: call.store, params)
     text = params.text or max((condition.partition("=")[2] for condition in params.args or ()), key=len, default="")
     if not text:
-        raise UsageError("There is nothing to search for. Give text=, or args= such as user.id=42.")
+        raise UsageError("There is nothing to search for. Give a text, or a filter on an argument such as user.id=42.")
     job_filter = matcher.store_filter
     until = call.app.clock.steady() + SCAN_TIME_LIMIT_US
     before = id_or_none(params.before)

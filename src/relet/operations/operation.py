@@ -22,6 +22,7 @@ from relet.store.port.page import MAX_PAGE_SIZE
 
 if TYPE_CHECKING:
     from relet.job.breaker import Breaker
+    from relet.job.job import NewJob
     from relet.runtime.clock import Clock
     from relet.runtime.clock import Ids as IdSource
     from relet.settings import Settings
@@ -95,6 +96,10 @@ class Host(Protocol):
         """Enqueue a task whose code may be elsewhere: see `App.enqueue_by_name`."""
         ...
 
+    def write_job(self, job: NewJob) -> EnqueuedHandle:
+        """Enqueue a job that is already built, such as the copy of a stored job."""
+        ...
+
     @property
     def breakers_of_code(self) -> Mapping[str, Breaker]:
         """The circuit breakers that are declared in this process's code, by name."""
@@ -165,7 +170,15 @@ class Invocation(msgspec.Struct):
             self.store = self.held.enter_context(self.app.shared.use())
 
     def enqueue(self, task: str, args: Mapping[str, Any], **options: Any) -> EnqueuedHandle:
-        """Enqueue a job by task name, releasing the app's shared store connection during the call.
+        """Enqueue a job by task name."""
+        return self._without_connection(lambda: self.app.enqueue_by_name(task, args, **options))
+
+    def write_job(self, job: NewJob) -> EnqueuedHandle:
+        """Enqueue a job that is already built."""
+        return self._without_connection(lambda: self.app.write_job(job))
+
+    def _without_connection(self, enqueue: Callable[[], EnqueuedHandle]) -> EnqueuedHandle:
+        """Call `enqueue`, releasing the app's shared store connection during the call.
 
         The app defers enqueues while that connection is reserved. Without the release, this job would be delayed, and
         so would any jobs that it enqueues when it runs inline.
@@ -173,7 +186,7 @@ class Invocation(msgspec.Struct):
         if self.held is not None:
             self.held.close()
         try:
-            return self.app.enqueue_by_name(task, args, **options)
+            return enqueue()
         finally:
             self.yield_connection()
 

@@ -50,7 +50,7 @@ class PrioritizeJobs(ManyJobs, kw_only=True):
 @act("jobs.prioritize-matching", "/jobs/prioritize")
 def prioritize_many(call: Invocation, params: PrioritizeJobs) -> Changes:
     """Change the priority of pending jobs, selected by filters or ids. With `dry_run`, only count them."""
-    return change_each(call, params, PRIORITIZE, _prioritize_step(call, params.priority))
+    return change_each(call, params, PRIORITIZE, _prioritize_step(call, params.priority), in_order=True)
 
 
 def _prioritize_step(call: Invocation, priority: int | str) -> Step:
@@ -83,7 +83,7 @@ class SnoozeJobs(ManyJobs, kw_only=True):
 @act("jobs.snooze-matching", "/jobs/snooze")
 def snooze_many(call: Invocation, params: SnoozeJobs) -> Changes:
     """Reschedule pending jobs, selected by filters or ids. With `dry_run`, only count them."""
-    return change_each(call, params, *_snooze_rule_and_step(call, params.due))
+    return change_each(call, params, *_snooze_rule_and_step(call, params.due), in_order=True)
 
 
 def _snooze_rule_and_step(call: Invocation, due_time: str | float) -> tuple[StateRule, Step]:

@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
 import msgspec
 
 from relet.errors import Refused, UsageError
-from relet.job.envelope import require_decrypted
 from relet.job.ids import id_text
+from relet.job.job import NewJob, options_of
 from relet.job.state import State
+from relet.job.trailer import stored_arguments
 from relet.operations import bulk
+from relet.operations.arguments import encode_arguments
 from relet.operations.bulk import Changes
-from relet.operations.jobs import enqueue_once
+from relet.operations.job_copy import copy_of, with_arguments, with_declaration
 from relet.operations.operation import EnqueuedHandle, Invocation, act
-from relet.operations.selection import ManyJobs, OneJob, SelectedJob, StateRule, require_job, select_jobs
+from relet.operations.selection import ManyJobs, OneJob, SelectedJob, StateRule, oldest_first, require_job, select_jobs
 from relet.records.jobs import Change, EnqueuedJob
-from relet.store.db.options import options_of
 from relet.store.port.rows import JobRow
 
 # "enqueued anew" appears in JSON output, so it must not change. The command line shows "re-enqueued".
@@ -36,51 +37,37 @@ class RunAgain(OneJob):
 
 @act("jobs.run-again", "/jobs/{id}/again", status=201, repeatable=True)
 def run_again(call: Invocation, params: RunAgain) -> EnqueuedJob:
-    """Enqueue a copy of a job with the same task, queue and priority, and optionally with new arguments."""
+    """Enqueue a copy of a job with the same options, and optionally with new arguments."""
     row = require_job(call.store, params.id)
-    options = _copy_options(row)
-    task = call.app.tasks.get(row.task)
-    if params.patch and task is not None and task.spec.order:  # The new arguments may produce a different order key.
-        options.pop("order", None)
-    if not params.patch:
-        options |= _keep_existing_options(call, row, "debounce")
-    return enqueue_once(call, row.task, {**_stored_arguments(row), **params.patch}, options)
+    job = call.write_job(_checked_copy(call, row, call.job_id, params.patch))
+    call.audit.done = int(job.created)
+    return EnqueuedJob(job.id, row.task, job.created)
 
 
 @act("jobs.run-again-matching", "/jobs/again")
 def run_many_again(call: Invocation, params: ManyJobs) -> Changes:
     """Enqueue copies of the succeeded or cancelled jobs that match the filters, or of the jobs in `ids`.
 
-    With `dry_run`, only count them.
+    The oldest job is copied first. Of jobs with the same unique key, only the newest is copied. With `dry_run`, only
+    count them.
     """
-    seen = set[tuple[str, str]]()
+    rule = COPY_FINISHED if params.ids is None else COPY_ANY
+    jobs = oldest_first(select_jobs(call, params, rule))
+    newest = {_unique_key(job.row): job.id for job in jobs if job.row is not None}
 
     def enqueue_copy(selected: SelectedJob) -> Change:
-        row = selected.row
-        job_id = id_text(selected.id)
+        row = call.store.insights.job(selected.id)
         if row is None:
             return COPY_FINISHED.refusal(selected.id, None)
-        if (key := _latest_wins_key(call, row)) is not None:
-            # Detect duplicate unique keys here, because the store would allow one once the first copy has finished.
-            if key in seen:
-                return bulk.refused(job_id, "a newer job with the same unique key replaces it", row.state)
-            seen.add(key)
+        # Detect duplicate unique keys here, because the store would allow one once the first copy has finished.
+        if (key := _unique_key(row)) is not None and newest.get(key, row.id) != row.id:
+            return bulk.refused(id_text(row.id), "a newer job with the same unique key replaces it", row.state)
         try:
-            job = call.enqueue(
-                row.task,
-                _stored_arguments(row),
-                **_copy_options(row),
-                **_keep_existing_options(call, row, "debounce", "replace"),
-            )
+            return copy_result(row, call.write_job(_checked_copy(call, row, call.app.ids.job(), {})))
         except UsageError as error:  # The stored arguments no longer fit the task.
-            return bulk.refused(job_id, str(error), row.state)
-        return copy_result(row, job)
+            return bulk.refused(id_text(row.id), str(error), row.state)
 
-    rule = COPY_FINISHED if params.ids is None else COPY_ANY
-    selected = _move_to_end(call, select_jobs(call, params, rule), partial(_latest_wins_key, call), newest_first=True)
-    return bulk.apply_to_each(
-        call, _ordered_jobs_last(call, selected), enqueue_copy, rule.preview, dry_run=params.dry_run
-    )
+    return bulk.apply_to_each(call, jobs, enqueue_copy, rule.preview, dry_run=params.dry_run)
 
 
 def copy_result(row: JobRow, copy: EnqueuedHandle) -> Change:
@@ -92,62 +79,27 @@ def copy_result(row: JobRow, copy: EnqueuedHandle) -> Change:
     return bulk.done(id_text(row.id), f"{COPY_FINISHED.did} as {copy.id}", row.state)
 
 
-def _ordered_jobs_last(call: Invocation, jobs: Iterable[SelectedJob]) -> Iterator[SelectedJob]:
-    """Move the jobs that have an order key to the end, oldest first.
-
-    Jobs are selected newest first, which would reverse their order.
-    """
-    return _move_to_end(call, jobs, lambda row: options_of(row.options).order is not None, newest_first=False)
-
-
-def _move_to_end(
-    call: Invocation, jobs: Iterable[SelectedJob], which: Callable[[JobRow], object], *, newest_first: bool
-) -> Iterator[SelectedJob]:
-    """Yield the jobs for which `which` is false in their given order, and then the other jobs sorted by age."""
-    last: list[bytes] = []
-    for job in jobs:
-        if job.row is not None and which(job.row):
-            last.append(job.id)
-        else:
-            yield job
-    yield from (SelectedJob(job_id, call.store.insights.job(job_id)) for job_id in sorted(last, reverse=newest_first))
-
-
-def _latest_wins_key(call: Invocation, row: JobRow) -> tuple[str, str] | None:
-    """Return the job's task name and unique key if the task lets a newer duplicate override an older job.
-
-    Otherwise, return None.
-    """
+def _unique_key(row: JobRow) -> tuple[str, str] | None:
+    """Return the job's task name and unique key, or None if it has no such key."""
     key = options_of(row.options).unique
-    return (row.task, key) if key is not None and _keep_existing_options(call, row, "debounce", "replace") else None
+    return None if key is None else (row.task, key)
 
 
-def _stored_arguments(row: JobRow) -> dict[str, Any]:
+def _checked_copy(call: Invocation, row: JobRow, copy_id: bytes, patch: dict[str, Any]) -> NewJob:
+    """Build a copy of the job with the arguments in `patch` changed.
+
+    Raises PayloadError if the task's code is loaded and does not accept the arguments.
+    """
+    copy = copy_of(row, copy_id)
     try:
-        return msgspec.json.decode(require_decrypted(row.args, "The arguments"), type=dict[str, Any])
+        stored = stored_arguments(copy.args)
     except msgspec.MsgspecError:
         raise Refused(f"The arguments of job {id_text(row.id)} cannot be read, so it was not enqueued again.") from None
-
-
-def _copy_options(row: JobRow) -> dict[str, Any]:
-    options: dict[str, Any] = {"queue": row.queue, "priority": row.priority}
-    if (stored := options_of(row.options)).order is not None:
-        # The option `order` is a format template, so escape the braces to use the stored key literally.
-        options["order"] = stored.order.replace("{", "{{").replace("}", "}}")
-        options["order_on_dead"] = "continue" if stored.order_continues else "hold"
-    return options
-
-
-def _keep_existing_options(call: Invocation, row: JobRow, *conflict_modes: str) -> dict[str, Any]:
-    """Return enqueue options that keep a job's copy from overwriting a newer job with the same unique key.
-
-    The result is empty unless the task lets duplicates override a job's arguments, through `rerun` or one of the given
-    `on_conflict` modes.
-    """
+    args = encode_arguments(call, row.task, stored | patch)
     task = call.app.tasks.get(row.task)
-    if task is None or not (task.spec.rerun or task.spec.on_conflict in conflict_modes):
-        return {}
-    return {"on_conflict": "existing", "rerun": False}
+    if patch:
+        return with_arguments(copy, args, task)
+    return copy if task is None else with_declaration(copy, task)
 
 
 RETRY = StateRule(
@@ -157,7 +109,7 @@ RETRY = StateRule(
 
 @act("jobs.retry-matching", "/jobs/retry")
 def retry_many(call: Invocation, params: ManyJobs) -> Changes:
-    """Retry dead jobs, selected by filters or ids, with their counters reset. With `dry_run`, only count them."""
+    """Retry the selected dead jobs, oldest first, with their counters reset. With `dry_run`, only count them."""
 
     def retry_one(job_id: bytes) -> Change:
         if call.store.retry_dead(job_id, None, call.by):
@@ -175,7 +127,7 @@ def retry_many(call: Invocation, params: ManyJobs) -> Changes:
 
     return bulk.apply_in_batches(
         call,
-        _ordered_jobs_last(call, select_jobs(call, params, RETRY)),
+        oldest_first(select_jobs(call, params, RETRY)),
         retry_batch,
         RETRY.preview,
         dry_run=params.dry_run,

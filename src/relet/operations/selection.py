@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from msgspec import Struct
@@ -121,13 +121,18 @@ def is_undo(store: Store, row: JobRow | None) -> bool:
     return flow is not None and flow.undoes is not None
 
 
-def change_each(call: Invocation, params: ManyJobs, rule: StateRule, change: Step) -> Changes:
-    """Apply `change` to the selected jobs, one per transaction."""
+def change_each(
+    call: Invocation, params: ManyJobs, rule: StateRule, change: Step, *, in_order: bool = False
+) -> Changes:
+    """Apply `change` to the selected jobs, one per transaction. With `in_order`, the oldest job is changed first."""
 
     def change_job(job: SelectedJob) -> Change:
         return rule.result(job.id, change(job.id))
 
-    return bulk.apply_to_each(call, select_jobs(call, params, rule), change_job, rule.preview, dry_run=params.dry_run)
+    selected = select_jobs(call, params, rule)
+    return bulk.apply_to_each(
+        call, oldest_first(selected) if in_order else selected, change_job, rule.preview, dry_run=params.dry_run
+    )
 
 
 def select_jobs(call: Invocation, params: ManyJobs, rule: StateRule) -> Iterator[SelectedJob]:
@@ -138,6 +143,15 @@ def select_jobs(call: Invocation, params: ManyJobs, rule: StateRule) -> Iterator
     # All ids are parsed first, so that an invalid id fails the call before anything is changed.
     job_ids = dict.fromkeys([as_uuid(text).bytes for text in params.ids])
     return (SelectedJob(job_id, call.store.insights.job(job_id)) for job_id in job_ids)
+
+
+def oldest_first(jobs: Iterable[SelectedJob]) -> list[SelectedJob]:
+    """Sort the jobs by age, for an action that puts each job at the end of its queue.
+
+    The rows lose their arguments, results and errors, because all of them are held in memory.
+    """
+    rows = {job.id: job.row and job.row._replace(args="", result=None, error=None) for job in jobs}
+    return [SelectedJob(job_id, rows[job_id]) for job_id in sorted(rows)]
 
 
 def _matching_jobs(call: Invocation, matcher: Matcher, states: Sequence[State]) -> Iterator[SelectedJob]:

@@ -54,5 +54,5 @@ def delete(call: Invocation, params: OneView) -> SavedView:
 def _read_view(call: Invocation, params: OneView) -> SavedView:
     match = next((view for view in ls.run(call, params).views if view.name == params.name), None)
     if match is None:
-        raise NotFound(f"There is no saved view {params.name!r}.")
+        raise NotFound(f"There is no saved view {params.name!r} on the dashboard.")
     return match

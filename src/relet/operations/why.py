@@ -25,7 +25,7 @@ def why(call: Invocation, params: OneJob) -> WhyJob:
     row = require_job(call.store, params.id)
     situation = call.store.insights.why(row.id)
     if situation is None:
-        raise NotFound(f"Job {params.id} was removed a moment ago.")
+        raise NotFound(f"Job {params.id} was deleted while its state was being read.")
     # On the command line, do not look up the task's retry limit, because that would import the user's code.
     task = None if call.visitor.via == "cli" else call.app.tasks.get(row.task)
     if task is not None and situation.max_attempts is None:

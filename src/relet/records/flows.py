@@ -38,7 +38,7 @@ class StepInfo(Record, frozen=True):
     flow ended.
     """
     detail: RedactedText
-    """A description of what the step is waiting for, or of who emitted its event."""
+    """A description of what the step is waiting for, or of who emitted its event or skipped it."""
     started_at: datetime
     ended_at: datetime | None
     due_at: datetime | None
@@ -65,9 +65,9 @@ class StepInfo(Record, frozen=True):
     def of(cls, row: StepRow, flow: FlowRow) -> StepInfo:
         """Build the record from the rows of a step and its flow."""
         state = _state(row, flow)
-        answered = f"emitted by {row.said_by}" if row.said_by else ""
+        answered = f"{'skipped' if row.value is None else 'emitted'} by {row.said_by}" if row.said_by else ""
         return cls(
-            name=row.name,
+            name=row.event if row.kind is StepKind.WAIT else row.name,
             key=row.key,
             round=row.round,
             kind=row.kind.value,
@@ -222,3 +222,9 @@ class FlowCheck(Record, frozen=True):
     """
     unknown_tasks: tuple[str, ...]
     error: RedactedText
+    stranded: tuple[RedactedText, ...] = ()
+    """The open waits, sleeps and child jobs that the code no longer reaches. The flow stays asleep for them."""
+    replaced: tuple[RedactedText, ...] = ()
+    """The finished waits, sleeps and readings of the clock that the code would repeat under another name or key."""
+    unfit: tuple[RedactedText, ...] = ()
+    """A description of each recorded result that no longer fits its task's return type or its undo task."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
 
 from relet.errors import UsageError
@@ -25,7 +26,12 @@ def ago(when: datetime | str | None, now: int) -> str:
 
 def clock(when: datetime | str | None) -> str:
     """Format a time in this host's time zone, to the second."""
-    return _datetime(when).astimezone().strftime("%Y-%m-%d %H:%M:%S %z") if when else ""
+    if not when:
+        return ""
+    moment = _datetime(when)
+    with suppress(OSError):  # Windows knows no local time after the year 3000.
+        moment = moment.astimezone()
+    return moment.strftime("%Y-%m-%d %H:%M:%S %z")
 
 
 def _datetime(when: datetime | str) -> datetime:

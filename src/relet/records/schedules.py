@@ -78,6 +78,10 @@ class RoutineStatus(Record, frozen=True):
     """The policy if the routine is due while its previous run is unfinished: "skip" the new run, "allow" both, or
     "queue" the new run.
     """
+    next_trial_at: datetime | None = None
+    """The time at which a routine that its default failure limit has disabled tries again. A routine that runs only
+    when triggered accepts a trigger from then on.
+    """
 
     @classmethod
     def of(cls, row: ScheduleRow, **more: Any) -> Self:
@@ -95,6 +99,7 @@ class RoutineStatus(Record, frozen=True):
             waits_for=row.unmet,
             due_since=from_at_or_none(row.progress.pending_at),
             next_due_at=from_at_or_none(row.due_at),
+            next_trial_at=from_at_or_none(row.trial_at),
             consecutive_failures=row.failures,
             last_run_at=from_at_or_none(row.fired_at),
             last_end_at=from_at_or_none(row.ended_at),

@@ -9,6 +9,7 @@ from msgspec import field
 
 from relet.job import run_conditions
 from relet.job.moment import from_at_or_none
+from relet.job.requirements import CURRENT_FLOWS
 from relet.records.output import RedactedText
 from relet.records.record import Record, decode_string_list
 from relet.runtime.clock import SECOND
@@ -87,7 +88,7 @@ class WorkerInfo(Record, frozen=True):
             name=row.worker,
             queues=tuple(decode_string_list(row.queues)),
             tasks=tuple(decode_string_list(row.tasks)),
-            offers=tuple(decode_string_list(row.offers)),
+            offers=tuple(offer for offer in decode_string_list(row.offers) if offer != CURRENT_FLOWS),
             seat_holder=row.holder,
             asked=row.verb,
             state=_state(row),
@@ -152,3 +153,27 @@ class RecoveredWorker(Record, frozen=True):
     def of(cls, row: Reclaimed) -> RecoveredWorker:
         """Build the record from the store's result of taking back a lost worker's jobs."""
         return cls(UUID(bytes=row.session_id), row.worker, row.returned, row.dead, row.cancelled)
+
+
+class BurstSummary(Record, frozen=True):
+    """What `relet worker --burst` has run, and the jobs that are left in its queues."""
+
+    complete: bool
+    """False if a signal or a command stopped the worker before it had run everything that was due."""
+    seconds: float
+    succeeded: int
+    retried: int
+    """The number of failed attempts after which the job had attempts left."""
+    dead: int
+    """The number of jobs that this worker's runs made dead letters."""
+    cancelled: int
+    ready: int
+    """The number of jobs that are due, but that this worker could not run, for example because of a pause."""
+    scheduled: int
+    waiting: int
+    running: int
+    """The number of jobs that other workers hold."""
+    paused_queues: tuple[str, ...]
+    """The paused queues that have ready jobs."""
+    next_due_at: datetime | None
+    """The earliest time at which a job or a routine of any queue is due. It may have passed during the burst."""

@@ -9,10 +9,10 @@ import os
 import random
 import time
 from base64 import urlsafe_b64encode
-from pathlib import Path
 from typing import Protocol
 
 from relet.runtime.forksafe import ProcessLock
+from relet.runtime.platform.host import boot_id
 
 MS = 1_000
 SECOND = 1_000_000
@@ -108,11 +108,8 @@ class ManualClock:
 
 
 def _boot_id() -> str:
-    """Return the kernel's boot id. If the system has none, derive one from the boot time, to the minute."""
-    try:
-        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    except OSError:
-        return f"boot-{(time.time_ns() - time.monotonic_ns()) // 60_000_000_000}"
+    """Return the system's boot id. If it has none, derive one from the boot time, to the minute."""
+    return boot_id() or f"boot-{(time.time_ns() - time.monotonic_ns()) // 60_000_000_000}"
 
 
 class Ids:

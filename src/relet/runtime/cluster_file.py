@@ -17,10 +17,11 @@ It is also the name of the folder next to the file in which nodes keep their dat
 
 
 def is_ours(file: Path) -> bool:
-    """Return whether the file describes a Relet cluster."""
+    """Return whether the file describes a Relet cluster, or is empty, as it is after a failed copy."""
     try:
         # In a UTF-16 file, NUL bytes separate the letters, so remove them before searching for the table name.
-        return TABLE.encode() in file.read_bytes().replace(b"\0", b"")
+        content = file.read_bytes().replace(b"\0", b"")
+        return TABLE.encode() in content or not content.strip()
     # If the file is unreadable, treat it as Relet's when the cluster's data folder is next to it.
     # The user then gets an error, instead of silently using a local SQLite file that no worker reads.
     except PermissionError:

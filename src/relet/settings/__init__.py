@@ -68,6 +68,8 @@ class Settings(msgspec.Struct, frozen=True):
     seat_rank: int
     seat_failback: str
     max_payload_bytes: int
+    max_flow_records: int
+    max_flow_results_bytes: int
     max_backlog: int
     keep_finished_us: int
     keep_dead_us: int

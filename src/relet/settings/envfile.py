@@ -1,4 +1,4 @@
-"""Parse `.env` files, following the page "Syntax for environment files" of the Docker Compose documentation.
+"""Parse `.env` files as Docker Compose does, with the differences that docs/how-to/supervisor.md lists.
 
 Relet has its own parser because the available libraries skip lines that they do not understand, and expand variables
 inside single quotes.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections import ChainMap
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -15,18 +16,25 @@ from relet.errors import UsageError
 from relet.job.textfile import decode_text_file
 
 _BLANKS_AND_COMMENTS = re.compile(r"(?:[^\S\n]*(?:#[^\n]*)?\n)*[^\S\n]*(?:#[^\n]*\Z)?")
-_NAME = re.compile(r"(?:export[^\S\n]+)?(?P<name>[A-Za-z_][\w.-]*)[^\S\n]*(?:=|:(?=\s))[^\S\n]*")
+_NAME = re.compile(
+    r"(?:export[^\S\n]+)?(?P<name>\w[\w.\[\]-]*)[^\S\n]*(?:(?P<assigned>=|:(?=\s|\Z))[^\S\n]*|(?=\n|\Z))"
+)
 _VALUE = re.compile(
-    r"""(?: '(?P<literal>(?:[^'\\]|\\.)*)' | "(?P<quoted>(?:[^"\\]|\\.)*)" ) [^\S\n]* (?:(?<=\s)\#[^\n]*)? (?=\n|\Z)
+    r"""(?: '(?P<literal>(?:[^'\\]|\\.)*)' | "(?P<quoted>(?:[^"\\]|\\.)*)" ) [^\S\n]* (?:\#[^\n]*)? (?=\n|\Z)
       | (?P<mark>['"]) (?P<whole>[^\n]*) (?P=mark) [^\S\n]* (?=\n|\Z)
-      | (?P<plain>(?!['"])[^\n]*)
+      | (?!['"]) (?P<plain>[^\n]*?) (?:(?<=\s)\#[^\n]*)? (?=\n|\Z)
     """,
     re.VERBOSE | re.DOTALL,
 )
-_COMMENT = re.compile(r"(?:^|\s+)#.*")
-_ESCAPE = re.compile(r"\\(.)", re.DOTALL)
-_ESCAPED = {"n": "\n", "r": "\r", "t": "\t"}
-_VARIABLE = re.compile(r"\$\{(?P<name>\w+)(?:(?P<colon>:?)-(?P<otherwise>[^}]*))?\}")
+_REFERENCE = r"\$\{(?P<name>\w+)(?:\}|(?P<operator>:?[-+?]))"
+_SPECIAL_UNQUOTED = re.compile(_REFERENCE)
+_SPECIAL_QUOTED = re.compile(rf'{_REFERENCE}|\\(?P<escape>[abfnrtv$"\\]|0[0-3][0-7][0-7])')
+_ESCAPES = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v"}
+_MAX_NESTING = 20
+
+
+class _InvalidValueError(Exception):
+    """A value cannot be expanded. The message completes a sentence that begins with the line number."""
 
 
 def read_env_file(path: Path, before: Mapping[str, str] | None = None) -> dict[str, str]:
@@ -39,57 +47,114 @@ def read_env_file(path: Path, before: Mapping[str, str] | None = None) -> dict[s
         text = decode_text_file(path.read_bytes(), path)
     except OSError as error:
         raise UsageError(f"env_file: {path} cannot be read: {error.strerror}.") from None
+    return parse_env_file(text, path, {**os.environ, **(before or {})})
+
+
+def parse_env_file(text: str, path: Path, environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that the text of an env file defines. `path` is only used in messages."""
     defined: dict[str, str] = {}
+    known = ChainMap(defined, dict(environment))
     for line, name, value in _entries(text, path):
-        if (expanded := _expand(value, {**os.environ, **(before or {}), **defined})) is None:
-            raise UsageError(
-                f"env_file: line {line} of {path} has a ${{NAME}} that is not set. Set it on an earlier line, "
-                "give it a default with ${NAME:-default}, or put the value in single quotes to keep it literally."
-            )
-        defined[name] = expanded
+        try:
+            if value is not None:
+                defined[name] = _resolve(value, known)
+            elif name in known:  # A name without a value passes on the variable of the environment.
+                defined[name] = known[name]
+        except _InvalidValueError as problem:
+            raise UsageError(f"env_file: line {line} of {path} {problem}") from None
     return defined
 
 
-def _entries(text: str, path: Path) -> Iterator[tuple[int, str, re.Match[str]]]:
-    """Yield the line number, the name and the regex match of the value for each variable in the file."""
-    position = _end_of_match(_BLANKS_AND_COMMENTS.match(text))
+def _entries(text: str, path: Path) -> Iterator[tuple[int, str, re.Match[str] | None]]:
+    """Yield the line number, the name and the regex match of the value, if any, for each variable in the file."""
+    position = _skip_comments(text, 0)
     while position < len(text):
         line = text.count("\n", 0, position) + 1
         name = _NAME.match(text, position)
         if name is None:
             raise UsageError(f"env_file: line {line} of {path} is not NAME=value.")
-        value = _VALUE.match(text, name.end())
-        if value is None:
+        value = None
+        if name["assigned"] and (value := _VALUE.match(text, name.end())) is None:
             raise UsageError(f"env_file: the quotes that begin in line {line} of {path} are not closed properly.")
         yield line, name["name"], value
-        position = _end_of_match(_BLANKS_AND_COMMENTS.match(text, value.end()))
+        position = _skip_comments(text, (value or name).end())
 
 
-def _end_of_match(match: re.Match[str] | None) -> int:
-    return match.end() if match else 0
+def _skip_comments(text: str, position: int) -> int:
+    match = _BLANKS_AND_COMMENTS.match(text, position)
+    return match.end() if match else position
 
 
-def _expand(value: re.Match[str], known: Mapping[str, str]) -> str | None:
-    """Return the value with its quotes, escapes and `${NAME}` references resolved, or None if it refers to an unset
-    variable.
-    """
+def _resolve(value: re.Match[str], known: Mapping[str, str]) -> str:
+    """Return the value with its quotes, escapes and references resolved."""
     if value["literal"] is not None:
-        return value["literal"].replace("\\'", "'")
-    if value["whole"] is not None:  # The quoted value contains quotes itself, as in "{"a": 1}", and is taken literally.
-        return value["whole"]
-    text = _COMMENT.sub("", value["plain"]).rstrip() if value["quoted"] is None else value["quoted"]
+        text = value["literal"].replace("\\'", "'")
+    elif value["whole"] is not None:  # The quoted value contains quotes itself, as in "{"a": 1}".
+        text = value["whole"]
+    elif value["quoted"] is not None:
+        text = _expand(value["quoted"], _SPECIAL_QUOTED, known)
+    else:
+        text = _expand(value["plain"].rstrip(), _SPECIAL_UNQUOTED, known)
+    if "\0" in text:
+        raise _InvalidValueError("has a NUL character, which an environment variable cannot hold. Remove it.")
+    return text
+
+
+def _expand(text: str, special: re.Pattern[str], known: Mapping[str, str], depth: int = 0) -> str:
+    """Replace the references and escapes that `special` finds. Any other `$` or backslash stays as it is."""
+    if depth > _MAX_NESTING:
+        raise _InvalidValueError(f"nests ${{...}} deeper than {_MAX_NESTING} levels. Split it into several variables.")
     parts: list[str] = []
     position = 0
-    for reference in _VARIABLE.finditer(text):
-        replacement = known.get(reference["name"])
-        if replacement is None or (reference["colon"] and not replacement):
-            replacement = reference["otherwise"]
-        if replacement is None:
-            return None
-        parts += _unescape(text[position : reference.start()], value), replacement
-        position = reference.end()
-    return "".join((*parts, _unescape(text[position:], value)))
+    while found := special.search(text, position):
+        parts.append(text[position : found.start()])
+        position = found.end()
+        if found["name"] is None:
+            parts.append(_unescape(found["escape"]))
+        elif not found["operator"]:
+            parts.append(_variable(found["name"], known))
+        elif (end := _closing_brace(text, position)) is None:
+            parts.append(found[0])
+        else:
+            value = _value_unless_replaced(found["name"], found["operator"], known)
+            parts.append(_expand(text[position:end], special, known, depth + 1) if value is None else value)
+            position = end + 1
+    return "".join((*parts, text[position:]))
 
 
-def _unescape(text: str, value: re.Match[str]) -> str:
-    return text if value["quoted"] is None else _ESCAPE.sub(lambda match: _ESCAPED.get(match[1], match[1]), text)
+def _unescape(escape: str) -> str:
+    return chr(int(escape, 8)) if escape.isdigit() else _ESCAPES.get(escape, escape)
+
+
+def _closing_brace(text: str, start: int) -> int | None:
+    """Return the position of the brace that closes the reference whose operand begins at `start`."""
+    depth = 1
+    for position in range(start, len(text)):
+        depth += (text[position] == "{") - (text[position] == "}")
+        if not depth:
+            return position
+    return None
+
+
+def _variable(name: str, known: Mapping[str, str]) -> str:
+    if name not in known:  # The message leaves out the name, because it may be a part of a password.
+        raise _InvalidValueError(
+            "has a ${NAME} that is not set. Set it on an earlier line, give it a default with ${NAME:-default}, "
+            "or put the value in single quotes to keep it literally."
+        )
+    return known[name]
+
+
+def _value_unless_replaced(name: str, operator: str, known: Mapping[str, str]) -> str | None:
+    """Evaluate a reference such as `${NAME:-operand}`. Returns None if the result is the operand.
+
+    With a colon in the operator, an empty variable counts as unset.
+    """
+    is_set = bool(known.get(name)) if operator.startswith(":") else name in known
+    if operator.endswith("+"):
+        return None if is_set else ""
+    if operator.endswith("?") and not is_set:
+        raise _InvalidValueError(
+            f"requires the variable {name}, which has no value. Set it in the environment or on an earlier line."
+        )
+    return known[name] if is_set else None

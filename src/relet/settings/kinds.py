@@ -5,7 +5,6 @@ Each type defines how a value is parsed from a flag, an environment variable or 
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, cast
@@ -24,6 +23,7 @@ from relet.job.requirements import offers, parse
 from relet.job.textsafe import one_line, shown
 from relet.job.webhook import checked_secret
 from relet.job.webhook_address import parse_networks
+from relet.runtime.platform.host import node_name
 
 _MAX_SHARE = 10_000
 _SAFE_PASSWORD_CHARS = "%!$&'()*+,;=:"
@@ -59,8 +59,7 @@ def host_and_pid(pid: int) -> str:
 
     Characters that a worker name cannot contain are dropped from the host name.
     """
-    host = os.uname().nodename if hasattr(os, "uname") else os.environ.get("COMPUTERNAME", "host")
-    safe_host = "".join(c for c in host if c.isascii() and c.isprintable() and c != " ")[: WORKER_BYTES // 2]
+    safe_host = "".join(c for c in node_name() if c.isascii() and c.isprintable() and c != " ")[: WORKER_BYTES // 2]
     return f"{safe_host or 'host'}-{pid}"
 
 
@@ -120,7 +119,7 @@ def _parse_address(value: object, name: str) -> str:
 
 
 def _parse_count(value: object, name: str) -> int:
-    if isinstance(value, str) and value.strip().lstrip("-").isdecimal() and len(value) <= 20:
+    if isinstance(value, str) and value.strip().removeprefix("-").isdecimal() and len(value) <= 20:
         value = int(value)
     if not isinstance(value, int) or isinstance(value, bool):
         raise UsageError(f"{name}: {shown(value)} is not a whole number.")
@@ -212,10 +211,7 @@ def _parse_offers(value: object, name: str) -> tuple[str, ...]:
         return tuple(sorted(offers(cast("Mapping[str, str]", value))))
     if isinstance(value, Iterable):
         return parse(",".join(str(token) for token in cast("Iterable[object]", value)))
-    raise UsageError(
-        f"{name}: {shown(value)} is not a list of offers (the capabilities of this worker). Use the form "
-        "gpu=a100,region=eu."
-    )
+    raise UsageError(f"{name}: {shown(value)} is not a list of worker capabilities. Use the form gpu=a100,region=eu.")
 
 
 def _parse_networks(value: object, name: str) -> tuple[str, ...]:

@@ -206,6 +206,20 @@ TABLE: tuple[Setting, ...] = (
         between(1024, 64 * 1024 * 1024, "must be between 1K and 64M: jobs are read and written many at a time"),
     ),
     Setting(
+        "max_flow_records",
+        kinds.COUNT,
+        10_000,
+        "How many steps, waits and child jobs one flow may record. A flow reads them all each time it resumes.",
+        between(10, 1_000_000, "must be between 10 and 1000000: a flow reads all its records each time it resumes"),
+    ),
+    Setting(
+        "max_flow_results",
+        kinds.SIZE,
+        16 * 1024 * 1024,
+        "The size limit of all recorded results of one flow together.",
+        between(1024, 1024**3, "must be between 1K and 1G: a flow reads all its results each time it resumes"),
+    ),
+    Setting(
         "max_backlog",
         kinds.COUNT,
         0,
@@ -272,7 +286,7 @@ TABLE: tuple[Setting, ...] = (
         "",
         "A local directory for the lock files by which workers on one host notice at once that another has died.",
         example="/run/relet",
-        default_description="/tmp/relet-UID",
+        default_description="/tmp/relet-UID; on Windows, relet-locks in the temporary directory",
     ),
     Setting(
         "webhook_slots",

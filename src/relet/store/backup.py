@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 from pathlib import Path
 from shutil import which
-from tempfile import NamedTemporaryFile
+from tempfile import TemporaryDirectory
 
-from relet.errors import StoreUnavailable, UsageError
+from relet.errors import Refused, StoreUnavailable, UsageError
 from relet.store.open import is_cluster, sqlite_file
 
 BACKUP_ACTION = "store.backup"
 """The action name under which the audit log records a backup."""
+_LACKS_PRIVILEGE = re.compile(r"permission denied for (table|sequence)|lack SELECT privilege")
 
 
 def backup_suffix(url: str) -> str:
@@ -26,7 +28,8 @@ def backup(url: str, target: Path) -> str:
     """Write a consistent snapshot of the store to a new file, and sync that file to disk.
 
     Returns the reason why the backup may be out of date, or "" if it is current. Only a cluster's backup can be out of
-    date. Raises StoreUnavailable if the backup failed, and UsageError if this store cannot be backed up.
+    date. Raises StoreUnavailable if the backup failed, Refused if the database role lacks a privilege, and UsageError
+    if this store cannot be backed up.
     """
     file = sqlite_file(url)
     stale_reason = ""
@@ -40,7 +43,7 @@ def backup(url: str, target: Path) -> str:
         stale_reason = maintenance.backup(config.locate(url), target)
     else:
         _dump_postgres(url, target)
-    with target.open("rb") as written:
+    with target.open("r+b") as written:  # Windows syncs only a file that is open for writing.
         os.fsync(written.fileno())
     return stale_reason
 
@@ -68,7 +71,7 @@ def _dump_postgres(url: str, target: Path) -> None:
     address = primary_of(Address.parse(url))
     options, secrets = address.split_secrets()
     env = {**os.environ, "PGPASSWORD": secrets.pop("password")} if "password" in secrets else {**os.environ}
-    with NamedTemporaryFile("w", prefix="relet-", encoding="utf-8") as service:
+    with TemporaryDirectory(prefix="relet-") as private_folder:
         # Pass secrets other than the password to pg_dump in a PostgreSQL service file.
         # libpq has no environment variables for these secrets, and every user can read a command line.
         if secrets:
@@ -78,10 +81,12 @@ def _dump_postgres(url: str, target: Path) -> None:
                     "from the URL. "
                     "Nothing was written. Move these settings into the service file."
                 )
-            service.write("\n".join(["[relet]", *(f"{key}={value}" for key, value in secrets.items()), ""]))
-            service.flush()
+            service = Path(private_folder, "pg_service.conf")
+            service.touch(0o600)
+            lines = ["[relet]", *(f"{key}={value}" for key, value in secrets.items()), ""]
+            service.write_text("\n".join(lines), encoding="utf-8")
             options["service"] = "relet"
-            env["PGSERVICEFILE"] = service.name
+            env["PGSERVICEFILE"] = str(service)
         process = subprocess.run(
             [
                 program,
@@ -96,7 +101,14 @@ def _dump_postgres(url: str, target: Path) -> None:
             check=False,
         )
     if process.returncode:
-        error_lines = process.stderr.strip().splitlines()
-        raise StoreUnavailable(
-            f"The backup of {address.shown} failed: {error_lines[0] if error_lines else 'pg_dump reported no reason'}."
-        )
+        reason = process.stderr.strip().partition("\n")[0] or "pg_dump reported no reason"
+        failed = f"The backup of {address.shown} failed: {reason}."
+        if _LACKS_PRIVILEGE.search(reason):
+            raise Refused(
+                f"{failed} Nothing was written. The role must be able to read every table and sequence. As their owner, "
+                f'run: grant select on all tables in schema "{address.schema}" to ROLE; '
+                f'grant select on all sequences in schema "{address.schema}" to ROLE'
+            )
+        if "server version mismatch" in reason:
+            raise UsageError(f"{failed} Nothing was written. Install a pg_dump that is at least as new as the server.")
+        raise StoreUnavailable(failed)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import lru_cache
+from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -111,6 +112,13 @@ def _url_without_secrets(url: str) -> str:
 
 
 def require_psycopg() -> None:
-    """Raise SettingsError if PostgreSQL's driver is not installed."""
+    """Raise SettingsError if PostgreSQL's driver is not installed, or finds no libpq."""
     if find_spec("psycopg") is None:
         raise SettingsError("PostgreSQL needs the driver psycopg 3. Install it with: pip install 'relet[postgres]'")
+    try:
+        import_module("psycopg")
+    except ImportError as error:
+        raise SettingsError(
+            "The driver psycopg cannot load PostgreSQL's library libpq. Install your system's package, such as libpq5, "
+            "or the driver's binary wheel with: pip install 'relet[postgres]'"
+        ) from error

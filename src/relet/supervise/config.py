@@ -91,7 +91,7 @@ def _signal(value: object, name: str) -> signal.Signals:
 def _count(value: object, name: str) -> int:
     number: int = kinds.COUNT.read(value, name)
     if number < 0:
-        raise UsageError(f"{name}: {number} is negative.")
+        raise UsageError(f"{name}: {number} is negative. Give zero or more.")
     return number
 
 
@@ -113,11 +113,24 @@ def _instances(value: object, name: str) -> int:
 def _address(value: object, name: str) -> tuple[str, int]:
     """Parse HOST:PORT, or a bare port, which then listens on 127.0.0.1."""
     host, _, port = str(value).rpartition(":")
-    if not port.isdecimal() or not 0 < int(port) < 65_536:
+    if not _is_port(port) or int(port) == 0:
         raise UsageError(
             f'{name}: {shown(value)} is not an address. Write "127.0.0.1:8000", or "0.0.0.0:8000" for all interfaces.'
         )
     return host.strip("[]") or "127.0.0.1", int(port)
+
+
+def _is_port(text: str) -> bool:
+    return text.isdecimal() and len(text) <= 5 and int(text) < 65_536
+
+
+def _folder(value: object, name: str) -> str:
+    """Parse a path, and expand a leading `~` or `~user`."""
+    text: str = kinds.TEXT.read(value, name)
+    try:
+        return str(Path(text).expanduser()) if text else ""
+    except RuntimeError:
+        raise UsageError(f"{name}: the home folder in {shown(text)} is unknown. Write the full path.") from None
 
 
 def _exit_codes(value: object, name: str) -> tuple[int, ...]:
@@ -140,7 +153,7 @@ def _cron(value: object, name: str) -> str:
 
 PROGRAM_KEYS = {
     "instances": SectionKey("instances", _instances),
-    "cwd": SectionKey("cwd", kinds.TEXT.read),
+    "cwd": SectionKey("cwd", _folder),
     "listen": SectionKey("listens", _address),
     "stop_signal": SectionKey("stop_signal", _signal),
     "kill_timeout": SectionKey("kill_timeout_us", _duration),
@@ -189,7 +202,7 @@ def programs(cwd: Path) -> list[Program]:
     if not named:
         named = _default_programs()
     try:
-        _check_names(named)
+        check_program_names(named)
         return [_ProgramBuilder(name, file).program({**common, **section}) for name, section in named.items()]
     except SettingsError:
         raise  # A SettingsError already names the source of the value.
@@ -197,7 +210,7 @@ def programs(cwd: Path) -> list[Program]:
         raise SettingsError(f"{error}\nThis is set in [{TABLE}] of {file}. Nothing was changed.") from None
 
 
-def _check_names(names: Collection[str]) -> None:
+def check_program_names(names: Collection[str]) -> None:
     """Raise UsageError if a program's name cannot be a log file's name or collides with another program's instance.
 
     For example, "web-2" is reserved for the second instance of "web".
@@ -268,7 +281,7 @@ class _ProgramBuilder:
         """
         if not program.cwd:
             return str(self._file.parent) if program.kind is ProgramKind.OTHER else ""
-        return str(self._file.parent / Path(program.cwd).expanduser())
+        return str(self._file.parent / program.cwd)
 
     def _parse_keys(self, keys: Mapping[str, SectionKey], section: Section) -> dict[str, Any]:
         return {
@@ -340,7 +353,7 @@ def _with_relet_defaults(program: Program) -> Program:
     restarts = replace(program.restarts, config_error_exit_codes=CONFIG_ERROR_EXIT_CODES)
     if program.kind is ProgramKind.WEB:
         port = _flag_value(program, "--port") or "8700"
-        listens = (_flag_value(program, "--host") or "127.0.0.1", int(port)) if port.isdecimal() else None
+        listens = (_flag_value(program, "--host") or "127.0.0.1", int(port)) if _is_port(port) else None
         return replace(program, restarts=restarts, listens=listens)
     settings = Settings.load({"grace": _flag_value(program, "--grace")}, env={**os.environ, **program.env})
     kill_us = program.kill_timeout_us + settings.grace_us

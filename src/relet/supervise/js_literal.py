@@ -83,7 +83,7 @@ class _Parser:
 
     def _not_data_error(self) -> NotData:
         line = self._source.count("\n", 0, self._at) + 1
-        return NotData(line, self._source.splitlines()[line - 1] if self._source.strip() else "the file is empty")
+        return NotData(line, self._source.split("\n")[line - 1].strip() or "the file ends too early")
 
     def _take(self) -> Token:
         token = self._next
@@ -104,8 +104,16 @@ class _Parser:
         kind, text = self._next
         if kind == "mark" or (kind == "name" and text not in _KEYWORDS):
             raise self._not_data_error()
+        return _KEYWORDS[self._take()[1]] if kind == "name" else self._take_literal()
+
+    def _take_literal(self) -> str | int | float:
+        kind, text = self._next
+        try:
+            value = _text(text) if kind == "text" else _number(text)
+        except (ValueError, OverflowError):  # An escape beyond Unicode, or a number with thousands of digits.
+            raise self._not_data_error() from None
         self._take()
-        return _KEYWORDS[text] if kind == "name" else _text(text) if kind == "text" else _number(text)
+        return value
 
     def _items(self) -> Iterator[Any]:
         while not self._take_if("]"):
@@ -114,13 +122,13 @@ class _Parser:
 
     def _entries(self) -> Iterator[tuple[str, Any]]:
         while not self._take_if("}"):
-            kind, text = self._next
+            kind, _ = self._next
             if kind == "mark":
                 raise self._not_data_error()
-            self._take()
+            key = self._take()[1] if kind == "name" else str(self._take_literal())
             if not self._take_if(":"):
                 raise self._not_data_error()
-            yield _text(text) if kind == "text" else text, self._value()
+            yield key, self._value()
             self._expect_separator("}")
 
     def _expect_separator(self, end: str) -> None:

@@ -10,6 +10,7 @@ import json
 import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping
+from importlib.util import find_spec
 from pathlib import PurePath
 from typing import Any, cast
 
@@ -18,9 +19,12 @@ import msgspec
 from relet.errors import UsageError
 from relet.job.textsafe import one_line, shown
 from relet.supervise import js_literal
-from relet.supervise.config import BOUND_KEYS, PROGRAM_KEYS, RESTART_KEYS
+from relet.supervise.config import BOUND_KEYS, KEYS, PROGRAM_KEYS, RESTART_KEYS, TABLE, check_program_names
 
 _BARE = re.compile(r"[A-Za-z0-9_-]+")
+_UNUSABLE_CHARACTER = re.compile(r"[\0\ud800-\udfff]")
+_MAX_NUMBER = 1e21
+"""From this size on, JavaScript writes a number with an exponent, and its digits are lost."""
 INTERPRETERS = {
     ".sh": "bash",
     ".py": "python",
@@ -133,24 +137,56 @@ def from_ecosystem(text: str, environment: str = "", *, yaml: bool = False) -> l
     """Return the programs of a PM2 ecosystem file in JSON, in YAML, or in JavaScript that exports a literal.
 
     With `environment`, the variables in `env_NAME` override those in `env`. Raises UsageError if the text is not an
-    ecosystem file, or cannot be read without running it.
+    ecosystem file, cannot be read without running it, or has no such environment.
     """
-    apps = [_import_app(app, environment) for app in _apps(_parse_yaml(text) if yaml else _parse_json_or_js(text))]
-    names = [app.name for app in apps]
+    try:
+        apps = list(_apps(_as_json(_parse_yaml(text) if yaml else _parse_json_or_js(text))))
+    except RecursionError:
+        raise UsageError("the file is nested too deeply, or contains itself. Nothing was imported.") from None
+    if not apps:
+        raise UsageError("the file lists no apps. Nothing was imported.")
+    if environment:
+        _check_environment(apps, environment)
+    return _checked([_import_app(app, environment) for app in apps], "app")
+
+
+def _check_environment(apps: Iterable[Mapping[str, Any]], environment: str) -> None:
+    """Raise UsageError if no app has the environment, because the default variables would be used unnoticed."""
+    names = sorted({key.removeprefix("env_") for app in apps for key in app if _is_environment(app, key)})
+    if environment not in names:
+        advice = f"Choose one of: {', '.join(names)}." if names else "Leave out --env."
+        raise UsageError(f"no app in the file has env_{environment}. Nothing was imported. {advice}")
+
+
+def _is_environment(app: Mapping[str, Any], key: str) -> bool:
+    return key.startswith("env_") and isinstance(app[key], dict)
+
+
+def _checked(programs: list[Imported], noun: str) -> list[Imported]:
+    """Return the programs. Raises UsageError if `relet up` would not accept their names."""
+    names = [program.name for program in programs if program.section]
     for name in names:
         if names.count(name) > 1:
-            raise UsageError(f"two apps are called {name!r}. Nothing was imported. Give each app a unique name.")
-    return apps
+            raise UsageError(f"two {noun}s are called {name!r}. Nothing was imported. Give each {noun} a unique name.")
+        if name in KEYS:
+            raise UsageError(f"{name!r} is a key of [{TABLE}]. Nothing was imported. Give the {noun} another name.")
+    try:
+        check_program_names(names)
+    except UsageError as error:
+        raise UsageError(f"{error} Nothing was imported.") from None
+    return programs
 
 
 def _parse_json_or_js(text: str) -> Any:
     try:
         return json.loads(text)
-    except ValueError:
-        pass
+    except ValueError as error:
+        json_error = error
     try:
         return js_literal.read(text)
     except js_literal.NotData as error:
+        if text.lstrip().startswith(("{", "[")):
+            raise UsageError(f"the file is not valid JSON: {json_error}. Nothing was imported.") from None
         command = "node -p 'JSON.stringify(require(\"./ecosystem.config.js\"))' > ecosystem.config.json"
         raise UsageError(
             f"{error}\nNothing was imported: only data can be read here, not JavaScript code.\nConvert it to JSON "
@@ -159,14 +195,34 @@ def _parse_json_or_js(text: str) -> Any:
 
 
 def _parse_yaml(text: str) -> Any:
+    if find_spec("yaml") is None:
+        raise UsageError("this file is YAML. Nothing was imported. To read it: pip install pyyaml")
+    from relet.supervise import pm2_yaml
+
     try:
-        from yaml import YAMLError, safe_load
-    except ImportError:
-        raise UsageError("this file is YAML. Nothing was imported. To read it: pip install pyyaml") from None
-    try:
-        return safe_load(text)
-    except YAMLError as error:
+        return pm2_yaml.read(text)
+    except ValueError as error:
         raise UsageError(f"the file is not valid YAML: {error}. Nothing was imported.") from None
+
+
+def _as_json(value: object) -> Any:
+    """Return a parsed value as JavaScript holds it: every key is text, and 2.0 is the same as 2."""
+    if isinstance(value, dict):
+        entries = cast("dict[object, object]", value).items()
+        return {_env_value(_as_json(key)): _as_json(inner) for key, inner in entries}
+    if isinstance(value, list):
+        return [_as_json(item) for item in cast("list[object]", value)]
+    if isinstance(value, str):
+        if _UNUSABLE_CHARACTER.search(value):
+            raise UsageError("a text in the file has a NUL character or invalid Unicode. Nothing was imported.")
+        return value
+    if value is None or isinstance(value, bool):
+        return value
+    if isinstance(value, int | float):
+        if not abs(value) < _MAX_NUMBER:
+            raise UsageError("a number in the file is too large. Nothing was imported. Put the number in quotes.")
+        return int(value) if value == int(value) else value
+    raise UsageError(f"the file has a value of type {type(value).__name__}. Nothing was imported. Write it as text.")
 
 
 def _apps(data: Any) -> Iterator[Mapping[str, Any]]:
@@ -174,13 +230,12 @@ def _apps(data: Any) -> Iterator[Mapping[str, Any]]:
     entries: Any = cast("dict[str, Any]", data).get("apps", data) if isinstance(data, dict) else data
     apps = cast("list[Any]", entries) if isinstance(entries, list) else [entries]
     for app in apps:
-        if not isinstance(app, dict) or not isinstance(
-            _resolve_aliases(cast("dict[str, Any]", app)).get("script"), str
-        ):
+        resolved = _resolve_aliases(_mapping(app))
+        if not isinstance(script := resolved.get("script"), str) or not script.strip():
             raise UsageError(
                 "this is not an ecosystem file: each of its `apps` needs a `script`. Nothing was imported."
             )
-        yield _resolve_aliases(cast("dict[str, Any]", app))
+        yield resolved
 
 
 def _resolve_aliases(app: Mapping[str, Any]) -> dict[str, Any]:
@@ -198,12 +253,20 @@ def _import_app(app: Mapping[str, Any], environment: str) -> Imported:
         cron, sentence = _cron(str(app["cron_restart"]))
         section |= {"cron_restart": cron} if cron else {}
         left_out.append(sentence)
+    if env := _variables(app, environment, left_out):
+        section["env"] = env
+    return _drop_invalid_values(str(app.get("name") or PurePath(app["script"]).stem), section, left_out)
+
+
+def _variables(app: Mapping[str, Any], environment: str, notes: list[str]) -> dict[str, str]:
+    """Return the app's environment variables. Adds a note for whatever may differ from the user's expectation."""
     env = {**_mapping(app.get("env")), **_mapping(app.get(f"env_{environment}"))}
     if "port" in app:
         env["PORT"] = app["port"]
-    if env:
-        section["env"] = {str(name): _env_value(value) for name, value in env.items()}
-    return _drop_invalid_values(str(app.get("name") or PurePath(app["script"]).stem), section, left_out)
+    if environment and f"env_{environment}" not in app:
+        notes.append(f"this app has no env_{environment}, so only its env is used")
+    notes += (f"env.{name} has no value, so it is empty" for name, value in env.items() if value is None)
+    return {name: "" if value is None else _env_value(value) for name, value in env.items()}
 
 
 def _drop_invalid_values(name: str, section: dict[str, Any], left_out: list[str]) -> Imported:
@@ -233,7 +296,9 @@ def _notes_on_unused_keys(app: Mapping[str, Any]) -> Iterator[str]:
     for key in app:
         if key in _NOT_NEEDED:
             yield f"{key} is left out: {_NOT_NEEDED[key]}"
-        elif key not in (*_COPIED_KEYS, *_DURATION_KEYS, *_CONVERTED_KEYS) and not key.startswith("env_"):
+        elif key == "env" and not isinstance(app[key], dict | None):
+            yield "env is left out: it is not a table of variables"
+        elif key not in (*_COPIED_KEYS, *_DURATION_KEYS, *_CONVERTED_KEYS) and not _is_environment(app, key):
             yield f"{key} is left out: Relet has no equivalent"
 
 
@@ -258,7 +323,9 @@ def _split_args(value: Any) -> list[str]:
 
 def _instances(value: Any) -> Any:
     """Convert PM2's `instances`, in which "max" and 0 mean one for each processor, and -1 means one fewer."""
-    return "max" if value in (0, "0", "max") else int(value) if str(value).lstrip("-").isdecimal() else value
+    if value in (0, "0", "max"):
+        return "max"
+    return int(value) if re.fullmatch(r"-?[0-9]{1,9}", str(value)) else value
 
 
 def _duration(value: Any) -> Any:
@@ -280,7 +347,7 @@ def from_procfile(text: str, env: Mapping[str, str] | None = None) -> list[Impor
     `env` holds the variables of the .env file beside it. Its PORT is the port of the first program.
     """
     first = (env or {}).get("PORT", "")
-    port = int(first) if first.isdecimal() else DEFAULT_PORT
+    port = int(first) if re.fullmatch(r"[0-9]{1,5}", first) else DEFAULT_PORT
     programs: list[Imported] = []
     for name, command in _procfile_entries(text):
         if name == "release":
@@ -289,11 +356,13 @@ def from_procfile(text: str, env: Mapping[str, str] | None = None) -> list[Impor
             index = len([program for program in programs if program.name])
             section = {"command": _shell_command(command), "env": {"PORT": str(port + PORT_STEP * index)}}
             programs.append(Imported(name, section))
-    return programs
+    if not programs:
+        raise UsageError("the Procfile has no line of the form `name: command`. Nothing was imported.")
+    return _checked(programs, "process type")
 
 
 def _procfile_entries(text: str) -> Iterator[tuple[str, str]]:
-    for number, line in enumerate(text.splitlines(), 1):
+    for number, line in enumerate(text.split("\n"), 1):
         if not line.strip() or line.lstrip().startswith("#"):
             continue
         match = _LINE.fullmatch(line.strip())
@@ -306,6 +375,6 @@ def _procfile_entries(text: str) -> Iterator[tuple[str, str]]:
 
 def _shell_command(text: str) -> str | list[str]:
     """Return the command wrapped in `sh -c`, unless it is simple enough to behave the same without a shell."""
-    words = text.split()
+    words = re.split(r"[ \t]+", text)
     plain = all(shlex.quote(word) == word for word in words) and words[0] not in _SHELL_WORDS and "=" not in words[0]
     return text if plain else ["sh", "-c", text]

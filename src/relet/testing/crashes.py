@@ -103,7 +103,7 @@ class CrashTrials(Generic[R]):
             if is_fault_point and fault.cancels:
                 cancels.append(job)
             if row.kind is StepKind.WAIT:
-                awaited_events.add(row.name)
+                awaited_events.add(row.event)
             return not (is_fault_point and fault.kills)
 
         def cancel() -> None:

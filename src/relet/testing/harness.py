@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Literal, Self, TypeVar, get_args
 
 from relet.app import App
 from relet.app.handles import Job
+from relet.app.inbox import InboxJobs
 from relet.app.task import Call, Task
 from relet.errors import UsageError
 from relet.job.duration import Duration, to_us
@@ -140,6 +141,15 @@ class Harness:
         job has succeeded, so call this method again after running the jobs. A routine or schedule with an interval is
         first due when the harness is created.
         """
+        self._correct_schedules()
+        return self._fire_due()
+
+    def _correct_schedules(self) -> None:
+        after: str | None = ""
+        while after is not None:
+            after = self._store.correct_schedules(after, FIRE_BATCH_SIZE)
+
+    def _fire_due(self) -> list[str]:
         fired: list[str] = []
         skipped: set[str] = set()
         while (scan := self._store.fire_due(self._ids.jobs, FIRE_BATCH_SIZE, skipped)).looked:
@@ -153,6 +163,7 @@ class Harness:
         Returns the number of runs.
         """
         end = self.clock.now() + to_us(duration, name="duration")
+        self._correct_schedules()
         runs = self._fire_and_run(MAX_RUNS)
         while (due := self._next_event()) <= end:
             self._advance_to(due)
@@ -164,7 +175,7 @@ class Harness:
         """Fire schedules and run jobs until nothing is due. Return the number of runs."""
         runs = 0
         while True:
-            fired = self.fire()
+            fired = self._fire_due()
             ran = self._run_due_jobs({}, max_runs - runs)
             if not fired and not ran:
                 return runs
@@ -181,13 +192,13 @@ class Harness:
         return soonest if soonest > now else now + SECOND
 
     def _next_due(self) -> int | None:
-        """Return the earliest time at which a delayed or rate-limited job may start, or None if there is no
+        """Return the earliest time at which a delayed, paused or rate-limited job may start, or None if there is no
         such job.
         """
         # Ignore far-future due times, which only mark flows that wait without a timeout.
         never = self.clock.now() + FOREVER_US // 2
         return min(
-            (at for at in (self._store.next_due(), self._worker.opens_at) if at is not None and at < never),
+            (at for at in (self._store.next_start(), self._worker.opens_at) if at is not None and at < never),
             default=None,
         )
 
@@ -208,8 +219,7 @@ class Harness:
         `most` limits the number of runs by task name. Raises AssertionError after `max_runs` runs.
         """
         for runs in range(max_runs):
-            self._run_maintenance()
-            claim = self._worker.claim([name for name in self.app.tasks if most.get(name, 1) > 0])
+            claim = self._claim_startable([name for name in self.app.tasks if most.get(name, 1) > 0])
             if claim is None:
                 return runs
             if claim.task in most:
@@ -221,6 +231,17 @@ class Harness:
             "use "
             f"t.run_at_most({{task: 3}}). {describe_jobs(self._store)}"
         )
+
+    def _claim_startable(self, tasks: Sequence[str], worker: ManualWorker | None = None) -> Claim | None:
+        """Claim the next job of these tasks, after postponing the jobs of customers who are paused or throttled."""
+        while True:
+            self._run_maintenance()
+            claimer = worker or self._worker
+            claim = claimer.claim(tasks)
+            if claim is None or claim.hold is None:
+                return claim
+            claimer.settle(*claimer.run(claim))
+            self._call_dead_hooks(claim)
 
     def _declare(self) -> None:
         """Write the app's limits and scheduled tasks to the store, as a real worker does at startup."""
@@ -241,10 +262,18 @@ class Harness:
         self._keep_alive()
         if self._declared != self.app.limits_of_code:  # A task with new limits was declared during the test.
             self._declare()
-        self._store.resolve_dependencies(MAINTENANCE_BATCH_SIZE)
+        while self._store.process_inbox(InboxJobs(self.app.tasks, self._ids), MAINTENANCE_BATCH_SIZE).rows:
+            pass
+        self._store.sweep_lines("", MAINTENANCE_BATCH_SIZE)
+        # A job that becomes the head of its line in one round has its parents resolved in the next round.
+        for _ in range(MAX_RUNS):
+            if not self._store.resolve_dependencies(MAINTENANCE_BATCH_SIZE):
+                break
         while self._store.continue_fan_out():
             pass
         self._store.deliver(MAINTENANCE_BATCH_SIZE)
+        self._store.correct_retries(MAINTENANCE_BATCH_SIZE)
+        self._store.wake_held(MAINTENANCE_BATCH_SIZE)
         self._store.promote(MAINTENANCE_BATCH_SIZE)
         self._store.reclaim_expired()
         self._store.honour_cancels(MAINTENANCE_BATCH_SIZE)
@@ -337,8 +366,7 @@ class Harness:
         before each transaction that stores a step, and after each run.
         """
         for runs in range(MAX_RUNS):
-            self._run_maintenance()
-            claim = self._worker.claim(list(self.app.tasks))
+            claim = self._claim_startable(list(self.app.tasks))
             if claim is None:
                 return runs
             self._run_with_faults(claim, at_record, meanwhile)
@@ -384,8 +412,7 @@ class Harness:
         return Job(self.app, claim.job_id, task)
 
     def _claim_next(self, worker: ManualWorker, task: Task[..., Any]) -> Claim:
-        self._run_maintenance()
-        claim = worker.claim([task.name])
+        claim = self._claim_startable([task.name], worker)
         if claim is None:
             raise AssertionError(
                 f"No job of {task.name} is due, so no worker can take it. {describe_jobs(self._store)}"

@@ -97,7 +97,8 @@ class ManualWorker:
     def claim(self, tasks: Sequence[str]) -> Claim | None:
         """Claim the next ready job of these tasks, or return None if there is none."""
         lanes = tuple(Lane(queue, rank) for queue, rank in sorted(self._store.ranks(()), key=lambda pair: pair[::-1]))
-        request = ClaimRequest(1, lanes, tuple(tasks), self._offers)
+        queues = tuple(sorted({lane.queue for lane in lanes}))
+        request = ClaimRequest(1, lanes, tuple(tasks), self._offers, limited=queues)
         turn = self._store.turn(self.session_id, (), JobUpdates(), request) if lanes and tasks else None
         next_starts = [limited.next_at for limited in (turn.limited if turn else ()) if limited.next_at is not None]
         self.opens_at = min(next_starts, default=None)

@@ -14,6 +14,9 @@ from relet.records.output import to_output
 from relet.web.auth import Auth
 from relet.web.request_pool import RequestPool
 
+LEGACY_PATH = "/hiqlite/health"
+"""The path at which the monitors of a Hiqlite cluster expect the same response."""
+
 PUBLIC_FIELDS = ("is_healthy", "node_count", "has_leader")
 """The fields of the cluster health response that are shown without sign-in.
 
@@ -40,4 +43,4 @@ def routes(pool: RequestPool, auth: Auth) -> list[Route]:
         body = all_fields if await may_see_nodes(request) else {name: all_fields[name] for name in PUBLIC_FIELDS}
         return JSONResponse(body, 200 if cluster.is_healthy else 503)
 
-    return [Route(health.path, answer)]
+    return [Route(health.path, answer), Route(LEGACY_PATH, answer)]

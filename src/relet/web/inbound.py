@@ -15,18 +15,19 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from relet.app.inbound import InboundHook, build_received
-from relet.errors import NotFound
+from relet.errors import NotFound, PayloadError
 from relet.job.ids import id_text
 from relet.job.inbound import Forged, InboundEvent, challenge_of, verify_request
 from relet.job.moment import from_at
 from relet.runtime.clock import SECOND
+from relet.runtime.events import Emitter
 from relet.store.port.store import Store
 from relet.web.paths import decode_path_params
 from relet.web.problem import HttpProblem
 from relet.web.request_pool import RequestPool
 
 
-def routes(pool: RequestPool) -> list[Route]:
+def routes(pool: RequestPool, emit: Emitter) -> list[Route]:
     """Return the route that receives inbound webhooks."""
 
     async def receive(request: Request) -> Response:
@@ -44,7 +45,11 @@ def routes(pool: RequestPool) -> list[Route]:
             raise HttpProblem("forged", 401, str(error)) from None
         if (challenge := challenge_of(headers, body)) is not None:
             return JSONResponse({"challenge": challenge})
-        job_id, created = await pool.run(lambda store: _enqueue_once(pool, store, hook, event, body, headers))
+        try:
+            job_id, created = await pool.run(lambda store: _enqueue_once(pool, store, hook, event, body, headers))
+        except PayloadError as error:  # Log the loss, because senders such as GitHub never send an event again.
+            emit("hook.refused", hook=name, event_id=event.id or "without an id", error=str(error))
+            raise
         return JSONResponse({"job_id": id_text(job_id), "created": created}, 202 if created else 200)
 
     return [Route("/hooks/{name}", receive, methods=["POST"], name="hook")]

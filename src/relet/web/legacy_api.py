@@ -45,6 +45,7 @@ _LEGACY_STATUS = {
     State.CANCELLED: "Failed",
 }
 """The legacy status name for each job state. All other states are reported as "Pending"."""
+_DISTRIBUTION_FIELDS = ("worker_id", "status", "active_jobs", "max_jobs", "jobs_completed", "jobs_failed")
 
 
 class LegacyApi:
@@ -147,8 +148,8 @@ class LegacyApi:
     async def new_job(self, request: Request) -> Response:
         """Enqueue a job from a form or a JSON body.
 
-        The field `task` names the task, and is optional if the app has only one. The other fields are the job's
-        arguments.
+        The field `task` names the task, and is optional if the app has only one task or only one flow. The other fields
+        are the job's arguments.
         """
         visitor = await self._authorize(request, "jobs.enqueue")
         if media_type_of(request) == JSON:
@@ -186,12 +187,14 @@ class LegacyApi:
         }
 
     def _only_task(self) -> str:
-        tasks = list(self._pool.app.tasks)
-        if len(tasks) != 1:
+        """Return the app's only task, or else its only flow, whose steps the other tasks are assumed to be."""
+        tasks = {name: task.spec.flow for name, task in self._pool.app.tasks.items() if task.spec.flow != "undo"}
+        candidates = [name for name, is_flow in tasks.items() if is_flow] or list(tasks)
+        if len(candidates) != 1:
             raise invalid(
                 f"Specify the task with task=NAME, because the app has {len(tasks)} tasks. Nothing was enqueued."
             )
-        return tasks[0]
+        return candidates[0]
 
     # ── Shared helpers ──
     async def _authorize(self, request: Request, name: str) -> Visitor:
@@ -266,9 +269,7 @@ def _distributed_stats_json(store: Store) -> dict[str, Any]:
             for queue in status.queues
         },
         "workers": {"total": len(workers), "active": len(active), "stale": len(workers) - len(active)},
-        "distribution": [
-            {name: worker[name] for name in ("worker_id", "status", "active_jobs", "max_jobs")} for worker in workers
-        ],
+        "distribution": [{name: worker[name] for name in _DISTRIBUTION_FIELDS} for worker in workers],
         "leases": {"active": sum(not row.expired for row in leases), "expired": sum(row.expired for row in leases)},
         "utilization": round(sum(worker["active_jobs"] for worker in active) / slots, 4) if slots else 0.0,
     }

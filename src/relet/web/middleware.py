@@ -10,6 +10,7 @@ from starlette.datastructures import Headers, MutableHeaders
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from relet.runtime.events import Emitter, silent
 from relet.web.forwarding import is_local
 from relet.web.paths import encoded_path, with_mount_point
 from relet.web.problem import MEDIA_TYPE, HttpProblem, too_large
@@ -32,7 +33,7 @@ SECURITY_HEADERS = {
 }
 
 
-RequestContext = Callable[[Headers], AbstractContextManager[None]]
+RequestContext = Callable[[Headers], AbstractContextManager[object]]
 
 _INVALID_HOST_CHARS = frozenset("/?#@\\")
 """Characters that are invalid in a Host header. With them, part of the header would be parsed as the request's path."""
@@ -49,6 +50,7 @@ class GuardMiddleware:
         hosts_only_if_local: bool = False,
         max_body_bytes: int = MAX_BODY_BYTES,
         request_context: RequestContext = lambda _headers: nullcontext(),
+        emit: Emitter = silent,
     ) -> None:
         """Wrap an ASGI application.
 
@@ -59,6 +61,7 @@ class GuardMiddleware:
         `request_context` returns a context manager that is entered around each request.
         """
         self._app = app
+        self._emit = emit
         self._request_context = request_context
         self._hosts = frozenset(host.lower() for host in hosts)
         self._hosts_only_if_local = hosts_only_if_local
@@ -82,7 +85,7 @@ class GuardMiddleware:
         scope = {**scope, "path": encoded_path(scope)}
         try:
             with self._request_context(headers):
-                await self._app(scope, _SizeLimitedReceive(receive, self._max_bytes), with_headers)
+                await self._app(scope, self._size_limited(scope, receive), with_headers)
         except Exception:
             if ERROR_HANDLED not in scope:
                 raise  # The response has already started, so the server has to abort it.
@@ -112,23 +115,26 @@ class GuardMiddleware:
                 headers={"connection": "close"},
             )
         length = headers.get("content-length", "0")
-        return too_large(self._max_bytes) if not length.isdecimal() or int(length) > self._max_bytes else None
+        return self._too_large(scope) if not length.isdecimal() or int(length) > self._max_bytes else None
 
+    def _size_limited(self, scope: Scope, receive: Receive) -> Receive:
+        """Wrap `receive` so that it enforces the body size limit, regardless of the declared Content-Length."""
+        remaining_bytes = self._max_bytes
 
-class _SizeLimitedReceive:
-    """An ASGI `receive` wrapper that enforces the body size limit, regardless of the declared Content-Length."""
+        async def limited() -> Message:
+            nonlocal remaining_bytes
+            message = await receive()
+            remaining_bytes -= len(message.get("body", b""))
+            if remaining_bytes < 0:
+                raise self._too_large(scope)
+            return message
 
-    def __init__(self, receive: Receive, max_bytes: int) -> None:
-        self._receive = receive
-        self._remaining_bytes = max_bytes
-        self._max_bytes = max_bytes
+        return limited
 
-    async def __call__(self) -> Message:
-        message = await self._receive()
-        self._remaining_bytes -= len(message.get("body", b""))
-        if self._remaining_bytes < 0:
-            raise too_large(self._max_bytes)
-        return message
+    def _too_large(self, scope: Scope) -> HttpProblem:
+        """Log an oversized request, which may be a webhook event that is never sent again, and return its error."""
+        self._emit("web.too_large", method=scope["method"], path=scope["path"], limit=f"{self._max_bytes:,}")
+        return too_large(self._max_bytes)
 
 
 def _add_default_headers(headers: MutableHeaders) -> None:

@@ -7,11 +7,12 @@ path.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Collection
-from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
+from contextlib import AbstractContextManager, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from python_multipart.exceptions import FormParserError
 from starlette.applications import Starlette
 from starlette.datastructures import Headers
 from starlette.exceptions import HTTPException
@@ -78,24 +79,25 @@ def make_site(
         pool.close()
 
     inner = Starlette(
-        routes=[*remote_routes.routes(), *_routes(pool, auth, probes)],
+        routes=[*remote_routes.routes(), *_routes(pool, auth, probes, emit)],
         lifespan=lifespan,
         exception_handlers=_exception_handlers(emit),
     )
 
-    def trace_request(headers: Headers) -> AbstractContextManager[None]:
-        return nullcontext() if app.tracing is None else app.tracing.received(headers)
+    def trace_request(headers: Headers) -> AbstractContextManager[object]:
+        return app.around.request(headers)
 
     guarded = GuardMiddleware(
         CompressMiddleware(inner),
         hosts=hosts,
         hosts_only_if_local=open_to_local and not open_to_all,
         request_context=trace_request,
+        emit=emit,
     )
     return Site(guarded, pool, auth, probes)
 
 
-def _routes(pool: RequestPool, auth: Auth, probes: Probes) -> list[BaseRoute]:
+def _routes(pool: RequestPool, auth: Auth, probes: Probes, emit: Emitter) -> list[BaseRoute]:
     async def openapi_document(request: Request) -> Response:
         return JSONResponse(describe((*OPERATIONS, *TURNS), request.scope.get("root_path", "")))
 
@@ -106,7 +108,7 @@ def _routes(pool: RequestPool, auth: Auth, probes: Probes) -> list[BaseRoute]:
         *cluster.routes(pool, auth),
         EventStreams(pool, auth, probes).route(),
         *legacy_api.routes(pool, auth),
-        *inbound.routes(pool),
+        *inbound.routes(pool, emit),
         *metrics.routes(pool, auth),
         *login.routes(auth),
         *pages.routes(pool, auth, probes),
@@ -148,6 +150,7 @@ def _exception_handlers(emit: Emitter) -> dict[Any, Any]:
         404: _not_found,
         405: _wrong_method,
         HTTPException: _malformed_request,
+        FormParserError: _malformed_form,
         ClientDisconnect: _client_disconnected,
         ReletError: handle_known_error,
         HttpProblem: handle_known_error,
@@ -168,6 +171,11 @@ async def _wrong_method(request: Request, error: Exception) -> Response:
 async def _malformed_request(request: Request, error: Exception) -> Response:
     assert isinstance(error, HTTPException), "this handler is for Starlette's own errors, such as a truncated form"
     return problem_response(request, HttpProblem("usage", error.status_code, f"{error.detail} Nothing was done."))
+
+
+async def _malformed_form(request: Request, _error: Exception) -> Response:
+    """Handle an error of the form parser, which Starlette before 1.7 does not convert to an HTTPException."""
+    return problem_response(request, HttpProblem("usage", 400, "Invalid multipart data. Nothing was done."))
 
 
 async def _client_disconnected(_request: Request, _error: Exception) -> Response:

@@ -72,6 +72,7 @@ class ActivityLog:
         """Log the claimed jobs that are about to start."""
         if not claims or not _LOG.isEnabledFor(INFO):
             return
+        claims = [claim for claim in claims if claim.hold is None]
         self._current_interval().started += len(claims)
         if self._logs_each_job():
             for claim in claims:

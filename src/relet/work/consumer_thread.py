@@ -138,6 +138,11 @@ class ConsumerThread:
         return stored + max(0, now - self.unanswered_us(now) - steady)
 
     @property
+    def has_runs(self) -> bool:
+        """True while any job is running."""
+        return bool(self._runner.runs)
+
+    @property
     def alive(self) -> bool:
         """True while the thread is running."""
         return self._thread.is_alive()

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, MutableMapping
+from collections.abc import Callable, Iterable, MutableMapping
 
 import msgspec
 
+from relet.app.inbox import InboxJobs
 from relet.job.health import Rules
-from relet.maintain.admin import AdvanceBulk, MarkRelease, PruneAdminRecords, RefreshHolds, TrackCauses, WakeHeldJobs
+from relet.maintain.admin import AdvanceBulk, MarkRelease, PruneAdminRecords, TrackCauses, WakeHeldJobs
 from relet.maintain.downtime import DowntimeTracker
+from relet.maintain.due_times import CorrectRetries, CorrectSchedules
 from relet.maintain.flows import DeliverToFlows, SweepFlows
+from relet.maintain.inbox import ProcessInbox
 from relet.maintain.metrics import PublishCounts, WriteMetrics
+from relet.maintain.missing_keys import ReportMissingKeys
 from relet.maintain.notifications import CreateWebhookDeliveries, PruneDeliveries, ReportBudgets
 from relet.maintain.pending_check import PendingCheck
 from relet.maintain.schedules import FireSchedules, RecordPasses, TrimContinuousRuns
@@ -37,6 +41,7 @@ from relet.settings import Settings
 from relet.store.connections.connectivity import Connectivity
 from relet.store.port.values import SessionStats
 from relet.work.heartbeat_thread import HeartbeatThread
+from relet.work.registry import Registry
 from relet.work.runs.runner import Runner
 from relet.work.system.host import cpu_us
 from relet.work.system.liveness_locks import LivenessLocks
@@ -67,6 +72,10 @@ class WorkerParts(msgspec.Struct, frozen=True):
     beat: Callable[[], SessionStats]
     """Returns the worker's current statistics."""
     downtime: DowntimeTracker
+    declared_tasks: Registry
+    """All tasks of the app, including the tasks of remote workers."""
+    fired_once: set[str] | None = None
+    """In a burst, the schedules that have fired and must not fire again."""
 
 
 MaintenanceTaskFactory = Callable[[WorkerParts], list[MaintenanceTask]]
@@ -77,7 +86,7 @@ def maintenance_tasks(parts: WorkerParts) -> list[MaintenanceTask]:
     settings = parts.settings
     notify_work = parts.notify_work
     emit = parts.emit
-    pending_check = _pending_check(parts)
+    pending_check = _pending_check(parts, parts.declared_tasks)
     tasks: list[MaintenanceTask] = [
         pending_check,
         ReclaimLocal(parts.locks.free, parts.locks.dead, parts.locks.forget, parts.causes, notify_work, emit),
@@ -89,10 +98,13 @@ def maintenance_tasks(parts: WorkerParts) -> list[MaintenanceTask]:
             parts.start_webhook_sender,
             emit,
             flows=parts.runner.prepared_tasks.has_flows,
+            plain_tasks=parts.runner.prepared_tasks.plain_tasks,
+            fired_once=parts.fired_once,
         ),
-        RefreshHolds(parts.runner.holds),
+        ProcessInbox(InboxJobs(parts.declared_tasks, Ids(parts.clock)), notify_work, emit),
         RecordPasses(parts.runner.unreported_passes, parts.runner.mark_passes_reported),
         _metrics_task(parts, settings.health_rules, pending_check),
+        ReportMissingKeys(tuple(settings.queues), emit),
         PublishCounts(lambda: parts.heartbeat_thread.session_id, parts.beat),
     ]
     if settings.release:
@@ -110,19 +122,24 @@ def sessionless_tasks(
     emit: Emitter,
     *,
     flows: bool = False,
+    plain_tasks: frozenset[str] = frozenset(),
+    fired_once: set[str] | None = None,
 ) -> list[MaintenanceTask]:
     """Return the maintenance tasks that can run without a worker session.
 
-    The HTTP server also runs them on behalf of its remote workers. `flows` is True if the worker runs flows.
+    The HTTP server also runs them on behalf of its remote workers. `flows` is True if the worker runs flows,
+    and `plain_tasks` names its other tasks.
     """
     tasks: list[MaintenanceTask] = [
         Promote(settings.poll_us, notify_work, flows=flows),
-        FireSchedules(Ids(clock), notify_work, emit),
+        FireSchedules(Ids(clock), notify_work, emit, fired_once),
+        CorrectSchedules(),
+        CorrectRetries(),
         TrimContinuousRuns(settings.cancel_grace_us, emit),
         HonourCancels(),
         ResolveDependencies(),
         ProcessFanOut(),
-        SweepFlows(settings.keep_finished_us),
+        SweepFlows(settings.keep_finished_us, plain_tasks),
         RepairWaiting(notify_work, emit),
         AdvanceOrderKeys(),
         ResolveMuted(),
@@ -174,7 +191,7 @@ def webhook_sender_tasks(parts: WorkerParts) -> list[MaintenanceTask]:
     return [_pending_check(parts), Promote(parts.settings.poll_us, parts.notify_work), _metrics_task(parts, None)]
 
 
-def _pending_check(parts: WorkerParts) -> PendingCheck:
+def _pending_check(parts: WorkerParts, inbox_tasks: Iterable[str] = ()) -> PendingCheck:
     """Create the periodic query that checks whether any maintenance work or worker command is pending.
 
     While no job runs and no circuit breaker is open, it replaces the heartbeat's own polls for commands.
@@ -182,7 +199,7 @@ def _pending_check(parts: WorkerParts) -> PendingCheck:
     heartbeat_thread = parts.heartbeat_thread
     runner = parts.runner
     pending_check = PendingCheck(
-        parts.settings.poll_us, parts.clock, runner.stats.totals, lambda: heartbeat_thread.session_id
+        parts.settings.poll_us, parts.clock, runner.stats.totals, lambda: heartbeat_thread.session_id, inbox_tasks
     )
     heartbeat_thread.heartbeat.skip_polls_until = lambda: (
         FAR_PAST if runner.runs or runner.breakers.any_open else pending_check.skip_polls_until

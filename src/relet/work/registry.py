@@ -16,12 +16,17 @@ from relet.work.cleanup.libraries import RunLibraries
 Registry = Mapping[str, AnyTask]
 
 
-def local_tasks(registry: Registry) -> dict[str, AnyTask]:
+def local_tasks(registry: Registry, *, continuous: bool = True) -> dict[str, AnyTask]:
     """Return the tasks that a Python worker claims.
 
-    Tasks for remote (HTTP) workers are left out, because their Python functions are only stubs.
+    Tasks for remote (HTTP) workers are left out, because their Python functions are only stubs. Continuous routines,
+    which never end, are left out if `continuous` is False.
     """
-    return {name: task for name, task in registry.items() if task.spec.executor != "remote"}
+    return {
+        name: task
+        for name, task in registry.items()
+        if task.spec.executor != "remote" and (continuous or task.spec.idle_us is None)
+    }
 
 
 class RegisteredTask:
@@ -51,7 +56,7 @@ class RegisteredTask:
         spec = task.spec
         self.task = task
         self.fn = _wrap_task(task, libraries, lent=lent) if isinstance(libraries, RunLibraries) else libraries
-        """The function that a run calls, wrapped in the app's hooks and tracing if there are any."""
+        """The function that a run calls, wrapped in the app's hooks if there are any."""
         self.spec = spec
         self.codec = task.codec
         self.is_async = task.is_async
@@ -78,8 +83,7 @@ def _wrap_task(task: AnyTask, libraries: RunLibraries, *, lent: bool) -> Callabl
     if task.spec.executor == "remote":
         return task.fn
     hooks = [*libraries.hooks(is_async=task.is_async, lent=lent), *task.around.of(task)]
-    fn = wrap_in_hooks(_body(task, lent=lent), hooks, is_async=task.is_async)
-    return fn if task.tracing is None else task.tracing.around(fn, is_async=task.is_async)
+    return wrap_in_hooks(_body(task, lent=lent), hooks, is_async=task.is_async)
 
 
 def _body(task: AnyTask, *, lent: bool) -> Callable[..., Any]:
@@ -98,6 +102,7 @@ class PreparedTasks:
         self._prepared: dict[str, RegisteredTask] = {}
         self._libraries = RunLibraries()
         self.has_flows = any(task.spec.flow for task in registry.values())
+        self.plain_tasks = frozenset(name for name, task in registry.items() if not task.spec.flow)
 
     def refresh_wrappers(self) -> None:
         """Rebuild the hook wrappers of all tasks if a job has imported Django or SQLAlchemy, which need cleanup between

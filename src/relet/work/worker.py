@@ -10,16 +10,17 @@ or uses up one of its attempts.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from threading import Event, Thread
 from typing import Protocol
 from uuid import UUID
 
 from relet.app.hooks import Around
-from relet.errors import Contended, OutcomeUnknown, StoreUnavailable, UsageError
+from relet.errors import Contended, OutcomeUnknown, SettingsError, StoreUnavailable, UsageError
 from relet.job.duration import Duration, to_us
 from relet.job.job import Flag
 from relet.job.outcome import Ended, Outcome
+from relet.job.run_stats import RunResult
 from relet.job.schedule import check_references
 from relet.maintain.declarations import DeclaringApp, declare
 from relet.maintain.metrics import WriteMetrics
@@ -29,10 +30,13 @@ from relet.maintain.standby import AcquireSeat
 from relet.maintain.tasks import ReclaimLocal
 from relet.runtime.clock import MS, SECOND, Clock, Ids, SystemClock, jitter
 from relet.runtime.events import Emitter, silent, tee
+from relet.runtime.platform.host import rss_bytes
+from relet.runtime.platform.processes import refusal, wait_interruptibly
 from relet.settings import Settings
 from relet.store.connections.connectivity import Connectivity
 from relet.store.port.store import Store
 from relet.store.port.values import SessionInfo, SessionStats
+from relet.work.burst import Burst, BurstMonitor, BurstParts
 from relet.work.claiming.config import lease_process_config, session_info, worker_config
 from relet.work.claiming.consumer import Consumer
 from relet.work.consumer_thread import ConsumerThread
@@ -50,7 +54,7 @@ from relet.work.runs.run import RunStop
 from relet.work.runs.runner import Executors, Runner
 from relet.work.runs.stats import WorkerRunStats
 from relet.work.status import NOT_STARTED, WorkerStatus, ailments
-from relet.work.system.host import cpu_us, rss_bytes
+from relet.work.system.host import cpu_us
 from relet.work.system.lease_process import LeaseProcess
 from relet.work.system.liveness_locks import LivenessLocks
 from relet.work.system.task_lookup import check_tasks, refuse_while_importing
@@ -93,14 +97,22 @@ class Worker(WorkerContextManager):
         emit: Emitter = silent,
         clock: Clock | None = None,
         chores: MaintenanceTaskFactory = maintenance_tasks,
+        burst: Burst | None = None,
         **given: object,
     ) -> None:
         """Create a worker. Raises SettingsError for invalid settings.
 
         Additional keyword arguments override settings for this worker only, for example
-        `slots=20, queues={"billing": 3}, lease="10s"`. `chores` builds the list of its maintenance tasks.
+        `slots=20, queues={"billing": 3}, lease="10s"`. `chores` builds the list of its maintenance tasks. With
+        `burst`, the worker ends by itself once it has run everything that is due.
         """
         self.settings = settings.override(given) if given else settings
+        if burst is not None and (self.settings.seat or self.settings.tier):
+            raise UsageError(
+                "A standby worker leaves jobs to other workers, so it cannot run a burst. Nothing was run. "
+                "Remove the settings seat and tier."
+            )
+        self._burst = burst
         self._app = app
         self._stats = WorkerRunStats()
         self._emit = tee(emit, self._stats)
@@ -130,6 +142,8 @@ class Worker(WorkerContextManager):
         refuse_while_importing()
         if self._started:
             raise UsageError("This worker has been started before. Create a new one with app.worker().")
+        if self.settings.hold_lease_us and (message := refusal("hold_lease", "set it to 0 there")):
+            raise SettingsError(message)
         check_tasks(self._app.tasks.values())
         check_references(self._app.schedules_of_code)
         self._app.around.check(local_tasks(self._app.tasks).values())
@@ -149,6 +163,9 @@ class Worker(WorkerContextManager):
         self._watchdog.start()
         self._consumer_thread.start()
         self._heartbeat_thread.start()
+        if self._burst is not None:
+            monitor = BurstMonitor(self._burst, self, self._app.open_store, self._clock)
+            Thread(target=monitor.run, name="relet-burst", daemon=True).start()
 
     def _check_store(self) -> None:
         try:
@@ -162,7 +179,7 @@ class Worker(WorkerContextManager):
         emit = self._emit
         settings = self.settings
         rng = jitter()
-        tasks = local_tasks(app.tasks)
+        tasks = local_tasks(app.tasks, continuous=self._burst is None)
         config = worker_config(settings, tasks, app.breakers_of_code)
         self._locks = LivenessLocks(settings.lock_dir, clock.boot())
         self._runner = runner = Runner(
@@ -208,6 +225,8 @@ class Worker(WorkerContextManager):
             start_webhook_sender=self._webhook_sender.start,
             beat=self._beat,
             downtime=downtime_tracker(settings.worker, self._connectivity, clock),
+            declared_tasks=app.tasks,
+            fired_once=None if self._burst is None else self._burst.fired,
         )
         self._watchdog.beat = parts.downtime.beat
         self._maintenance = MaintenanceRunner(
@@ -276,7 +295,10 @@ class Worker(WorkerContextManager):
 
     def wait(self, timeout: Duration | None = None) -> bool:
         """Block until the worker has ended, or for at most `timeout`. Returns True if it has ended."""
-        return self._stopped.wait(None if timeout is None else to_us(timeout, name="timeout") / SECOND)
+        if timeout is None:
+            wait_interruptibly(self._stopped)
+            return True
+        return self._stopped.wait(to_us(timeout, name="timeout") / SECOND)
 
     def run(self) -> None:
         """Start the worker and block until it ends: the first SIGTERM or SIGINT drains it, and the second stops it."""
@@ -360,8 +382,6 @@ class Worker(WorkerContextManager):
     # ── Callbacks between the threads ──
     def _prepare_session(self, store: Store) -> None:
         report_declaration_conflicts(declare(store, self._app, self.settings), self._emit)
-        # Before claiming any job, load the list of customers whose jobs an operator has paused or throttled.
-        self._runner.holds.update(store.insights.holds())
 
     def _on_session_opened(self, session_id: bytes) -> None:
         self._runner.open(session_id)
@@ -420,6 +440,19 @@ class Worker(WorkerContextManager):
         return SessionStats(busy, consumer.done, consumer.failed_count, rss_bytes(), caught_up_at, cpu_us(), dead)
 
     # ── Status ──
+    @property
+    def is_draining(self) -> bool:
+        """True once the worker has been asked to shut down."""
+        return self._drain_deadline is not None
+
+    def burst_parts(self) -> Sequence[BurstParts]:
+        """Return the threads that must all be idle for a burst to end: this worker's first, then the webhook sender's."""
+        return [BurstParts(self._consumer_thread, self._maintenance), *self._webhook_sender.burst_parts()]
+
+    def run_results(self) -> dict[RunResult, int]:
+        """Return the number of this worker's runs with each result."""
+        return self._stats.results()
+
     def status(self) -> WorkerStatus:
         """Return a snapshot of the worker's state, without reading the store."""
         settings = self.settings

@@ -38,7 +38,7 @@ def test_huge_stderr_output_without_a_newline_does_not_pile_up_in_the_workers_me
 def test_long_stderr_line_is_truncated_and_the_next_line_is_kept():
     lines: list[str] = []
     streams = Streams(b"", 1_000_000, lines.append)
-    streams._to_stderr(b"x" * (LINE_BYTES + 1) + b"\n \nnext")
+    streams.write_stderr(b"x" * (LINE_BYTES + 1) + b"\n \nnext")
     streams.flush()
     assert lines == ["x" * LINE_BYTES, "next"]
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
+import wasmtime
 
 from relet import App, Reject, Snooze
 from relet.errors import DefinitionError, JobCancelled, JobFailed, ModuleFailed
@@ -110,6 +111,24 @@ def test_module_cannot_exceed_the_limits_on_its_memory_and_wasm_tables(task):
         task("", "(table 20000000 funcref)")()
 
 
+def test_garbage_collected_objects_are_freed_and_count_against_the_memory_limit(task):
+    types = "(type $bytes (array (mut i8))) (type $link (struct (field anyref) (field anyref)))"
+    more = f"{types} (global $kept (mut anyref) (ref.null any)) (global $n (mut i32) (i32.const 0))"
+    megabyte = "(array.new_default $bytes (i32.const 1000000))"
+    count = "(global.set $n (i32.add (global.get $n) (i32.const 1)))"
+    forty_times = f"(loop $l {{}} {count} (br_if $l (i32.lt_u (global.get $n) (i32.const 40))))"
+    assert task(forty_times.format(f"(drop {megabyte})") + out("1"), more, memory="16M")() == 1
+    keep = forty_times.format(f"(global.set $kept (struct.new $link (global.get $kept) {megabyte}))") + out("2")
+    assert task(keep, more, memory="256M")() == 2
+    with pytest.raises(Reject, match="memory="):
+        task(keep, more, memory="16M")()
+
+
+def test_module_with_threads_is_refused_with_the_reason(task):
+    with pytest.raises(ModuleFailed, match="Relet turns WebAssembly threads off"):
+        task("(atomic.fence)")()
+
+
 def test_module_has_no_access_to_directories_or_environment_variables(task):
     wasi = '(import "wasi_snapshot_preview1" "{}" (func $f (param i32 i32) (result i32)))'
     with pytest.raises(ModuleFailed, match=r"status 8$"):  # EBADF
@@ -136,6 +155,19 @@ def test_module_is_recompiled_only_when_changed_or_cache_is_damaged(task, tmp_pa
     assert again() == 1
     module(tmp_path, out("22"))
     assert again() == 22
+
+
+@pytest.mark.parametrize("fault", ["noexec", "full disk"])
+def test_module_is_compiled_once_even_if_the_cache_cannot_be_executed_or_written(task, monkeypatch, fault):
+    def refuse(*_: object) -> None:
+        raise wasmtime.WasmtimeError("not permitted") if fault == "noexec" else OSError("no space left")
+
+    compiled: list[object] = []
+    compile_module = wasmtime.Module.__init__
+    monkeypatch.setattr(wasmtime.Module, "__init__", lambda *given: compiled.append(compile_module(*given)))
+    monkeypatch.setattr("wasmtime.Module.deserialize_file" if fault == "noexec" else "os.fsync", refuse)
+    one = task(out("1"))
+    assert ([one(), one(), one()], len(compiled)) == ([1, 1, 1], 1)
 
 
 def test_compiled_module_is_not_cached_in_a_world_writable_directory(task, cache):

@@ -62,6 +62,17 @@ class Backend(TestCase):
             assert result.enqueued_at <= timezone.now()
         assert [jobs_of_test().play("59m"), jobs_of_test().play("1m")] == [0, 2]
 
+    def test_result_keeps_run_after_before_and_after_the_run(self):
+        for use_tz in (True, False):
+            with self.settings(USE_TZ=use_tz, TIME_ZONE="Asia/Tokyo"):
+                due = timezone.now() + timedelta(hours=1)
+                job_id = tasks.echo.using(run_after=due).enqueue().id
+                assert tasks.echo.get_result(job_id).task.run_after == due
+                jobs_of_test().run_until_idle(skip_ahead=True)
+                result = tasks.echo.get_result(job_id)
+                assert (result.status, result.task.run_after) == ("SUCCESSFUL", due)
+        assert tasks.echo.get_result(tasks.echo.enqueue().id).task.run_after is None
+
     def test_failure_is_not_retried_by_default(self):
         result = ended(tasks.fail.enqueue(404))
         assert (result.status, result.attempts) == ("FAILED", 1)

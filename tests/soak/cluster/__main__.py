@@ -63,7 +63,7 @@ def _run(seed: int, jobs: int) -> dict[str, Any]:
 
 
 def table(records: list[dict[str, Any]]) -> str:
-    summed = ("jobs", "runs_again", "entries_dropped_by_power_cuts", "lost", "settled_twice")
+    summed = ("jobs", "repeated_runs", "entries_dropped_by_power_cuts", "lost", "settled_twice")
     rows = {name: f"{sum(one[name] for one in records):,}" for name in summed}
     rows["runs that ended with equal copies"] = f"{sum(one['copies_equal'] for one in records)} of {len(records)}"
     for fault in sorted(records[0]["pauses"]):

@@ -114,7 +114,7 @@ class Trial:
             twice |= {number for number, rows in effects.items() if rows > 1}
         return {
             "jobs": len(jobs),
-            "runs_again": runs.total() - len(runs),
+            "repeated_runs": runs.total() - len(runs),
             "entries_dropped_by_power_cuts": sum(int(count) for (count,) in lines(self._place / "forgotten")),
             "lost": len(lost),
             "settled_twice": len(twice),

@@ -60,6 +60,13 @@ def test_cluster_file_of_another_program_or_project_is_ignored(cluster: Cluster,
     assert Settings.load(cwd=inner, env={}).source("url") == "default"
 
 
+def test_empty_cluster_file_does_not_fall_back_to_a_local_store(tmp_path: Path, capsys: Capture):
+    (tmp_path / "cluster.toml").touch()
+    assert main(["enqueue", "mail", "--by-name"]) == 2
+    assert "cluster.toml is empty" in capsys.readouterr().err
+    assert not (tmp_path / "relet.db").exists()
+
+
 def test_truncated_cluster_file_is_rejected_without_showing_key(cluster: Cluster, capsys: Capture):
     cluster.file.write_bytes(cluster.file.read_bytes()[:-50])
     assert main(["status"]) == 2

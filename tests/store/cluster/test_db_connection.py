@@ -21,8 +21,9 @@ from relet.store.cluster.folder import NodeState
 from relet.store.cluster.leases import LeaseWatch
 from relet.store.cluster.log import Entry, LoggedEntry, NoAnswer, NotSent
 from relet.store.cluster.maintenance import run_step
+from relet.store.cluster.replica import Replica, connect
 from relet.store.cluster.store import ClusterStore
-from relet.store.db.migrate import SchemaStep, newest
+from relet.store.db.migrate import SchemaStep, newest, steps
 from relet.store.port.values import SessionInfo
 from tests.store.helpers import IDS, LEASE_US, Worker, put_new
 from tests.store.simulated_cluster import ClusterBed, SimulatedNode
@@ -198,6 +199,31 @@ def test_table_created_by_another_program_blocks_writes_until_dropped(bed: Clust
         count_up(db)
     db.copy.driver.execute("drop table stray; analyze")
     assert count_up(db) == 1
+
+
+def test_inbox_row_from_a_trigger_is_replicated(bed: ClusterBed):
+    bed.rows("create trigger g after update on t begin insert into relet.inbox (task) values ('ship'); end")
+    bed.rows("update t set n = 5")
+    assert [group[:3] for group in bed.open().insights.inbox(10)] == [("ship", "", 1)]
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_another_program_cannot_insert_into_the_inbox_of_a_replica(bed: ClusterBed, is_upgraded: bool, tmp_path: Path):
+    db = bed.db()
+    if is_upgraded:
+        (step,) = (step for step in steps("sqlite") if step.name == "inbox")
+        bed.rows("drop table relet.inbox")
+        bed.rows(f"delete from relet.schema_version where version >= {step.version}")
+        assert db.repeat(lambda: run_step(db, step))
+    file = tmp_path / "replica.db"
+    db.copy.raw.execute("vacuum into ?", (f"{file.as_uri()}?vfs={apsw.vfs_names()[0]}",))
+    insert = "insert into relet_inbox (task) values ('ship')"
+    with closing(apsw.Connection(str(file))) as outside, pytest.raises(apsw.SQLError, match="app_transaction"):
+        outside.execute(insert)
+    with closing(Replica(connect(file))) as backup:
+        backup.unmark()
+    with closing(apsw.Connection(str(file))) as outside:
+        outside.execute(insert)
 
 
 def test_transaction_above_8_mb_is_rejected(bed: ClusterBed):

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from relet.clock import DAY, SECOND
-from relet.errors import NotFound, UsageError
+from relet.errors import NotFound, Refused, UsageError
 from relet.job.job import After, NewJob, Options, ParentEnd
 from relet.job.outcome import Ended
 from relet.job.state import State
@@ -323,7 +323,11 @@ def test_a_child_runs_waits_or_is_cancelled_according_to_how_its_parent_ended_an
         put(store, parent)
     if when == "after":
         put(store, child, grandchild)
-    act(store, bed, parent.id)
+    if (end, policy) == ("deleted", "run"):  # The child is ready, and may read its parent's outcome.
+        with pytest.raises(Refused, match="is still needed by job"):
+            act(store, bed, parent.id)
+    else:
+        act(store, bed, parent.id)
     if when == "late":
         put(store, child, grandchild)
 

@@ -401,3 +401,22 @@ def test_limits_of_four_queues_are_never_exceeded_while_workers_crash_at_random(
     bed.advance(61 * SECOND + SECOND)
     for queue, rule in TABLE.items():
         assert len(workers[0].claim(50, lanes=(Lane(queue, -1),))) == rule.concurrency, "no slot is lost"
+
+
+@pytest.mark.parametrize("rate", ["3/h", "4/h"])
+def test_resuming_flows_need_a_concurrency_slot_but_no_unit_of_the_rate(store: Store, rate: str):
+    flows = put(store, *news(3))
+    limit(store, rate=rate)
+    worker = Limited(store)
+    worker.settle(*(decide(claim, Ended.WAIT, delay_us=0, resumes=True) for claim in worker.claim()))
+    later = put(store, *news(2))
+    limit(store, rate=rate, concurrency=2)
+    store.promote(10)
+
+    rounds: list[list[bytes]] = []
+    while claims := worker.claim() + worker.claim():
+        rounds.append([claim.job_id for claim in claims])
+        worker.settle(*(decide(claim, Ended.SUCCESS) for claim in claims))
+
+    assert len(rounds[0]) == 2
+    assert sorted(job for jobs in rounds for job in jobs) == sorted(flows + later[: int(rate == "4/h")])

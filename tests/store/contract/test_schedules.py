@@ -281,7 +281,7 @@ def test_consecutive_failures_disable_schedule_until_enabled(store: Store, bed: 
         bed.advance(MINUTE)
     found = row(store)
     assert (found.failures, found.disabled_by, found.disable_reason) == (3, "relet", "its last 3 runs failed")
-    assert fire(store) == FiringRound(disabled=(("report", "its last 3 runs failed"),))
+    assert fire(store) == FiringRound(disabled=(("report", "its last 3 runs failed"),), looked=1)
     assert store.next_firing() is None
     assert "disabled by relet: its last 3 runs failed" in store.trigger_schedule("report", "ann", IDS.job()).refusal
 

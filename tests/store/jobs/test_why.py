@@ -6,6 +6,7 @@ from relet.clock import SECOND
 from relet.job.breaker import BreakerRule
 from relet.job.job import Options
 from relet.job.outcome import Ended
+from relet.job.requirements import CURRENT_FLOWS
 from relet.job.run_conditions import ClaimLease, Closed, LiveWorker, Pause
 from relet.job.state import State
 from relet.job.why.jobs import JobSituation, explain
@@ -53,7 +54,14 @@ def test_explanation_of_a_ready_job_includes_the_queue_state_the_workers_and_the
         closed=Closed(BEGINNING, "bob", "moving"),
         workers=(
             LiveWorker(
-                "live", frozenset({"default", "b"}), frozenset({"t", "u"}), frozenset({"gpu=a100"}), 10, 0, 0, "drain"
+                "live",
+                frozenset({"default", "b"}),
+                frozenset({"t", "u"}),
+                frozenset({"gpu=a100", CURRENT_FLOWS}),
+                10,
+                0,
+                0,
+                "drain",
             ),
         ),
     )

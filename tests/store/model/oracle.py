@@ -89,8 +89,15 @@ class Batch:
 
     @property
     def outcome(self) -> str:
-        """The outcome of the finished batch, "succeeded" or "failed"."""
-        return "failed" if self.dead + self.cancelled else "succeeded"
+        """The outcome of the closed batch. It is "dead" if retrying its dead jobs could still make it succeed."""
+        if self.cancelled:
+            return "failed"
+        return "dead" if self.dead else "succeeded"
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the batch has ended, and no job has been retried since."""
+        return self.ended_at is not None and self.open <= 0
 
 
 class Oracle:
@@ -162,7 +169,7 @@ class Oracle:
 
     def _apply_earlier_outcome(self, child: Job, parent: bytes) -> None:
         """Apply a parent's outcome to a new child, if the parent finished before the child was enqueued."""
-        if parent in self.batches and self.batches[parent].ended_at is not None:
+        if parent in self.batches and self.batches[parent].is_closed:
             self._apply_parent_outcome(child, parent, self.batches[parent].outcome)
         elif parent in self.jobs and self.jobs[parent].state.ended:
             self._apply_parent_outcome(child, parent, self.jobs[parent].state)
@@ -369,6 +376,8 @@ class Oracle:
         Dead letters are kept, and the store chooses the order.
         """
         needed = {after.parent_id for job in self.jobs.values() if not job.finished for after in job.new.after}
+        batches = {parent.hex() for parent in needed}
+        needed |= {job.new.id for job in self.jobs.values() if job.new.options.batch in batches}
         finished = (job for job in self.jobs.values() if job.finished and job.new.id not in needed)
         old = {job.new.id for job in finished if job.ended_at < self.now - older_us}
         assert gone <= old, "pruned a job that must be kept"
@@ -470,8 +479,8 @@ class Oracle:
             failing = state is not State.SUCCEEDED
         self._apply_outcome_to_children(job.new.id, state)
         name = bytes.fromhex(job.new.options.batch or "")
-        if batch is not None and batch.open <= 0 and batch.ended_at is None:
-            batch.ended_at = self.now
+        if batch is not None and batch.open <= 0:
+            batch.ended_at = self.now if batch.ended_at is None else batch.ended_at
             self._apply_outcome_to_children(name, batch.outcome)
         elif failing:
             self._apply_outcome_to_children(name, "failed", ParentEnd.FAILURE)

@@ -40,7 +40,7 @@ def resume(app: App) -> None:
 CALLS: dict[str, tuple[bytes, Callable[[App], object]]] = {
     "costs": (b"session_now", lambda app: app.costs.total()),
     "recover": (b"reclaim_candidates", lambda app: app.recover()),
-    "note": (b"dead_failures", note),
+    "note": (b"cause_failures", note),
     "resume": (b"hold_jobs", resume),
     "backfill": (b"firing_between", backfill),
 }

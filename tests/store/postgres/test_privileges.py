@@ -52,6 +52,7 @@ ARGUMENTS = {
     "text": "'default'",
     "uuid": "'00000000-0000-0000-0000-000000000000'",
     "regclass": "'relet.job'",
+    "regclass[]": "'{relet.job}'",
     "bigint[]": "'{1}'",
     "text[]": "'{default}'",
     "uuid[]": "'{00000000-0000-0000-0000-000000000000}'",

@@ -3,11 +3,12 @@
 import random
 from collections.abc import Callable
 
+import psycopg
 import pytest
 
 from relet.clock import DAY, Ids, ManualClock
 from relet.errors import Contended
-from relet.job.job import NewJob, Options
+from relet.job.job import After, NewBatch, NewJob, Options
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
 from relet.job.state import State
@@ -245,3 +246,60 @@ def test_retention_period_of_a_hundred_years_does_not_drop_recent_jobs(calendar:
         calendar.store.prune(36_500 * DAY, WEEK, 10)
 
     assert calendar.rows(f"finished_{first_day}") == 1
+
+
+@pytest.mark.slow
+def test_parents_and_batch_members_that_a_child_needs_survive_partition_drop(calendar: Calendar):
+    worker, batch = Worker(calendar.store, lease_us=100 * DAY), NewBatch(calendar.new().id)
+    parent, member, unneeded = calendar.new(), calendar.new(options=Options(batch=batch.id.hex())), calendar.new()
+    child = calendar.new(after=(After(parent.id), After(batch.id)), delay_us=50 * DAY)
+    calendar.store.enqueue([parent, member, unneeded, child], [batch])
+    for claim in worker.claim():
+        worker.end(claim)
+
+    calendar.advance(WEEK + 2 * DAY)
+
+    kept = [job for job in (parent, member, unneeded, child) if calendar.store.insights.job(job.id)]
+    assert kept == [parent, member, child]
+    assert calendar.rows("job_other") == 3
+    assert calendar.store.insights.batch(batch.id) is not None
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", ["", "with (publish_via_partition_root = true)"])
+def test_partitions_stay_unchanged_while_published_and_old_jobs_are_still_deleted(
+    calendar: Calendar, raw: Raw, options: str
+):
+    worker = Worker(calendar.store, lease_us=100 * DAY)
+    put(calendar.store, calendar.new())
+    worker.end(worker.take())
+    published = calendar.partitions()
+    raw.execute("alter table relet.today replica identity full")
+    raw.execute(f"create publication everything for all tables {options}".encode())
+
+    calendar.advance(WEEK + 4 * DAY)
+
+    assert calendar.partitions() == calendar.partitions("finished") == published
+    assert calendar.rows("job") == 0
+    assert calendar.store.insights.engine_facts()["logical_replication"]
+
+    raw.execute("drop publication everything; create publication own for table relet.today")
+    calendar.advance(DAY)
+    assert calendar.partitions()[0] > published[0]
+    assert calendar.partitions()[-1] > published[-1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("call", ["ensure_partitions()", "retire(0, 1)"])
+def test_partition_upkeep_requests_no_lock_behind_a_long_read(calendar: Calendar, raw: Raw, url: str, call: str):
+    calendar.clock.advance(DAY)
+    calendar.set_clock()
+    before = calendar.partitions()
+    raw.execute("set lock_timeout = 1")  # A lock request that has to wait raises an error.
+    with psycopg.connect(url) as reader:
+        reader.execute("select count(*) from relet.v_jobs")
+        raw.execute(f"select relet.{call}".encode())
+        assert calendar.partitions() == before
+
+    raw.execute(f"reset lock_timeout; select relet.{call}".encode())
+    assert calendar.partitions() != before

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from relet.errors import StoreUnavailable
+from relet.runtime.platform.host import file_system
 from relet.store.open import open_store
 from relet.store.sqlite.driver import ERRORS, ApswDriver, StdlibDriver
-from relet.store.sqlite.open import file_system
 
 
 @pytest.mark.parametrize(("scheme", "driver"), [("sqlite", ApswDriver), ("sqlite+stdlib", StdlibDriver)])

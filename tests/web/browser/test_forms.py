@@ -12,7 +12,7 @@ from uuid import UUID
 import pytest
 from jinja2 import FunctionLoader
 
-from relet import App, Context
+from relet import App, Context, Flow
 from relet.clock import HOUR
 from relet.operations import bulk_actions
 from relet.operations.tokens import make_link, make_token
@@ -105,6 +105,16 @@ def flow(app: App, *, bug: bool = False) -> str:
 
 def broken_flow(app: App) -> str:
     return flow(app, bug=True)
+
+
+def flow_with_wrong_link(app: App) -> str:
+    @app.task(name="export", retry=1)
+    def export(flow: Flow) -> None:
+        assert flow.step(str, name="link")
+
+    job = app.enqueue_by_name("export", {})
+    work_off(app)
+    return f"/jobs/{job.id}"
 
 
 def workers(app: App) -> str:
@@ -233,7 +243,9 @@ FORMS_BY_PAGE: list[tuple[str | Callable[[App], str], str]] = [
     (muted, "muted:dead.unmute"),
     (line, "line:jobs.cancel line_parts:lines.retry line_parts:lines.skip line_parts:lines.release"),
     (flow, "steps:flows.emit"),
+    (flow, "steps:flows.skip"),
     (broken_flow, "steps:dead.undo"),
+    (flow_with_wrong_link, "steps:dead.retry-from"),
     (workers, "workers:workers.promote workers:workers.drain workers:workers.stop#2 workers:workers.stop"),
     (worker, "worker:workers.drain worker:workers.stop"),
     (lapsed, "workers:leases.recover"),
@@ -341,6 +353,8 @@ def test_each_form_performs_its_action_with_all_fields_filled(
             box.check()
         for choice in found.locator("select[name=task]").all():
             choice.select_option("crm.sync")
+        for choice in found.locator("select[name=step]").all():
+            choice.select_option("link")
         button = (page.locator("button[form=retry]") if name == "dead:bulk.start" else found.locator("button")).first
         act, before = button.evaluate("one => one.form.action").rpartition("/")[2], app.audit(limit=1)
         press(page, button)

@@ -57,3 +57,22 @@ def test_undoing_a_flow_does_not_hang_if_a_child_job_ends_just_as_the_undo_start
     ending.commit()
     t.run_until_idle()
     assert (row(app, undo_job(app, job)).state, shop.money) == ("succeeded", 0)
+
+
+@pytest.mark.parametrize("through", ["order", "unique", "after"])
+def test_flow_cannot_start_a_child_that_would_wait_for_the_flow(app: App, t: Harness, through: str):
+    @app.task
+    def work() -> None: ...
+
+    keyed = {"order": work.options(order="key"), "unique": work.options(unique="key")}.get(through, work)
+
+    @app.task(retry=1)
+    def parent(flow: Flow) -> None:
+        flow.run(work.call().after(waiter) if through == "after" else keyed.call())
+
+    job = parent.enqueue()
+    waiter = keyed.options(after=job, on_dep_failure="run").enqueue()
+    t.run_until_idle()
+
+    assert "would wait for this flow" in app.dead.get(job.id).error
+    assert waiter.state == "succeeded"

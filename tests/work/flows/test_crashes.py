@@ -52,9 +52,11 @@ def test_flow_outcome_is_consistent_after_crash_at_every_step(app: App, t: Harne
             results.append(job.result(0))
         assert (shop.money, bed.rows("select sum(n) from sale")) == (105 * len(results), [(3 * len(results),)])
 
-    assert t.crash_everywhere(app.tasks[kind], events={"go": 10}, check=check) == 61
+    trials = t.crash_everywhere(app.tasks[kind], events={"go": 10}, check=check)
+    # Concurrent results take five more writes for their numbers, or four if the two transactions end together.
+    assert trials in ((61,) if kind == "plain" else (85, 91))
     assert set(results) == {7}
-    assert 21 <= len(results) < 30
+    assert 1 <= len(results) - trials // 3 < 10
 
 
 @one_engine

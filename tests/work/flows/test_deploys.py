@@ -1,13 +1,14 @@
 """Test unfinished flows that resume on changed code, and the check that predicts their behaviour before a deploy."""
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 import pytest
 
-from relet import App, AsyncFlow, Flow
+from relet import App, AsyncFlow, Flow, Job
 from relet.testing import Harness
 from relet.work.flows.check import FlowCheckResult, check
 from tests.store.beds import Bed
@@ -18,8 +19,12 @@ CHANGES: dict[str, tuple[str, dict[str, Any], bool]] = {
     "ab.c": ("abc", {"waits": ("sleep",)}, True),
     "ba.c": ("abc", {"waits": ("sleep",)}, True),
     "b.cx": ("abcx", {"waits": ("sleep",), "unasked": ("a",)}, True),
-    "abx.c": ("abxc", {"goes_on": ("x",), "unasked": ("sleep",)}, True),
-    "axb.c": ("abxc", {"goes_on": ("x",), "inserted": ("x",), "unasked": ("b", "sleep")}, False),
+    "abx.c": ("abxc", {"goes_on": ("x",), "unasked": ("sleep",), "stranded": ("sleep",)}, False),
+    "axb.c": (
+        "abxc",
+        {"goes_on": ("x",), "inserted": ("x",), "unasked": ("b", "sleep"), "stranded": ("sleep",)},
+        False,
+    ),
 }
 
 
@@ -115,3 +120,130 @@ def test_after_a_deploy_changes_an_event_type_a_flow_skips_the_old_event_unless_
         app.dead.retry(job.id)
     t.play("2d")
     assert job.result(0) == repr("yes" if gone_on else 7)
+
+
+def echo(n: int) -> int:
+    return n
+
+
+WAITS: dict[str, Callable[[Flow, App], object]] = {
+    "nothing": lambda _flow, _app: None,
+    "approved": lambda flow, _app: flow.wait_for("approved"),
+    "accepted": lambda flow, _app: flow.wait_for("accepted"),
+    "sleep": lambda flow, _app: flow.sleep("1d"),
+    "sleep[a]": lambda flow, _app: flow.sleep("1d", key="a"),
+    "echo": lambda flow, app: flow.run(app.tasks["echo"].options(delay="1d").call(1)),
+    "echo[a]": lambda flow, app: flow.run(app.tasks["echo"].options(delay="1d").call(1), key="a"),
+    "now": lambda flow, _app: flow.now(),
+    "now[a]": lambda flow, _app: flow.now(key="a"),
+}
+
+
+def changing_flow(app: App, code: list[str]) -> Job[None]:
+    """Enqueue a flow that makes the call named by the last item of `code`, and then waits for the event "end"."""
+    app.task(name="echo")(echo)
+
+    @app.task(name="changing")
+    def changing(flow: Flow) -> None:
+        WAITS[code[-1]](flow, app)
+        flow.wait_for("end")
+
+    return changing.enqueue()
+
+
+def both_ways(*pairs: tuple[str, str]) -> list[tuple[str, str]]:
+    return [*pairs, *((new, old) for old, new in pairs)]
+
+
+@one_engine
+@pytest.mark.parametrize(
+    ("old", "new"), both_ways(("approved", "accepted"), ("sleep", "sleep[a]"), ("echo", "echo[a]"))
+)
+def test_check_names_an_open_record_and_the_new_one_in_its_place(app: App, t: Harness, old: str, new: str):
+    changing_flow(app, code := [old])
+    t.run_until_idle()
+    assert next(check(app)).ok
+    code.append(new)
+    (checked,) = check(app)
+    assert (checked.ok, checked.stranded) == (False, (f"{old} (replaced by {new})",))
+
+
+@pytest.mark.parametrize("removed", ["approved", "sleep", "echo"])
+def test_check_reports_a_removed_wait_until_the_flow_has_been_woken(app: App, t: Harness, removed: str):
+    job = changing_flow(app, code := [removed])
+    t.run_until_idle()
+    code.append("nothing")
+    (checked,) = check(app)
+    assert (checked.ok, checked.stranded[0].split()[0]) == (False, removed)
+    app.jobs.snooze(job.id, "now")
+    t.run_until_idle()
+    assert next(check(app)).ok
+
+
+@one_engine
+@pytest.mark.parametrize(("old", "new"), both_ways(("now", "now[a]"), ("sleep", "sleep[a]"), ("approved", "accepted")))
+def test_check_reports_a_finished_wait_or_clock_reading_that_would_be_repeated(
+    app: App, t: Harness, old: str, new: str
+):
+    changing_flow(app, code := [old])
+    app.emit(old)
+    t.play("2d")
+    code.append(new)
+    (checked,) = check(app)
+    assert (checked.ok, checked.replaced) == (False, (f"{old} (replaced by {new})",))
+    code.append("nothing")
+    assert next(check(app)).ok
+
+
+@one_engine
+def test_check_tests_results_against_undo_tasks_and_beyond_the_end_of_the_replay(app: App, t: Harness):
+    def as_text(n: str) -> str:
+        return n
+
+    def declare(name: str, fn: Callable[..., Any]) -> None:
+        app.tasks.pop(name, None)
+        app.task(name=name)(fn)
+
+    broken: list[bool] = []
+
+    @app.task
+    def order(flow: Flow) -> None:
+        if broken:
+            flow.step(list, name="new")
+        flow.step(app.tasks["pay"].call(1), name="pay", undo=app.tasks["refund"])
+        flow.sleep("1d")
+
+    for name in ("pay", "refund"):
+        declare(name, echo)
+    order.enqueue()
+    t.run_until_idle()
+    declare("refund", as_text)
+    (checked,) = check(app)
+    assert (checked.ok, checked.unfit[0].partition(" (")[0]) == (False, "refund cannot take the result of pay")
+    declare("refund", echo)
+    assert next(check(app)).ok
+    declare("pay", as_text)
+    broken.append(True)
+    (problem,) = next(check(app)).unfit
+    assert problem.startswith("pay (")
+    assert "expected str" in problem
+
+
+def test_check_accepts_unchanged_code_with_cancelled_branches_and_writes_no_progress(app: App, t: Harness, bed: Bed):
+    @app.task
+    async def races(flow: AsyncFlow) -> None:
+        branches = [asyncio.create_task(flow.wait_for("paid")), asyncio.create_task(flow.sleep("7d"))]
+        _, losers = await asyncio.wait(branches, return_when=asyncio.FIRST_COMPLETED)
+        for loser in losers:
+            loser.cancel()
+        flow.progress(50)
+        await flow.wait_for("end")
+
+    races.enqueue()
+    for _ in range(2):
+        t.run_until_idle()
+        assert next(check(app)).ok
+        app.emit("paid")
+        before = bed.rows("select * from relet.flow")
+        assert next(check(app)).ok
+        assert bed.rows("select * from relet.flow") == before

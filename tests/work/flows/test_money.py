@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from relet import App, Job, current
+from relet import App, Flow, Job, current
 from relet.errors import Refused
 from relet.testing import Harness
 from tests.store.beds import Bed
@@ -28,8 +28,14 @@ class World:
     def __init__(self, app: App, t: Harness, bed: Bed) -> None:
         self.app, self.t, self.store, self.shop = app, t, bed.open(), Shop(app)
 
+        @app.task(name="parent")
+        def parent(flow: Flow) -> None:
+            flow.run(self.shop.order.call())
+
+        self.parent = parent
+
     def live(self, rng: Random) -> Job[None]:
-        job = self.shop.order.enqueue()
+        job = rng.choice((self.shop.order, self.parent)).enqueue()
         fails, kills = rng.choice((0.1, 0.6)), rng.choice((0.03, 0.2))
 
         def at(_place: str) -> None:
@@ -38,13 +44,28 @@ class World:
             if rng.random() < 0.05:  # Simulate a frozen worker, which continues although its job was reclaimed.
                 self.store.reclaim(row(self.app, self.app.job(current().job_id)).session_id or b"", "frozen")
             if rng.random() < fails:
-                raise ValueError
+                raise rng.choice((ValueError, ValueError, NameError))
 
         self.shop.at = at
         for _ in range(rng.randrange(5, 25)):
             self.t._work_with_faults(lambda _row, _written: rng.random() > kills, lambda: None)
             self.t._skip_ahead()
             self.person(rng, job)
+        return job
+
+    def live_with_bugs(self, rng: Random) -> Job[None]:
+        """Run an order whose only faults are bugs and crashes, and retry it whenever it is dead."""
+        job = rng.choice((self.shop.order, self.parent)).enqueue()
+
+        def at(_place: str) -> None:
+            if rng.random() < 0.7:
+                raise rng.choice((NameError, TypeError, AttributeError))
+
+        self.shop.at = at
+        for _ in range(20):
+            self.t._work_with_faults(lambda _row, _written: rng.random() > 0.1, lambda: None)
+            self.t._skip_ahead()
+            self.store.retry_dead(job.id.bytes, None, "bob")
         return job
 
     def person(self, rng: Random, job: Job[None]) -> None:
@@ -74,10 +95,22 @@ class World:
 def test_order_is_paid_once_or_fully_refunded_under_random_faults(app: App, t: Harness, bed: Bed):
     world, ends = World(app, t, bed), Counter[str]()
     for seed in range(LIVES):
-        job = world.live(Random(seed))
-        world.clear_up(job)
-        ends[row(app, job).state] += 1
+        world.clear_up(world.live(Random(seed)))
+        ends = Counter(row(app, order).state for order in t.enqueued(world.shop.order))
         booked = bed.rows("select coalesce(sum(n), 0) from sale")[0][0]
         assert (world.shop.money, booked) == (105 * ends["succeeded"], ends["succeeded"]), f"seed {seed}"
     assert ends["succeeded"]
     assert world.shop.refunds
+
+
+@pytest.mark.slow
+@postgres_in_ci
+def test_bugs_and_crashes_alone_never_refund_an_order(app: App, t: Harness, bed: Bed):
+    world = World(app, t, bed)
+    for seed in range(LIVES // 2):
+        job = world.live_with_bugs(Random(seed))
+        world.shop.breaks()
+        t.run_until_idle(skip_ahead=True)
+        world.store.retry_dead(job.id.bytes, None, "bob")
+        t.run_until_idle(skip_ahead=True)
+        assert (job.state, world.shop.money, world.shop.refunds) == ("succeeded", 105 * (seed + 1), {}), f"seed {seed}"

@@ -263,15 +263,14 @@ def test_event_reaches_waiting_flow_after_clock_is_set_back(app: App, t: Harness
     assert (t.run_until_idle(), steps(app, job)["approved"].state) == (1, "done")
 
 
-def test_flow_that_is_not_yet_waiting_misses_an_event_emitted_after_the_clock_is_set_back(
+def test_flow_that_is_not_yet_waiting_receives_an_event_emitted_after_the_clock_is_set_back(
     app: App, t: Harness, bed: Bed, asks: Task[[], str]
 ):
     job = asks.enqueue()
     bed.jump(-DAY)
     assert app.emit("approved", Approval("ann")) == 0
     t.run_until_idle()
-    assert steps(app, job)["approved"].state == "open"
-    assert app.emit("approved", Approval("ann")) == 1
+    assert steps(app, job)["approved"].state == "done"
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from relet import App, AsyncFlow, Flow
+from relet.app.task import Call
 from relet.clock import SystemClock
 from relet.errors import StepFailed
 from tests.support import warm
@@ -249,3 +250,29 @@ def test_sys_exit_in_step_fails_step_without_stopping_event_loop(app: App):
     with app.worker():
         assert exits.enqueue().result(60) == ["SystemExit"] * 2
         assert no_flow.enqueue().result(60) == "[SystemExit(2)]"
+
+
+@pytest.mark.slow
+def test_flow_that_stays_on_its_worker_lends_its_slot_to_its_descendants(app: App):
+    @app.task(order="printer")
+    async def convert(n: int) -> int:
+        return n
+
+    @app.task
+    async def delegate(flow: AsyncFlow, n: int) -> int:
+        await flow.start(convert.call(0))  # This job is ahead of the child job in its line.
+        return await flow.run(convert.call(n))
+
+    @app.task
+    async def convert_all(flow: AsyncFlow) -> int:
+        one_at_a_time = asyncio.Semaphore(1)
+
+        async def one(call: Call[int]) -> int:
+            async with one_at_a_time:
+                return await flow.run(call)
+
+        return sum(await asyncio.gather(one(delegate.call(1)), one(convert.call(2))))
+
+    job = convert_all.enqueue()
+    with app.worker(slots=1):
+        assert job.result(60) == 3

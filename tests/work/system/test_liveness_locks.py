@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from relet.errors import SettingsError
+from relet.runtime.platform.locks import default_directory
 from relet.store.port.rows import SessionRow
-from relet.work.system.liveness_locks import LivenessLocks, default_directory
+from relet.work.system.liveness_locks import LivenessLocks
 from tests.support.waiting import until
 
 SESSION = b"s" * 16

@@ -9,7 +9,11 @@ import re
 from pathlib import Path
 from typing import Any
 
-from relet.app.wasm.compiled import CompiledModule, new_engine
+import wasmtime
+from wasmtime.component import Component
+
+from relet.app.wasm.compiled import CompiledModule, Program, new_engine
+from relet.app.wasm.component import ComponentSandbox
 from relet.app.wasm.sandbox import Imports, Limits, Sandbox, Trapped
 from relet.app.wasm.wasi import Streams, Timers
 from relet.context import Context
@@ -62,7 +66,7 @@ class ModuleCommand:
 
     def compile(self) -> None:
         """Compile the module now, unless its machine code is cached. Raises ModuleFailed."""
-        self._compiled.load(new_engine())
+        self._load(new_engine())
 
     def run(self, ctx: Context, arguments: str) -> Any:
         """Run the module with the JSON `arguments` on stdin, and return its decoded result.
@@ -84,11 +88,20 @@ class ModuleCommand:
         raise ModuleFailed(log.explain(f"{self._name} exited with status {status}"))
 
     def _execute(self, ctx: Context, streams: Streams) -> int:
-        sandbox = Sandbox(self._compiled, self._limits)
+        engine = new_engine()
+        program = self._load(engine)
         try:
+            if isinstance(program, Component):
+                return ComponentSandbox(self._name, engine, program, self._limits, streams).run(
+                    {}, ctx.raise_if_cancelled
+                )
+            sandbox = Sandbox(self._name, engine, program, self._limits)
             return sandbox.run({**streams.imports(), **self._imports(ctx, sandbox)}, ctx.raise_if_cancelled)
         finally:
             streams.flush()
+
+    def _load(self, engine: wasmtime.Engine) -> Program:
+        return self._compiled.load(engine)
 
     def _imports(self, _ctx: Any, sandbox: Sandbox, /) -> Imports:
         return Timers(sandbox.aborted).imports()

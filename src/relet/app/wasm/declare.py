@@ -37,7 +37,7 @@ class WasmMixin(TaskMixin):
         tasks: Sequence[AnyTask] = (),
         **given: Unpack[TaskOptions],
     ) -> TaskDecorator:
-        """Make a task of a WASI module. The function gives its name and signature; its body is never run.
+        """Make a task of a WASI module or component. The function gives its name and signature; its body is never run.
 
             @app.wasm("words.wasm", memory="64M", fuel=10**10, timeout="10s")
             def count(text: str, top: int = 3) -> Counts: ...
@@ -77,7 +77,9 @@ def _parse_limits(path: object, memory: int | str, fuel: int | None) -> tuple[in
     if callable(path):
         raise DefinitionError('app.wasm needs the path of the module: @app.wasm("words.wasm").')
     if fuel is not None and (type(fuel) is not int or not 0 < fuel < 2**63):
-        raise DefinitionError(f"app.wasm(): fuel={fuel!r}; give a positive integer, such as 10**10.")
+        raise DefinitionError(
+            f"app.wasm(): fuel={fuel!r} is not a valid limit on instructions; give a positive integer, such as 10**10."
+        )
     try:
         return to_bytes(memory, name="memory"), fuel
     except UsageError as error:

@@ -15,10 +15,12 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import wasmtime
 
 from relet.app.flow import Flow
 from relet.app.task import AnyTask, Call
 from relet.app.wasm.command import ModuleCommand
+from relet.app.wasm.compiled import Program
 from relet.app.wasm.sandbox import HostFunction, Imports, Limits, Memory, Sandbox, Trapped
 from relet.app.wasm.wasi import SUCCESS, WASI, Timers
 from relet.errors import JobCancelled, JobFailed, ModuleFailed, StepFailed
@@ -88,6 +90,15 @@ class DurableCommand(ModuleCommand):
     def __init__(self, path: Path, limits: Limits, codec: Codec, tasks: Mapping[str, AnyTask]) -> None:
         super().__init__(path, limits, codec)
         self._tasks = tasks
+
+    def _load(self, engine: wasmtime.Engine) -> Program:
+        program = super()._load(engine)
+        if not isinstance(program, wasmtime.Module):
+            raise ModuleFailed(
+                f"{self._name} is a component, but a flow must be a WASI preview 1 module. Declare the component "
+                "without the Flow parameter, and call it from a flow as a step."
+            )
+        return program
 
     def _imports(self, flow: Flow, sandbox: Sandbox, /) -> Imports:
         host = _FlowHost(flow, sandbox, self._tasks)

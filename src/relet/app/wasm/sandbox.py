@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import wasmtime
 
-from relet.app.wasm.compiled import BUILD_ADVICE, CompiledModule, new_engine, one_line
+from relet.app.wasm.compiled import BUILD_ADVICE, Program, one_line
 from relet.errors import ModuleFailed
 
 POLL_SECONDS = 0.02
@@ -48,7 +48,7 @@ class Memory:
     def __init__(self, caller: wasmtime.Caller) -> None:
         memory = caller.get("memory")
         if not isinstance(memory, wasmtime.Memory):
-            raise Trapped("the WebAssembly module does not export its memory")
+            raise Trapped("the WebAssembly module does not export its memory, so Relet cannot exchange data with it")
         self._bytes = memoryview(memory.get_buffer_ptr(caller)).cast("B")  # pyright: ignore[reportUnknownMemberType, reportUnknownArgumentType]  # the binding's array has no item type
 
     def at(self, address: int, length: int) -> memoryview:
@@ -78,16 +78,18 @@ Imports = Mapping[tuple[str, str], HostFunction]
 class Sandbox:
     """One run of a WebAssembly module, which has no access to files, the network or environment variables."""
 
-    def __init__(self, compiled: CompiledModule, limits: Limits) -> None:
-        self.name = compiled.path.name
+    max_instances = 1
+
+    def __init__(self, name: str, engine: wasmtime.Engine, program: Program, limits: Limits) -> None:
+        self.name = name
         self.aborted = threading.Event()
         """Set when the module's run is aborted.
 
         A Python function that blocks for the module must wake up on this event.
         """
         self._limits = limits
-        self._engine = new_engine()
-        self._module = compiled.load(self._engine)
+        self._engine = engine
+        self._program = program
         self._requests: SimpleQueue[Callable[[], bytes] | None] = SimpleQueue()
         self._answers: SimpleQueue[bytes | None] = SimpleQueue()
         self._status = 0
@@ -98,7 +100,7 @@ class Sandbox:
 
         Raises Trapped and ModuleFailed. The module has stopped when this returns or raises.
         """
-        with self._engine, self._module, self._new_store() as store, self._new_linker(imports) as linker:
+        with self._engine, self._program, self._new_store() as store, self._new_linker(imports) as linker:
             thread = threading.Thread(target=self._execute, args=(store, linker), name="relet-wasm", daemon=True)
             thread.start()
             try:
@@ -141,15 +143,18 @@ class Sandbox:
 
     def _new_store(self) -> wasmtime.Store:
         store = wasmtime.Store(self._engine)
-        store.set_limits(self._limits.memory_bytes, TABLE_ELEMENTS, instances=1, tables=TABLES, memories=1)
+        store.set_limits(self._limits.memory_bytes, TABLE_ELEMENTS, self.max_instances, tables=TABLES, memories=1)
         store.set_fuel(self._limits.fuel or UNMETERED)
         store.set_epoch_deadline(1)
-        wasi = wasmtime.WasiConfig()
-        wasi.argv = [self.name]
-        store.set_wasi(wasi)
+        store.set_wasi(self._new_wasi())
         return store
 
-    def _new_linker(self, imports: Imports) -> wasmtime.Linker:
+    def _new_wasi(self) -> wasmtime.WasiConfig:
+        wasi = wasmtime.WasiConfig()
+        wasi.argv = [self.name]
+        return wasi
+
+    def _new_linker(self, imports: Imports, /) -> Any:
         linker = wasmtime.Linker(self._engine)
         linker.define_wasi()
         linker.allow_shadowing = True
@@ -167,9 +172,9 @@ class Sandbox:
             self.abort(error)
         return -1
 
-    def _execute(self, store: wasmtime.Store, linker: wasmtime.Linker) -> None:
+    def _execute(self, store: wasmtime.Store, linker: Any) -> None:
         try:
-            self._entry_point(store, linker)(store)
+            self._status = self._start(store, linker)
         except wasmtime.ExitTrap as ended:
             self._status = ended.code
         except (wasmtime.Trap, wasmtime.WasmtimeError) as error:
@@ -179,9 +184,14 @@ class Sandbox:
         finally:
             self._requests.put(None)
 
-    def _entry_point(self, store: wasmtime.Store, linker: wasmtime.Linker) -> Any:
+    def _start(self, store: wasmtime.Store, linker: Any) -> int:
+        """Run the program in this thread, and return its exit status unless it calls `exit`."""
+        self._instantiate(store, linker).exports(store)["_start"](store)
+        return 0
+
+    def _instantiate(self, store: wasmtime.Store, linker: Any) -> Any:
         try:
-            return linker.instantiate(store, self._module).exports(store)["_start"]
+            return linker.instantiate(store, self._program)
         except wasmtime.WasmtimeError as error:
             limit = f"It may have one memory of {self._limits.memory_bytes:,} bytes; see memory=."
             imports = (
@@ -193,9 +203,13 @@ class Sandbox:
             raise ModuleFailed(f"{self.name} cannot start: {one_line(error)}. {advice}") from None
 
     def _translate_error(self, error: Exception) -> Exception:
-        cause = str(error).strip("\0 \n").splitlines()[-1].strip().removeprefix("wasm trap: ")
+        last_line = str(error).strip("\0 \n").splitlines()[-1].strip()
+        _, is_trap, cause = last_line.rpartition("wasm trap: ")
+        if "GC heap out of memory" in cause:
+            return Trapped(f"its objects need more than {self._limits.memory_bytes:,} bytes; see memory=")
         # Not every failure is a WebAssembly trap (a crash). For example, WASI rejects the status in exit(-1).
-        if not isinstance(error, wasmtime.Trap):
+        # The binding raises a component's trap as a plain WasmtimeError.
+        if not is_trap and not isinstance(error, wasmtime.Trap):
             return ModuleFailed(f"{self.name} failed: {cause}")
         if "fuel" in cause:
             return Trapped(f"it used up its fuel of {self._limits.fuel:,}; raise fuel= if the input is right")

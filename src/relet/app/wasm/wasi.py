@@ -35,7 +35,7 @@ class Streams:
 
     def __init__(self, stdin: bytes, max_bytes: int, on_line: Callable[[str], None]) -> None:
         self.stdout = bytearray()
-        self._stdin = io.BytesIO(stdin)
+        self.stdin = io.BytesIO(stdin)
         self._max_bytes = max_bytes
         self._on_line = on_line
         self._line = b""
@@ -46,12 +46,12 @@ class Streams:
 
     def flush(self) -> None:
         """Pass on the last line of stderr if it did not end with a newline."""
-        self._to_stderr(b"\n")
+        self.write_stderr(b"\n")
 
     def _read(self, memory: Memory, fd: int, vectors: int, count: int, out: int) -> int:
         if fd != STDIN:
             return BADF
-        memory.put(out, "<I", sum(map(self._stdin.readinto, _buffers(memory, vectors, count))))
+        memory.put(out, "<I", sum(map(self.stdin.readinto, _buffers(memory, vectors, count))))
         return SUCCESS
 
     def _write(self, memory: Memory, fd: int, vectors: int, count: int, out: int) -> int:
@@ -61,18 +61,20 @@ class Streams:
         # Accepting only part of a large write limits the time and memory that one call can use.
         for buffer in _buffers(memory, vectors, count):
             data += buffer[: self._max_bytes + 1 - len(data)]
-        (self._to_stdout if fd == STDOUT else self._to_stderr)(bytes(data))
+        (self.write_stdout if fd == STDOUT else self.write_stderr)(bytes(data))
         memory.put(out, "<I", len(data))
         return SUCCESS
 
-    def _to_stdout(self, data: bytes) -> None:
+    def write_stdout(self, data: bytes) -> None:
+        """Add to the result. Raises Trapped if it becomes too large."""
         self.stdout += data
         if len(self.stdout) > self._max_bytes:
             raise Trapped(
                 f"the WebAssembly module wrote more than {self._max_bytes:,} bytes to stdout, the limit of a result"
             )
 
-    def _to_stderr(self, data: bytes) -> None:
+    def write_stderr(self, data: bytes) -> None:
+        """Pass on each complete line."""
         *lines, self._line = [line[:LINE_BYTES] for line in (self._line + data).split(b"\n")]
         for line in filter(bytes.strip, lines):
             self._on_line(line.decode(errors="replace").rstrip())

@@ -183,7 +183,7 @@ class Machines:
                 if result := poll():
                     return result
             pause(100 * MS)
-        raise StoreUnavailable(f"Gave up waiting for {description}. See the nodes' log lines for details.")
+        raise StoreUnavailable(f"The demo gave up waiting for {description}. See the nodes' log lines for details.")
 
     def close(self) -> None:
         self.kill(*self.running)

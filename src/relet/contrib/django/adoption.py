@@ -63,7 +63,7 @@ def check_options(where: str, options: Mapping[str, Any]) -> None:
     check_option_names(where, TaskOptions, options)
     if options.keys() & {"queue", "priority"}:
         raise DefinitionError(
-            f"{where} takes neither queue nor priority. Set them with @task(queue_name=…, priority=…)."
+            f"{where} cannot set a queue or a priority. Set them with Django's @task(queue_name=…, priority=…)."
         )
 
 

@@ -78,6 +78,8 @@ class Backend(BaseTaskBackend):
         run_after = task.run_after
         if run_after is not None and timezone.is_naive(run_after):  # Datetimes are naive when USE_TZ is False.
             run_after = timezone.make_aware(run_after, timezone.get_default_timezone())
+        if run_after is not None:
+            tags[results.RUN_AFTER_TAG] = run_after.isoformat()
         return {
             "queue": task.queue_name,
             "priority": int(task.priority) + NORMAL,

@@ -14,7 +14,8 @@ from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS, connections
 from msgspec.structs import replace
 
-from relet.errors import SettingsError
+from relet.errors import SettingsError, UsageError
+from relet.job.localtime import zone_of
 from relet.job.suggest import nearest
 from relet.settings import Settings
 from relet.settings.setting import Given
@@ -22,7 +23,8 @@ from relet.settings.table import BY_NAME
 from relet.store.external_tx.location import StoreLocation, libpq_keywords
 from relet.store.open import sqlite_file
 
-_DJANGO_ONLY_KEYS = ("database", "imports")
+_DJANGO_ONLY_KEYS = ("database", "imports", "cron_tz")
+_UTC_NAMES = ("UTC", "GMT", "UCT", "Universal", "Zulu")
 
 
 def load() -> tuple[Settings, str | None]:
@@ -52,6 +54,15 @@ def imports() -> Sequence[str]:
     return [names] if isinstance(names, str) else names
 
 
+def cron_zone() -> str | None:
+    """Return the time zone for cron rules that name none, or None if the project should choose one and has not.
+
+    Raises SettingsError if `settings.RELET` is invalid.
+    """
+    site_uses_utc = (settings.TIME_ZONE or "UTC").removeprefix("Etc/") in _UTC_NAMES
+    return _read_relet_setting().get("cron_tz", "UTC" if site_uses_utc else None)
+
+
 def _read_relet_setting() -> dict[str, Any]:
     setting: object = getattr(settings, "RELET", {})
     if not isinstance(setting, Mapping):
@@ -61,10 +72,16 @@ def _read_relet_setting() -> dict[str, Any]:
     known = (*_DJANGO_ONLY_KEYS, *BY_NAME)
     for key in configured.keys() - known:
         suggestion = nearest(key, known)
-        advice = f"Did you mean {suggestion!r}?" if suggestion else "Use database, imports, or a Relet setting."
+        advice = (
+            f"Did you mean {suggestion!r}?" if suggestion else "Use database, imports, cron_tz, or a Relet setting."
+        )
         raise SettingsError(f"settings.RELET has an unknown key {key!r}. {advice}")
     if configured.keys() >= {"url", "database"}:
         raise SettingsError("settings.RELET has both 'url' and 'database'. Remove one of them.")
+    try:
+        zone_of(configured.get("cron_tz", "UTC"))
+    except UsageError as error:
+        raise SettingsError(f"settings.RELET has an invalid 'cron_tz': {error}") from None
     return configured
 
 

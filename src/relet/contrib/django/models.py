@@ -1,6 +1,6 @@
 """A Django model without a table.
 
-It provides the permissions and the admin entry, and makes Django send `post_migrate` for this app.
+It provides the permissions and the admin entry, and makes Django send its migration signals for this app.
 """
 
 from __future__ import annotations

@@ -5,19 +5,27 @@ There is one App per process, like `django.conf.settings`, whereas Django create
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from django.core.checks import CheckMessage
+
 from relet.app import App
+from relet.app.stacklevel import caller_stacklevel
 from relet.app.task import AnyTask, Task
 from relet.app.under_test import is_test_running
 from relet.contrib.django import configuration
-from relet.errors import NotFound, UsageError
+from relet.contrib.django.checks import CRON_ZONE_HINT, check_cron_zones, check_pools
+from relet.errors import NotFound, ReletWarning, SettingsError, UsageError
+from relet.job.schedule import ScheduleKind
+from relet.logs import get_logger
 from relet.settings import Settings
 from relet.store.port.values import Enqueued
 
 if TYPE_CHECKING:
     from relet.contrib.django.testing import ProjectHarness
+    from relet.work.worker import Worker
 
 
 class ProjectApp(App):
@@ -34,6 +42,9 @@ class ProjectApp(App):
         """The tasks declared with Django's `@task`, by name."""
         self.harness: ProjectHarness | None = None
         """The test harness that holds the running test's jobs, or None if the test has not used the app yet."""
+        self._routines_without_zone: set[str] = set()
+        self._reported: set[str] = set()
+        """The warnings that `check_worker` has returned, which a starting worker does not repeat."""
 
     def task_of(self, task: Any) -> AnyTask:
         """Return the Relet task behind a Django task, for use in batches, schedules, hooks and `.options(…)`.
@@ -44,6 +55,37 @@ class ProjectApp(App):
         if name not in self.tasks:
             raise NotFound(f"Task {name} does not run on Relet. Check the BACKEND of its entry in settings.TASKS.")
         return self.tasks[name]
+
+    def default_cron_zone(self, kind: ScheduleKind, name: str) -> str:
+        try:
+            zone = configuration.cron_zone()
+        except SettingsError:
+            if kind is ScheduleKind.SCHEDULE:
+                raise
+            return "UTC"  # Let Django start, so that its system check can report the invalid setting.
+        if zone is None and kind is ScheduleKind.ROUTINE:
+            self._routines_without_zone.add(name)
+        elif zone is None:
+            message = (
+                f"A schedule's cron rule has no time zone, so it runs in UTC and not in TIME_ZONE. {CRON_ZONE_HINT}"
+            )
+            warnings.warn(message, ReletWarning, stacklevel=caller_stacklevel())
+        return zone or "UTC"
+
+    def check_worker(self, slots: int) -> list[CheckMessage]:
+        """Return the system check warnings for a worker with this many slots."""
+        messages = [*check_pools(slots), *check_cron_zones(self._routines_without_zone)]
+        self._reported.update(message.msg for message in messages)
+        return messages
+
+    def worker(self, **given: Any) -> Worker:
+        worker = super().worker(**given)
+        # The system checks may have been skipped, and they see neither --slots nor the modules of RELET["imports"].
+        reported = set(self._reported)
+        for message in self.check_worker(worker.settings.slots):
+            if message.msg not in reported and not message.is_silenced():
+                get_logger("relet.django").warning("(%s) %s %s", message.id, message.msg, message.hint)
+        return worker
 
     def _load_settings(self) -> Settings:
         settings, self.database = configuration.load()

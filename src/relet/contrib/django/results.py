@@ -29,6 +29,8 @@ BACKEND_TAG = "django.backend"
 
 The tag is set only if this is not the backend that the task declares.
 """
+RUN_AFTER_TAG = "django.run_after"
+"""The job tag that holds the task's `run_after` in ISO 8601. The job's own due time changes with each retry."""
 
 Status = base.TaskResultStatus
 
@@ -98,12 +100,17 @@ def original_arguments(name: str, decoded: Arguments, tags: Mapping[str, str]) -
 
 
 def task_for_job(name: str, queue: str, priority: int, tags: Mapping[str, str]) -> Any:
-    """Return a copy of the Django task that has the given job's queue, priority and backend.
+    """Return a copy of the Django task that has the given job's queue, priority, backend and `run_after`.
 
     The copy skips Django's validation, because an operator may have set a priority that Django would reject.
     """
     task = app.adopted[name]
-    job_options = {"queue_name": queue, "priority": priority - NORMAL, "backend": tags.get(BACKEND_TAG, task.backend)}
+    job_options = {
+        "queue_name": queue,
+        "priority": priority - NORMAL,
+        "backend": tags.get(BACKEND_TAG, task.backend),
+        "run_after": to_django_time(datetime.fromisoformat(tags[RUN_AFTER_TAG])) if RUN_AFTER_TAG in tags else None,
+    }
     if all(getattr(task, field) == value for field, value in job_options.items()):
         return task
     fields = {field: getattr(task, field) for field in task.__dataclass_fields__}

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from shlex import quote
 from uuid import UUID
 
+from relet.errors import NotFound
 from relet.job.ids import id_text
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState
@@ -54,8 +55,23 @@ def _explain_wait(job_id: UUID, row: StepRow) -> str:
         return f"{subject} {waiting_for(row)}{in_parentheses(row.error)}. See its steps: relet flows watch {job_id}"
     until = "without a timeout" if row.due_at is None else f"until {format_time(row.due_at)}"
     refused = f" It rejected a value{in_parentheses(row.error)}." if row.error else ""
-    command = f"relet flows emit {quote(row.name)}{' VALUE' if row.args else ''}"
-    return f"It waits for the event {row.name!r} {until}.{refused} Emit it: {command}"
+    command = f"relet flows emit {quote(row.event)}{' VALUE' if row.args else ''}"
+    return f"It waits for the event {row.event!r} {until}.{refused} Emit it: {command}"
+
+
+def find_step(rows: Sequence[StepRow], step: str, noun: str) -> StepRow:
+    """Return the record with the label `step`, such as `mail[ann]`. The key may be left out if only one record fits.
+
+    Raises NotFound with a list of the labels to choose from. `noun` names the records in that message.
+    """
+    if row := next((row for row in rows if row.label == step), None):
+        return row
+    named = [row for row in rows if row.event == step]
+    if len(named) == 1:
+        return named[0]
+    problem = f"more than one {noun}" if named else f"no {noun}"
+    choice = f" Choose one of: {listed([row.label for row in named or rows])}." if rows else ""
+    raise NotFound(f"The flow has {problem} named {step!r}. Nothing was changed.{choice}")
 
 
 def steps_to_undo(rows: Sequence[StepRow]) -> list[StepRow]:
@@ -74,6 +90,12 @@ def explain_undo(job_id: UUID, undo_id: bytes, state: State, rows: Sequence[Step
 
     A separate job undoes the steps, and `state` is that job's state.
     """
+    children = [row.label for row in rows if row.child_id and row.state is StepState.OPEN]
+    if children and state is State.WAITING:
+        yield (
+            f"These child jobs were not cancelled, and go on: {listed(children)}. To cancel them and undo the flow: "
+            f"relet dead undo {job_id}"
+        )
     steps = listed([row.label for row in steps_to_undo(rows)])
     if not steps:
         return

@@ -17,7 +17,9 @@ from relet.job.duration import format_us
 from relet.job.envelope import NEED
 from relet.job.job import SOLO_SUSPICIONS, Fired
 from relet.job.limits import QueueLimit
+from relet.job.newer_code import WAITS_FOR_NEWER_CODE
 from relet.job.outcome import Ended
+from relet.job.requirements import CURRENT_FLOWS
 from relet.job.run_conditions import ClaimLease, Closed, LiveWorker, Pause
 from relet.job.settlement import DeadReason
 from relet.job.state import State
@@ -179,13 +181,13 @@ def _explain_finished(job: JobSituation) -> str:
     if job.state is State.CANCELLED:
         return f"It was cancelled {when}{in_parentheses(job.error)}. See its history: relet jobs show {job.id}"
     reason = _DEAD_REASON_TEXT.get(job.dead_reason, job.dead_reason or "it failed")
-    dead = f"It went to the dead letters {when}: {reason}, {_after_attempts(job.attempt)}{in_parentheses(job.error)}."
+    dead = f"It went to the dead letters {when}: {reason}{_after_attempts(job.attempt)}{in_parentheses(job.error)}."
     resolved = " It is marked as resolved." if job.resolved else ""
     return f"{dead}{resolved} Inspect it, then run it again: relet dead show {job.id}; relet dead retry {job.id}"
 
 
 def _after_attempts(failed: int) -> str:
-    return f"after {failed} failed {'attempt' if failed == 1 else 'attempts'}"
+    return f", after {failed} failed {'attempt' if failed == 1 else 'attempts'}" if failed else ""
 
 
 # ── running jobs ──
@@ -265,6 +267,8 @@ def _delay_reason(job: JobSituation) -> str:
         known = job.max_attempts is not None and job.attempt < job.max_attempts
         of = f" of {job.max_attempts}" if known else ""
         return f"attempt {job.attempt + 1}{of}, after the last one failed{in_parentheses(job.error)}"
+    if job.last_ended == Ended.SNOOZE and job.error.startswith(WAITS_FOR_NEWER_CODE):
+        return one_line(job.error)
     if job.last_ended == Ended.SNOOZE:
         return f"its task postponed it{in_parentheses(job.error)}"
     return "it was enqueued with a delay"
@@ -326,7 +330,12 @@ def _explain_unmet_requirements(job: JobSituation, with_task: Sequence[LiveWorke
             "has. "
             f"Set RELET_KEYS, and start one: {_start_command(job)}"
         )
-    own = [need for need in job.needs if not need.startswith(NEED)]
+    if CURRENT_FLOWS in missing:
+        return (
+            f"This job uses features that the live workers that know its task ({_names(with_task)}) are too old for. "
+            f"Upgrade Relet, and start one: {_start_command(job)}"
+        )
+    own = [need for need in job.needs if not need.startswith(NEED) and need != CURRENT_FLOWS]
     lack = f"none offers {_list(missing)}" if missing else "no single one offers all of that"
     return (
         f"It needs {_list(job.needs)}, and of the live workers that know its task ({_names(with_task)}) {lack}. "

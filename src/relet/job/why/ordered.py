@@ -63,6 +63,10 @@ def _advice(parents: tuple[Dependency, ...], job_id: UUID) -> str:
     if dead is not None:
         parent = UUID(bytes=dead.id)
         return f"Retry the dead job: relet dead retry {parent}; or cancel this one: relet jobs cancel {job_id}"
+    failed_batch = next((parent for parent in parents if parent.is_batch and parent.state == "failed"), None)
+    if failed_batch is not None:
+        batch = UUID(bytes=failed_batch.id)
+        return f"Retry its dead jobs (see: relet batches show {batch}), or cancel this one: relet jobs cancel {job_id}"
     first = parents[0]
     if first.is_batch:
         return f"See its progress: relet batches show {UUID(bytes=first.id)}"

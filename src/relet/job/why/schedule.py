@@ -49,6 +49,8 @@ class ScheduleSituation(msgspec.Struct, frozen=True, kw_only=True):
     progress: ScheduleProgress
     unreadable: str = ""
     disabled: Pause | None = None
+    trial_at: int | None = None
+    """The time at which the disabled schedule tries again by itself, or None if it does not."""
     paused: Pause | None = None
     failures: int = 0
     """The number of consecutive runs that became dead letters."""
@@ -110,6 +112,14 @@ def explain_schedule(situation: ScheduleSituation) -> list[str]:
 
 
 # ── unreadable, disabled or paused schedules ──
+def _effect_of_disabling(situation: ScheduleSituation) -> str:
+    if situation.trial_at is None:
+        return "it does not run, not even when triggered"
+    action = "can be triggered again" if situation.schedule.mode is Mode.TRIGGERED else "tries again"
+    when = "now" if situation.trial_at <= situation.now else f"at {format_time(situation.trial_at)}"
+    return f"it {action} {when}, and resumes when a run succeeds"
+
+
 def _explain_stopped(situation: ScheduleSituation) -> Iterator[str]:
     if situation.unreadable:
         yield (
@@ -126,7 +136,7 @@ def _explain_stopped(situation: ScheduleSituation) -> Iterator[str]:
         yield (
             f"{situation.title} is disabled "
             f"{_by_whom_and_since(situation, situation.disabled)}{in_parentheses(reason)}: "
-            "it does not run, not even when triggered. "
+            f"{_effect_of_disabling(situation)}. "
             f"Enable it: {situation.command('enable')}"
         )
     if situation.paused is not None:
@@ -241,8 +251,10 @@ def explain_no_capable_worker(schedule: Schedule, workers: Sequence[LiveWorker])
         what = f"serves queue {one_line(schedule.queue)}"
     elif not with_task:
         what = f"of queue {one_line(schedule.queue)} knows task {one_line(schedule.task)}"
+    elif missing := [need for need in schedule.needs if not any(need in worker.offers for worker in with_task)]:
+        what = f"that knows its task offers {listed([one_line(need) for need in missing])}"
     else:
-        what = f"that knows its task offers {listed([one_line(need) for need in schedule.needs])}"
+        what = f"that knows its task offers all of {listed([one_line(need) for need in schedule.needs])}"
     names = listed(sorted({one_line(worker.name) for worker in workers}))
     return f"No live worker {what} (alive: {names}): jobs are created but do not run."
 

@@ -135,6 +135,12 @@ def check_postgres(context: DoctorInput) -> Findings:
         )
     yield from _check_notifications(context)
     yield from _check_old_snapshot(context)
+    if health.get("logical_replication"):
+        yield note(
+            "replication",
+            "logical replication covers Relet's tables, so daily partitions are neither created nor dropped",
+            "old jobs are deleted row by row, which is slower; if the subscriber needs no jobs, publish only your tables",
+        )
 
 
 def _check_notifications(context: DoctorInput) -> Findings:

@@ -18,6 +18,7 @@ from relet.operations.doctor.engine import (
 from relet.operations.doctor.findings import DoctorInput, Findings, ok
 from relet.operations.doctor.flows import check_flows
 from relet.operations.doctor.host import check_disk, check_python, check_sqlite_library
+from relet.operations.doctor.inbox import check_inbox
 from relet.operations.doctor.jobs import (
     check_breakers,
     check_dead,
@@ -52,6 +53,7 @@ CHECKS: tuple[Callable[[DoctorInput], Findings], ...] = (
     check_schedules,
     check_limits,
     check_lines,
+    check_inbox,
     check_webhooks,
 )
 

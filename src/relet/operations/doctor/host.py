@@ -13,10 +13,11 @@ from relet.job.duration import format_us
 from relet.operations.doctor.findings import Findings, bad, note, ok, warning
 from relet.records.formatting import size
 from relet.runtime.clock import Clock
+from relet.runtime.platform.host import file_system, open_files_limit
 from relet.settings import Settings
 from relet.store.open import is_cluster, sqlite_file
 from relet.store.sqlite.driver import has_wal_reset_bug
-from relet.store.sqlite.open import NETWORK_FILE_SYSTEMS, file_system
+from relet.store.sqlite.open import NETWORK_FILE_SYSTEMS
 
 MIN_OPEN_FILES = 1024
 MIN_FREE_BYTES = 1_000_000_000
@@ -62,11 +63,9 @@ def _check_memory() -> Findings:
 
 
 def _check_files() -> Findings:
-    try:
-        import resource
-    except ImportError:
+    soft = open_files_limit()
+    if soft is None:
         return
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if 0 <= soft < MIN_OPEN_FILES:
         yield warning("limits", f"a process may open only {soft} files", f"ulimit -n {MIN_OPEN_FILES * 4}")
     else:

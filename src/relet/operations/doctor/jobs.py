@@ -9,7 +9,7 @@ from relet.job.duration import format_us
 from relet.job.keyed_limits import FOREVER
 from relet.job.suggest import nearest
 from relet.operations.doctor.findings import DoctorInput, Findings, bad, note, ok, warning
-from relet.operations.doctor.problems import problems_of_queues
+from relet.operations.doctor.problems import problems_of_queues, problems_of_ready_jobs
 from relet.records.formatting import ago, clock, plural, to_epoch_us
 from relet.records.queues import QueueInfo
 from relet.records.remote import RemoteTasks
@@ -70,6 +70,7 @@ def _lapsed_finding(worker: WorkerInfo, now: int) -> Finding:
 def check_queues(context: DoctorInput) -> Findings:
     """Check that ready jobs have workers and do not wait too long, and note pauses that end automatically."""
     problems = list(problems_of_queues(context.queues, context.workers, RemoteTasks(context.insights), context.cap))
+    problems += problems_of_ready_jobs(context.insights, context.queues, context.workers)
     for problem in problems:
         yield bad("queues", problem.what, problem.next)
     for queue in context.queues:

@@ -6,16 +6,28 @@ from collections.abc import Iterator, Sequence
 from shlex import quote
 
 from relet.job.duration import format_us
+from relet.job.envelope import NEED
 from relet.job.health import STALE_TURNS
+from relet.job.ids import id_text
+from relet.job.requirements import satisfied
 from relet.records.breakers import BreakerStatus
 from relet.records.formatting import plural, to_epoch_us
 from relet.records.queues import CAP, QueueInfo
+from relet.records.record import decode_string_list
 from relet.records.remote import RemoteTasks
 from relet.records.status import ProblemInfo, Status
 from relet.records.workers import WorkerInfo
 from relet.runtime.clock import SECOND
+from relet.store.port.insights import Insights
 from relet.store.port.rows import ScheduleCountsRow
 from relet.store.port.store import Store
+
+HEAD_JOBS = 200
+MAX_QUEUES_CHECKED = 20
+"""The maximum number of queues that are checked for jobs that no worker can run.
+
+The queues with the longest wait are chosen, and only the first `HEAD_JOBS` jobs of each are checked.
+"""
 
 
 def open_breakers(store: Store, now: int) -> list[BreakerStatus]:
@@ -31,6 +43,7 @@ def problems(
     if store.url.startswith("cluster:") and (facts := store.insights.health(cap=1))["obstacle"]:
         yield ProblemInfo(f"node {facts['node']} {facts['obstacle']}", "relet cluster health")
     yield from problems_of_queues(status.queues, status.workers, remote, cap)
+    yield from problems_of_ready_jobs(store.insights, status.queues, status.workers)
     for worker in status.workers:
         yield from _worker_problems(worker, to_epoch_us(status.now))
     if dead := sum(queue.dead for queue in status.queues):
@@ -58,6 +71,37 @@ def problems_of_queues(
             yield ProblemInfo(message, f"relet queues resume {quote(name)}")
         elif not any(worker.serves(name) for worker in workers):
             yield ProblemInfo(f"no worker is running for queue {name} ({waiting})", remote.remedy(name))
+
+
+def problems_of_ready_jobs(
+    insights: Insights, queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo]
+) -> Iterator[ProblemInfo]:
+    """Yield the ready jobs that no worker of their queue can run, for lack of their task, a capability or a key."""
+    waiting = sorted((queue.oldest_ready_at, queue.name, queue.ready) for queue in queues if queue.oldest_ready_at)
+    for _, queue, ready in waiting[:MAX_QUEUES_CHECKED]:
+        serving = [worker for worker in workers if worker.serves(queue)]
+        groups: dict[tuple[str, str | None], list[bytes]] = {}
+        for job_id, task, needs in insights.queue_head(queue, HEAD_JOBS) if serving else ():
+            groups.setdefault((task, needs), []).append(job_id)
+        for (task, needs), jobs in groups.items():
+            if lack := _what_workers_lack(
+                [worker for worker in serving if task in worker.tasks], decode_string_list(needs)
+            ):
+                count = f"{'at least ' if ready > HEAD_JOBS else ''}{plural(len(jobs), 'job')}"
+                message = f"{count} of {task} cannot start: no worker of queue {queue} {lack}"
+                yield ProblemInfo(message, f"relet why {id_text(jobs[0])}")
+
+
+def _what_workers_lack(with_task: Sequence[WorkerInfo], needs: Sequence[str]) -> str:
+    """Complete the sentence "no worker …" for a job with these requirements. Return "" if a worker can run it."""
+    if not with_task:
+        return "has this task"
+    if any(satisfied(needs, {*worker.offers}) for worker in with_task):
+        return ""
+    missing = [need for need in needs if not any(need in worker.offers for worker in with_task)]
+    if key := next((need.removeprefix(NEED) for need in missing if need.startswith(NEED)), None):
+        return f"has the encryption key {key} in RELET_KEYS"
+    return f"offers {', '.join(missing or needs)}"
 
 
 def _at_least(count: int, cap: int) -> str:

@@ -86,7 +86,7 @@ def _disabled_finding(row: ScheduleRow) -> Finding:
     return warning(
         "schedules",
         f"{_title(row)} is disabled: {row.disable_reason}{error}",
-        f"fix it; then {_command(row, 'enable')}",
+        f"fix it; then {'wait for its next trial run, or ' if row.recovers else ''}{_command(row, 'enable')}",
     )
 
 

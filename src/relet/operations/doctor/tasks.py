@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from relet.errors import PayloadError
 from relet.job.codec import STORED_UNCHANGED
 from relet.job.envelope import key_of
+from relet.job.job import options_of
 from relet.job.state import State
 from relet.job.textsafe import describe
 from relet.operations.doctor.findings import Findings, note, ok, warning
@@ -32,7 +33,8 @@ def check_waiting(tasks: Mapping[str, Any], insights: Insights) -> Findings:
     for state in _PENDING_STATES:
         for job in islice(_iterate_jobs(insights, JobFilter(state=state, limit=PAGE_SIZE)), MAX_JOBS_CHECKED):
             task = tasks.get(job.task)
-            if task is not None and not key_of(job.args) and (error := _argument_error(task, job.args)):
+            is_complete = not key_of(job.args) and options_of(job.options).input is None
+            if task is not None and is_complete and (error := _argument_error(task, job.args)):
                 errors[error] += 1
     for error, count in errors.most_common(MAX_LISTED):
         yield warning(

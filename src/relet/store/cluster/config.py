@@ -212,7 +212,9 @@ def node_from_environment() -> int | None:
 def read(file: Path, node: int | None = None) -> Cluster:
     """Load a cluster from its `cluster.toml`. Raises SettingsError, whose message never quotes the key."""
     try:
-        config = msgspec.convert(tomllib.loads(decode_text_file(file.read_bytes(), file)).get(TABLE, {}), Config)
+        if not (document := tomllib.loads(decode_text_file(file.read_bytes(), file))):
+            raise UsageError(f"{file} is empty. Copy it again from another node, or delete it to use another store.")
+        config = msgspec.convert(document.get(TABLE, {}), Config)
     except OSError as error:
         raise SettingsError(
             f"{file} cannot be read: {error.strerror}. Copy it from another node for the user that runs Relet, "

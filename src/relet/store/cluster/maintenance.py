@@ -16,7 +16,7 @@ from relet.store.cluster.etcd import Etcd
 from relet.store.cluster.log import NoAnswer
 from relet.store.cluster.open import local_connection
 from relet.store.cluster.peers import fetch_statuses
-from relet.store.cluster.replica import Replica, connect
+from relet.store.cluster.replica import INBOX_GUARD, Replica, connect
 from relet.store.cluster.reports import read_reports
 from relet.store.db.migrate import Report, SchemaStep, check, pending
 from relet.store.db.statements import for_sqlite
@@ -59,7 +59,8 @@ def run_step(db: ClusterDbConnection, step: SchemaStep) -> bool:
         record_version = (
             f"insert into relet_schema_version values ({step.version}, {step.floor}, {tx.clocks['now_us']})"
         )
-        db.run_script([*split_statements(for_sqlite(step.text)), record_version])
+        guard = [INBOX_GUARD] if step.name == "inbox" else []
+        db.run_script([*split_statements(for_sqlite(step.text)), *guard, record_version])
         return True
 
 

@@ -30,6 +30,15 @@ Other nodes apply a transaction's rows in any order, and retry a row that tempor
 clause would drop the row instead.
 """
 
+_INBOX_GUARD_FUNCTION = "insert_into_a_cluster_only_through_app_transaction"
+INBOX_GUARD = (
+    f"create trigger relet_inbox_guard before insert on relet_inbox begin select {_INBOX_GUARD_FUNCTION}(); end"
+)
+"""Creates the trigger that stops other programs from inserting into the inbox of a replica, which would bypass the log.
+
+Only Relet's connections have the function that it calls. Other programs get an error that shows the function's name.
+"""
+
 
 class Position(NamedTuple):
     """The last log entry in a replica, with the schema checksum after that entry and the id of the log."""
@@ -73,6 +82,7 @@ class Replica:
     def __init__(self, driver: Driver) -> None:
         self.driver = driver
         self.raw = driver.raw
+        self.raw.create_scalar_function(_INBOX_GUARD_FUNCTION, lambda: None, 0, flags=apsw.SQLITE_INNOCUOUS)
         self._sql = SqliteTx(driver, statements(), {})
         self._checked: tuple[int, int] | None = None
 
@@ -86,12 +96,15 @@ class Replica:
         """
         self.refuse_unreplicable()
         self._sql.run("copy_table")
+        if self.driver.execute("pragma table_info(relet_inbox)"):
+            self.driver.execute(INBOX_GUARD)
         self._sql.run("copy_begin", log=log_id)
         self._sql.run("copy_advance", number=0, revision=0, layout=self.layout())
         self.driver.execute(f"pragma application_id = {REPLICA_APPLICATION_ID}")
 
     def unmark(self) -> None:
         """Turn the replica back into a plain database."""
+        self.driver.execute("drop trigger if exists relet_inbox_guard")
         self.driver.execute("drop table if exists relet_copy; pragma application_id = 0")
 
     def position(self) -> Position:

@@ -12,7 +12,20 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Protocol
 
+from relet.job.job import Claim
 from relet.store.connections.shared_connection import SharedConnection
+
+
+class ReplayedCode(Protocol):
+    """The code between the steps of a flow, which runs again each time the flow resumes."""
+
+    def unless_replayed(self, report: Callable[[], object]) -> None:
+        """Call `report`, now or a little later, unless an earlier run of the flow has passed this point."""
+        ...
+
+    def warn_once(self, message: str) -> None:
+        """Add a warning to the job's log, unless this run has given it or an earlier run has passed this point."""
+        ...
 
 
 class Running(Protocol):
@@ -26,6 +39,16 @@ class Running(Protocol):
     @property
     def transaction(self) -> SharedConnection | None:
         """The transaction that the run has opened, if any. It stays open until the task function returns."""
+        ...
+
+    @property
+    def flow_claim(self) -> Claim | None:
+        """The claim of the flow that this run or step belongs to, or None in any other job."""
+        ...
+
+    @property
+    def between_steps(self) -> ReplayedCode | None:
+        """The flow's own code if that is the caller, or None in a step and in any other job."""
         ...
 
     def wait_for(self, job_id: bytes) -> None:
@@ -81,6 +104,15 @@ def waiting_for(job_id: bytes) -> Generator[None]:
         yield
     finally:
         run.stop_waiting_for(job_id)
+
+
+def unless_replayed(report: Callable[[], object]) -> None:
+    """Call `report`, unless the caller is the code of a flow that is being replayed."""
+    run = RUNNING.get(None)
+    if run is None or (code := run.between_steps) is None:
+        report()
+    else:
+        code.unless_replayed(report)
 
 
 def in_transaction() -> bool:

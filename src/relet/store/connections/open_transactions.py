@@ -9,7 +9,6 @@ Second, a thread that would wait for a lock that it holds itself gets an error i
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from functools import cache
@@ -18,6 +17,7 @@ from typing import Protocol
 from weakref import WeakSet
 
 from relet.runtime.clock import SECOND, SystemClock, pause
+from relet.runtime.platform.processes import register_at_fork
 from relet.store.connections.caller import in_async_task
 from relet.store.connections.current import in_transaction
 from relet.store.db.db_connection import EventLoopDeadlock, SelfDeadlock
@@ -185,4 +185,4 @@ class OpenTransactions:
 @cache
 def open_transactions() -> OpenTransactions:
     """Return the registry of this process. There is one per process, because SQLite tracks its locks per process."""
-    return OpenTransactions(os.register_at_fork)
+    return OpenTransactions(register_at_fork)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 COLUMNS = {
-    "job": "id task queue priority args options needs created_at trace",
+    "job": "id task queue priority args options needs created_at trace event_mark event_tx",
     "finished": "job_id outcome session_id epoch attempt started_at finished_at result error ready_at",
     "dead": "job_id epoch session_id reason error stack attempt crashes failed_at resolved resolved_at resolved_by notes "
     "task queue",

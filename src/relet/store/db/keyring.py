@@ -19,7 +19,7 @@ from relet.job.envelope import envelope, parts_of
 from relet.job.textsafe import describe
 
 try:
-    from cryptography.exceptions import InvalidTag
+    from cryptography.exceptions import InvalidTag, UnsupportedAlgorithm
     from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 except ImportError as error:
     raise SettingsError(
@@ -29,13 +29,24 @@ except ImportError as error:
 _NONCE_BYTES = 12
 
 
+def _cipher(key: bytes) -> AESGCMSIV:
+    try:
+        return AESGCMSIV(key)
+    except UnsupportedAlgorithm as error:
+        raise SettingsError(
+            "Keys are set, but the package cryptography was built with an OpenSSL that lacks AES-GCM-SIV. The store "
+            "was not opened. Build the package with OpenSSL 3.2 or later, or install its wheel: "
+            "pip install --force-reinstall --only-binary cryptography cryptography"
+        ) from error
+
+
 class _Key:
     """One configured key. Its fingerprint, cipher key and search-hash key are each derived from it with HMAC-SHA256."""
 
     def __init__(self, text: str) -> None:
         raw = urlsafe_b64decode(text.rstrip("=") + "=")
         self.id = hmac.digest(raw, b"relet fingerprint", "sha256")[:4].hex()
-        self.aead = AESGCMSIV(hmac.digest(raw, b"relet values", "sha256"))
+        self.aead = _cipher(hmac.digest(raw, b"relet values", "sha256"))
         self._for_hashes = hmac.digest(raw, b"relet search", "sha256")
 
     def hash(self, term: str) -> str:

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from relet.errors import SchemaMismatch
 from relet.store.db.statements import folder
 
-FLOORS = {1: 1, 2: 1, 3: 3, 4: 4, 5: 5, 6: 5, 7: 7, 8: 7} | dict.fromkeys(range(9, 23), 9)
+FLOORS = {1: 1, 2: 1, 3: 3, 4: 4, 5: 5, 6: 5, 7: 7, 8: 7} | dict.fromkeys(range(9, 31), 9)
 """For each migration step, the oldest schema version that code must support in order to write after that step."""
 
 
@@ -39,7 +39,7 @@ def steps(engine: str) -> tuple[SchemaStep, ...]:
         number, _, rest = file.name.partition("_")
         name, _, suffix = rest.partition(".")
         if suffix == f"{engine}.sql":
-            engine_steps.append(SchemaStep(int(number), name, file.read_text()))
+            engine_steps.append(SchemaStep(int(number), name, file.read_text(encoding="utf-8")))
     return tuple(sorted(engine_steps))
 
 

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 from msgspec.structs import replace
 
-from relet.job.job import Options, decode_options, encode_options
+from relet.job.job import Options, TimeLimits, decode_options, encode_options, options_of
 
 
-def options_of(text: str | None) -> Options:
-    """Decode a job's options, or return the defaults if they are unreadable.
+def with_false_start(text: str | None) -> str | None:
+    """Return a job's stored options with one more claim counted that did not start the job.
 
-    Unreadable options are reported later, by the worker that runs the job.
+    Options that a newer version has written are kept. Unreadable options are returned unchanged.
     """
     try:
-        return decode_options(text)
+        count = decode_options(text).false_starts
+        fields = msgspec.json.decode(text or "{}", type=dict[str, Any])
     except msgspec.MsgspecError:
-        return Options()
+        return text
+    return msgspec.json.encode(fields | {"false_starts": count + 1}).decode()
 
 
 def without_time_limits(text: str | None, us: int) -> str | None:
@@ -29,6 +33,19 @@ def without_time_limits(text: str | None, us: int) -> str | None:
     if text is not None and options == Options():
         return text
     options = replace(options, lifted_us=max(us, options.lifted_us or 0))
-    expires_us = options.bound(options.expires_us, None)
-    deadline_us = options.bound(options.deadline_us, None)
+    expires_us = None if options.bound(options.expires_us, None) is None else options.expires_us
+    deadline_us = None if options.bound(options.deadline_us, None) is None else options.deadline_us
     return encode_options(replace(options, expires_us=expires_us, deadline_us=deadline_us))
+
+
+def with_time_limits(text: str | None, limits: TimeLimits) -> str | None:
+    """Return a job's stored options with the expiry and deadline that `without_time_limits` has removed.
+
+    A limit that the job has now is kept, because a later enqueue with the same unique key may have extended it.
+    """
+    options = options_of(text)
+    if options.time_limits == limits:
+        return text
+    expires_us = limits.expires_us if options.expires_us is None else options.expires_us
+    deadline_us = limits.deadline_us if options.deadline_us is None else options.deadline_us
+    return encode_options(replace(options, expires_us=expires_us, deadline_us=deadline_us, lifted_us=limits.lifted_us))

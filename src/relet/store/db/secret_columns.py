@@ -94,8 +94,8 @@ TABLES = (
     Table(
         "dead",
         "job_id",
-        SecretColumn("error", "settle_dead reclaim_poison:cause restore_dead"),
-        SecretColumn("stack", "settle_dead restore_dead"),
+        SecretColumn("error", "settle_dead reclaim_poison:cause restore_dead inbox_dead"),
+        SecretColumn("stack", "settle_dead restore_dead inbox_dead"),
     ),
     Table(
         "attempt",
@@ -110,6 +110,7 @@ TABLES = (
         SecretColumn("fields", "run_log_add restore_log_line"),
     ),
     Table("usage", "job_id epoch n", SecretColumn("details", "run_usage_add restore_usage")),
+    Table("flow", "job_id", SecretColumn("message", "flow_progress_set")),
     Table("event", "id", SecretColumn("value", "event_new")),
     Table(
         "step",

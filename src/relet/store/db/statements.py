@@ -9,7 +9,8 @@ A file is a list of blocks, each with a name and a description:
 Portable files are in `sql/`. The files in an engine's subfolder replace statements of the same name.
 
 Tables are written as `relet.job`, which becomes a schema on PostgreSQL and a prefix (`relet_job`) on SQLite. Parameters
-are written as `:name`. `relet.job_rows()` is replaced by the block named `job_rows`.
+are written as `:name`. A call such as `relet.job_rows()` is replaced by the block of that name, if it is one of the
+`SHARED_BLOCKS`. An argument, as in `relet.needed_by(f.job_id)`, takes the place of `{id}` in the block.
 """
 
 from __future__ import annotations
@@ -26,6 +27,19 @@ if TYPE_CHECKING:
     from importlib.resources.abc import Traversable
 
 T = TypeVar("T")
+
+SHARED_BLOCKS = (
+    "job_rows",
+    "needed_by",
+    "flow_mark",
+    "event_reaches",
+    "event_is_for_wait",
+    "record_position",
+    "has_steps_to_undo",
+    "inbox_has_rows",
+    "inbox_open_values",
+)
+"""The blocks that are parts of other statements."""
 
 _NAME = re.compile(r"\n-- name: (\w+)[ \t]*$", re.MULTILINE)
 _PARAM = re.compile(r"(?<![:\w]):([a-z_]\w*)")
@@ -45,14 +59,21 @@ select max(n) from free)"""
 def load(engine: str) -> dict[str, str]:
     """Return the SQL text of all statements for an engine ("sqlite" or "postgres"), by name, before any adaptation."""
     root = folder("sql")
-    texts = [f.read_text() for f in sorted(root.iterdir(), key=lambda f: f.name) if f.name.endswith(".sql")]
-    engine_folder = root.joinpath(engine)
-    texts += [f.read_text() for f in sorted(engine_folder.iterdir(), key=lambda f: f.name) if f.name.endswith(".sql")]
+    texts = [*_sql_texts(root), *_sql_texts(root.joinpath(engine))]
     statements = rotation_statements() | backup_statements()
     for text in texts:
         statements.update(parse(text))
-    job_rows = statements.pop("job_rows")
-    return {name: sql.replace("relet.job_rows()", job_rows) for name, sql in statements.items()}
+    for block in SHARED_BLOCKS:
+        block_text = statements.pop(block)
+        statements = {name: _expand(sql, block, block_text) for name, sql in statements.items()}
+    return statements
+
+
+def _expand(sql: str, block: str, block_text: str) -> str:
+    """Replace each call of a shared block in a statement by the block's text."""
+    first, *calls = sql.split(f"relet.{block}(")
+    parts = (call.partition(")") for call in calls)
+    return first + "".join(block_text.replace("{id}", argument) + rest for argument, _, rest in parts)
 
 
 class LazyStatements(dict[str, T]):
@@ -68,6 +89,11 @@ class LazyStatements(dict[str, T]):
     def __missing__(self, name: str) -> T:
         value = self[name] = self._make(name, self._texts[name])
         return value
+
+
+def _sql_texts(directory: Traversable) -> list[str]:
+    files = sorted(directory.iterdir(), key=lambda file: file.name)
+    return [file.read_text(encoding="utf-8") for file in files if file.name.endswith(".sql")]
 
 
 def folder(name: str) -> Traversable:
@@ -111,6 +137,7 @@ def for_sqlite(sql: str) -> str:
     sql = sql.replace("relet.boot()", ":boot")
     sql = sql.replace("relet.next_seq()", "((select n from relet.counter where name = 'ready') + row_number() over ())")
     sql = sql.replace("relet.free_place()", _FREE_PLACE)
+    sql = sql.replace("relet.event_mark()", "(select n from relet.counter where name = 'event')")
     return _LOCK.sub("", sql).replace("relet.", "relet_")
 
 

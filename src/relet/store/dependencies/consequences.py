@@ -27,13 +27,18 @@ from relet.job.state import State
 from relet.store.db.db_connection import Row
 from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
-from relet.store.dependencies import order_keys
+from relet.store.dependencies import order_keys, undo_keys
 from relet.store.limits.keyed_limits import defer_admission, pass_gates
 from relet.store.limits.shares import free_shared, newly_shared
 from relet.store.port.values import LimitPause
 
 FAILED = "failed"
 """The outcome of a finished batch in which at least one job is dead or was cancelled."""
+RETRYABLE = "retryable"
+"""The outcome of a failed batch that can still succeed if its dead jobs are retried.
+
+Children with `hold` keep waiting for it. The other children record it as `FAILED`.
+"""
 GONE = "gone"
 """The outcome recorded for a parent that no longer exists in the store."""
 DELETED = "deleted"
@@ -72,6 +77,8 @@ waiting job proceed.
 _FAIR = int(Flag.FAIR)
 _GATED = int(Flag.GATED)
 _ORDERED = int(Flag.ORDERED)
+_KEY_FLAGS = int(Flag.UNIQUE | Flag.ORDERED)
+_UNDO = int(Flag.UNDO)
 _FLAGS_EXCEPT_ORDERED = CONSEQUENCE_FLAGS & ~_ORDERED
 _KEEPS_SLOTS = (State.READY, State.RUNNING, State.WAITING)
 """The states that a job can move to without freeing capacity in its per-key concurrency limits.
@@ -111,6 +118,7 @@ def consequences(
     unblocked: list[Moved] = []
     ordered: list[Moved] = []
     left: list[bytes] = []
+    successors: undo_keys.Successors = {}
     fan_out = ChildFanOut()
     while pending:
         unblocked += [moved for moved in pending if moved.to is State.WAITING]
@@ -123,6 +131,8 @@ def consequences(
             yield SqlStep("undo_abandoned", [{"job_id": job_id} for job_id in undos])
         closed, failing = yield from _count_in_batches([moved for moved in ended if moved.flags & Flag.BATCH])
         parents = {moved.job_id: moved.to.value for moved in ended if moved.flags & Flag.PARENT}
+        if parents and (flows := [moved.job_id for moved in ended if _is_failed_flow_with_keys(moved)]):
+            successors |= yield from undo_keys.inherit_keys(flows)
         pending = (
             (yield from notify_children(parents | closed, failing, fan_out)) if parents or closed or failing else []
         )
@@ -133,8 +143,12 @@ def consequences(
         )
     # With `later`, a periodic maintenance task starts the next job of each order key instead.
     if ordered and not later:
-        unblocked += yield from _advance_order_keys(ordered)
+        unblocked += yield from _advance_order_keys(ordered, successors)
     return (yield from _admit(unblocked, left, due, pauses, later=later))
+
+
+def _is_failed_flow_with_keys(moved: Moved) -> bool:
+    return bool(moved.to is not State.SUCCEEDED and moved.flags & Flag.FLOW and moved.flags & _KEY_FLAGS)
 
 
 def admission_flags_of(flag_values: Collection[int]) -> int:
@@ -172,12 +186,16 @@ def _admit(
     return passed.queues
 
 
-def _advance_order_keys(ended: Sequence[Moved]) -> SqlScript[list[Moved]]:
+def _advance_order_keys(ended: Sequence[Moved], successors: undo_keys.Successors) -> SqlScript[list[Moved]]:
     """Let the next job proceed for each order key of these ended jobs. Jobs with the same order key run one at a time.
 
-    Return the next jobs that are not ready yet. They must still pass limits, or get a position in a queue that tenants
-    share.
+    The lines of flows that are being undone go to their `successors` instead. Return the next jobs that are not ready
+    yet. They must still pass limits, or get a position in a queue that tenants share.
     """
+    if undos := [moved.job_id for moved in ended if moved.flags & _UNDO and moved.to is not State.DEAD]:
+        successors = successors | (yield from undo_keys.blocking_flows(undos))
+    if successors:
+        yield from undo_keys.pass_lines(successors, [moved.job_id for moved in ended])
     done = [moved.job_id for moved in ended if moved.to is not State.DEAD]
     done += yield from order_keys.continuing([moved.job_id for moved in ended if moved.to is State.DEAD])
     heads = yield from order_keys.leave(done)
@@ -365,12 +383,21 @@ def _update_schedules(fired: Sequence[Moved]) -> SqlScript[None]:
 
 
 def close_batches(batches: Sequence[bytes]) -> SqlScript[dict[bytes, str]]:
-    """Mark batches as complete if all their jobs have ended, each batch only once.
+    """Mark batches as complete if all their jobs have ended, and return the outcomes of those batches.
 
-    Return the outcomes of those batches.
+    A batch is complete again when its retried jobs have ended. That affects only the children that still wait for it.
     """
     rows = yield from _fetch("batch_close", "batch_id", sorted(batches))
-    return {batch: FAILED if failures else State.SUCCEEDED.value for batch, failures in rows}
+    return {batch: batch_outcome(dead, given_up) for batch, dead, given_up in rows}
+
+
+def batch_outcome(dead: int, given_up: int) -> str:
+    """Return the outcome of a batch without open jobs. `given_up` is nonzero if a job was cancelled, or died and was
+    deleted.
+    """
+    if given_up:
+        return FAILED
+    return RETRYABLE if dead else State.SUCCEEDED.value
 
 
 def _fetch(name: str, column: str, values: Sequence[bytes]) -> SqlScript[list[Row]]:

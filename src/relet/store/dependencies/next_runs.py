@@ -10,9 +10,10 @@ from collections.abc import Iterable
 from typing import Any
 
 from relet.job.job import ParentEnd
-from relet.job.unique_conflict import PREVIOUS_RUN_POSITION
 from relet.store.db.db_connection import Row
 from relet.store.db.script import SqlScript, SqlStep
+from relet.store.dependencies.consequences import lock_children
+from relet.store.dependencies.waits import waits_for
 
 _SEPARATOR = "\x1f"
 
@@ -35,21 +36,58 @@ def edge_params(
     return {"child_id": child, "parent_id": parent, "place": place, "need": need.value, "hold": int(hold)}
 
 
+def key_range(task: str, key: str) -> dict[str, Any]:
+    """Return the SQL parameters that select all runs with a unique key, from the key itself to before `key_end`."""
+    return {"task": task, "key": key, "key_end": f"{key} "}
+
+
 def serialize_next_runs(jobs: Iterable[Row]) -> SqlScript[set[bytes]]:
     """Keep jobs with the same unique key from running at once, even if they were enqueued concurrently.
 
-    `jobs` holds (id, task, key) rows. Each one that was queued behind an earlier job with its key is made to wait for
-    any other job with that key that has appeared since. Return the ids of the jobs that got a new dependency.
+    `jobs` holds (id, task, stored key) rows of waiting jobs that the caller has locked. Each next run among them is made
+    to wait for the other jobs with its key that do not wait for it. Return the ids of the jobs that got a new dependency.
     """
     delayed: set[bytes] = set()
     for job_id, task, key in jobs:
         if _SEPARATOR not in key:
             continue
-        base = key.partition(_SEPARATOR)[0]
-        params = {"job_id": job_id, "task": task, "key": base, "key_end": f"{base} "}
-        concurrent = yield SqlStep("unique_beside", [params], fetch=True)
-        for (other,) in concurrent:
-            yield SqlStep("enqueue_edge", [edge_params(job_id, other, PREVIOUS_RUN_POSITION)])
-            yield SqlStep("resolve_add_edge", [{"child_id": job_id}])
-            delayed.add(job_id)
+        params = key_range(task, key.partition(_SEPARATOR)[0]) | {"job_id": job_id, "own_key": key}
+        others = [other for (other,) in (yield SqlStep("unique_beside", [params], fetch=True))]
+        some_wait = yield from waits_for(others, job_id)
+        for other in others:
+            if not (some_wait and (yield from waits_for([other], job_id))):
+                delayed |= yield from _wait_for_run([job_id], other)
     return delayed
+
+
+def run_first(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
+    """Give a dead job its unique key back for a retry. Return the job that prevents this, or None on success.
+
+    Other jobs with the key prevent it, unless they wait for the dead job, for example behind it in its line. Refusing
+    the retry would then block both, so they become its next runs.
+    """
+    take_key = SqlStep("retry_unique", [{"task": task, "key": key, "job_id": job_id}], fetch=True)
+    ((first,),) = yield take_key
+    runs = yield SqlStep("unique_runs", [key_range(task, key)], fetch=True)
+    others = {other: stored_key for other, stored_key in runs if other != job_id}
+    if not others:
+        return None
+    can_go_first = yield from waits_for([next(iter(others))], job_id)
+    if not can_go_first or (yield from lock_children(others)).keys() != others.keys():
+        yield SqlStep("cancel_unique", [{"job_id": job_id}])
+        return next(reversed(others))
+    if first != job_id:
+        yield SqlStep(
+            "unique_rename", [{"job_id": other, "key": next_key(others[other])} for other in reversed(others)]
+        )
+        yield take_key
+    yield from _wait_for_run(others, job_id)
+    return None
+
+
+def _wait_for_run(job_ids: Iterable[bytes], earlier_run: bytes) -> SqlScript[set[bytes]]:
+    """Make these locked waiting jobs wait for an earlier run. Return the jobs that did not wait for it before."""
+    rows = [{"child_id": job_id, "parent_id": earlier_run} for job_id in job_ids]
+    delayed = [job_id for (job_id,) in (yield SqlStep("next_run_edge", rows, fetch=True))]
+    yield SqlStep("next_run_count", [{"job_id": job_id} for job_id in delayed])
+    return set(delayed)

@@ -22,11 +22,11 @@ from relet.store.db.db_connection import DbConnection, Row, Tx
 from relet.store.db.script import SqlScript, SqlStep, run_script
 from relet.store.dependencies import order_keys
 from relet.store.dependencies.consequences import (
-    FAILED,
     GONE,
     MAX_CHILDREN_NOTIFIED,
     Moved,
     apply_ended_edges,
+    batch_outcome,
     close_batches,
     consequences,
     lock_children,
@@ -161,10 +161,7 @@ class DependencyMethods(StoreMethods):
 
 def _resolve_new_jobs(tx: Tx, selection: Selection) -> _ResolveResult:
     new_jobs = selection.take(tx.all("resolve_pending", limit=selection.read_limit), "job")
-    keyed = [{"job_id": job_id} for job_id, flags in new_jobs if flags & Flag.UNIQUE]
-    late = run_script(tx, serialize_next_runs(tx.each("resolve_unique_keys", keyed))) if keyed else set[bytes]()
-    to_resolve = [job_id for job_id, _ in new_jobs if job_id not in late]
-    busy = _resolve_jobs(tx, to_resolve) if to_resolve else set[bytes]()
+    busy, late = _resolve_jobs(tx, [job_id for job_id, _ in new_jobs]) if new_jobs else (set[bytes](), set[bytes]())
     has_marked_slots = bool(tx.all("slots_marked", limit=1))
     has_arrivals = bool(tx.all("order_arrivals", limit=1))
     return _ResolveResult(len(new_jobs), busy, bool(late), has_marked_slots, has_arrivals)
@@ -189,10 +186,10 @@ def _repair_waiting(job_ids: Sequence[bytes], tx: Tx, selection: Selection) -> l
 
 
 def notify_remaining_children(db: DbConnection, parents: Iterable[bytes]) -> None:
-    """Notify all remaining children of these ended parents. Call this before the parents are retried or deleted."""
+    """Notify all remaining children of these ended jobs and their batches, before the jobs are retried or deleted."""
     with db.read() as tx:
         unfinished = tx.each("fan_out_exists", [{"parent_id": parent} for parent in parents])
-    for (parent,) in unfinished:
+    for (parent,) in sorted(set(unfinished)):
         more = True
         while more:
             with db.write() as tx:
@@ -226,25 +223,45 @@ def _notify_chunk(tx: Tx, parent: bytes, outcome: str, past: bytes, selection: S
     return more
 
 
-def _resolve_jobs(tx: Tx, untold: Sequence[bytes]) -> set[bytes]:
-    """Resolve the dependencies of these jobs. Return the parents that could not be handled, whose children are left for
-    later.
+def _resolve_jobs(tx: Tx, untold: Sequence[bytes]) -> tuple[set[bytes], set[bytes]]:
+    """Resolve the dependencies of these jobs. Return the parents that could not be handled, and the jobs that have just
+    got another dependency. These jobs, and the children of these parents, are left for later.
 
     Such a parent is locked by another transaction, or must first be moved to the front of the line for its order key.
     """
-    edges = tx.each("resolve_open_edges", [{"job_id": job_id} for job_id in untold])
+    edges = _open_edges(tx, untold)
     parents = {parent for _, parent in edges}
     outcomes, busy = mark_parents(tx, parents)
     busy.update(run_script(tx, order_keys.overtaken(parents - outcomes.keys())))
-    late = {child for child, parent in edges if parent in busy}
-    ended = [(child, parent, outcomes[parent]) for child, parent in edges if parent in outcomes and child not in late]
-    run_script(tx, _finish_resolving([job_id for job_id in untold if job_id not in late], ended))
-    return busy
+    blocked = {child for child, parent in edges if parent in busy}
+    flags = run_script(tx, lock_children(set(untold) - blocked, "resolve_lock"))
+    changed = _with_new_edges(tx, [job_id for job_id in sorted(flags) if flags[job_id] & Flag.UNIQUE], edges)
+    ended = [(child, parent, outcomes[parent]) for child, parent in edges if parent in outcomes]
+    run_script(tx, _finish_resolving({job_id: flags[job_id] for job_id in flags if job_id not in changed}, ended))
+    return busy, changed
 
 
-def _finish_resolving(job_ids: Sequence[bytes], ended: Sequence[tuple[bytes, bytes, str]]) -> SqlScript[None]:
-    """Record the outcomes of the `ended` parents, mark these jobs as resolved, and release the jobs that can run."""
-    flags = yield from lock_children(job_ids, "resolve_lock")
+def _open_edges(tx: Tx, job_ids: Sequence[bytes]) -> list[Row]:
+    return tx.each("resolve_open_edges", [{"job_id": job_id} for job_id in job_ids])
+
+
+def _with_new_edges(tx: Tx, unique_jobs: Sequence[bytes], known_edges: Sequence[Row]) -> set[bytes]:
+    """Return those of these locked jobs with unique keys that wait for more than `known_edges`.
+
+    An enqueue may have merged more parents into such a job before it was locked. A next run may also have to wait for
+    another job with its key. Both are checked under the lock, or a concurrent resolution would count an edge twice.
+    """
+    if not unique_jobs:
+        return set()
+    merged = {child for child, _ in set(_open_edges(tx, unique_jobs)).difference(known_edges)}
+    keys = tx.each("unique_key_of", [{"job_id": job_id} for job_id in unique_jobs])
+    return merged | run_script(tx, serialize_next_runs(keys))
+
+
+def _finish_resolving(flags: dict[bytes, int], ended: Sequence[tuple[bytes, bytes, str]]) -> SqlScript[None]:
+    """Record the outcomes of the `ended` parents, mark the locked jobs in `flags` as resolved, and release the jobs
+    that can run.
+    """
     edges = yield from record_outcomes(end for end in ended if end[0] in flags)
     moves: list[Moved] = yield from apply_ended_edges(edges, flags)
     rows = [{"job_id": job_id} for job_id in sorted(flags)]
@@ -268,9 +285,7 @@ def mark_parents(tx: Tx, parents: set[bytes]) -> tuple[dict[bytes, str], set[byt
     """
     batches = _for_each_parent(tx, "parent_lock_batch", parents)
     outcomes: dict[bytes, str] = {
-        batch: FAILED if failures else State.SUCCEEDED.value
-        for batch, ended_at, failures in batches
-        if ended_at is not None
+        batch: batch_outcome(dead, given_up) for batch, has_ended, dead, given_up in batches if has_ended
     }
     remaining = parents - {batch for batch, *_ in batches}
     for _ in range(PARENT_SEARCHES):

@@ -10,6 +10,7 @@ from relet.errors import UsageError
 from relet.store.db.db_connection import Params
 from relet.store.db.statements import parameters, rename
 from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, Engine
+from relet.store.external_tx.identity import IDENTITY_SQL, Endpoint, driver_endpoint
 
 
 @cache
@@ -27,6 +28,10 @@ class AsyncpgConnection:
     def __init__(self, connection: Any) -> None:
         self._connection = connection
 
+    @property
+    def endpoint(self) -> Endpoint:
+        return driver_endpoint(self._connection)
+
     def require_transaction(self) -> None:
         if not self._connection.is_in_transaction():
             raise UsageError(
@@ -36,7 +41,7 @@ class AsyncpgConnection:
 
     async def execute(self, sql: str, params: Params) -> Iterable[Iterable[Any]]:
         text, names = _numbered(sql)
-        if not names:
+        if not names and sql != IDENTITY_SQL:
             await self._connection.execute(text)
             return []
         return await self._connection.fetch(text, *[params[name] for name in names])

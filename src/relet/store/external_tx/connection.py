@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Literal, Protocol
 
 from relet.store.db.db_connection import Params
+from relet.store.external_tx.identity import Endpoint
 
 Engine = Literal["sqlite", "postgres"]
 
@@ -22,6 +23,11 @@ class ExternalConnection(Protocol):
     @property
     def engine(self) -> Engine:
         """The database engine that the connection is connected to."""
+        ...
+
+    @property
+    def endpoint(self) -> Endpoint:
+        """The address of a connection to PostgreSQL."""
         ...
 
     @property
@@ -51,6 +57,11 @@ class AsyncExternalConnection(Protocol):
     @property
     def engine(self) -> Engine:
         """The database engine that the connection is connected to."""
+        ...
+
+    @property
+    def endpoint(self) -> Endpoint:
+        """The address of a connection to PostgreSQL."""
         ...
 
     def require_transaction(self) -> None:

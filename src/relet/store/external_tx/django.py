@@ -5,20 +5,23 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from functools import partial
 from threading import Thread, current_thread
 from traceback import walk_stack
 from typing import Any, TypeVar, cast
 
 from relet.errors import UsageError
 from relet.logs import get_logger
-from relet.store.external_tx.location import StoreLocation
+from relet.store.connections.proxies import without_proxies
+from relet.store.external_tx.identity import IDENTITY_SQL, endpoint_of, read_identity
+from relet.store.external_tx.location import StoreLocation, libpq_keywords
 
 T = TypeVar("T")
 
 _LOG = get_logger("relet.hooks")
 _IDLE = 0
 """libpq's transaction status when no transaction is open."""
+_FAILED = 3
+"""libpq's transaction status after a statement of the open transaction has failed."""
 _BLOCKED_POLL_S = 0.01
 """How often async code that waits for the ORM's thread checks whether that thread is blocked."""
 _BLOCKING_FUNCTIONS = ("Condition.wait", "Thread.join", "Thread._wait_for_tstate_lock")
@@ -35,7 +38,7 @@ def has_django() -> bool:
 def driver_connection(wrapper: Any) -> object:
     """Return the psycopg or sqlite3 connection behind a Django connection, connecting first if necessary."""
     wrapper.ensure_connection()
-    raw: object = wrapper.connection
+    raw: object = without_proxies(wrapper.connection)
     if type(raw).__module__.partition(".")[0] in ("psycopg", "sqlite3"):
         return raw
     raise UsageError(
@@ -65,21 +68,40 @@ def find_django_transaction(
     return None
 
 
-async def has_orm_transaction(location: StoreLocation, *, in_test: bool = False) -> bool:
+def open_atomic_block() -> str | None:
+    """Return the alias of a Django database on which this thread is in `atomic()`, or None.
+
+    The block in which Django's `TestCase` wraps each test does not count.
+    """
+    if not has_django():
+        return None
+    for wrapper in sys.modules["django.db"].connections.all(initialized_only=True):
+        if any(not getattr(block, "_from_testcase", False) for block in wrapper.atomic_blocks):
+            return wrapper.alias
+    return None
+
+
+async def has_orm_transaction(location: StoreLocation, *, in_test: bool = False, anywhere: bool = False) -> bool:
     """Return whether Django's ORM has a transaction open on the store's database for this async code.
 
     Django runs the ORM calls of async code in a separate thread. Returns False if that thread is blocked, because it
-    may be waiting for this code.
+    may be waiting for this code. With `anywhere`, an `atomic()` block on any other database counts too.
     """
     import asyncio
 
-    if not any(
-        _is_store_database(wrapper, location, in_test) for wrapper in sys.modules["django.db"].connections.all()
+    anywhere = anywhere and _is_called_by_sync_code()  # Only synchronous code opens atomic() blocks.
+
+    def find() -> object | None:
+        return (anywhere and open_atomic_block()) or find_django_transaction(lambda: location, in_test=in_test)
+
+    if not anywhere and not any(
+        _has_store_address(wrapper, location, in_test) or _may_have_other_address(wrapper, location, in_test)
+        for wrapper in sys.modules["django.db"].connections.all()
     ):
         return False
     if _orm_is_blocked(loop := asyncio.get_running_loop()):
         return False
-    check = loop.create_task(run_in_orm_thread(partial(find_django_transaction, lambda: location, in_test=in_test)))
+    check = loop.create_task(run_in_orm_thread(find))
     try:
         while not (await asyncio.wait([check], timeout=_BLOCKED_POLL_S))[0]:
             if _orm_is_blocked(loop) and not check.done():
@@ -96,6 +118,13 @@ async def run_in_orm_thread(call: Callable[[], T]) -> T:
     from asgiref.sync import sync_to_async
 
     return await sync_to_async(call)()
+
+
+def _is_called_by_sync_code() -> bool:
+    """Return whether this async code runs under `async_to_sync`."""
+    from asgiref.sync import AsyncToSync
+
+    return getattr(cast("Any", AsyncToSync).executors, "current", None) is not None
 
 
 def _orm_is_blocked(loop: object) -> bool:
@@ -133,6 +162,33 @@ def _is_blocked(thread: Thread, harmless: Collection[str]) -> bool:
 
 
 def _is_store_database(wrapper: Any, location: StoreLocation, in_test: bool) -> bool:
+    """Return whether a Django connection leads to the store's database, directly or through a pooler."""
+    if _has_store_address(wrapper, location, in_test):
+        return True
+    if not _may_have_other_address(wrapper, location, in_test):
+        return False
+    endpoint = endpoint_of(libpq_keywords(wrapper.settings_dict))
+    verdict = location.identity.verdict(endpoint)
+    return location.identity.compare(endpoint, _identity_of(wrapper)) if verdict is None else verdict
+
+
+def _may_have_other_address(wrapper: Any, location: StoreLocation, in_test: bool) -> bool:
+    # A test never connects to the store that the program uses otherwise.
+    return not in_test and location.engine == "postgres" and wrapper.vendor == "postgresql"
+
+
+def _identity_of(wrapper: Any) -> list[tuple[Any, ...]]:
+    """Ask Django's database for its identity, on a separate connection if Django's is not open or cannot be used."""
+    if wrapper.connection is None or wrapper.connection.info.transaction_status == _FAILED:
+        from psycopg.conninfo import make_conninfo
+
+        return read_identity(make_conninfo("", connect_timeout=5, **libpq_keywords(wrapper.settings_dict)))
+    with wrapper.connection.cursor() as cursor:
+        cursor.execute(IDENTITY_SQL)
+        return cursor.fetchall()
+
+
+def _has_store_address(wrapper: Any, location: StoreLocation, in_test: bool) -> bool:
     matches = location.is_django_or_test_database if in_test else location.is_django
     return matches(wrapper.vendor, wrapper.settings_dict)
 

@@ -9,6 +9,7 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from relet.store.external_tx.connection import Engine
+from relet.store.external_tx.identity import DatabaseIdentity
 
 _LOCAL_HOSTS = frozenset({"", "localhost", "127.0.0.1", "::1"})
 _LIBPQ = ("dbname", "host", "port", "user", "pass", "service", "ssl", "gss", "krb", "require", "channel_binding")
@@ -27,6 +28,8 @@ class StoreLocation:
         self.requires_stdlib = parts.scheme == "sqlite+stdlib"
         """Whether the URL forces the standard library's sqlite3 module instead of apsw."""
         self.url = url
+        self.identity = DatabaseIdentity(url)
+        """Recognizes the store's PostgreSQL database behind other addresses, such as a pooler's."""
         path = parts.path.removeprefix("/")
         self._path = path if self.engine == "sqlite" else unquote(path)
         """The file path, taken literally from the URL, or the database name, which is percent-decoded."""

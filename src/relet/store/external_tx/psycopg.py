@@ -15,6 +15,7 @@ from relet.errors import UsageError
 from relet.store.db.db_connection import Params
 from relet.store.db.statements import rename
 from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, Engine
+from relet.store.external_tx.identity import Endpoint, driver_endpoint
 
 C = TypeVar("C", bound=Connection[Any] | AsyncConnection[Any])
 
@@ -31,6 +32,10 @@ class _PsycopgAdapter(Generic[C]):
 
     def __init__(self, connection: C) -> None:
         self._connection = connection
+
+    @property
+    def endpoint(self) -> Endpoint:
+        return driver_endpoint(self._connection)
 
     @property
     def in_transaction(self) -> bool:

@@ -5,24 +5,65 @@ Async ones use this adapter through `run_sync`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from sqlalchemy import Connection, text
+from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session, scoped_session
 
 from relet.errors import UsageError
 from relet.store.db.db_connection import Params
 from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, RELEASE, Engine
+from relet.store.external_tx.identity import Endpoint, driver_endpoint
 
 _ENGINES: dict[str, Engine] = {"sqlite": "sqlite", "postgresql": "postgres"}
 
 
-class SqlalchemyConnection:
-    """Adapts a SQLAlchemy Connection or Session, using its current transaction or beginning one."""
+def adapt(
+    source: Connection | Session | scoped_session[Any], engine: Engine, is_store: Callable[[SqlalchemyConnection], bool]
+) -> SqlalchemyConnection:
+    """Return the adapter for a connection, or for a session's connection to the store's database.
 
-    def __init__(self, source: Connection | Session | scoped_session[Any]) -> None:
-        self._connection = source if isinstance(source, Connection) else source.connection()
+    A session with several binds uses its default bind if `is_store` accepts it, and otherwise the only one that it
+    accepts. Raises UsageError.
+    """
+    if isinstance(source, Connection):
+        return SqlalchemyConnection(source)
+    session = source() if isinstance(source, scoped_session) else source
+    default = None
+    with suppress(UnboundExecutionError):
+        default = SqlalchemyConnection(session.connection())
+    binds = _binds_of(session)
+    if default is not None and (not binds or (default.is_engine(engine) and is_store(default))):
+        return default
+    candidates = (
+        SqlalchemyConnection(session.connection(bind_arguments={"bind": bind}))
+        for bind in binds
+        if _ENGINES.get(bind.dialect.name) == engine
+    )
+    found = [candidate for candidate in candidates if is_store(candidate)]
+    if len(found) == 1:
+        return found[0]
+    raise UsageError(
+        f"The SQLAlchemy session passed as tx has {'several binds' if found else 'no bind'} to the store's database. "
+        "Nothing was written. Pass the connection whose transaction the job belongs to, for example "
+        'tx=session.connection(bind_arguments={"mapper": Order}).'
+    )
+
+
+def _binds_of(session: Session) -> list[Any]:
+    """Return the distinct engines and connections of `Session(binds=…)`. The attribute is private before SQLAlchemy 2.1."""
+    binds: dict[Any, Any] = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
+    return list(dict.fromkeys(binds.values()))
+
+
+class SqlalchemyConnection:
+    """Adapts a SQLAlchemy Connection, using its current transaction or beginning one."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
         self._must_commit = False
         """Whether this adapter began the transaction in autocommit mode, and so must commit it itself."""
 
@@ -30,8 +71,22 @@ class SqlalchemyConnection:
     def engine(self) -> Engine:
         name = self._connection.dialect.name
         if name not in _ENGINES:
-            raise UsageError(f"SQLAlchemy's {name} is not a database that Relet can keep jobs in.")
+            raise UsageError(
+                f"SQLAlchemy's {name} is not a database that Relet can keep jobs in. Use SQLite or PostgreSQL."
+            )
         return _ENGINES[name]
+
+    def is_engine(self, engine: Engine) -> bool:
+        """Return whether the connection is to this engine. Unlike `engine`, this accepts any other database too."""
+        return _ENGINES.get(self._connection.dialect.name) == engine
+
+    @property
+    def endpoint(self) -> Endpoint:
+        driver = self._connection.connection.driver_connection
+        if hasattr(driver, "info") or hasattr(driver, "_addr"):
+            return driver_endpoint(driver)
+        url = self._connection.engine.url  # Other drivers, such as pg8000, do not report their address.
+        return Endpoint(url.host or "", str(url.port or 5432), url.database or "", url.username or "", str(url.query))
 
     @property
     def in_transaction(self) -> bool:

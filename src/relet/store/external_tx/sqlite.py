@@ -11,12 +11,14 @@ import apsw
 from relet.errors import UsageError
 from relet.store.db.db_connection import Params
 from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, Engine
+from relet.store.external_tx.identity import Endpoint
 
 
 class SqliteConnection:
     """Adapts a sqlite3 or apsw connection, whose interfaces are nearly the same."""
 
     engine: Engine = "sqlite"
+    endpoint = Endpoint("", "", "", "")
 
     def __init__(self, connection: sqlite3.Connection | apsw.Connection) -> None:
         self._connection: Any = connection

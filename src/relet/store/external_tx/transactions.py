@@ -12,6 +12,7 @@ from relet.errors import Refused, UsageError
 from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import Clock
 from relet.runtime.forksafe import ProcessLock, cached_property
+from relet.store.connections.proxies import without_proxies
 from relet.store.db.db_connection import Params, Row
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.db.tables import missing_table_error
@@ -23,6 +24,7 @@ from relet.store.external_tx.connection import (
     ExternalConnection,
 )
 from relet.store.external_tx.dialect import Dialect, normalize_rows, postgres_dialect, sqlite_dialect
+from relet.store.external_tx.identity import IDENTITY_SQL
 from relet.store.external_tx.location import StoreLocation
 from relet.store.jobs.enqueue import EnqueueScript
 from relet.store.open import is_cluster, store_location
@@ -88,7 +90,7 @@ class Transactions:
         result.
         """
         kind, tx = _unwrapped(tx)
-        external = _blocking_adapter(kind, tx)
+        external = self._sqlalchemy_adapter(tx) if kind == "sqlalchemy" else _blocking_adapter(kind, tx)
         if external is None:
             raise UsageError(
                 f"tx is an async connection ({_class_name(tx)}). From async code, use await "
@@ -112,7 +114,7 @@ class Transactions:
         if kind == "sqlalchemy async":
 
             def write(sync_tx: Any) -> T:
-                return self._write(_sqlalchemy_adapter(sync_tx), kind, script)
+                return self._write(self._sqlalchemy_adapter(sync_tx), kind, script)
 
             async with self._connection_lock(tx, Lock):
                 return await tx.run_sync(write)
@@ -135,6 +137,12 @@ class Transactions:
     async def _awrite(self, external: AsyncExternalConnection, script: Callable[[], SqlScript[T]]) -> T:
         self._check_engine(external)
         external.require_transaction()
+        if not self.location.identity.verdict(external.endpoint):
+            from asyncio import to_thread
+
+            identity = await external.execute(IDENTITY_SQL, {})
+            if not await to_thread(self.location.identity.compare, external.endpoint, identity):
+                raise self._other_database_error()
 
         async def run(statement: SqlOrStep) -> list[Row]:
             if isinstance(statement, str):
@@ -153,6 +161,8 @@ class Transactions:
         if external.engine == "sqlite":
             self._check_file(external, kind)
         external.require_transaction()
+        if external.engine == "postgres" and not self._is_store(external):
+            raise self._other_database_error()
 
         def run(statement: SqlOrStep) -> list[Row]:
             if isinstance(statement, str):
@@ -164,6 +174,28 @@ class Transactions:
             return []
 
         return _drive(self._explain_missing_tables(_in_savepoint(script())), run)
+
+    def _sqlalchemy_adapter(self, tx: Any) -> ExternalConnection:
+        from relet.store.external_tx.sqlalchemy import adapt
+
+        return adapt(tx, self.location.engine, self._is_store)
+
+    def _is_store(self, external: ExternalConnection) -> bool:
+        """Return whether a connection leads to the store's database."""
+        location = self.location
+        if external.engine == "sqlite":
+            return location.in_memory or location.is_file(external.execute("pragma database_list", {}))
+        endpoint = external.endpoint
+        # An endpoint that was refused is checked again, because a failover may have changed where it leads.
+        return location.identity.verdict(endpoint) or location.identity.compare(
+            endpoint, external.execute(IDENTITY_SQL, {})
+        )
+
+    def _other_database_error(self) -> UsageError:
+        return UsageError(
+            f"tx is connected to a different database than the store {self._shown_url()}, so no worker would find the "
+            "job. Nothing was written. Pass a connection to the store's database, or omit tx and enqueue after your commit."
+        )
 
     def _explain_missing_tables(self, steps: ExternalScript[T]) -> ExternalScript[T]:
         """Raise TablesMissing instead of the driver's error about one of Relet's tables. Other errors pass through."""
@@ -334,7 +366,11 @@ async def _await_despite_cancellation(work: Awaitable[T]) -> T:
 
 
 def _unwrapped(tx: Any) -> tuple[str, Any]:
-    """Return the kind of `tx`, and the object to use. Django connections and async scoped sessions are unwrapped."""
+    """Return the kind of `tx`, and the object to use.
+
+    Tracing proxies, Django connections and async scoped sessions are unwrapped.
+    """
+    tx = without_proxies(tx)
     kind = _require_kind(tx)
     if kind == "django":
         from relet.store.external_tx.django import driver_connection
@@ -375,13 +411,7 @@ def _blocking_adapter(kind: str, tx: Any) -> ExternalConnection | None:
         from relet.store.external_tx.psycopg import PsycopgConnection
 
         return PsycopgConnection(tx)
-    return _sqlalchemy_adapter(tx) if kind == "sqlalchemy" else None
-
-
-def _sqlalchemy_adapter(tx: Any) -> ExternalConnection:
-    from relet.store.external_tx.sqlalchemy import SqlalchemyConnection
-
-    return SqlalchemyConnection(tx)
+    return None
 
 
 def _async_adapter(kind: str, tx: Any) -> AsyncExternalConnection | None:

@@ -2,20 +2,24 @@
 
 A flow stores each wait as a row in the table `step`. To "answer" the wait is to write the event or outcome to that row.
 
+An event reaches a flow if the event's `number`, which is drawn at its commit, is higher than the job's `event_mark`,
+which is read at the enqueue. On PostgreSQL, number 10 can become visible after number 11. Committed events therefore
+also get a `position`, under one lock, and waits take events only in the order of their positions.
+
 The sender and the waiting flow each flag the row that they write, and a later transaction processes the flagged rows.
 If both write at the same time, the one that commits last therefore finds the other. Neither waits for an open
 transaction, and a crash loses nothing.
 
-    event.told = 0     a new event                            `deliver_event` answers the waits for it
+    event.delivered    null for a new event                   `deliver_event` answers the waits for it
     step.pending = 1   a new wait, also for an existing job   `answer_new_waits` searches for its answer
     step.pending = 2   an answered wait                       `wake_flows` makes the flow due once it is not running
 
 A child job writes its outcome to the flow's row in the transaction in which it ends, because the job may be deleted
 before any maintenance task runs.
 
-Several transactions can write an unanswered row, so all lock the rows in the same order: waits for events by primary
-key, then waits for child jobs by child id. `answer_new_waits` and `wake_flows` skip locked rows and never wait for
-them.
+Several transactions can write an unanswered row, so all lock in the same order: the lock on positions, then waits for
+events by primary key, then waits for child jobs by child id. `answer_new_waits` and `wake_flows` skip locked rows and
+never wait for them.
 """
 
 from __future__ import annotations
@@ -27,6 +31,7 @@ from relet.store.db.db_connection import Row, Tx
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies.resolve import mark_parents
 from relet.store.flows.reading import step_key_params
+from relet.store.flows.waits import wait_params
 from relet.store.port.flows import NewEvent
 from relet.store.port.isolation import Selection
 
@@ -43,17 +48,16 @@ def store_event(event: NewEvent) -> SqlScript[int]:
     return len((yield SqlStep("event_waits", [{"id": event.id, "limit": 2**31}], fetch=True)))
 
 
-def deliver_event(tx: Tx, event_id: bytes, limit: int, *, committed: bool = True) -> tuple[int, int]:
-    """Deliver an event to up to `limit` flow steps that wait for it. Return how many steps were found, and how many
-    received this event.
+def deliver_event(tx: Tx, event_id: bytes, limit: int) -> tuple[int, int]:
+    """Deliver an event that has a position to up to `limit` flow steps that wait for it.
 
-    A step that an earlier event also matches receives that earlier event instead.
+    Return how many steps were found, and how many of them received an earlier event instead.
     """
     waits = tx.all("event_waits", id=event_id, limit=limit)
     answers = _answer_waits(tx, waits)
-    if committed and len(waits) < limit:
+    if len(waits) < limit:
         tx.run("event_mark_delivered", id=event_id)
-    return len(waits), sum(by == event_id for (by,) in answers)
+    return len(waits), sum(by != event_id for (by,) in answers)
 
 
 def deliver_pending_events(tx: Tx, selection: Selection) -> int:
@@ -88,9 +92,7 @@ def deliver_to_selected_flows(event_id: bytes, tx: Tx, selection: Selection) -> 
 
 def _answer_waits(tx: Tx, waits: Sequence[Row]) -> list[Row]:
     """Give each of these waiting flow steps the earliest event that matches it. Return the ids of the events used."""
-    return (
-        tx.each("step_answer_event", [step_key_params(row) | _ANSWERED for row in sorted(set(waits))]) if waits else []
-    )
+    return tx.each("step_answer_event", [wait_params(row) | _ANSWERED for row in sorted(set(waits))]) if waits else []
 
 
 def answer_new_waits(tx: Tx, selection: Selection) -> int:
@@ -121,17 +123,3 @@ def wake_flows(tx: Tx, selection: Selection) -> int:
     if flows := sorted({job_id for job_id, *_, others_open in answers if not others_open}):
         tx.many("flow_wake", [{"job_id": job_id} for job_id in flows])
     return len(answers)
-
-
-def prune_old_events(older_us: int, tx: Tx, selection: Selection) -> int:
-    """Delete the events that are older than `older_us` and older than every job that could still wait for them.
-
-    Return how many were deleted.
-    """
-    old = tx.all("event_oldest", older_us=older_us, limit=selection.read_limit)
-    horizon = tx.all("event_horizon")[0][0] if old else None
-    unneeded = [event_id for event_id, said_at in old if horizon is None or said_at < horizon]
-    rows = [{"id": event_id} for event_id in selection.take(unneeded, "event")]
-    if rows:
-        tx.many("erase_event", rows)
-    return len(rows)

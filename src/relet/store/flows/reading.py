@@ -9,6 +9,8 @@ from typing import Any
 from relet.job.state import State
 from relet.job.steps import StepKey, StepKind, StepRow, StepState
 from relet.store.db.db_connection import DbConnection, Row, Tx
+from relet.store.db.script import run_script
+from relet.store.flows.undo_conflicts import undo_ahead_of, unfinished_descendant
 from relet.store.port.flows import FlowFilter, FlowRow
 from relet.store.port.page import ANY_TEXT, LAST_ID, page_size
 
@@ -28,6 +30,14 @@ class FlowReading:
         with self._db.read() as tx:
             return next(iter(flows_among(tx, [job_id])), None)
 
+    def undo_ahead_of(self, job_id: bytes, task: str, key: str) -> bytes | None:
+        with self._db.read() as tx:
+            return run_script(tx, undo_ahead_of(job_id, task, key))
+
+    def unfinished_descendant(self, flow_id: bytes, undo_id: bytes) -> bytes | None:
+        with self._db.read() as tx:
+            return run_script(tx, unfinished_descendant(flow_id, undo_id))
+
     def flows(self, wanted: FlowFilter) -> list[FlowRow]:
         with self._db.read() as tx:
             page = tx.all(
@@ -44,6 +54,11 @@ class FlowReading:
         with self._db.read() as tx:
             rows = tx.all("step_all", job_id=job_id, state=StepState.OPEN.value if only_open else ANY_TEXT)
         return sorted(map(step_of, rows), key=lambda row: (row.round, row.seq))
+
+    def step_generations(self, job_id: bytes, round_: int) -> dict[StepKey, int]:
+        with self._db.read() as tx:
+            rows = tx.all("step_generations", job_id=job_id, round=round_)
+        return {(name, key): generation for name, key, generation in rows}
 
     def steps_named(self, job_id: bytes, round_: int, keys: Sequence[StepKey]) -> list[StepRow]:
         with self._db.read() as tx:
@@ -72,10 +87,18 @@ def flows_among(tx: Tx, job_ids: Iterable[bytes]) -> list[FlowRow]:
             undoes,
             bool(released),
             abandoned=released == _ABANDONED,
+            round_at=round_at,
+            was_reset=reset_round == round_,
         )
-        for job_id, task, queue, created_at, round_, undo_id, undoes, released in rows
+        for job_id, task, queue, created_at, round_, undo_id, undoes, released, round_at, reset_round in rows
         if job_id in states
     ]
+
+
+def steps_of_round(tx: Tx, flow: FlowRow) -> list[StepRow]:
+    """Return the records of a flow's current round, in the order in which the flow first asked for them."""
+    rows = map(step_of, tx.all("step_all", job_id=flow.job_id, state=ANY_TEXT))
+    return sorted((row for row in rows if row.round == flow.round), key=lambda row: row.seq)
 
 
 def step_of(row: Row) -> StepRow:

@@ -15,10 +15,13 @@ from relet.job.job import Flag
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.store.db.db_connection import Row, Tx
 from relet.store.flows.reading import step_of
+from relet.store.flows.requirement import require_current_workers
 from relet.store.flows.undo import enqueue_undo
+from relet.store.flows.waits import assign_missing_positions, start_after_previous_events, wait_params_of
 from relet.store.port.flows import Recorded, StepRecord, WriteMode
 
 _STATEMENTS = {WriteMode.BLAME: "step_blame", WriteMode.REFUSE: "step_refuse"}
+_NOT_WRITTEN = (WriteMode.ABANDON, WriteMode.FENCE)
 FENCED = Recorded()
 _STEP = StepKind.STEP
 _WAIT = StepKind.WAIT
@@ -41,7 +44,7 @@ def write_records(tx: Tx, session_id: bytes, records: Sequence[StepRecord]) -> l
     now: int = locked[0][2]
     cancels = {(job_id, epoch): reason for job_id, epoch, _, reason in locked}
     valid = [record for record, claim in zip(records, claims, strict=True) if claim in cancels]
-    _write_jobs(tx, [record for record in valid if record.first or record.resets or record.undo_id])
+    _write_jobs(tx, [record for record in valid if _changes_job(record)])
     rows = iter(_write_rows(tx, valid, now))
     return [Recorded(next(rows), now, cancels[claim]) if claim in cancels else FENCED for claim in claims]
 
@@ -53,9 +56,13 @@ def is_plain_success(record: StepRecord) -> bool:
     return is_done and not (row.undo or row.doubt or row.tries)
 
 
+def _changes_job(record: StepRecord) -> bool:
+    return bool(record.first or record.resets or record.needs_current_workers or record.undo_id or record.progress)
+
+
 def _write_jobs(tx: Tx, records: Sequence[StepRecord]) -> None:
-    """Update the flows' jobs for the steps being stored: register new flows, reset retry counters and
-    create undo jobs.
+    """Update the flows' jobs for the steps being stored: register new flows, reset retry counters, store
+    progress, add requirements and create undo jobs.
     """
     if first := _job_params(record for record in records if record.first):
         tx.many("flow_begin", first)
@@ -63,6 +70,12 @@ def _write_jobs(tx: Tx, records: Sequence[StepRecord]) -> None:
         tx.many("flow_flag", [row | flags for row in first])
     if reset := _job_params(record for record in records if record.resets):
         tx.many("flow_reset", reset)
+    for record in records:
+        if record.progress is not None:
+            percent, message = record.progress
+            tx.run("flow_progress_set", job_id=record.row.job_id, percent=percent, message=message)
+    for job_id in sorted({record.row.job_id for record in records if record.needs_current_workers}):
+        require_current_workers(tx, job_id)
     if undo := {record.row.job_id: record for record in records if record.undo_id is not None}:
         enqueue_undo(tx, undo)
 
@@ -79,35 +92,40 @@ def _write_rows(tx: Tx, records: Sequence[StepRecord], now: int) -> list[StepRow
     """
     rows: list[StepRow] = []
     done: list[dict[str, Any]] = []
+    numbered: list[dict[str, Any]] = []
     others: list[tuple[StepRow, str]] = []
     for record in records:
         row = record.row
         if is_plain_success(record):
             done.append(asdict(row))
-        else:
+        elif record.writing is WriteMode.NUMBER:
+            numbered.append(asdict(row))
+        elif record.writing not in _NOT_WRITTEN:
             due_at = row.due_at if record.delay_us is None else now + record.delay_us
             row = replace(row, due_at=due_at, ended_at=row.ended_at if row.state is _OPEN else now)
             others.append((row, _STATEMENTS.get(record.writing, "step_write")))
         rows.append(row)
     if done:
         tx.many("step_done", done)
-    if others and (waits := _write_others(tx, others)):
+    if numbered:
+        tx.many("step_number", numbered)
+    if others and (waits := _write_others(tx, others, records)):
         return [waits.get(_STEP_KEY(row), row) for row in rows]
     return rows
 
 
-def _write_others(tx: Tx, rows: Sequence[tuple[StepRow, str]]) -> dict[Row, StepRow]:
+def _write_others(tx: Tx, rows: Sequence[tuple[StepRow, str]], records: Sequence[StepRecord]) -> dict[Row, StepRow]:
     """Write the flow steps that are not simple successes. Each row is paired with the name of its SQL statement.
 
     Return the steps that wait for events, as they are now stored. See `delivery.py` for the lock order.
     """
-    waits = [
-        _step_params(row) | {"pending": 0}
-        for row in sorted((row for row, _ in rows if row.kind is _WAIT), key=_STEP_KEY)
-    ]
+    wait_rows = sorted((row for row, _ in rows if row.kind is _WAIT), key=_STEP_KEY)
+    waits = [wait_params_of(row) for row in wait_rows]
+    if waits:
+        assign_missing_positions(tx, (row.name for row in wait_rows))
     if len(waits) > 1:
         tx.each("step_lock", waits)
-    if timed_out := [params for params in waits if params["ended_at"]]:
+    if timed_out := [wait_params_of(row) for row in wait_rows if row.ended_at]:
         # An event that was emitted before the timeout still counts, even if the flow wakes up after the timeout.
         tx.each("step_answer_event", timed_out)
     writes: dict[str, list[dict[str, Any]]] = {}
@@ -117,6 +135,9 @@ def _write_others(tx: Tx, rows: Sequence[tuple[StepRow, str]]) -> dict[Row, Step
         tx.many(name, param_rows)
     if not waits:
         return {}
+    start_after_previous_events(
+        tx, [record for record in records if record.row.kind is _WAIT and record.writing is _SAVE]
+    )
     tx.each("step_answer_event", waits)
     return {row[:4]: step_of(row) for row in tx.each("step_one", waits)}
 

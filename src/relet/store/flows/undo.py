@@ -5,8 +5,9 @@ conflict with it.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from uuid import UUID
 
-from relet.errors import Refused
+from relet.errors import Refused, UniqueConflict
 from relet.job.ids import id_text
 from relet.job.job import Flag
 from relet.job.state import State
@@ -14,6 +15,7 @@ from relet.store.db.arguments import set_arguments
 from relet.store.db.db_connection import Tx
 from relet.store.db.script import run_script
 from relet.store.flows.reading import flows_among
+from relet.store.flows.undo_conflicts import rival_of_undo
 from relet.store.port.flows import FlowRow, StepRecord
 
 
@@ -52,6 +54,20 @@ def release_undo(tx: Tx, job_id: bytes) -> bool:
     return bool(tx.all("undo_unhold", job_id=job_id)) and tx.run("undo_released", job_id=job_id) > 0
 
 
+def refuse_undo_if_key_is_held(tx: Tx, flow: FlowRow, key: str | None) -> None:
+    """Raise UniqueConflict if another job has taken the unique key of this dead flow."""
+    if key is None or flow.undo_id is None:
+        return
+    if rival := run_script(tx, rival_of_undo(flow.job_id, flow.undo_id, flow.task, key)):
+        raise UniqueConflict(
+            f"Flow {id_text(flow.job_id)} cannot be undone now: its unique key {key!r} is held by job {id_text(rival)}, "
+            "whose work the undo could reverse. Nothing was changed. Wait for that job or cancel it, then undo the flow "
+            "if that is still right.",
+            key=key,
+            holder=UUID(bytes=rival),
+        )
+
+
 def refuse_retry(flow: FlowRow, *, other_arguments: bool = False) -> None:
     """Raise Refused if this dead flow cannot be retried now."""
     name = f"Flow {id_text(flow.job_id)}"
@@ -80,9 +96,9 @@ def refuse_child_retry(tx: Tx, job_id: bytes, flow: str | None) -> None:
     """
     if flow is not None and tx.all("flow_gave_up", job_id=(flow_id := bytes.fromhex(flow)), child_id=job_id):
         raise Refused(
-            f"Job {id_text(job_id)} cannot be retried: its flow {id_text(flow_id)} was cancelled or undone, so "
-            "nothing would undo this job, and a retry of the flow runs a new job instead. Nothing was changed. "
-            "Resolve or delete the job."
+            f"Job {id_text(job_id)} cannot be retried: its flow {id_text(flow_id)} was cancelled or undone, or "
+            "retried from an earlier step, so nothing would undo this job, and a retry of the flow runs a new job "
+            "instead. Nothing was changed. Resolve or delete the job."
         )
 
 
@@ -92,7 +108,8 @@ def reopen_flow(tx: Tx, flow: FlowRow) -> list[bytes]:
     A flow that was undone restarts from the beginning. Any other flow resumes at the steps that made it fail.
     """
     if flow.released:
-        tx.run("flow_next_round", job_id=flow.job_id)
+        for name in ("flow_next_round", "round_new_mark", "cursor_erase_all"):
+            tx.run(name, job_id=flow.job_id)
         return []
     if flow.undo_state is not State.WAITING:  # The undo job was cancelled. Storing the next step creates a new one.
         tx.run("flow_without_undo", job_id=flow.job_id)

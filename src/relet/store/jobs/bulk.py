@@ -90,6 +90,10 @@ class BulkReading(StoreMethods):
             rows = tx.all("bulk_items", id=action_id, outcome=outcome, past=after or FIRST_ID, limit=page_size(limit))
             return [BulkItem(*row) for row in rows]
 
+    def waiting_bulk_items(self, action_id: bytes, limit: int, before: bytes | None) -> list[BulkItem]:
+        rows = self._read_rows("bulk_items_waiting", id=action_id, before=before or LAST_ID, limit=page_size(limit))
+        return [BulkItem(*row) for row in rows]
+
     def bulk_jobs(self, action_id: bytes, outcome: str, first: bytes, last: bytes) -> dict[bytes, JobRow]:
         with self._db.read() as tx:
             rows = tx.all("bulk_jobs", id=action_id, outcome=outcome, least=first, before=last)

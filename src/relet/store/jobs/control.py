@@ -14,9 +14,8 @@ from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Params, Tx
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
-from relet.store.flows.undo import refuse_delete
 from relet.store.jobs.dead import DeadLetterMethods
-from relet.store.jobs.maintenance import erase
+from relet.store.jobs.deletion import erase, refuse_if_needed
 from relet.store.jobs.muting import MutingMethods
 from relet.store.jobs.reorder import (
     CANCEL_STATEMENTS,
@@ -40,7 +39,7 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
         request = {"reason": storable(reason), "by": storable(by), "grace_us": grace_us}
         with self._db.write() as tx:
             tx.many("cancel_request", [{"job_id": job_id, **request} for job_id in sorted(set(job_ids))])
-            return _find_and_cancel(tx, job_ids)
+            return find_and_cancel(tx, job_ids)
 
     def honour_cancels(self, limit: int) -> int:
         return min(limit, sum(self._write_batch("cancel requests", _honour_cancels, limit)))
@@ -51,7 +50,7 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
             ended = tx.all("lock_finished", job_id=job_id)
             if not ended:
                 return read_state(tx, job_id)
-            refuse_delete(tx, job_id)
+            refuse_if_needed(tx, job_id, is_dead=False)
             erase(tx, [job_id])
             return State(ended[0][0])
 
@@ -87,10 +86,10 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
 
 def _honour_cancels(tx: Tx, selection: Selection) -> int:
     requested = selection.take(tx.all("cancel_overdue", limit=selection.read_limit), "job")
-    return sum(state in PENDING_STATES for state in _find_and_cancel(tx, [job_id for (job_id,) in requested]).values())
+    return sum(state in PENDING_STATES for state in find_and_cancel(tx, [job_id for (job_id,) in requested]).values())
 
 
-def _find_and_cancel(tx: Tx, job_ids: Iterable[bytes]) -> dict[bytes, State | None]:
+def find_and_cancel(tx: Tx, job_ids: Iterable[bytes]) -> dict[bytes, State | None]:
     """Cancel jobs whose cancel requests are already in the table `control`. Returns the state in which each was found.
 
     The state tables are searched in the order in which a job moves (running, waiting, scheduled, ready). Each search

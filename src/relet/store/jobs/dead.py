@@ -13,9 +13,10 @@ from msgspec.structs import replace
 from relet.errors import Refused, UniqueConflict
 from relet.job.cause import cause_key
 from relet.job.duration import MAX_US
-from relet.job.job import Flag, Options, encode_options
+from relet.job.job import Flag, encode_options
 from relet.job.redact import redact
 from relet.job.state import State
+from relet.job.steps import StepRow
 from relet.job.textsafe import storable
 from relet.store.db.arguments import set_arguments
 from relet.store.db.contention import StoreMethods, retry_transient
@@ -23,11 +24,16 @@ from relet.store.db.db_connection import Params, Tx
 from relet.store.db.options import options_of, without_time_limits
 from relet.store.db.script import SqlScript, run_script
 from relet.store.dependencies import order_keys
-from relet.store.dependencies.consequences import DELETED, Moved, consequences, notify_children, release_jobs
+from relet.store.dependencies.consequences import DELETED, FAILED, Moved, consequences, notify_children, release_jobs
+from relet.store.dependencies.next_runs import run_first
 from relet.store.dependencies.resolve import notify_remaining_children
+from relet.store.dependencies.waits import is_awaited
 from relet.store.flows.reading import flows_among
-from relet.store.flows.undo import refuse_child_retry, refuse_delete, refuse_retry, reopen_flow
-from relet.store.jobs.maintenance import erase
+from relet.store.flows.reset import records_to_reset, reset_records
+from relet.store.flows.undo import refuse_child_retry, refuse_retry, reopen_flow
+from relet.store.flows.undo_conflicts import rival_of_retry
+from relet.store.flows.waits import assign_positions
+from relet.store.jobs.deletion import abandon_batches, erase, refuse_if_needed
 from relet.store.port.page import ANY_TEXT, ANY_TIME, LAST_ID, like_pattern, page_size
 from relet.store.port.rows import DeadFilter, DeadRow
 
@@ -67,6 +73,24 @@ class DeadLetterMethods(StoreMethods):
             return bool(letters)
 
     @retry_transient
+    def retry_flow_from(self, job_id: bytes, step: str, by: str, *, dry_run: bool = False) -> list[StepRow] | None:
+        if dry_run:
+            with self._db.read() as tx:
+                return records_to_reset(tx, job_id, step) if tx.all("dead_letter", job_id=job_id) else None
+        notify_remaining_children(self._db, [job_id])
+        with self._db.write() as tx:
+            if tx.all("event_without_position"):
+                assign_positions(tx)  # A reset wait hears only the events that get their position later.
+            if not (letters := _lock_letters(tx, [job_id])):
+                return None
+            refuse_child_retry(tx, job_id, options_of(letters[0].options).flow)
+            rows = records_to_reset(tx, job_id, step)
+            unique_flags = {job_id: _take_unique(tx, *letters[0])}
+            reset_records(tx, rows)
+            _requeue(tx, letters, unique_flags, f"{by}, from the step {rows[0].label}")
+            return rows
+
+    @retry_transient
     def retry_many_dead(self, job_ids: Sequence[bytes], by: str) -> list[bytes]:
         notify_remaining_children(self._db, job_ids)
         with self._db.write() as tx:
@@ -85,8 +109,8 @@ class DeadLetterMethods(StoreMethods):
         with self._db.write() as tx:
             if not _lock_letters(tx, [job_id]):
                 return False
-            refuse_delete(tx, job_id)
-            run_script(tx, _apply_deletion(job_id))
+            refuse_if_needed(tx, job_id, is_dead=True)
+            run_script(tx, _apply_deletion(job_id, abandon_batches(tx, [job_id])))
             erase(tx, [job_id])
             return True
 
@@ -108,12 +132,13 @@ def _lock_letters(tx: Tx, job_ids: Iterable[bytes]) -> list[_LockedLetter]:
     ]
 
 
-def _apply_deletion(job_id: bytes) -> SqlScript[None]:
+def _apply_deletion(job_id: bytes, ended_batches: Sequence[bytes]) -> SqlScript[None]:
     """Update other jobs when a dead job is deleted and so can no longer be retried.
 
-    Children that were waiting for its retry are cancelled, and the jobs behind it with the same order key proceed.
+    Children that were waiting for its retry are cancelled, including those of its batch if that is in `ended_batches`.
+    The jobs behind it with the same order key proceed.
     """
-    skipped = yield from notify_children({job_id: DELETED})
+    skipped = yield from notify_children({job_id: DELETED} | dict.fromkeys(ended_batches, FAILED))
     yield from consequences([*skipped, Moved(job_id, Flag.ORDERED, State.CANCELLED)])
 
 
@@ -194,15 +219,8 @@ def _rejoin_order_keys(
         return list(moves), {}
     tx.many("retry_waiting", [{"job_id": moved.job_id, "flags": moved.flags} for moved in rejoining])
     keys = {moved.job_id: ordered[moved.job_id].order or "" for moved in rejoining}
-    awaited = {moved.job_id for moved in rejoining if _is_awaited(tx, moved, ordered[moved.job_id])}
+    awaited = {job_id for job_id in keys if run_script(tx, is_awaited(job_id, ordered[job_id]))}
     return [moved for moved in moves if moved.job_id not in keys], run_script(tx, order_keys.rejoin(keys, awaited))
-
-
-def _is_awaited(tx: Tx, moved: Moved, options: Options) -> bool:
-    """Return whether another job or a flow waits for this job, or a job waits for its batch."""
-    if moved.flags & Flag.PARENT or options.flow is not None:
-        return True
-    return options.batch is not None and bool(tx.all("edge_awaited", job_id=bytes.fromhex(options.batch)))
 
 
 def _reopen_related(tx: Tx, letters: Sequence[_LockedLetter]) -> dict[bytes, int]:
@@ -243,13 +261,11 @@ def _take_unique(tx: Tx, job_id: bytes, task: str, options: str | None) -> int:
     key = options_of(options).unique
     if key is None:
         return Flag.NONE
-    holder: bytes = tx.all("retry_unique", task=task, key=key, job_id=job_id)[0][0]
-    if holder == job_id:
-        # Even if no job has the unique key itself, another job may be queued to run next under that key.
-        others = tx.all("unique_last", task=task, key=key, key_end=f"{key} ")
-        if others[0][0] == job_id:
+    holder = run_script(tx, run_first(job_id, task, key))
+    if holder is None:
+        if (holder := run_script(tx, rival_of_retry(job_id, task, key))) is None:
             return Flag.UNIQUE
-        holder = others[0][0]
+        tx.run("cancel_unique", job_id=job_id)
     other = UUID(bytes=holder)
     raise UniqueConflict(
         f"Job {UUID(bytes=job_id)} cannot be retried: its unique key {key!r} of task {task} is held by job {other}, which "

@@ -17,8 +17,10 @@ from relet.job.job import After, NewBatch, NewJob, ParentEnd
 from relet.store.db.db_connection import Tx
 from relet.store.db.script import SqlScript, SqlStep, run_script
 from relet.store.dependencies import order_keys
+from relet.store.dependencies.waits import waits_for
+from relet.store.flows.admission import admits_flow
 from relet.store.jobs.insert_params import batch_params, edge_params_of, job_params, waiting_params
-from relet.store.jobs.unique import enqueue_unique, needs_resolving
+from relet.store.jobs.unique import enqueue_unique, flow_deadlock_error, needs_resolving
 from relet.store.limits.shares import free_shared, has_share, mark_shared
 from relet.store.port.values import Enqueued
 
@@ -26,17 +28,17 @@ EnqueueScript = SqlScript[list[Enqueued]]
 
 
 def enqueue_script(
-    jobs: Sequence[NewJob], batches: Sequence[NewBatch] = (), *, external: bool = False
+    jobs: Sequence[NewJob], batches: Sequence[NewBatch] = (), *, external: bool = False, flow_id: bytes | None = None
 ) -> EnqueueScript:
     """Yield the SQL statements that enqueue all of the jobs or none, and return the result for each job, in order.
 
     `external` means that the transaction is the caller's and may stay open for long. Jobs in queues that tenants share
-    then get their queue positions only after the commit.
+    then get their queue positions only after the commit. `flow_id` is the flow that enqueues the jobs, if any.
 
     Raises Refused (a closed queue), UniqueConflict, NotFound (a missing parent) and UsageError (a dependency cycle).
     The transaction must then be rolled back.
     """
-    jobs = mark_shared(mark_parents(jobs), (yield from check_queues_open(jobs)))
+    jobs = mark_shared(mark_parents(jobs), (yield from check_queues_open(jobs, flow_id)))
     yield from check_parents_exist(jobs, batches)
     immediate = [job for job in jobs if not starts_waiting(job)]
     plain = [job for job in immediate if job.options.unique is None]
@@ -51,9 +53,12 @@ def enqueue_script(
     return [answers[job.id] for job in jobs]
 
 
-def enqueue_in(tx: Tx, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
+def enqueue_in(
+    tx: Tx, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = (), *, flow_id: bytes | None = None
+) -> list[Enqueued]:
     """Enqueue jobs inside the open transaction of another store method."""
-    return run_script(tx, enqueue_script(jobs if tx.cipher is None else tx.cipher.encrypt_jobs(jobs), batches))
+    stored = jobs if tx.cipher is None else tx.cipher.encrypt_jobs(jobs)
+    return run_script(tx, enqueue_script(stored, batches, flow_id=flow_id))
 
 
 def replaced_within_call(jobs: Sequence[NewJob]) -> dict[bytes, Enqueued]:
@@ -93,16 +98,42 @@ def write_waiting_jobs_and_batches(
     yield SqlStep("enqueue_waiting", rows)
     answers |= {job.id: Enqueued(job.id, True) for job in gated}
     key_owners = KeyOwners(jobs, ChainMap(dict(replaced), answers))
+    unlinked: list[NewJob] = []
     for job in topological_order(jobs) if any(map(starts_waiting, jobs)) else ():
         if starts_waiting(job) and job.id not in answers:
+            # A conflict over a unique key is checked for cycles, so the store must show what the earlier jobs wait for.
+            if job.options.unique is not None and (job.after or job.options.order is not None):
+                yield from _link_to_batches_and_lines(unlinked, answers)
+                unlinked = []
             answers[job.id] = yield from _write_waiting_job(key_owners.with_actual_parents(job))
+        unlinked.append(job)
     yield from write_batches(jobs, batches, answers)
-    yield from order_keys.join(order_keys.keys_of(jobs))
+    yield from order_keys.join(order_keys.keys_of(unlinked))
+    yield from _refuse_waiting_for_own_flow(jobs)
     if not external:
         tenant_jobs = [job for job in jobs if has_share(job) and not job.waits]
         yield from free_shared(
             job.id for job in tenant_jobs if answers[job.id].created and not needs_resolving(answers[job.id])
         )
+
+
+def _link_to_batches_and_lines(jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued]) -> SqlScript[None]:
+    """Add these jobs, which have just been written, to their batches and to the lines of their order keys."""
+    created = [job for job in jobs if answers[job.id].created]
+    members = [{"batch_id": bytes.fromhex(job.options.batch), "job_id": job.id} for job in created if job.options.batch]
+    yield SqlStep("member_new", members)
+    yield from order_keys.join(order_keys.keys_of(created))
+
+
+def _refuse_waiting_for_own_flow(jobs: Sequence[NewJob]) -> SqlScript[None]:
+    """Raise UsageError if one of these jobs, which have just been written, is a flow's child and waits for that flow."""
+    children: dict[str, list[NewJob]] = {}
+    for job in jobs:
+        if job.options.flow is not None and (job.after or job.options.order or job.options.unique):
+            children.setdefault(job.options.flow, []).append(job)
+    for flow, its_children in children.items():
+        if (yield from waits_for([job.id for job in its_children], bytes.fromhex(flow))):
+            raise flow_deadlock_error(its_children)
 
 
 def write_batches(
@@ -212,13 +243,16 @@ def check_parents_exist(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> 
         )
 
 
-def check_queues_open(jobs: Sequence[NewJob]) -> SqlScript[list[str]]:
-    """Raise Refused if one of the jobs' queues is closed. Returns the queues that are shared fairly among tenants."""
+def check_queues_open(jobs: Sequence[NewJob], flow_id: bytes | None = None) -> SqlScript[list[str]]:
+    """Raise Refused if one of the jobs' queues is closed, unless it stays open to the flow `flow_id`.
+
+    Returns the queues that are shared fairly among tenants.
+    """
     queue_rows = yield SqlStep(
         "enqueue_closed", [{"queue": name} for name in sorted({job.queue for job in jobs})], fetch=True
     )
     for name, by, reason, _ in queue_rows:
-        if by is not None:
+        if by is not None and not (flow_id and (yield from admits_flow(name, by, flow_id))):
             raise queue_closed_error(name, by, reason)
     return [name for name, _, _, fair in queue_rows if fair]
 

@@ -1,17 +1,20 @@
 """Pause or throttle the jobs of one customer. Such a pause or throttle is called a "hold".
 
-Held jobs wait in `scheduled`, marked like jobs that a circuit breaker has postponed. The SQL that claims jobs ignores
-holds, so a worker that claims such a job postpones it instead of starting it.
+Held jobs wait in `scheduled`, marked like jobs that a circuit breaker has postponed. The SQL that claims jobs cannot
+tell a job's customer. The claiming transaction therefore reads the holds and marks the claims that they block, and the
+worker postpones those jobs instead of starting them.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
+from itertools import starmap
 
 from msgspec.structs import replace
 
-from relet.job.customer import HOLD, PARKED_US, CustomerHold, hold_name
-from relet.job.job import encode_options
+from relet.job.customer import HOLD, PARKED_US, CustomerHold, apply_holds, hold_name
+from relet.job.job import Claim, encode_options
 from relet.job.limits import parse_rates
 from relet.job.state import State
 from relet.job.textsafe import storable
@@ -52,6 +55,11 @@ class HoldMethods(StoreMethods):
             if hold.rate or not hold.is_active(now):
                 woken += self._write_batch(f"customer hold {hold.name}", partial(_wake_held, hold, now), limit)
         return sum(woken)
+
+
+def mark_held(tx: Tx, claims: Sequence[Claim]) -> tuple[Claim, ...]:
+    """Return the claims, with `Claim.hold` set on each one whose customer is paused or throttled now."""
+    return apply_holds(claims, starmap(CustomerHold, tx.all("hold_active"))) if claims else ()
 
 
 def _wake_held(hold: CustomerHold, now: int, tx: Tx, selection: Selection) -> int:

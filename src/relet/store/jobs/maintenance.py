@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import partial
 
+import msgspec
+
 from relet.job.job import Flag
 from relet.job.state import State
 from relet.job.webhook import QUEUE
@@ -14,6 +16,7 @@ from relet.store.db.contention import BatchWork, StoreMethods, one_statement
 from relet.store.db.db_connection import Row, Tx
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import Moved, consequences
+from relet.store.jobs.deletion import abandon_batches, erase
 from relet.store.limits.breakers import wake_postponed, wake_selected_postponed
 from relet.store.metrics.costs import cost_pruning_work
 from relet.store.metrics.run_stats import metrics_pruning_work
@@ -22,20 +25,6 @@ from relet.store.port.pending_work import PendingWork
 
 IDLE_TENANT_US = 3600 * SECOND
 """A tenant that has no jobs and has had no new ones for this long is deleted."""
-
-_ERASE_STATEMENTS = (
-    "undo_abandoned",
-    "erase_finished",
-    "erase_dead",
-    "erase_attempts",
-    "erase_logs",
-    "erase_usage",
-    "erase_control",
-    "erase_edges",
-    "erase_steps",
-    "erase_flow",
-    "erase_job",
-)
 
 _GATED = int(Flag.GATED)
 
@@ -74,10 +63,17 @@ class MaintenanceMethods(StoreMethods):
             tx.run("promote_clear")
         return promoted
 
-    def pending_work(self, soon_us: int, depth_us: int, session_id: bytes | None = None) -> frozenset[PendingWork]:
+    def pending_work(
+        self, soon_us: int, depth_us: int, session_id: bytes | None = None, tasks: Sequence[str] = ()
+    ) -> frozenset[PendingWork]:
         with self._db.single_read() as tx:
             (row,) = tx.all(
-                "pending_work", soon_us=soon_us, depth_us=depth_us, session_id=session_id, webhook_queue=QUEUE
+                "pending_work",
+                soon_us=soon_us,
+                depth_us=depth_us,
+                session_id=session_id,
+                webhook_queue=QUEUE,
+                tasks=msgspec.json.encode(tasks).decode(),
             )
         return frozenset(kind for kind, is_pending in zip(PendingWork, row, strict=True) if is_pending)
 
@@ -105,8 +101,10 @@ class MaintenanceMethods(StoreMethods):
 
     def _prune_jobs(self, finished_older_us: int, dead_older_us: int, tx: Tx, selection: Selection) -> int:
         old = tx.all("prune_finished", older_us=finished_older_us, limit=selection.read_limit)
-        old += tx.all("prune_dead", older_us=dead_older_us, limit=selection.read_limit - len(old))
-        return self._erase(tx, [job_id for (job_id,) in selection.take(old, "job")])
+        dead = tx.all("prune_dead", older_us=dead_older_us, limit=selection.read_limit - len(old))
+        chosen = selection.take(old + dead, "job")
+        abandon_batches(tx, sorted(job_id for (job_id,) in set(chosen).intersection(dead)))
+        return self._erase(tx, [job_id for (job_id,) in chosen])
 
     def _erase(self, tx: Tx, job_ids: Sequence[bytes]) -> int:
         """Delete these jobs and return the number deleted. Engines may override this with a faster version."""
@@ -156,13 +154,6 @@ def _prune_limit_keys(tx: Tx, selection: Selection) -> int:
     erased = tx.each("erase_gate", [{"limit_name": name, "key": key} for name, key in unused])
     tx.many("erase_tallies", [{"limit_name": name, "key": key} for name, key in erased])
     return len(erased)
-
-
-def erase(tx: Tx, job_ids: Sequence[bytes]) -> None:
-    """Delete all rows of these jobs, which must have finished."""
-    rows = [{"job_id": job_id} for job_id in job_ids]
-    for name in _ERASE_STATEMENTS:
-        tx.many(name, rows)
 
 
 def _prune_undo_jobs(older_us: int, tx: Tx, selection: Selection) -> int:

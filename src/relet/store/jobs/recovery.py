@@ -11,12 +11,14 @@ from relet.job.ids import id_text
 from relet.job.job import Claim, Counters
 from relet.job.outcome import Ended
 from relet.job.poison import TOO_MANY_SUSPICIONS, HeldJob, assign_blame
+from relet.job.requirements import CURRENT_FLOWS
 from relet.job.run_stats import RunResult
 from relet.job.state import State
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
+from relet.store.jobs.holds import mark_held
 from relet.store.jobs.reorder import postpone_until
 from relet.store.limits.breakers import tripped
 from relet.store.metrics.outages import begin_check, update_outages
@@ -47,15 +49,22 @@ class SessionMethods(StoreMethods):
 
     def _add_session(self, info: SessionInfo, lease_us: int) -> int:
         with self._db.write() as tx:
-            offers = (*info.offers, *(tx.cipher.offers if tx.cipher else ()))
+            offers = (*info.offers, CURRENT_FLOWS, *(tx.cipher.offers if tx.cipher else ()))
             lists = {"queues": json.dumps(info.queues), "tasks": json.dumps(info.tasks), "offers": json.dumps(offers)}
             tx.run("session_open", **asdict(info) | lists, lease_us=lease_us)
             return now_in(tx)
+
+    def set_session_tasks(self, session_id: bytes, tasks: Sequence[str], queues: Sequence[str]) -> None:
+        with self._db.write() as tx:
+            tx.run("session_set_tasks", session_id=session_id, tasks=json.dumps(tasks), queues=json.dumps(queues))
 
     def renew(self, session_id: bytes, lease_us: int, beat: SessionStats, known: KnownClaims = None) -> SessionStatus:  # noqa: ARG002  PostgreSQL's override uses it
         with self._db.write() as tx:
             tx.run("session_renew", session_id=session_id, lease_us=lease_us, **asdict(beat))
             return read_session_status(tx, session_id)
+
+    def set_session_offers(self, session_id: bytes, offers: Sequence[str]) -> None:
+        self._write_one("session_set_offers", session_id=session_id, offers=json.dumps(offers))
 
     def report_session_stats(self, session_id: bytes, beat: SessionStats) -> None:
         with self._db.write() as tx:
@@ -73,7 +82,7 @@ class SessionMethods(StoreMethods):
     def claims(self, session_id: bytes, job_ids: Sequence[bytes]) -> tuple[Claim, ...]:
         with self._db.read() as tx:
             rows = [row for job_id in job_ids for row in tx.all("session_claim", job_id=job_id, session_id=session_id)]
-            return tuple(map(_claim_from_row, rows))
+            return mark_held(tx, list(map(_claim_from_row, rows)))
 
     def end_session(self, session_id: bytes, cause: str) -> Reclaimed | None:
         with self._db.write() as tx:

@@ -6,11 +6,11 @@ A job that is claimed first is left unchanged.
 from __future__ import annotations
 
 from relet.errors import Contended
-from relet.job.job import Flag
+from relet.job.job import Flag, TimeLimits
 from relet.job.state import State
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx, now_in
-from relet.store.db.options import without_time_limits
+from relet.store.db.options import with_time_limits, without_time_limits
 from relet.store.db.script import SqlScript, SqlStep, run_script
 from relet.store.dependencies.consequences import Moved, consequences, release_jobs
 from relet.store.limits.keyed_limits import pass_gates
@@ -42,13 +42,15 @@ class ReorderMethods(StoreMethods):
             return state
 
     @retry_transient
-    def snooze(self, job_id: bytes, run_at: int | None) -> State | None:
+    def snooze(self, job_id: bytes, run_at: int | None, limits: TimeLimits | None = None) -> State | None:
         with self._db.write() as tx:
             state, flags = _lock_pending_job(tx, job_id)
             if state and state in PENDING_STATES:
                 if run_at is not None and run_at <= now_in(tx):
                     run_at = None
-                if run_at is not None:
+                if limits is not None:
+                    _restore_time_limits(tx, job_id, limits)
+                elif run_at is not None:
                     _drop_earlier_deadlines(tx, job_id, run_at)
                 run_script(
                     tx,
@@ -154,6 +156,11 @@ def postpone_until(job_id: bytes, flags: int, state: State, run_at: int, *, late
     yield SqlStep("free_postponed", [params])
     yield SqlStep("free_waiting", [params])
     yield from consequences([Moved(job_id, flags, State.SCHEDULED)], later=later)
+
+
+def _restore_time_limits(tx: Tx, job_id: bytes, limits: TimeLimits) -> None:
+    text, _ = tx.all("reorder_bounds", job_id=job_id)[0]
+    tx.run("retry_options", job_id=job_id, options=with_time_limits(text, limits))
 
 
 def _drop_earlier_deadlines(tx: Tx, job_id: bytes, run_at: int) -> None:

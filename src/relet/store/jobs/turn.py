@@ -16,9 +16,11 @@ from relet.job.outcome import Ended
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.store.db.db_connection import Params, Row, Tx
+from relet.store.db.options import with_false_start
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import CONSEQUENCE_FLAGS, Moved, consequences
 from relet.store.flows.undo import release_needed_undos
+from relet.store.flows.undo_conflicts import wait_for_undos
 from relet.store.port.values import JobUpdates, JobUsage, LimitPause
 
 _INSERT_STATEMENTS = {
@@ -36,6 +38,7 @@ The job's row in `running` is deleted after them.
 _UNIQUE = int(Flag.UNIQUE)
 """`Flag.UNIQUE` as a plain int, because operations on enum flags are too slow for code that runs once per job."""
 
+_RESUMES = int(Flag.RESUMES)
 _REJECTED = (Ended.REJECT, SettleAnswer.ACCEPTED)
 _TAKEN_BACK = (Ended.LOST, Ended.RELEASE)
 
@@ -109,10 +112,28 @@ def _write_outcomes(
         ended = delete_claims(tx, session_id, [settles[index] for index in indexes])
         for index, answer in zip(indexes, ended, strict=True):
             answers[index] = answer
+    _handle_false_starts(tx, settles, answers)
     notable = [(s, a) for s, a in zip(settles, answers, strict=True) if flags.get(s.job_id, 0) & CONSEQUENCE_FLAGS]
     if rejected := [s.job_id for s, a in notable if (s.ended, a) == _REJECTED and flags[s.job_id] & Flag.FLOW]:
         release_needed_undos(tx, rejected)
     return tuple(answers), [Moved(s.job_id, flags[s.job_id], s.to) for s, a in notable if a is SettleAnswer.ACCEPTED]
+
+
+def _handle_false_starts(tx: Tx, settles: Sequence[Settle], answers: Sequence[SettleAnswer]) -> None:
+    """Record in the jobs' options which of the accepted claims ended before the job's function was called.
+
+    A flow that waits before it has started has found an undo job with its unique key, and now waits for that job.
+    """
+    unstarted = [
+        settle
+        for settle, answer in zip(settles, answers, strict=True)
+        if not settle.started and answer is SettleAnswer.ACCEPTED
+    ]
+    if not unstarted:
+        return
+    rows = sorted(tx.each("job_options", [{"job_id": settle.job_id} for settle in unstarted]))
+    tx.many("retry_options", [{"job_id": job_id, "options": with_false_start(text)} for job_id, text in rows])
+    run_script(tx, wait_for_undos([settle.job_id for settle in unstarted if settle.ended is Ended.WAIT]))
 
 
 def _write_first_outcomes(
@@ -191,4 +212,6 @@ def _settle_params(session_id: bytes, settle: Settle) -> dict[str, Any]:
         "stack": settle.stack,
         "reason": settle.dead_reason.value if settle.dead_reason else "",
         "breaker": settle.breaker,
+        "defect": int(settle.defect),
+        "flags": _RESUMES if settle.resumes else 0,
     }

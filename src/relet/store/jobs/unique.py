@@ -16,19 +16,20 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from relet.errors import Contended, UniqueConflict
+from relet.errors import Contended, UniqueConflict, UsageError
 from relet.job.dependencies import satisfied
 from relet.job.job import After, Flag, NewJob, ParentEnd, encode_options
 from relet.job.run_stats import RunResult
 from relet.job.state import State
 from relet.job.unique_conflict import (
-    LAST_CALL,
+    MAX_POSITION,
     POSITIONS_PER_CALL,
     PREVIOUS_RUN_POSITION,
     ConflictAction,
     KeyHolder,
     abandonment_reason,
     choose_action,
+    first_position_of_call,
     merge_call,
     merged_flags,
     next_due,
@@ -39,7 +40,8 @@ from relet.store.db.db_connection import Row
 from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
-from relet.store.dependencies.next_runs import edge_params, next_key
+from relet.store.dependencies.next_runs import edge_params, key_range, next_key
+from relet.store.dependencies.waits import line_waits_for, waits_for, would_wait_for_itself
 from relet.store.jobs.insert_params import edge_params_of, waiting_params
 from relet.store.jobs.reorder import CANCEL_STATEMENTS, postpone_until
 from relet.store.port.values import Enqueued
@@ -58,6 +60,9 @@ _ALREADY_RUNNING = (
     "which is already running and cannot wait for the new job's parents. Nothing was enqueued. "
     "Use rerun=True to run it once more, or enqueue again when it has ended."
 )
+_TOO_MANY_PARENTS = (
+    "which cannot take more parents. Nothing was enqueued. Put the parents into a batch, or name many in one call."
+)
 
 
 class NeedsResolving(Enqueued):
@@ -70,13 +75,8 @@ def needs_resolving(answer: Enqueued) -> bool:
 
 
 def unique_key_params(job: NewJob) -> dict[str, Any]:
-    """Return the SQL parameters for finding the jobs with this job's unique key.
-
-    Jobs that are queued to run next have the key plus a numeric suffix, so `key_end` gives the end of that range of
-    keys.
-    """
-    key = job.options.unique or ""
-    return {"new_id": job.id, "task": job.task, "key": key, "key_end": f"{key} "}
+    """Return the SQL parameters for finding the jobs with this job's unique key, including their next runs."""
+    return {"new_id": job.id} | key_range(job.task, job.options.unique or "")
 
 
 def enqueue_unique(job: NewJob) -> SqlScript[Enqueued]:
@@ -107,6 +107,9 @@ def _try_insert_with_key(job: NewJob, params: Sequence[dict[str, Any]], ahead: S
 
     Returns False if the key is taken.
     """
+    named = {after.parent_id for after in job.after}
+    edges = edge_params_of(job) + [edge_params(job.id, run, PREVIOUS_RUN_POSITION) for run in ahead if run not in named]
+    params = [row | {"edges": len(edges)} for row in params]
     yield SqlStep("unique_take", params)
     yield SqlStep("enqueue_job_if_key", params)
     waits = job.waits or job.flags & Flag.FAIR or ahead
@@ -115,9 +118,7 @@ def _try_insert_with_key(job: NewJob, params: Sequence[dict[str, Any]], ahead: S
     yield SqlStep("unique_untake", params)
     if not (yield SqlStep("unique_known", params, fetch=True)):
         return False
-    yield SqlStep(
-        "enqueue_edge", edge_params_of(job) + [edge_params(job.id, run, PREVIOUS_RUN_POSITION) for run in ahead]
-    )
+    yield SqlStep("enqueue_edge", edges)
     return True
 
 
@@ -146,8 +147,10 @@ def _handle_conflict(job: NewJob, params: Sequence[dict[str, Any]], holder: KeyH
     """
     action = choose_action(job, holder)
     if action is ConflictAction.REFUSE:
+        if job.options.flow is not None and (yield from waits_for([holder.job_id], bytes.fromhex(job.options.flow))):
+            raise flow_deadlock_error([job])
         raise unique_conflict_error(job, holder.job_id)
-    if action is ConflictAction.FOLLOW or (job.after and (yield from _is_ancestor(holder, job))):
+    if action is ConflictAction.FOLLOW or (yield from _would_close_cycle(job, holder, action)):
         return (yield from _insert_next_run(job, params[0], holder))
     if action is ConflictAction.KEEP:
         if job.after and (yield from _new_parents(job, holder)):
@@ -169,32 +172,27 @@ def _handle_conflict(job: NewJob, params: Sequence[dict[str, Any]], holder: KeyH
     )
 
 
-def _is_ancestor(holder: KeyHolder, job: NewJob) -> SqlScript[bool]:
-    """Return whether the new job depends, directly or indirectly, on the existing job with its unique key (`holder`).
+def _would_close_cycle(job: NewJob, holder: KeyHolder, action: ConflictAction) -> SqlScript[bool]:
+    """Return whether a job would wait for itself if the new job were merged into the existing job with its unique key
+    (`holder`), or replaced it.
 
-    If so, the existing job finishes too early to do the new job's work.
+    The new job must then become a next run. That is always safe, because nothing waits for a new job.
     """
-    level = {after.parent_id for after in job.after}
-    if holder.job_id in level:
+    parents = [after.parent_id for after in job.after]
+    if parents and (yield from would_wait_for_itself(holder.job_id, holder.options, parents)):
         return True
-    if holder.options.batch is None and not (yield SqlStep("edge_awaited", [{"job_id": holder.job_id}], fetch=True)):
+    if action is not ConflictAction.REPLACE or job.options.order is None:
         return False
-    # Skip parents that the existing job also waits for, since they cannot be waiting for it.
-    # This avoids walking a whole chain of dependencies for each job when the chain is enqueued again.
-    rows = [{"child_id": holder.job_id, "parent_id": parent} for parent in sorted(level)]
-    level -= {parent for (parent,) in (yield SqlStep("edge_open", rows, fetch=True))}
-    yield SqlStep("edge_guard", [{}], fetch=True)
-    seen = set[bytes]()
-    while level and holder.job_id not in level:
-        seen |= level
-        above = yield SqlStep("edge_up", [{"child_id": node} for node in sorted(level)], fetch=True)
-        level = {node for (node,) in above} - seen
-    return bool(level)
+    # The replacement joins the end of its line, and takes over the children and the batch of the existing job.
+    taken_over = [child for (child,) in (yield SqlStep("edge_open_children", [{"job_id": holder.job_id}], fetch=True))]
+    if holder.options.batch is not None:
+        taken_over.append(bytes.fromhex(holder.options.batch))
+    return (yield from line_waits_for(job.options.order, taken_over))
 
 
 def _insert_next_run(job: NewJob, params: dict[str, Any], holder: KeyHolder) -> SqlScript[Enqueued | None]:
     """Insert the job so that it starts after the existing job with the same unique key (`holder`) has finished."""
-    row = params | {"key": next_key(holder.key), "edges": len(job.after) + 1}
+    row = params | {"key": next_key(holder.key)}
     return NeedsResolving(job.id, True) if (yield from _try_insert_with_key(job, [row], [holder.job_id])) else None
 
 
@@ -206,7 +204,8 @@ def _replace_holder(job: NewJob, holder: KeyHolder) -> SqlScript[Enqueued]:
     """
     holder_params = {"job_id": holder.job_id}
     flags = holder.flags
-    ahead = [run for (run,) in (yield SqlStep("edge_ahead", [holder_params], fetch=True))]
+    earlier_runs = yield SqlStep("edge_earlier_runs", [holder_params | unique_key_params(job)], fetch=True)
+    ahead = [run for (run,) in earlier_runs]
     reason = abandonment_reason(job, holder) or _REPLACED
     for name in ("cancel_finished" if holder.cancelled else "purge_finished", *CANCEL_STATEMENTS[holder.state]):
         yield SqlStep(name, [holder_params | {"reason": reason}])
@@ -218,7 +217,7 @@ def _replace_holder(job: NewJob, holder: KeyHolder) -> SqlScript[Enqueued]:
         job = replace(job, is_parent=True)
     yield from consequences([Moved(holder.job_id, flags, State.CANCELLED)], later=True)
     yield from record_uncounted([(holder.job_id, RunResult.CANCELLED)])
-    row = waiting_params(job) | unique_key_params(job) | {"key": holder.key, "edges": len(job.after) + len(ahead)}
+    row = waiting_params(job) | unique_key_params(job) | {"key": holder.key}
     if not (yield from _try_insert_with_key(job, [row], ahead)):
         raise Contended(
             f"Unique key {job.options.unique!r} was just taken by another job. Nothing was enqueued. Try again."
@@ -238,7 +237,8 @@ def _merge_into_holder(job: NewJob, holder: KeyHolder) -> SqlScript[Enqueued]:
         yield SqlStep("retry_options", [holder_params | {"options": encode_options(options)}])
     flags = merged_flags(job, holder)
     run_at = next_due(job, holder)
-    edges, flags = yield from _add_parents(job, holder, flags)
+    positions, flags = yield from _add_parents(job, holder, flags)
+    edges = len(positions)
     loosened = holder.may_be_skipped and not edges and (yield from _relax_parents(job, holder))
     decrypt = job.decrypt or str
     # The attempt count is reset if the arguments differ, because the job then does different work.
@@ -246,7 +246,8 @@ def _merge_into_holder(job: NewJob, holder: KeyHolder) -> SqlScript[Enqueued]:
     admission_changed = (options.gates, options.fair) != (holder.options.gates, holder.options.fair)
     if edges or loosened or admission_changed or (flags, attempt) != (holder.flags, holder.attempt):
         changes = {"run_at": run_at, "flags": int(flags), "attempt": attempt, "edges": edges}
-        yield from _move_to_waiting(holder, holder_params | changes)
+        resolve_from = positions.start if positions else PREVIOUS_RUN_POSITION
+        yield from _move_to_waiting(holder, holder_params | changes | {"place": resolve_from})
         return NeedsResolving(holder.job_id, False)
     if run_at is not None and run_at != holder.run_at and run_at > holder.now:
         yield from postpone_until(holder.job_id, holder.flags, holder.state, run_at, later=True)
@@ -266,18 +267,21 @@ def _move_to_waiting(holder: KeyHolder, row: dict[str, Any]) -> SqlScript[None]:
     yield from consequences([Moved(holder.job_id, holder.flags, State.SCHEDULED)], later=True)
 
 
-def _add_parents(job: NewJob, holder: KeyHolder, flags: int) -> SqlScript[tuple[int, int]]:
-    """Add the new job's parents to the existing job with its unique key. Returns the number added, and that job's new
-    flags.
+def _add_parents(job: NewJob, holder: KeyHolder, flags: int) -> SqlScript[tuple[range, int]]:
+    """Add the new job's parents to the existing job with its unique key. Returns their positions among that job's
+    parents, and its new flags.
 
     An existing job that originally had no parents waits for the new ones but runs whatever their outcome, because a
     later enqueue must not keep it from running.
     """
     new = (yield from _new_parents(job, holder)) if job.after else []
     if not new:
-        return 0, flags
+        return range(0), flags
     first, last = (yield SqlStep("edge_places", [{"job_id": holder.job_id}], fetch=True))[0]
-    first_position = POSITIONS_PER_CALL * min(LAST_CALL, 1 + (last or 0) // POSITIONS_PER_CALL)
+    first_position = first_position_of_call(last or 0)
+    positions = range(first_position, first_position + len(new))
+    if positions[-1] > MAX_POSITION:
+        raise unique_conflict_error(job, holder.job_id, _TOO_MANY_PARENTS)
     had_no_parents = first is None or first >= POSITIONS_PER_CALL
     rows = [
         edge_params(
@@ -290,7 +294,7 @@ def _add_parents(job: NewJob, holder: KeyHolder, flags: int) -> SqlScript[tuple[
         for n, after in enumerate(new, first_position)
     ]
     yield SqlStep("enqueue_edge", rows)
-    return len(rows), flags if had_no_parents else flags | Flag.MERGED
+    return positions, flags if had_no_parents else flags | Flag.MERGED
 
 
 def _relax_parents(job: NewJob, holder: KeyHolder) -> SqlScript[bool]:
@@ -300,12 +304,16 @@ def _relax_parents(job: NewJob, holder: KeyHolder) -> SqlScript[bool]:
     waiting. Returns whether there was such a parent.
     """
     holder_params = {"job_id": holder.job_id}
-    needs = {row[0]: row[1] for row in (yield SqlStep("edge_needs", [holder_params], fetch=True))}
+    named = [holder_params | {"parent_id": after.parent_id} for after in job.after]
+    needs = {row[0]: row[1] for row in (yield SqlStep("edge_need", named, fetch=True))}
     others = {after.parent_id: after.when for after in job.after if after.parent_id not in needs}
     ended = yield SqlStep("parent_outcome", [{"parent_id": parent} for parent in others], fetch=True)
     met = {parent for parent, outcome in ended if satisfied(others[parent], outcome)}
     params = {after.parent_id: after.when for after in job.after if after.parent_id not in met}
-    rows = [holder_params | {"parent_id": parent} for parent in parents_to_relax(params, holder, needs)]
+    if params and holder.flags & Flag.MERGED:  # The parents of each merged call are tracked separately.
+        return False
+    needs |= {row[0]: row[1] for row in (yield SqlStep("edge_needs", [holder_params], fetch=True))}
+    rows = [holder_params | {"parent_id": parent} for parent in parents_to_relax(params, needs)]
     return bool((yield SqlStep("edge_loosen", rows, fetch=True)))
 
 
@@ -325,3 +333,13 @@ def unique_conflict_error(job: NewJob, holder: bytes, why: str = _NOT_ENDED) -> 
     key = job.options.unique or ""
     other = UUID(bytes=holder)
     return UniqueConflict(f"Unique key {key!r} of task {job.task} is held by job {other}, {why}", key=key, holder=other)
+
+
+def flow_deadlock_error(children: Sequence[NewJob]) -> UsageError:
+    """Build the error for a flow's child jobs, of which at least one would wait for the flow."""
+    tasks = " or ".join(sorted({child.task for child in children}))
+    return UsageError(
+        f"{tasks} would wait for this flow, through its parents, its order key or its unique key. The flow waits for "
+        "that job, so neither would finish. Nothing was enqueued. Enqueue it with flow.start instead, or call it without "
+        "that parent or key."
+    )

@@ -22,6 +22,7 @@ from relet.job.keyed_limits import (
     Decision,
     GateKey,
     KeyedLimit,
+    ahead_if_resuming,
     decide,
     in_lock_order,
     waiting_position,
@@ -31,10 +32,11 @@ from relet.job.limits import STEPS, LimitTally, QueueRule, Rate, decode_rates, d
 from relet.store.db.db_connection import Row
 from relet.store.db.options import options_of
 from relet.store.db.script import SqlScript, SqlStep
-from relet.store.limits.shares import newly_shared
+from relet.store.limits.shares import free_shared, newly_shared
 from relet.store.port.values import LimitPause
 
 _FAIR = int(Flag.FAIR)
+_RESUMES = int(Flag.RESUMES)
 MAX_WAITERS_CHECKED = 100
 """The maximum number of waiting jobs that one transaction checks per limit key.
 
@@ -62,7 +64,11 @@ class Admitted(NamedTuple):
 
 
 def pass_gates(
-    newcomers: Sequence[bytes], left: Sequence[bytes], due: Iterable[Row] = (), pauses: Sequence[LimitPause] = ()
+    newcomers: Sequence[bytes],
+    left: Sequence[bytes],
+    due: Iterable[Row] = (),
+    pauses: Sequence[LimitPause] = (),
+    already_freed: Sequence[FreedSlot] = (),
 ) -> SqlScript[Admitted]:
     """Admit as many jobs as their keyed limits allow.
 
@@ -70,18 +76,19 @@ def pass_gates(
     - `left` are jobs that are no longer ready or running, or that have stopped waiting for a limit.
     - `due` are further (limit name, key) pairs whose waiters must be checked.
     - `pauses` take effect first, so they already apply to the jobs that would take over the freed slots.
+    - `already_freed` are slots that the caller has freed. The caller has locked their keys.
     """
     to_check = dict.fromkeys(due, MAX_WAITERS_CHECKED)
-    lock = _lock_gates
+    lock = _try_lock_gates if already_freed else _lock_gates
     if left and not (newcomers or to_check or pauses):
         vacated, unfilled = yield from hand_over(left)
         if vacated:
             to_check = {key: min(count + EXTRA_WAITERS_CHECKED, MAX_WAITERS_CHECKED) for key, count in unfilled.items()}
             lock = _try_lock_gates
             left = [job_id for job_id in left if job_id not in vacated]
-    if not (newcomers or left or to_check or pauses):
+    if not (newcomers or left or to_check or pauses or already_freed):
         return Admitted(Counter(), [])
-    freed = yield from _free_slots(sorted(left))
+    freed = [*already_freed, *(yield from _free_slots(sorted(left)))]
     new_candidates = yield from _read_newcomers(sorted(newcomers))
     for key, count in Counter(slot.key for slot in freed).items():
         to_check[key] = max(min(count + EXTRA_WAITERS_CHECKED, MAX_WAITERS_CHECKED), to_check.get(key, 0))
@@ -99,6 +106,7 @@ def pass_gates(
     yield from keep_tallies(freed, {name: stored.rule.rates for name, stored in rules.items()}, now)
     gates = yield from _read_usage(locked, rules, now)
     locked_waiters = yield from _lock_waiters(gates, to_check)
+    new_candidates = [ahead_if_resuming(candidate, gates) for candidate in new_candidates]
     # A job can be both a new and a waiting candidate if its parent finished early, so deduplicate by id.
     candidates = {candidate.job_id: candidate for candidate in (*new_candidates, *locked_waiters)}
     decision = decide(list(candidates.values()), gates)
@@ -119,15 +127,17 @@ def defer_admission(newcomers: Sequence[bytes], left: Sequence[bytes]) -> SqlScr
 
 
 def free_marked(marked: Sequence[Row]) -> SqlScript[None]:
-    """Free the limit slots that `defer_admission` marked to be freed later, unless their jobs were admitted again
-    since.
+    """Free the limit slots that `defer_admission` marked, unless their jobs have taken them again since.
 
-    Each row of `marked` is (limit name, key, job id).
+    Each row of `marked` is (limit name, key, job id). The other slots of these jobs are kept, because a job whose limit
+    key has changed may already hold a slot of its new key.
     """
     yield from lock_gates_and_rules((name, key) for name, key, _ in marked)
-    rows = [{"job_id": job_id} for job_id in sorted({job_id for *_, job_id in marked})]
-    still_marked = yield SqlStep("slot_marked", rows, fetch=True)
-    yield from pass_gates((), sorted({job_id for (job_id,) in still_marked}))
+    slots = [{"limit_name": name, "key": key, "job_id": job_id} for name, key, job_id in marked]
+    rows = yield SqlStep("slot_free_marked", slots, fetch=True)
+    freed = [FreedSlot((name, key), units, started_at) for name, key, units, started_at in rows]
+    admitted = yield from pass_gates((), (), already_freed=freed)
+    yield from free_shared(admitted.fair)
 
 
 def lock_gates_and_rules(keys: Iterable[GateKey]) -> SqlScript[None]:
@@ -163,10 +173,12 @@ def _read_newcomers(newcomers: Sequence[bytes]) -> SqlScript[list[Candidate]]:
 def _candidate_from_row(row: Row) -> Candidate:
     job_id, queue, rank, at_or_since, epoch, flags, due, options, name, key = row
     required = in_lock_order(options_of(options).gates)
+    resumes = bool(flags & _RESUMES)
+    if resumes:
+        required = tuple((limit_name, limit_key, 0) for limit_name, limit_key, _ in required)
     if name is None:
-        return Candidate(
-            (waiting_position(rank, at_or_since), job_id), queue, required, epoch, bool(flags & _FAIR), bool(due)
-        )
+        order = waiting_position(rank, at_or_since), job_id
+        return Candidate(order, queue, required, epoch, bool(flags & _FAIR), bool(due), resumes=resumes)
     return Candidate((at_or_since, job_id), queue, required, epoch, bool(flags & _FAIR), bool(due), (name, key))
 
 
@@ -254,7 +266,7 @@ def tallies_at(rules: Mapping[GateKey, QueueRule], now: int) -> SqlScript[defaul
     for name, key, *tally in (yield SqlStep("gate_tallies", rated, fetch=True)):
         tallies[name, key].append(LimitTally(*tally))
     for name, key, units, at in (yield SqlStep("gate_starts", rated, fetch=True)):
-        for rate in rules[name, key].rates:
+        for rate in rules[name, key].rates if units else ():
             tallies[name, key].append(
                 LimitTally(rate.window_us, rate.step(now if at is None else at), weight(rate, units))
             )
@@ -370,7 +382,7 @@ def keep_tallies(slots: Sequence[FreedSlot], rates: Mapping[str, Sequence[Rate]]
     units: Counter[Row] = Counter()
     for (name, key), slot_units, started_at in slots:
         for rate in rates[name]:
-            if started_at is not None and now - started_at <= 2 * rate.window_us:
+            if slot_units and started_at is not None and now - started_at <= 2 * rate.window_us:
                 units[name, key, rate.window_us, rate.step(started_at)] += weight(rate, slot_units)
     if not units:
         return

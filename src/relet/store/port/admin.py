@@ -136,9 +136,10 @@ class AdminPort(Protocol):
         """
         ...
 
-    def track_causes(self) -> None:
+    def track_causes(self, since: int = 0) -> None:
         """Update the history of failure causes (groups of dead letters with similar errors).
 
+        Only the unresolved dead letters that failed at or after `since` are read, and at most the latest 10,000.
         Webhooks are notified once of each cause that is new or has recurred.
         """
         ...
@@ -183,6 +184,13 @@ class AdminInsights(Protocol):
         """Return a page of the bulk action's items that have this outcome, oldest first."""
         ...
 
+    def waiting_bulk_items(self, action_id: bytes, limit: int, before: bytes | None) -> list[BulkItem]:
+        """Return the newest pending items before the job id `before` whose jobs are `waiting`, newest first.
+
+        They all lie within a run of `limit` pending items, so a short page does not mean that it is the last.
+        """
+        ...
+
     def bulk_jobs(self, action_id: bytes, outcome: str, first: bytes, last: bytes) -> dict[bytes, JobRow]:
         """Return the current rows of the bulk action's jobs that have this outcome and an id from `first` to `last`."""
         ...
@@ -210,13 +218,6 @@ class AdminInsights(Protocol):
     def customer_usage(self, since_at: int, cap: int) -> list[tuple[str, str | None, str, str, str]]:
         """Return (args, options, kind, unit, amount) of the usage recorded since `since_at`, among the newest `cap`
         entries.
-        """
-        ...
-
-    def causes_version(self) -> tuple[int, int]:
-        """Return a value that is cheap to read and changes when the dead letters change.
-
-        A new value means that the history of failure causes must be updated with `AdminPort.track_causes`.
         """
         ...
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from enum import StrEnum
 from typing import NamedTuple, Protocol
 
@@ -30,6 +30,18 @@ class WriteMode(StrEnum):
     """Mark this failed step as the cause of the flow's failure, so that retrying the flow runs the step again."""
     REFUSE = "refuse"
     """Reject the event that a waiting flow has received, because its value is invalid, and wait for the next event."""
+    FENCE = "fence"
+    """Check the fence and update the flow's job, but write no row."""
+    NUMBER = "number"
+    """Store the `result_no` of a finished record, and change nothing else."""
+    START = "start"
+    """Enqueue one job, and save the record with that job's id as its value. Only `record_steps` accepts this mode."""
+    ABANDON = "abandon"
+    """Delete an open wait or sleep, or cancel a child job that has not started and delete its record.
+
+    The flow's code has cancelled the branch that waited for it. Only `record_steps` accepts this mode, and then all its
+    records must have it.
+    """
 
 
 class StepRecord(msgspec.Struct, frozen=True, gc=False):
@@ -56,6 +68,16 @@ class StepRecord(msgspec.Struct, frozen=True, gc=False):
     undo_id: bytes | None = None
     """The id for a new undo job (the job that would undo the flow's steps). Ignored if the flow already has one."""
     undo_options: str | None = None
+    needs_current_workers: bool = False
+    """True if older versions of Relet would misread the flow from now on, so that their workers must not claim it."""
+    previous_key: str | None = None
+    """For a new record of a mailbox, the key of the record that has received the previous event."""
+    reset_name: str | None = None
+    """For a new wait, the name of the reset record that it replaces. The wait hears only events since that reset."""
+    progress: tuple[float, str] | None = None
+    """The percentage and the message to show while the flow waits."""
+    shares_events: bool = False
+    """True if the new child job of this record receives the events that reach its flow."""
     max_attempts: int = 0
     """The step's maximum number of attempts, set when an attempt has failed. It is only logged, and is not stored."""
 
@@ -92,7 +114,7 @@ class FlowRow(NamedTuple):
     round: int
     """The flow's current round, starting at 1.
 
-    A new round begins when the flow is retried after its steps were undone.
+    A new round begins when the flow is retried after its steps were undone, or calls `flow.again`.
     """
     undo_id: bytes | None
     """The id of the job that is prepared to undo the flow's steps if needed. That job is deleted when the flow
@@ -108,6 +130,28 @@ class FlowRow(NamedTuple):
     """True if the flow is in the dead letters and the job that undoes its steps has been allowed to run."""
     abandoned: bool = False
     """True if the undo job was cancelled or deleted before it succeeded, so some steps may not have been undone."""
+    round_at: int | None = None
+    """The time of the flow's latest call of `flow.again`, or None if it has made none."""
+    was_reset: bool = False
+    """True if a retry from a chosen step has reset records of the current round."""
+
+
+class NextRound(NamedTuple):
+    """What a flow that calls `flow.again` passes on to its next round."""
+
+    args: str
+    """The new arguments as JSON."""
+    received: Sequence[StepKey]
+    """For each name, the last wait whose result the flow's code has received in the ending round."""
+    mailboxes: Sequence[str]
+    """The record names of the mailboxes that the ending round has read from."""
+
+
+class EventHorizon(NamedTuple):
+    """The point up to which events reach no unfinished or dead job, as an event number and as a time."""
+
+    event_mark: int
+    since_at: int
 
 
 class FlowFilter(msgspec.Struct, frozen=True):
@@ -148,7 +192,8 @@ class FlowPort(Protocol):
     ) -> list[Recorded]:
         """Store steps of one running flow and enqueue these child jobs, in one transaction.
 
-        Nothing is written if the worker session no longer holds the flow's job. Raises the same errors as `enqueue`.
+        Nothing is written if the worker session no longer holds the flow's job. Raises the same errors as `enqueue`,
+        except that the queues of the flow and its ancestors admit the jobs unless a budget has closed them.
         """
         ...
 
@@ -173,14 +218,59 @@ class FlowPort(Protocol):
     def undo_dead(self, job_id: bytes, by: str) -> bytes | None:
         """Start undoing the steps of a flow that is in the dead letters, and return the id of the job that undoes them.
 
-        Returns None if the flow is not in the dead letters. Raises Refused if it has no undo job waiting to be started.
+        Returns None if the flow is not in the dead letters. Raises Refused if it has no undo job waiting to be started,
+        and UniqueConflict if another job holds its unique key.
         """
         ...
 
-    def prune_events(self, older_us: int, limit: int) -> int:
-        """Delete flow events older than `older_us`, and return the number deleted.
+    def retry_flow_from(self, job_id: bytes, step: str, by: str, *, dry_run: bool = False) -> list[StepRow] | None:
+        """Retry a dead flow, after resetting the record with this label and all that were first asked for after it.
 
-        An event is kept as long as any job that was enqueued before it is unfinished or in the dead letters.
+        Returns those records, or None if the job is not in the dead letters. Raises NotFound if the flow has no such
+        step, Refused if a record cannot be reset, and UniqueConflict as `retry_dead` does.
+        """
+        ...
+
+    def skip_step(self, job_id: bytes, step: str, by: str) -> StepRow:
+        """Make the open sleep or wait with this label due now, wake its flow, and return the step's earlier row.
+
+        Raises NotFound if the flow has no such step, and Refused if it is not an open sleep or wait with a timeout.
+        """
+        ...
+
+    def keep_earliest_event(self, session_id: bytes, record: StepRecord, rows: Sequence[StepRow]) -> Recorded:
+        """Decide a `flow.first` under the fence of `record`, and return the one of its waits that has the earliest event.
+
+        If `rows` shows that wait as done, it is marked as the winner and the others are deleted.
+        """
+        ...
+
+    def begin_round(self, session_id: bytes, record: StepRecord, next_round: NextRound) -> Recorded:
+        """End the round of `record` as a success and start the next one, under the fence. The job stays running.
+
+        Raises UsageError if a child job of the round is unfinished.
+        """
+        ...
+
+    def has_old_events(self, older_us: int) -> bool:
+        """Return whether any event is older than `older_us`."""
+        ...
+
+    def mark_plain_dead(self, plain_tasks: Collection[str], after: bytes, limit: int) -> bytes | None:
+        """In one page of dead letters, mark those of these tasks as not being flows, so that they keep no events.
+
+        Returns the cursor for the next page, or None after the last page.
+        """
+        ...
+
+    def event_horizon(self) -> EventHorizon:
+        """Return the point up to which no job can ask for events. This reads every unfinished and dead job."""
+        ...
+
+    def prune_events(self, older_us: int, limit: int, horizon: EventHorizon | None = None) -> int:
+        """Delete the events that are older than `older_us` and behind the horizon, and return the number deleted.
+
+        `horizon` defaults to the current one. An event that a mailbox has not read is kept.
         """
         ...
 
@@ -203,6 +293,14 @@ class FlowInsights(Protocol):
         """
         ...
 
+    def undo_ahead_of(self, job_id: bytes, task: str, key: str) -> bytes | None:
+        """Return the undo job that this new flow must wait for, because it has inherited the same unique key."""
+        ...
+
+    def unfinished_descendant(self, flow_id: bytes, undo_id: bytes) -> bytes | None:
+        """Return a child job of a flow that is being undone, or an undo job below it, that has not ended yet."""
+        ...
+
     def flows(self, wanted: FlowFilter) -> list[FlowRow]:
         """Return a page of flows, newest first. The jobs that undo flows are not included."""
         ...
@@ -212,6 +310,10 @@ class FlowInsights(Protocol):
 
         Steps from earlier rounds (before the flow was undone and retried) are included.
         """
+        ...
+
+    def step_generations(self, job_id: bytes, round_: int) -> dict[StepKey, int]:
+        """Return, for each record of this round that has been reset, how often it had succeeded before a reset."""
         ...
 
     def steps_named(self, job_id: bytes, round_: int, keys: Sequence[StepKey]) -> list[StepRow]:

@@ -11,6 +11,7 @@ from relet.store.port.admin import AdminInsights
 from relet.store.port.costs import BudgetRow, BudgetUsageRow, CostFilter, CostRow
 from relet.store.port.dependencies import BatchRow, EdgeRow, ParentRow
 from relet.store.port.flows import FlowInsights
+from relet.store.port.inbox import InboxInsights
 from relet.store.port.metrics import MetricsInsights
 from relet.store.port.order import OrderInsights
 from relet.store.port.page import SearchResult
@@ -40,7 +41,7 @@ if TYPE_CHECKING:
     from relet.job.why.schedule import ScheduleSituation
 
 
-class Insights(FlowInsights, OrderInsights, AdminInsights, MetricsInsights, WebhookInsights, Protocol):
+class Insights(FlowInsights, OrderInsights, AdminInsights, MetricsInsights, WebhookInsights, InboxInsights, Protocol):
     """Read-only queries for inspecting the store. They are bounded, use keyset pagination, and never block a worker."""
 
     def time_limit(self, us: int) -> AbstractContextManager[None]:

@@ -40,6 +40,7 @@ class PendingWork(Enum):
     ENDS = auto()
     """A run has finished in the last two or three minutes."""
     DEAD = auto()
+    """A job has become a dead letter in the last two or three minutes."""
     MUTED = auto()
     """A new dead letter may need to be resolved automatically.
 
@@ -51,6 +52,8 @@ class PendingWork(Enum):
     """A budget is used up or nearly so, and the alert has not been emitted yet."""
     WEBHOOKS = auto()
     """An event has not been turned into webhook deliveries yet, or a delivery is ready to be sent."""
+    INBOX = auto()
+    """The inbox has a row of one of this worker's tasks that does not wait for a closed queue."""
     SESSION_CHANGED = auto()
     """The worker must call `Store.poll_session` even if it is idle.
 

@@ -7,9 +7,11 @@ import msgspec
 
 from relet.job import breaker, webhook
 from relet.job.firing import ScheduleProgress
+from relet.job.job import options_of
 from relet.job.limits import QueueLimit, QueueRule
 from relet.job.schedule import Mode, Schedule
 from relet.job.state import State
+from relet.job.trials import is_disabled_by_failures, next_trial_at
 
 
 class SessionRow(NamedTuple):
@@ -95,6 +97,11 @@ class JobRow(NamedTuple):
 
     None if the worker's Relet was too old to record it.
     """
+
+    @property
+    def starts(self) -> int:
+        """The number of times that the job's function was started. It excludes claims that were given back first."""
+        return self.epoch and options_of(self.options).starts(self.epoch)
 
     @property
     def waited_us(self) -> int | None:
@@ -308,6 +315,18 @@ class ScheduleRow(NamedTuple):
     def due_at(self) -> int | None:
         """The next due time. None if the schedule is disabled or paused, or has no further due time."""
         return self.progress.next_at if self.disabled_at is None and self.paused_at is None else None
+
+    @property
+    def recovers(self) -> bool:
+        """Whether failures have disabled the schedule, and a successful run would enable it again."""
+        return self.definition.recovers and is_disabled_by_failures(self.disabled_by, self.disable_reason)
+
+    @property
+    def trial_at(self) -> int | None:
+        """The time of the disabled schedule's next trial run, or None if it does not try again by itself."""
+        if not self.recovers or self.paused_at is not None or self.ended_at is None:
+            return None
+        return next_trial_at(self.definition, self.failures, self.ended_at)
 
     @property
     def rule(self) -> str:

@@ -75,6 +75,28 @@ class SchedulePort(Protocol):
         """Return the next time at which `fire_due` has work, or None if it has none until something changes."""
         ...
 
+    def correct_schedules(self, after: str, limit: int) -> str | None:
+        """Recompute the next due time of `limit` schedules whose names follow `after`, with today's time zone rules.
+
+        Returns the name to pass as `after` for the next page, or None after the last page.
+        """
+        ...
+
+    def correct_retries(self, limit: int) -> int:
+        """Move up to `limit` retries earlier that were scheduled while the clock was ahead. Returns their number."""
+        ...
+
+    def next_admission(self) -> int | None:
+        """Return the earliest time at which a keyed limit may admit a job that waits for its rate or pause, if any."""
+        ...
+
+    def next_start(self) -> int | None:
+        """Return the earliest time at which a delay, a rate limit or a pause that holds back a job ends, if any.
+
+        This reads all scheduled jobs, so it is meant for the test harness and for summaries.
+        """
+        ...
+
     def fire_due(self, ids: Callable[[int], list[bytes]], limit: int, skip: Collection[str] = ()) -> FiringRound:
         """Create the jobs of up to `limit` due schedules, exactly once per due time.
 

@@ -19,13 +19,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from relet.job.job import Claim, ClaimKey, NewBatch, NewJob
+from relet.job.job import Claim, ClaimKey, NewBatch, NewJob, TimeLimits
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.store.port.access import AccessPort
 from relet.store.port.admin import AdminPort
 from relet.store.port.encryption import EncryptionPort
 from relet.store.port.flows import FlowPort
+from relet.store.port.inbox import InboxPort
 from relet.store.port.insights import Insights
 from relet.store.port.isolation import Isolation
 from relet.store.port.leadership import LeadershipPort
@@ -160,6 +161,7 @@ class Store(
     SchedulePort,
     LeadershipPort,
     WebhookPort,
+    InboxPort,
     AccessPort,
     AdminPort,
     MetricsPort,
@@ -251,6 +253,10 @@ class Store(
         """
         ...
 
+    def set_session_tasks(self, session_id: bytes, tasks: Sequence[str], queues: Sequence[str]) -> None:
+        """Replace the tasks and the queues that an open session serves. The session keeps the jobs that it holds."""
+        ...
+
     def set_session_waiting(self, session_id: bytes, waits: bool) -> None:
         """Record whether a worker session is idle and must be notified of new jobs.
 
@@ -300,6 +306,10 @@ class Store(
         """
         ...
 
+    def set_session_offers(self, session_id: bytes, offers: Sequence[str]) -> None:
+        """Replace the capabilities that are listed for a session, including its encryption keys."""
+        ...
+
     def report_session_stats(self, session_id: bytes, beat: SessionStats) -> None:
         """Update a session's counts of running and finished jobs between two lease renewals."""
         ...
@@ -345,10 +355,12 @@ class Store(
         """
         ...
 
-    def pending_work(self, soon_us: int, depth_us: int, session_id: bytes | None = None) -> frozenset[PendingWork]:
+    def pending_work(
+        self, soon_us: int, depth_us: int, session_id: bytes | None = None, tasks: Sequence[str] = ()
+    ) -> frozenset[PendingWork]:
         """Return the kinds of maintenance work that may be pending now or within `soon_us`, using one statement.
 
-        `depth_us` is the interval at which queue depths are recorded.
+        `depth_us` is the interval at which queue depths are recorded. Only the inbox rows of `tasks` count.
         """
         ...
 
@@ -426,12 +438,12 @@ class Store(
         """
         ...
 
-    def snooze(self, job_id: bytes, run_at: int | None) -> State | None:
+    def snooze(self, job_id: bytes, run_at: int | None, limits: TimeLimits | None = None) -> State | None:
         """Set the earliest time at which a job runs. If `run_at` is None or in the past, the job runs as soon as it
         can.
 
-        An expiry or deadline that would pass before then is dropped. Returns the state that the job was in, or None if
-        it does not exist.
+        An expiry or deadline that would pass before then is dropped. To undo that, pass the job's earlier `limits`.
+        Returns the state that the job was in, or None if it does not exist.
         """
         ...
 

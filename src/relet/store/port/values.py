@@ -372,6 +372,8 @@ class FiringRound(NamedTuple):
     """The checked schedules that remain due, because they wait for other schedules or cannot be evaluated
     on this host.
     """
+    recovered: tuple[str, ...] = ()
+    """The schedules that failures had disabled, and that were enabled because a run has succeeded."""
 
 
 class Passes(NamedTuple):

@@ -98,7 +98,8 @@ class Address(msgspec.Struct, frozen=True):
             )
         if pooler not in _POOLER:
             raise SettingsError(
-                f"Store URL {shown}: pooler={pooler!r}; use pooler=1 behind a transaction-mode pooler, 0 without."
+                f"Store URL {shown}: pooler={pooler!r} is not valid. "
+                "Use pooler=1 behind a transaction-mode pooler, and pooler=0 without one."
             )
         rest = urlencode({key: value for key, value in query.items() if key not in _RELET_OPTIONS}, quote_via=quote)
         try:

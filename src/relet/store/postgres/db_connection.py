@@ -47,11 +47,12 @@ _TYPES = {
     **dict.fromkeys(("pid", "slots", "tier", "seat_rank", "busy", "done", "failed", "asleep"), "int8"),
     **dict.fromkeys(("units", "whole", "part", "untold", "step", "first_step", "last_step", "most"), "int8"),
     **dict.fromkeys(("concurrency", "per_worker", "active", "max_failures", "missed", "weight"), "int8"),
-    **dict.fromkeys(("failures", "proved", "trips", "status"), "int8"),
+    **dict.fromkeys(("failures", "proved", "trips", "status", "revision"), "int8"),
     **dict.fromkeys(("ready", "running", "scheduled", "waiting", "healthy", "failing"), "int8"),
     **dict.fromkeys(("by_at", "by_queue", "by_task", "by_model", "by_tenant", "by_kind"), "int8"),
-    **dict.fromkeys(("round", "tries", "doubt", "pending"), "int8"),
+    **dict.fromkeys(("round", "tries", "doubt", "pending", "result_no", "defect"), "int8"),
     **dict.fromkeys(COLUMNS, "int8"),
+    **dict.fromkeys(("event_mark", "event_tx"), "int8"),
     "percent": "float8",
 }
 """The PostgreSQL type of each SQL parameter, by name. Omits text parameters and names whose suffix implies the type."""

@@ -125,8 +125,8 @@ def insert_with_dependencies(
     for group in group_by_flags(job for job in plain if not has_share(job)):
         insert_jobs(tx, schema, group, repeatable=repeatable)
     unique = [job for job in jobs if job.options.unique is not None]
-    # If a parent and its child have the same unique key, the parent must get it, or the child waits for itself.
-    if any(job.after for job in unique):
+    # If a job waits for another job with the same unique key, that job must get the key, or it would wait for itself.
+    if unique and any(job.after for job in jobs):
         unique = [job for job in topological_order(jobs) if job.options.unique is not None]
     answers, already_written = take_unique_keys(tx, schema, unique) if unique else ({}, set[bytes]())
     _write_waiting_jobs(tx, schema, jobs, already_written, batches, answers, repeatable=repeatable)
@@ -305,7 +305,7 @@ def take_unique_keys(tx: PostgresTx, schema: str, jobs: Sequence[NewJob]) -> tup
 class NeedsGeneralEnqueue(Exception):
     """Raised when the bulk enqueue cannot handle the jobs, so that the caller writes them one by one instead.
 
-    This happens if a job has parent jobs and another job already holds its unique key.
+    This happens if another job holds a job's unique key, and the job's parents or order key must be checked for cycles.
     """
 
 
@@ -325,6 +325,8 @@ def _resolve_key_conflicts(tx: PostgresTx, jobs: Sequence[NewJob]) -> dict[bytes
         if holder is not None and choose_action(job, holder) is ConflictAction.KEEP:
             answers[job.id] = Enqueued(holder.job_id, False)
             continue
+        if job.options.order is not None:
+            raise NeedsGeneralEnqueue
         answer = run_script(tx, script(job))
         answers[job.id] = NeedsResolving(*answer) if answer.created and has_share(job) else answer
     return answers

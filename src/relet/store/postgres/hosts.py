@@ -121,7 +121,7 @@ class Hosts:
 
     def _raise_no_primary(self) -> NoReturn:
         reasons = "; ".join(f"{server.host}: {self._reason(server)}" for server in self._servers)
-        raise psycopg.OperationalError(f"no host is the primary ({reasons})")
+        raise psycopg.OperationalError(f"no host is the primary server, among those in the PostgreSQL URL ({reasons})")
 
     def _reason(self, server: Address) -> str:
         answer = self._answers.get(server)
@@ -165,7 +165,9 @@ def failure_reason(error: Exception) -> str:
 @cache
 def failover_statement(name: str, schema: str = "relet") -> bytes:
     """Return a statement from `failover.sql`, for use on a plain psycopg connection."""
-    return for_postgres(parse(folder("sql").joinpath("postgres", "failover.sql").read_text())[name], schema).encode()
+    return for_postgres(
+        parse(folder("sql").joinpath("postgres", "failover.sql").read_text(encoding="utf-8"))[name], schema
+    ).encode()
 
 
 def timeline_of(connection: DeadlineConnection) -> int:

@@ -29,8 +29,8 @@ class PostgresInsights(RelationalInsights):
 
         The keys are `engine`, `version`, `durable`, `durability`, `size_bytes`, `connections`, `max_connections`,
         `oldest_transaction_us`, `missing_privileges`, `pooled`, `listen` (whether notifications reach this connection),
-        `notifications_percent` (how full the server's notification queue is) and `has_alembic` (whether Alembic's
-        version table is in the same database).
+        `notifications_percent` (how full the server's notification queue is), `logical_replication` (whether it covers
+        the jobs) and `has_alembic` (whether Alembic's version table is in the same database).
         """
         can_listen = self._receives_notifications()
         with self._postgres.read() as tx:
@@ -41,6 +41,7 @@ class PostgresInsights(RelationalInsights):
                 privilege for (privilege,) in tx.all("engine_lacks", schema=self._postgres.address.schema)
             ]
             has_alembic = tx.all("catalog_has_alembic")[0][0]
+            is_replicated = tx.all("engine_is_replicated")[0][0]
         return {
             "engine": "postgresql",
             "version": version,
@@ -54,6 +55,7 @@ class PostgresInsights(RelationalInsights):
             "pooled": self._postgres.pooled,
             "listen": can_listen,
             "notifications_percent": queue_percent,
+            "logical_replication": bool(is_replicated),
             "has_alembic": bool(has_alembic),
         }
 

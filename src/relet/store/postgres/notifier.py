@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import os
+import socket
 
 from relet.runtime.clock import SECOND
 from relet.store.postgres.db_connection import PostgresDbConnection
@@ -19,22 +19,22 @@ class PostgresNotifier:
 
     def __init__(self, db: PostgresDbConnection) -> None:
         self._db = db
-        self._idle_pipe = os.pipe()
+        self._idle_sockets = socket.socketpair()  # A pipe would not do, because Windows can wait only for sockets.
 
     def fileno(self) -> int:
         wire = self._db.connected
-        return self._idle_pipe[0] if wire is None else wire.connection.fileno()
+        return self._idle_sockets[0].fileno() if wire is None else wire.connection.fileno()
 
     def take(self) -> bool:
         return self._db.take_notified()
 
     def close(self) -> None:
-        """Close the pipe that `fileno` returns while there is no database connection.
+        """Close the socket that `fileno` returns while there is no database connection.
 
         The connection itself stays open.
         """
-        for end in self._idle_pipe:
-            os.close(end)
+        for end in self._idle_sockets:
+            end.close()
 
 
 class SleepState:

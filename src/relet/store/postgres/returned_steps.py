@@ -25,6 +25,7 @@ _COLUMNS = {
     "round_integers": ("row.round", integers),
     "seq_integers": ("row.seq", integers),
     "started_at_integers": ("row.started_at", integers),
+    "result_no_integers": ("row.result_no", integers),
     "task_texts": ("row.task", texts),
     "value_texts": ("row.value", texts),
 }

@@ -13,8 +13,10 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import OutcomeUnknown, StoreError
+from relet.job.customer import CustomerHold, apply_holds
 from relet.job.job import Claim, Counters, Flag
 from relet.job.limits import rule_name
+from relet.job.requirements import CURRENT_FLOWS
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.runtime.clock import FAR_PAST, SECOND, Clock
@@ -52,7 +54,7 @@ _SEQ = attrgetter("seq")
 _SUCCEEDED = State.SUCCEEDED
 _UNIQUE = int(Flag.UNIQUE)
 _COUNTED = int(Flag.COUNTED)
-_SLOW_PATH_FLAGS = ~(_UNIQUE | _COUNTED | int(Flag.FAIR | Flag.FLOW))
+_SLOW_PATH_FLAGS = ~(_UNIQUE | _COUNTED | int(Flag.FAIR | Flag.FLOW | Flag.RESUMES))
 """The job flags for which the outcome of a run cannot be written by the single-statement fast path.
 
 The mask is a plain integer, because enum operations would dominate the cost of the check.
@@ -95,6 +97,7 @@ def _statement(schema: str, settles: bool, unique: bool, claims: str, limited: b
         limits=part["part_limits"] if claims else "null",
         left=part["part_left"] if limited else "null",
         walk=part["part_walk"] if claims else "null",
+        holds=part["part_holds"] if claims else "null",
         kind={"": "null", "few": "kind.*", "many": "kind.*, jobs.*"}[claims],
     )
     text = "with " + ",\n".join([part["part_me"], *middle]) + "\n" + answer
@@ -136,7 +139,7 @@ def run_turn_statement(
         rows = tx.execute_after("limit_claim", params, statement, values).rows
     else:
         rows = tx.execute(statement, values).rows
-    now, live, accepted, _, limits, left, walk_us, kind, *_ = rows[0]
+    now, live, accepted, _, limits, left, walk_us, holds, kind, *_ = rows[0]
     accepted_ids = None if accepted is None else set(accepted)
     missing = (
         []
@@ -146,6 +149,8 @@ def run_turn_statement(
     if request is None:
         return TurnStatementResult(now, bool(live), (), missing)
     claims = () if kind is None else _claims_from_rows(rows, now, request, tx.cipher)
+    if holds is not None:
+        claims = apply_holds(claims, starmap(CustomerHold, msgspec.json.decode(holds)))
     return TurnStatementResult(now, bool(live), claims, missing, _limited_queues(limits, left, request), walk_us)
 
 
@@ -187,7 +192,7 @@ def _claim_params(request: ClaimRequest) -> dict[str, object]:
         "rank_integers": integers(ranks),
         "after_integers": integers(afters),
         "task_texts": texts(request.tasks),
-        "offer_texts": texts(request.offers),
+        "offer_texts": texts((*request.offers, CURRENT_FLOWS)),
         "younger_than_us": request.younger_than_us,
         "limit": request.limit,
     }
@@ -230,7 +235,7 @@ def _claims_from_rows(rows: list[Row], now: int, request: ClaimRequest, cipher: 
     """
     lanes: dict[tuple[str, int], list[Claim]] = {(lane.queue, lane.rank): [] for lane in request.lanes}
     for row in rows:
-        epoch, task, queue, rank, flags, *counts, cancel, job_ids, seqs, ready_at, copies = row[7:21]
+        epoch, task, queue, rank, flags, *counts, cancel, job_ids, seqs, ready_at, copies = row[8:22]
         found, args, options, created_at = row[-4:]
         if copies is not None:
             args = copies

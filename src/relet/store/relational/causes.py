@@ -6,14 +6,14 @@ The history records when each cause first appeared and when it recurred, and an 
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 from relet.job import webhook
-from relet.job.cause import Cause, CauseHistory, group_by_cause, update_history
+from relet.job.cause import Cause, CauseHistory, cause_key, group_by_cause, update_history
 from relet.job.envelope import PREFIX
 from relet.job.textsafe import storable
-from relet.runtime.clock import DAY
+from relet.runtime.clock import DAY, FAR_FUTURE
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx
 from relet.store.jobs.listing import read_job
@@ -25,15 +25,16 @@ class CauseMethods(StoreMethods):
     """Store methods that maintain the history of failure causes."""
 
     @retry_transient
-    def track_causes(self) -> None:
+    def track_causes(self, since: int = 0) -> None:
         with self._db.read() as tx:
-            failures = tx.all("dead_failures", task="", queue="", cap=MAX_DEAD_EXAMINED)
+            failures = tx.all("cause_failures", since_at=since, until_at=FAR_FUTURE, cap=MAX_DEAD_EXAMINED)
             # Skip errors that this process cannot decrypt, because they cannot be grouped by cause.
             causes = group_by_cause(failure for failure in failures if not failure[2].startswith(PREFIX))
             histories = _read_histories(tx, [cause.key for cause in causes])
+            recurred = _recurred_causes(tx, causes, histories)
         for cause in causes:
             before = histories.get(cause.key)
-            history = update_history(before, cause, complete=len(failures) < MAX_DEAD_EXAMINED)
+            history = update_history(before, cause, complete=cause.key in recurred)
             if history != before:
                 self.isolation.run_one(f"cause {cause.key}", partial(self._record_cause, cause, before, history))
 
@@ -45,6 +46,32 @@ class CauseMethods(StoreMethods):
     def note_cause(self, cause: str, note: str, by: str) -> bool:
         with self._db.write() as tx:
             return tx.run("cause_note", cause=cause, note=storable(note), by=storable(by)) > 0
+
+
+def _recurred_causes(tx: Tx, causes: Sequence[Cause], histories: Mapping[str, CauseHistory]) -> set[str]:
+    """Return the keys of the known causes that have new dead letters, and no unresolved ones from before.
+
+    While an incident goes on, the latest known failure of a cause is usually still unresolved. Older dead letters are
+    read only if it is not.
+    """
+    renewed = [known for cause in causes if (known := histories.get(cause.key)) and cause.first_at > known.last_at]
+    quiet = [known for known in renewed if known.key not in (_open_causes(tx, known.last_at, known.last_at) or ())]
+    if not quiet:
+        return set()
+    # Check each cause only up to its own latest known failure, because later dead letters are the new ones.
+    until_at = max(known.last_at for known in quiet)
+    older = _open_causes(tx, min(known.first_at for known in quiet), until_at)
+    if older is None:
+        return set()
+    return {known.key for known in quiet if older.get(known.key, FAR_FUTURE) > known.last_at}
+
+
+def _open_causes(tx: Tx, since_at: int, until_at: int) -> dict[str, int] | None:
+    """Return the time of the first unresolved dead letter of each cause in a period, or None if there are too many."""
+    failures = tx.all("cause_failures", since_at=since_at, until_at=until_at, cap=MAX_DEAD_EXAMINED)
+    if len(failures) >= MAX_DEAD_EXAMINED:
+        return None
+    return {cause_key(task, error): failed_at for _, task, error, failed_at in failures}
 
 
 def _write_history(tx: Tx, cause: Cause, before: CauseHistory | None, history: CauseHistory) -> None:
@@ -75,10 +102,6 @@ def _read_histories(tx: Tx, causes: Sequence[str]) -> dict[str, CauseHistory]:
 
 class CauseReading(StoreMethods):
     """Read-only queries for the history of failure causes."""
-
-    def causes_version(self) -> tuple[int, int]:
-        with self._db.single_read() as tx:
-            return tx.all("cause_news", cap=MAX_DEAD_EXAMINED)[0]
 
     def cause_histories(self, causes: Sequence[str]) -> dict[str, CauseHistory]:
         with self._db.read() as tx:

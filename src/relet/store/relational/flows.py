@@ -8,29 +8,38 @@ from contextlib import suppress
 from functools import partial
 from typing import cast
 
+from msgspec.structs import replace
+
 from relet.errors import Refused
 from relet.job.ids import id_text
-from relet.job.job import NewBatch, NewJob
+from relet.job.job import NewBatch, NewJob, options_of
 from relet.job.state import State
+from relet.job.steps import StepRow
 from relet.job.textsafe import storable
-from relet.store.db.contention import StoreMethods, retry_transient
+from relet.store.db.contention import retry_transient
 from relet.store.db.db_connection import Params, Tx
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import consequences, notify_children
+from relet.store.dependencies.undo_keys import inherit_keys, pass_lines
 from relet.store.flows.delivery import (
     answer_new_waits,
     deliver_event,
     deliver_pending_events,
     deliver_to_selected_flows,
-    prune_old_events,
     store_event,
     wake_flows,
 )
+from relet.store.flows.event_retention import EventRetentionMethods
 from relet.store.flows.reading import flows_among
 from relet.store.flows.recording import write_records
-from relet.store.flows.undo import release_undo
+from relet.store.flows.rounds import begin_next_round
+from relet.store.flows.skip import skip_step
+from relet.store.flows.undo import refuse_undo_if_key_is_held, release_undo
+from relet.store.flows.waits import assign_positions, keep_earliest_event, share_events
+from relet.store.jobs.abandon import abandon_records
 from relet.store.jobs.enqueue import enqueue_in
-from relet.store.port.flows import NewEvent, Recorded, StepRecord
+from relet.store.jobs.flow_start import start_job
+from relet.store.port.flows import NewEvent, NextRound, Recorded, StepRecord, WriteMode
 from relet.store.port.isolation import Selection, is_item_error
 from relet.store.port.values import Enqueued
 
@@ -38,7 +47,7 @@ MAX_WAITS_ANSWERED = 500
 """The maximum number of waiting flow steps that one transaction resumes."""
 
 
-class FlowMethods(StoreMethods, ABC):
+class FlowMethods(EventRetentionMethods, ABC):
     """The SQL implementation of `relet.store.port.flows.FlowPort`."""
 
     @abstractmethod
@@ -53,30 +62,64 @@ class FlowMethods(StoreMethods, ABC):
         jobs: Sequence[NewJob] = (),
         batches: Sequence[NewBatch] = (),
     ) -> list[Recorded]:
+        if records[0].writing is WriteMode.START:
+            return [self._start_job(session_id, records[0], jobs[0])]
         with self._db.write() as tx:
             tx.all("session_lock_shared", session_id=session_id)
             recorded = write_records(tx, session_id, records)
+            if records[0].writing is WriteMode.ABANDON and recorded[0].row is not None:
+                rows = abandon_records(tx, [record.row for record in records])
+                return [replace(answer, row=row) for answer, row in zip(recorded, rows, strict=True)]
             if not jobs or recorded[0].row is None:
                 return recorded
-            answers = enqueue_in(tx, jobs, batches)
+            answers = enqueue_in(tx, jobs, batches, flow_id=records[0].row.job_id)
+            share_events(tx, records)
         self._resolve_after_commit(jobs, answers)
         return recorded
+
+    def _start_job(self, session_id: bytes, record: StepRecord, job: NewJob) -> Recorded:
+        with self._db.write() as tx:
+            tx.all("session_lock_shared", session_id=session_id)
+            recorded, answers = start_job(tx, session_id, record, job)
+        self._resolve_after_commit([job], answers)
+        return recorded
+
+    @retry_transient
+    def keep_earliest_event(self, session_id: bytes, record: StepRecord, rows: Sequence[StepRow]) -> Recorded:
+        with self._db.write() as tx:
+            tx.all("session_lock_shared", session_id=session_id)
+            (answer,) = write_records(tx, session_id, [record])
+            return answer if answer.row is None else replace(answer, row=keep_earliest_event(tx, rows))
+
+    @retry_transient
+    def begin_round(self, session_id: bytes, record: StepRecord, next_round: NextRound) -> Recorded:
+        with self._db.write() as tx:
+            tx.all("session_lock_shared", session_id=session_id)
+            (answer,) = write_records(tx, session_id, [record])
+            if answer.row is not None:
+                begin_next_round(tx, record, next_round)
+            return answer
 
     @retry_transient
     def emit(self, event: NewEvent) -> int:
         with self._db.write() as tx:
+            answered = run_script(tx, store_event(event))
             if self._db.in_long_transaction:
-                return run_script(tx, store_event(event))
-            tx.many("event_new", [event._asdict()])
-            _, answered = deliver_event(tx, event.id, MAX_WAITS_ANSWERED, committed=False)
-        # The jobs are committed. If resolving their dependencies fails, maintenance retries and reports errors.
+                return answered
+        # The event is committed. If delivering it fails, maintenance retries and reports errors.
         with suppress(Exception):
+            self._assign_positions()
             wait_count = MAX_WAITS_ANSWERED
             while wait_count == MAX_WAITS_ANSWERED:
+                wait_count, answered_by_others = self._deliver_next_group(event.id)
+                answered -= answered_by_others
                 self._write_selected(wake_flows, Selection(MAX_WAITS_ANSWERED))
-                wait_count, newly_answered = self._deliver_next_group(event.id)
-                answered += newly_answered
-        return answered
+        return max(0, answered)
+
+    def _assign_positions(self) -> None:
+        if self._read_rows("event_without_position"):
+            with self._db.write() as tx:
+                assign_positions(tx)
 
     def _deliver_next_group(self, event_id: bytes) -> tuple[int, int]:
         with self._db.write() as tx:
@@ -85,6 +128,8 @@ class FlowMethods(StoreMethods, ABC):
     def deliver(self, limit: int) -> int:
         with self._db.read() as tx:
             events, new_waits = tx.all("delivery_due")[0]
+        if events:
+            self.isolation.run_one("positions of events", self._assign_positions)
         delivered = self.isolation.batch("new events", self._deliver_selected_events, limit) if events else []
         checked = self._write_batch("new waits of flows", answer_new_waits, limit) if new_waits else []
         woken = self._write_batch("flows to wake", wake_flows, limit) if events or new_waits else []
@@ -108,7 +153,7 @@ class FlowMethods(StoreMethods, ABC):
     @retry_transient
     def undo_dead(self, job_id: bytes, by: str) -> bytes | None:
         with self._db.write() as tx:
-            if not tx.each("dead_lock", [{"job_id": job_id}]):
+            if not (letters := tx.each("dead_lock", [{"job_id": job_id}])):
                 return None
             flow = next(iter(flows_among(tx, [job_id])), None)
             if flow is None or not release_undo(tx, job_id):
@@ -116,12 +161,22 @@ class FlowMethods(StoreMethods, ABC):
                 if flow and flow.abandoned:
                     why = "can only be undone by hand, because its undo job was deleted or cancelled"
                 raise Refused(f"Job {id_text(job_id)} {why}. Nothing was changed.")
+            refuse_undo_if_key_is_held(tx, flow, options_of(letters[0][2]).unique)
             tx.many("retry_log", [{"job_id": job_id, "message": storable(f"undone by {by}")}])
-            run_script(tx, consequences(run_script(tx, notify_children({job_id: State.DEAD.value}))))
+            successors = run_script(tx, inherit_keys([job_id]))
+            released = run_script(tx, notify_children({job_id: State.DEAD.value}))
+            run_script(tx, pass_lines(successors))
+            run_script(tx, consequences(released))
             return flow.undo_id
 
-    def prune_events(self, older_us: int, limit: int) -> int:
-        return min(limit, sum(self._write_batch("old events", partial(prune_old_events, older_us), limit)))
+    @retry_transient
+    def skip_step(self, job_id: bytes, step: str, by: str) -> StepRow:
+        with self._db.write() as tx:
+            row = skip_step(tx, job_id, step, by)
+        # The skip is committed. If waking the flow fails, maintenance retries and reports errors.
+        with suppress(Exception):
+            self._write_selected(wake_flows, Selection(MAX_WAITS_ANSWERED))
+        return row
 
     def sweep_flows(self, after: bytes, limit: int) -> bytes | None:
         with self._db.read() as tx:

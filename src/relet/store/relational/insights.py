@@ -9,6 +9,7 @@ from relet.store.db.db_connection import DbConnection, Tx
 from relet.store.dependencies.reading import DependencyReading
 from relet.store.flows.reading import FlowReading
 from relet.store.jobs.dead import DeadLetterReading
+from relet.store.jobs.inbox import InboxReading
 from relet.store.jobs.listing import JobReading, OrderReading
 from relet.store.jobs.muting import MutedReading
 from relet.store.limits.breakers import BreakerReading
@@ -48,6 +49,7 @@ class RelationalInsights(
     CostReading,
     BudgetReading,
     WebhookReading,
+    InboxReading,
 ):
     """The SQL implementation of `relet.store.port.insights.Insights`, which documents each method."""
 

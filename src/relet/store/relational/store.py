@@ -22,6 +22,7 @@ from relet.store.dependencies.resolve import DependencyMethods
 from relet.store.flows.recording import write_records
 from relet.store.jobs.effects import RelationalEffects
 from relet.store.jobs.enqueue import enqueue_script
+from relet.store.jobs.inbox import InboxMethods
 from relet.store.jobs.maintenance import MaintenanceMethods
 from relet.store.jobs.recovery import SessionMethods
 from relet.store.jobs.turn import write_job_updates, write_settles
@@ -44,6 +45,7 @@ from relet.store.relational.insights import RelationalInsights
 from relet.store.relational.leadership import LeadershipMethods
 from relet.store.relational.webhooks import WebhookMethods
 from relet.store.schedules.continuous import ContinuousScheduleMethods
+from relet.store.schedules.due_times import DueTimeMethods
 from relet.store.schedules.schedules import ScheduleMethods
 
 RESOLVE_BATCH_SIZE = 500
@@ -59,11 +61,13 @@ class RelationalStore(
     OrderKeyMethods,
     EncryptionMethods,
     ScheduleMethods,
+    DueTimeMethods,
     ShareMethods,
     AdminMethods,
     BreakerMethods,
     BudgetMethods,
     WebhookMethods,
+    InboxMethods,
     RunStatsMethods,
     HealthMethods,
     OutageMethods,

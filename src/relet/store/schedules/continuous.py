@@ -118,7 +118,7 @@ def _stop_reason(name: str, row: ScheduleRow | None) -> str:
     if row is None:
         return f"schedule {name!r} was deleted"
     kind = row.definition.kind
-    if row.disabled_at is not None:
+    if row.disabled_at is not None and not row.recovers:
         return f"{kind} {name!r} was disabled by {row.disabled_by}: {row.disable_reason or 'no reason given'}"
     if row.paused_at is not None:
         return f"{kind} {name!r} was paused by {row.paused_by}: {row.pause_reason or 'no reason given'}"

@@ -9,7 +9,8 @@ from relet.errors import UsageError
 from relet.job.envelope import needs_for
 from relet.job.firing import DUE, KEPT_UP, FiringPlan, ScheduleFacts, ScheduleProgress, plan_firings
 from relet.job.job import After, Fired, NewJob, ParentEnd
-from relet.job.schedule import Mode
+from relet.job.schedule import Mode, Schedule
+from relet.job.trials import TRIAL
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.jobs.enqueue import enqueue_in
 from relet.store.port.isolation import Selection
@@ -21,6 +22,7 @@ from relet.store.schedules.reading import (
     read_success_counts,
     with_runs_and_dependencies,
 )
+from relet.store.schedules.trials import check_disabled
 
 MakeIds = Callable[[int], list[bytes]]
 """A function that returns the requested number of new job ids."""
@@ -68,19 +70,35 @@ def merge_rounds(rounds: Sequence[FiringRound]) -> FiringRound:
         disabled=tuple(item for round_ in rounds for item in round_.disabled),
         looked=sum(round_.looked for round_ in rounds),
         left=tuple(item for round_ in rounds for item in round_.left),
+        recovered=tuple(item for round_ in rounds for item in round_.recovered),
     )
 
 
 def check_schedules(tx: Tx, names: Sequence[str], ids: MakeIds) -> tuple[FiringRound, list[NewJob]]:
     """Check these locked schedules and fire the due ones. Return a summary and the created jobs."""
     now = now_in(tx)
-    planned, unreadable = _plan_firings(tx, with_runs_and_dependencies(tx, read_schedule_rows(tx, names)), now)
+    rows = with_runs_and_dependencies(tx, read_schedule_rows(tx, names))
+    planned, unreadable = _plan_firings(tx, [row for row in rows if row.disabled_at is None], now)
     _write_progress(tx, planned, now)
-    jobs = fire(tx, [run for each in planned for run in _planned_runs(each)], ids)
+    trials, recovered = _plan_trials(tx, [row for row in rows if row.disabled_at is not None], now)
+    jobs = fire(tx, [*(run for each in planned for run in _planned_runs(each)), *trials], ids)
     passed = tuple((row.definition.name, due_at, because) for row, plan in planned for due_at, because in plan.passed)
     waiting = tuple(row.definition.name for row, plan in planned if plan.progress.pending_at is not None)
     not_done = (*waiting, *(name for name, _ in unreadable))
-    return FiringRound(fired_by(jobs), passed, unreadable, looked=len(names), left=not_done), jobs
+    return FiringRound(fired_by(jobs), passed, unreadable, looked=len(names), left=not_done, recovered=recovered), jobs
+
+
+def _plan_trials(tx: Tx, rows: Sequence[ScheduleRow], now: int) -> tuple[list[PlannedRun], tuple[str, ...]]:
+    """Check disabled schedules. Return the trial runs to create, and the names of the schedules that have recovered."""
+    if not rows:
+        return [], ()
+    trials, recovered = check_disabled(tx, rows, _closed_queues(tx, rows), now)
+    _record_fired(tx, [row.definition for row, _ in trials])
+    runs = [
+        PlannedRun(row, due_at, 0, KEPT_UP if row.definition.mode is Mode.CONTINUOUS else TRIAL)
+        for row, due_at in trials
+    ]
+    return runs, tuple(recovered)
 
 
 def take_newly_disabled(tx: Tx, selection: Selection) -> tuple[tuple[str, str], ...]:
@@ -161,11 +179,15 @@ def _write_progress(tx: Tx, planned: Sequence[_Planned], now: int) -> None:
         for row, plan in planned
         for due_at, because in plan.passed
     ]
-    fired = [row.definition for row, plan in planned if plan.fire]
+    tx.many("schedule_set_progress", progress)
+    tx.many("firing_new", skipped)
+    _record_fired(tx, [row.definition for row, plan in planned if plan.fire])
+
+
+def _record_fired(tx: Tx, fired: Sequence[Schedule]) -> None:
     done = read_success_counts(tx, {name for schedule in fired for name in schedule.depends_on})
     seen = [{"schedule": schedule.name, "seen": encode_seen_successes(schedule, done)} for schedule in fired]
-    for statement, rows in (("schedule_set_progress", progress), ("firing_new", skipped), ("schedule_fired", seen)):
-        tx.many(statement, rows)
+    tx.many("schedule_fired", seen)
 
 
 def _has_progressed(row: ScheduleRow, plan: FiringPlan, now: int) -> bool:

@@ -23,7 +23,6 @@ from relet.job.firing import (
     BackfillPlan,
     ScheduleProgress,
     initial_progress,
-    is_due,
     plan_backfill,
     progress_after_change,
     progress_from_now,
@@ -31,7 +30,6 @@ from relet.job.firing import (
 from relet.job.job import NewJob
 from relet.job.schedule import Mode, Schedule, ScheduleKind
 from relet.job.textsafe import storable
-from relet.runtime.clock import SECOND
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.metrics.workers import session_rows
@@ -63,6 +61,7 @@ from relet.store.schedules.reading import (
     read_success_counts,
     unmet,
 )
+from relet.store.schedules.trials import restarted_progress, unused_due_time
 
 MAX_BACKFILL_RUNS = 1_000
 """The most runs that one backfill call creates."""
@@ -152,8 +151,10 @@ class ScheduleMethods(StoreMethods, ABC):
             if stored is None:
                 return False
             now = now_in(tx)
-            progress = _progress_from_now(stored, now)
-            return tx.run(statement, schedule=name, settled_at=progress.settled_until, next_at=progress.next_at) > 0
+            progress = restarted_progress(stored, now)
+            # A schedule that stays disabled after it is resumed may be due for a trial run.
+            next_at = now if statement == "schedule_resume" and stored.recovers else progress.next_at
+            return tx.run(statement, schedule=name, settled_at=progress.settled_until, next_at=next_at) > 0
 
     def next_firing(self) -> int | None:
         # If a damaged schedule breaks this query, return now, so that `fire_due` reports it and fires the others.
@@ -163,7 +164,7 @@ class ScheduleMethods(StoreMethods, ABC):
 
     def _next_firing(self) -> int | None:
         with self._db.read() as tx:
-            soonest, now, unreported = tx.all("schedule_next")[0]
+            due_at, check_at, now, unreported = tx.all("schedule_next")[0]
             if unreported:
                 return int(now)
             for text, seen in tx.all("schedule_waiting"):
@@ -171,7 +172,7 @@ class ScheduleMethods(StoreMethods, ABC):
                     waiting = definition_of(text)
                     if not unmet(waiting, msgspec.json.decode(seen), read_success_counts(tx, waiting.depends_on)):
                         return int(now)
-            return None if soonest is None else int(soonest)
+            return min((int(at) for at in (due_at, check_at) if at is not None), default=None)
 
     def fire_due(self, ids: MakeIds, limit: int, skip: Collection[str] = ()) -> FiringRound:
         fire_selected = partial(fire_due_schedules, ids, skip)
@@ -199,11 +200,13 @@ class ScheduleMethods(StoreMethods, ABC):
             stored = _require_schedule(_lock_schedule(tx, schedule), schedule)
             if tx.all("firing_of", job_id=job_id):  # This is a repeat of a call that has already created the job.
                 return TriggerAnswer(job_id)
-            refusal = stored.unreadable or _permanent_refusal(stored) or ("" if force else _trigger_refusal(stored))
+            now = now_in(tx)
+            refusal = (
+                stored.unreadable or _permanent_refusal(stored) or ("" if force else _trigger_refusal(stored, now))
+            )
             if refusal:
                 return TriggerAnswer(None, refusal)
-            now = now_in(tx)
-            run = PlannedRun(stored, _unused_due_time(tx, stored.definition, now), 0, f"triggered by {storable(by)}")
+            run = PlannedRun(stored, unused_due_time(tx, stored.definition, now), 0, f"triggered by {storable(by)}")
             jobs = fire(tx, [run], lambda _: [job_id])
             seen = encode_seen_successes(stored.definition, read_success_counts(tx, stored.definition.depends_on))
             tx.run("schedule_fired", schedule=schedule, seen=seen)
@@ -286,34 +289,21 @@ def _permanent_refusal(row: ScheduleRow) -> str:
     return "it is continuous and starts its runs itself" if row.definition.mode is Mode.CONTINUOUS else ""
 
 
-def _trigger_refusal(row: ScheduleRow) -> str:
+def _disabled_refusal(row: ScheduleRow) -> str:
+    reason = f": {row.disable_reason}" if row.disable_reason else ""
+    return f"it is disabled by {row.disabled_by}{reason}. Enable it first"
+
+
+def _trigger_refusal(row: ScheduleRow, now: int) -> str:
     """Return why the schedule cannot be triggered now without `force`, or an empty string if it can."""
-    if row.disabled_at is not None:
-        reason = f": {row.disable_reason}" if row.disable_reason else ""
-        return f"it is disabled by {row.disabled_by}{reason}. Enable it first"
+    is_trial_due = row.trial_at is not None and row.trial_at <= now
+    if row.disabled_at is not None and not is_trial_due:
+        return _disabled_refusal(row)
     if row.live and row.definition.overlap == "skip":
         return "its last run has not finished"
     if row.unmet:
         return f"{', '.join(row.unmet)} has not succeeded since its last run"
     return ""
-
-
-def _unused_due_time(tx: Tx, schedule: Schedule, now: int) -> int:
-    """Choose the due time under which a manually triggered run is recorded.
-
-    Each due time can have only one run, so the result differs from all regular due times and all earlier runs.
-    """
-    at = now
-    while _is_regular_due_time(schedule, at) or tx.all("firing_at", schedule=schedule.name, due_at=at):
-        at += 1
-    return at
-
-
-def _is_regular_due_time(schedule: Schedule, at: int) -> bool:
-    try:
-        return is_due(schedule, at)
-    except UsageError:  # This host does not know the schedule's time zone.
-        return at % SECOND == 0
 
 
 def _insert_schedule(tx: Tx, schedule: Schedule, by: str, now: int) -> None:
@@ -333,6 +323,8 @@ def _update_schedule(tx: Tx, row: ScheduleRow, schedule: Schedule, by: str, now:
         )
     except UsageError:  # This host does not know the schedule's time zone.
         progress = progress_from_now(anchored, now)
+    if row.disabled_by == "relet":  # The new definition may allow a trial run, so check for that at once.
+        progress = progress._replace(next_at=now)
     tx.run(
         "schedule_change",
         **_schedule_params(anchored, progress),
@@ -352,18 +344,6 @@ def _schedule_params(schedule: Schedule, progress: ScheduleProgress) -> dict[str
         "settled_at": progress.settled_until,
         "next_at": progress.next_at,
     }
-
-
-def _progress_from_now(row: ScheduleRow, now: int) -> ScheduleProgress:
-    """Return the progress (such as the next due time) of a schedule that restarts now.
-
-    If this process cannot compute the next due time, the schedule is marked as due at once. Another worker that can
-    compute the time then checks it.
-    """
-    try:
-        return ScheduleProgress(now, now) if row.unreadable else progress_from_now(row.definition, now)
-    except UsageError:
-        return ScheduleProgress(now, now)
 
 
 def _anchored(schedule: Schedule, now: int) -> Schedule:
@@ -420,7 +400,7 @@ def _check_backfill(row: ScheduleRow, start_at: int, end_at: int, now: int) -> N
             f"{title}: a backfill must start before it ends, and must not end in the future. Nothing was enqueued."
         )
     if row.disabled_at is not None:
-        raise Refused(f"{title}: {_trigger_refusal(row)}. Nothing was enqueued.")
+        raise Refused(f"{title}: {_disabled_refusal(row)}. Nothing was enqueued.")
 
 
 def _reduce_missed_count(tx: Tx, row: ScheduleRow, times: Sequence[int]) -> None:

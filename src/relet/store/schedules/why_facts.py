@@ -35,6 +35,7 @@ def schedule_situation_of(tx: Tx, name: str) -> ScheduleSituation | None:
         progress=row.progress,
         unreadable=row.unreadable,
         disabled=_pause_or_none(row.disabled_at, row.disabled_by, row.disable_reason),
+        trial_at=row.trial_at,
         paused=_pause_or_none(row.paused_at, row.paused_by, row.pause_reason),
         failures=row.failures,
         error=row.error or "",

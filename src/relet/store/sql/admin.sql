@@ -47,6 +47,20 @@ on conflict (action_id, job_id) do update set outcome = excluded.outcome, was = 
 select i.job_id, i.outcome, i.was, i.why from relet.bulk_item i
 where i.action_id = :id and i.outcome = :outcome and i.job_id > :past order by i.job_id limit :limit;
 
+-- name: bulk_items_waiting
+-- Find the newest pending item before `:before` whose job is in `waiting`. Return the waiting jobs among the page of
+-- pending items that ends there (index bulk_item_outcome, backwards).
+select p.job_id, p.outcome, p.was, p.why
+from (select i.job_id, i.outcome, i.was, i.why from relet.bulk_item i
+      where i.action_id = :id and i.outcome = 'pending' and i.job_id <= (
+          select n.job_id from relet.bulk_item n
+          where n.action_id = :id and n.outcome = 'pending' and n.job_id < :before
+            and exists (select 1 from relet.waiting w where w.job_id = n.job_id)
+          order by n.job_id desc limit 1)
+      order by i.job_id desc limit :limit) p
+where exists (select 1 from relet.waiting w where w.job_id = p.job_id)
+order by p.job_id desc;
+
 -- name: bulk_jobs
 -- Return the jobs of a bulk action's items within a range of ids (index bulk_item_outcome).
 with page(id) as materialized (
@@ -98,7 +112,7 @@ set rate = excluded.rate, reason = excluded.reason, created_by = excluded.create
     until_at = excluded.until_at, next_at = excluded.next_at;
 
 -- name: hold_end
--- End a hold. Its row is kept for a while, because a worker that has not seen the end yet may postpone one more job.
+-- End a hold. Its row is kept for a while, because a job that was claimed just before the end is still postponed.
 update relet.hold set until_at = 0, next_at = relet.now_us()
 where name = :key and (until_at is null or until_at > relet.now_us());
 
@@ -108,6 +122,11 @@ where name = :key and (until_at is null or until_at > relet.now_us());
 select h.name, h.field, h.value, h.rate, h.reason, h.created_by, h.created_at, h.until_at, h.next_at,
        relet.now_us(), exists (select 1 from relet.scheduled s where s.breaker = h.name)
 from relet.hold h order by h.name;
+
+-- name: hold_active
+-- Return the holds that are in effect, without the texts that are not needed to check a claim.
+select h.name, h.field, '', h.rate, '', '', h.created_at, h.until_at, h.next_at
+from relet.hold h where h.until_at is null or h.until_at > relet.now_us();
 
 -- name: hold_advance
 -- Advance the time at which a throttling hold admits its next job. No row is changed if another worker has admitted
@@ -154,10 +173,15 @@ with found(job_id, at, kind, unit, amount) as materialized (
 select j.args, j.options, f.kind, f.unit, f.amount
 from found f cross join relet.job j where j.id = f.job_id and f.at >= :since_at;
 
--- name: cause_news
--- Return two values that change whenever an unresolved dead letter is added (primary key, backwards).
-select count(*), coalesce(max(d.failed_at), 0)
-from (select failed_at from relet.dead where resolved = 0 order by job_id desc limit :cap) d;
+-- name: cause_failures
+-- Return the latest unresolved dead letters that failed within a period (index dead_failed, backwards). Each error is
+-- cut to the length that its first line can have.
+select d.job_id, d.task, case when d.error like '{ "$encrypted"%' then d.error else substr(d.error, 1, 400) end, d.failed_at
+from (select job_id, error, failed_at, coalesce(task, (select j.task from relet.job j where j.id = job_id)) as task
+      from relet.dead where resolved = 0 and failed_at >= :since_at and failed_at <= :until_at
+      order by failed_at desc limit :cap) d
+where d.task is not null
+order by d.failed_at desc, d.job_id desc;
 
 -- name: cause_row
 select c.cause, c.first_at, c.last_at, c.returned_at, c.note, c.noted_by from relet.cause c where c.cause = :cause;

@@ -5,8 +5,9 @@
 select r.queue, r.rank, r.seq, r.task from relet.ready r where r.job_id = :job_id;
 
 -- name: awaited_parents
--- Return up to 20 open parents of a job, or unfinished members of a batch. The newest members come first, because the
--- finished ones are mostly old.
+-- Return up to 20 of each of these: the open parents of a job, the unfinished members of a batch, the child jobs of a
+-- flow, and the jobs that hold the order key or the keyed limit for which a job waits. The newest members come first,
+-- because the finished ones are mostly old. The test of `child_id` is written as in `waits_directly`.
 select * from (
     select e.parent_id from relet.edge e where e.child_id = :job_id and e.outcome is null limit 20
 ) parent
@@ -15,4 +16,18 @@ select * from (
     select m.job_id from relet.member m
     where m.batch_id = :job_id and not exists (select 1 from relet.finished f where f.job_id = m.job_id)
     order by m.job_id desc limit 20
-) member;
+) member
+union all
+select * from (
+    select s.child_id from relet.step s
+    where s.job_id = :job_id and s.state = 'open' and coalesce(s.child_id, s.job_id) <> s.job_id limit 20
+) child
+union all
+select l.job_id from relet.order_line l
+where l.key = (select w.order_key from relet.waiting w where w.job_id = :job_id) and l.job_id is not null
+union all
+select * from (
+    select s.job_id from relet.slot s
+    where s.limit_name = (select w.limit_name from relet.waiting w where w.job_id = :job_id)
+      and s.key = (select w.limit_key from relet.waiting w where w.job_id = :job_id) limit 20
+) holder;

@@ -26,35 +26,29 @@ select :child_id, :parent_id, :place, :need, :hold, null
 where :place < 0 or not exists (select 1 from relet.edge e where e.child_id = :child_id and e.place = :place)
 on conflict do nothing;
 
--- name: edge_up
--- Return what must end before this job or batch can end: the open parents of a job, or the members of a batch.
-select e.parent_id from relet.edge e where e.child_id = :child_id and e.outcome is null
-union all
-select m.job_id from relet.member m where m.batch_id = :child_id;
-
--- name: edge_open
--- Return the parent if the job is still waiting for it.
-select e.parent_id from relet.edge e where e.child_id = :child_id and e.parent_id = :parent_id and e.outcome is null;
-
--- name: edge_guard
--- Serialize the transactions that add dependencies to an existing job, because each first checks for a cycle. SQLite
--- has a single writer, so it needs no lock.
-select 1;
-
 -- name: edge_new
 -- Return the parent, unless the job already depends on it or it had ended by `:since_at`.
 select :parent_id
 where not exists (select 1 from relet.edge e where e.child_id = :child_id and e.parent_id = :parent_id)
   and not exists (select 1 from relet.finished f where f.job_id = :parent_id and f.finished_at <= :since_at)
-  and not exists (select 1 from relet.batch b where b.id = :parent_id and b.ended_at <= :since_at);
+  and not exists (select 1 from relet.batch b where b.id = :parent_id and b.ended_at <= :since_at and b.open <= 0);
 
 -- name: edge_places
 -- Return the lowest and highest position among the parents that callers have named for a job.
-select min(e.place), max(e.place) from relet.edge e where e.child_id = :job_id and e.place >= 0;
+select (select e.place from relet.edge e where e.child_id = :job_id and e.place >= 0 order by e.place limit 1),
+       (select e.place from relet.edge e where e.child_id = :job_id and e.place >= 0 order by e.place desc limit 1);
 
 -- name: edge_needs
--- Return the parents that callers have named for a job, each with the outcome that the job requires.
-select e.parent_id, e.need from relet.edge e where e.child_id = :job_id and e.place >= 0;
+-- Return the open parents that can cause a job to be skipped, each with the outcome that the job requires. The job's
+-- first two parents are returned too, which shows whether it has more than one.
+select e.parent_id, e.need from relet.edge e where e.child_id = :job_id and e.outcome is null and e.need <> 'end'
+union all
+select * from (
+    select e.parent_id, e.need from relet.edge e where e.child_id = :job_id and e.place >= 0 order by e.place limit 2) p;
+
+-- name: edge_need
+-- Return the outcome that a job requires of this parent, if a caller has named the parent.
+select e.parent_id, e.need from relet.edge e where e.child_id = :job_id and e.parent_id = :parent_id and e.place is distinct from -1;
 
 -- name: edge_loosen
 -- Relax an edge, so that the job still waits for this parent but runs regardless of its outcome.
@@ -62,8 +56,14 @@ update relet.edge set need = 'end', hold = 0 where child_id = :job_id and parent
 returning parent_id;
 
 -- name: edge_ahead
--- Return the earlier runs with the same unique key that a job is waiting for.
+-- Return the earlier runs with the same unique key that a job is waiting for although no caller has named them.
 select e.parent_id from relet.edge e where e.child_id = :job_id and e.place < 0 and e.outcome is null;
+
+-- name: edge_earlier_runs
+-- Return the same as `edge_ahead`, and also the runs with the job's unique key that a caller has named as parents.
+select e.parent_id from relet.edge e
+where e.child_id = :job_id and e.outcome is null and (e.place < 0 or exists (
+    select 1 from relet.unique_key k where k.job_id = e.parent_id and k.scope = :task and k.key >= :key and k.key < :key_end));
 
 -- name: edge_move
 -- Make the children that wait for a job wait for another job instead.
@@ -72,12 +72,14 @@ returning child_id;
 
 -- name: edge_has_viable_call
 -- Return a job that merges several calls if at least one call has no failed parent. The edges of one call share a block
--- of 65536 values of `place`.
-select distinct e.child_id from relet.edge e
-where e.child_id = :job_id and e.place >= 0 and not exists (
-    select 1 from relet.edge f
-    where f.child_id = e.child_id and f.place >= 0 and f.place / 65536 = e.place / 65536
-      and (f.need = 'success' and f.outcome <> 'succeeded' or f.need = 'failure' and f.outcome = 'succeeded'));
+-- of 65536 values of `place`. The newest call is checked first, because its parents usually end last.
+select e.child_id from relet.edge e
+where e.child_id = :job_id and e.place >= 0 and e.place % 65536 = 0 and (
+    select f.place from relet.edge f
+    where f.child_id = e.child_id and f.place between e.place and e.place + 65535
+      and (f.need = 'success' and f.outcome <> 'succeeded' or f.need = 'failure' and f.outcome = 'succeeded')
+    order by f.place limit 1) is null
+order by e.place desc limit 1;
 
 -- name: member_move
 -- Replace a job in its batch with another job.
@@ -110,7 +112,7 @@ on conflict do nothing;
 -- failure), return only children that wait for a failure. Children with `hold` keep waiting for a dead parent.
 select e.child_id, e.parent_id from relet.edge e
 where e.parent_id = :parent_id and e.outcome is null
-  and (:outcome <> 'failure' or e.need = 'failure') and not (e.hold = 1 and :outcome = 'dead')
+  and (:outcome <> 'failure' or e.need = 'failure') and not (e.hold = 1 and :outcome in ('dead', 'retryable'))
 order by e.child_id limit :most;
 
 -- name: waiting_lock
@@ -119,10 +121,10 @@ select w.job_id, w.flags from relet.waiting w where w.job_id = :job_id
 for update;
 
 -- name: edge_end
--- Record a parent's outcome on all its open edges. Edges with `hold` stay open for a dead parent, which may still be
--- retried and succeed.
-update relet.edge set outcome = :outcome
-where parent_id = :parent_id and outcome is null and not (hold = 1 and :outcome = 'dead')
+-- Record a parent's outcome on all its open edges. Edges with `hold` stay open for a dead job or a 'retryable' batch,
+-- which may still succeed after a retry.
+update relet.edge set outcome = case :outcome when 'retryable' then 'failed' else :outcome end
+where parent_id = :parent_id and outcome is null and not (hold = 1 and :outcome in ('dead', 'retryable'))
 returning child_id, parent_id, need, outcome;
 
 -- name: edge_fail
@@ -143,9 +145,10 @@ select w.job_id, w.run_at, w.queue, w.rank, w.task, w.needs, w.flags, w.epoch, w
 from relet.waiting w where w.job_id = :job_id and w.run_at > relet.now_us();
 
 -- name: free_ready
--- Copy an unblocked job from `waiting` to `ready`, unless `free_scheduled` has scheduled it.
+-- Copy an unblocked job from `waiting` to `ready`, unless `free_scheduled` has scheduled it. A flow that resumes after a
+-- wait goes to the front.
 insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
-select w.queue, w.rank, relet.next_seq(), w.job_id, w.task, w.needs, w.flags, w.epoch,
+select w.queue, w.rank, relet.next_seq() * case when w.flags & 2048 = 0 then 1 else -1 end, w.job_id, w.task, w.needs, w.flags, w.epoch,
        w.attempt, w.crashes, w.suspicions, w.releases, relet.now_us()
 from (values (:job_id)) e cross join relet.waiting w
 where w.job_id = e.column1 and not exists (select 1 from relet.scheduled s where s.job_id = w.job_id);
@@ -170,10 +173,6 @@ from relet.waiting w where w.job_id = :job_id;
 -- Close the open edges of a job that has ended while waiting.
 update relet.edge set outcome = 'moot' where child_id = :job_id and outcome is null;
 
--- name: edge_awaited
--- Return the job if any child is waiting for it.
-select e.parent_id from relet.edge e where e.parent_id = :job_id and e.outcome is null limit 1;
-
 -- name: job_options
 select j.id, j.options from relet.job j where j.id = :job_id;
 
@@ -185,9 +184,10 @@ where id = :batch_id
 returning id, open, dead + cancelled;
 
 -- name: batch_close
--- Mark a batch without open jobs as ended. Only the first call returns a row.
-update relet.batch set ended_at = relet.now_us() where id = :batch_id and open <= 0 and ended_at is null
-returning id, dead + cancelled;
+-- Mark a batch without open jobs as ended, and return the arguments of `batch_outcome`. It keeps the time at which it
+-- first ended.
+update relet.batch set ended_at = coalesce(ended_at, relet.now_us()) where id = :batch_id and open <= 0
+returning id, dead, cancelled + coalesce(abandoned, 0);
 
 -- name: batch_reopen
 -- Count a retried dead job as open again. A batch that has already ended stays ended.
@@ -210,12 +210,16 @@ select c.parent_id, c.outcome, c.past from relet.crowd c where c.parent_id = :pa
 for update;
 
 -- name: fan_out_exists
-select c.parent_id from relet.crowd c where c.parent_id = :parent_id;
+-- Return this job, or its batch, if it has children left to notify.
+select c.parent_id from relet.crowd c where c.parent_id = :parent_id
+union all
+select c.parent_id from relet.crowd c
+where c.parent_id = (select m.batch_id from relet.member m where m.job_id = :parent_id limit 1);
 
 -- name: fan_out_children
 -- Return the next chunk of children that still wait for a parent.
 select e.child_id from relet.edge e
-where e.parent_id = :parent_id and e.child_id > :past and e.outcome is null and not (e.hold = 1 and :outcome = 'dead')
+where e.parent_id = :parent_id and e.child_id > :past and e.outcome is null and not (e.hold = 1 and :outcome in ('dead', 'retryable'))
 order by e.child_id limit :limit;
 
 -- name: fan_out_advance
@@ -231,19 +235,29 @@ delete from relet.crowd where parent_id = :parent_id;
 -- Return the waiting jobs whose dependencies have not been resolved yet (index waiting_untold).
 select w.job_id, w.flags from relet.waiting w where w.told = 0 order by w.job_id limit :limit;
 
--- name: resolve_unique_keys
+-- name: unique_key_of
 select k.job_id, k.scope, k.key from relet.unique_key k where k.job_id = :job_id;
 
--- name: resolve_add_edge
--- Count one more open edge for a job that has not been resolved yet.
-update relet.waiting set edges = edges + 1 where job_id = :child_id and told = 0;
+-- name: next_run_edge
+-- Make a locked waiting job wait for an earlier run with its unique key, unless it already does. Return a row if it now
+-- has one more open edge.
+insert into relet.edge (child_id, parent_id, place, need, hold, outcome) values (:child_id, :parent_id, -1, 'end', 0, null)
+on conflict (child_id, parent_id) do update set outcome = null where relet.edge.place < 0 and relet.edge.outcome is not null
+returning child_id;
+
+-- name: next_run_count
+-- Count an edge that `next_run_edge` has opened.
+update relet.waiting set edges = edges + 1, resolve_from = null where job_id = :job_id;
 
 -- name: resolve_again
 -- Mark a waiting job to be resolved again.
-update relet.waiting set told = 0 where job_id = :job_id;
+update relet.waiting set told = 0, resolve_from = null where job_id = :job_id;
 
 -- name: resolve_open_edges
-select e.child_id, e.parent_id from relet.edge e where e.child_id = :job_id and e.outcome is null;
+-- Return a job's open edges, without those that an earlier resolution has registered with their parents.
+select e.child_id, e.parent_id from relet.edge e
+where e.child_id = :job_id and e.outcome is null
+  and e.place >= coalesce((select w.resolve_from from relet.waiting w where w.job_id = :job_id), -1);
 
 -- The next statements search the state tables for a parent. Setting its PARENT flag (2) also locks the row, so the
 -- parent keeps its state until the commit. A parent that another transaction has locked is skipped.
@@ -263,7 +277,8 @@ select d.job_id from relet.dead d where d.job_id = :parent_id for update skip lo
 select f.job_id, f.outcome from relet.finished f where f.job_id = :parent_id;
 -- name: parent_lock_batch
 -- Lock a parent batch, so that its last job cannot close it before the commit.
-select b.id, b.ended_at, b.dead + b.cancelled from relet.batch b where b.id = :parent_id for update;
+select b.id, b.ended_at is not null and b.open <= 0, b.dead, b.cancelled + coalesce(b.abandoned, 0)
+from relet.batch b where b.id = :parent_id for update;
 -- name: parent_exists
 select j.id from relet.job j where j.id = :parent_id;
 
@@ -274,13 +289,13 @@ for update skip locked;
 
 -- name: edge_end_one
 -- Record a parent's outcome on the edge of one child.
-update relet.edge set outcome = :outcome
-where child_id = :child_id and parent_id = :parent_id and outcome is null and not (hold = 1 and :outcome = 'dead')
+update relet.edge set outcome = case :outcome when 'retryable' then 'failed' else :outcome end
+where child_id = :child_id and parent_id = :parent_id and outcome is null and not (hold = 1 and :outcome in ('dead', 'retryable'))
 returning child_id, parent_id, need, outcome;
 
 -- name: resolve_done
 -- Mark a job's dependencies as resolved, and return its number of open edges.
-update relet.waiting set told = 1 where job_id = :job_id returning job_id, edges;
+update relet.waiting set told = 1, resolve_from = null where job_id = :job_id returning job_id, edges;
 
 -- Consistency check: every waiting job must be waiting for something that can still happen.
 
@@ -317,14 +332,15 @@ where w.job_id > :past and w.job_id <= :least and w.told = 1 and (
           and not exists (select 1 from relet.ready p where p.job_id = e.parent_id)
           and not exists (select 1 from relet.running p where p.job_id = e.parent_id)
           and not exists (select 1 from relet.dead p where p.job_id = e.parent_id and e.hold = 1)
-          and not exists (select 1 from relet.batch p where p.id = e.parent_id and p.ended_at is null)
+          and not exists (select 1 from relet.batch p where p.id = e.parent_id and (
+              p.ended_at is null or p.open > 0 or e.hold = 1 and p.dead > 0 and p.cancelled = 0 and p.abandoned is null))
           and not exists (select 1 from relet.crowd p where p.parent_id = e.parent_id)))
 order by w.job_id;
 
 -- name: repair_edge_count
 -- Recount a job's open edges, and mark it to be resolved again.
 update relet.waiting
-set told = 0, limit_name = null, limit_key = null, line_place = null,
+set told = 0, resolve_from = null, limit_name = null, limit_key = null, line_place = null,
     edges = (select count(*) from relet.edge e where e.child_id = relet.waiting.job_id and e.outcome is null)
 where job_id = :job_id;
 
@@ -357,10 +373,9 @@ set open = :done, dead = :dead, cancelled = :cancelled, succeeded = total - :don
 where id = :batch_id;
 
 -- name: prune_batches
--- Return the batches that ended long enough ago and that no job is waiting for.
+-- Return the batches that ended long enough ago, that no job needs, and in which no retried job is open.
 select b.id from relet.batch b
-where b.ended_at < relet.now_us() - :older_us
-  and not exists (select 1 from relet.edge e where e.parent_id = b.id and e.outcome is null)
+where b.ended_at < relet.now_us() - :older_us and b.open <= 0 and not exists (relet.needed_by(b.id))
 order by b.id limit :limit;
 
 -- name: erase_members

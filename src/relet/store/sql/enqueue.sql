@@ -7,14 +7,14 @@ select q.name, case when q.reopen_at <= relet.now_us() then null else q.closed_b
 where q.name = :queue and (q.closed_at is not null and (q.reopen_at is null or q.reopen_at > relet.now_us()) or q.fair = 1);
 
 -- name: enqueue_job
-insert into relet.job (id, task, queue, priority, args, options, needs, created_at, trace)
-values (:id, :task, :queue, :priority, :args, :options, :needs, relet.now_us(), :trace)
+insert into relet.job (id, task, queue, priority, args, options, needs, created_at, trace, event_mark)
+values (:id, :task, :queue, :priority, :args, :options, :needs, relet.now_us(), :trace, relet.event_mark())
 on conflict do nothing;
 
 -- name: enqueue_job_if_key
 -- Insert the job only if it holds its unique key.
-insert into relet.job (id, task, queue, priority, args, options, needs, created_at, trace)
-select :id, :task, :queue, :priority, :args, :options, :needs, relet.now_us(), :trace
+insert into relet.job (id, task, queue, priority, args, options, needs, created_at, trace, event_mark)
+select :id, :task, :queue, :priority, :args, :options, :needs, relet.now_us(), :trace, relet.event_mark()
 where exists (select 1 from relet.unique_key k where k.scope = :task and k.key = :key and k.job_id = :id)
 on conflict do nothing;
 
@@ -62,11 +62,6 @@ where scope = :task and key = :key and job_id = :id
 -- name: unique_holder
 select k.job_id from relet.unique_key k where k.scope = :task and k.key = :key;
 
--- name: unique_last
--- Return the job that holds a unique key, or the last of its next runs if there are any.
-select k.job_id from relet.unique_key k
-where k.scope = :task and k.key >= :key and k.key < :key_end order by k.key desc limit 1;
-
 -- name: unique_known
 -- Return the job if it exists, which means that this enqueue repeats one that has succeeded.
 select j.id from relet.job j where j.id = :id;
@@ -80,7 +75,9 @@ select :new_id, k.job_id, k.key,
             when r.job_id is not null then 'ready'
             when u.job_id is not null then 'running' end,
        coalesce(w.flags, s.flags, r.flags, u.flags), coalesce(w.epoch, s.epoch, r.epoch, u.epoch),
-       coalesce(w.attempt, s.attempt, r.attempt, u.attempt), coalesce(w.run_at, s.run_at), u.claimed_at, j.created_at,
+       coalesce(w.attempt, s.attempt, r.attempt, u.attempt),
+       -- A job that a customer's hold or a circuit breaker has postponed has no due time of its own.
+       case when s.breaker is null then coalesce(w.run_at, s.run_at) end, u.claimed_at, j.created_at,
        relet.now_us(), j.options, j.args,
        (select count(*) from relet.control c where c.job_id = k.job_id and c.verb = 'cancel'),
        (select count(*) from relet.job m where m.id = :new_id),
@@ -95,19 +92,30 @@ where k.scope = :task and k.key >= :key and k.key < :key_end
 order by k.key desc limit 1;
 
 -- name: unique_beside
--- Return the other jobs with this unique key, including next runs, that have no dependency on or from this job.
+-- Return the other jobs with this unique key that have no dependency on or from this job, whose stored key is
+-- `:own_key`. A later run that is not resolved yet is omitted, because its own resolution finds this job.
 select k.job_id from relet.unique_key k
 where k.scope = :task and k.key >= :key and k.key < :key_end and k.job_id <> :job_id
+  and (k.key < :own_key or coalesce((select w.told from relet.waiting w where w.job_id = k.job_id), 1) = 1)
   and not exists (select 1 from relet.edge e where e.child_id = :job_id and e.parent_id = k.job_id)
   and not exists (select 1 from relet.edge e where e.child_id = k.job_id and e.parent_id = :job_id);
+
+-- name: unique_runs
+-- Return the jobs that have this unique key, with their stored keys, in the order in which they run.
+select k.job_id, k.key from relet.unique_key k where k.scope = :task and k.key >= :key and k.key < :key_end order by k.key;
+
+-- name: unique_rename
+update relet.unique_key set key = :key where job_id = :job_id;
 
 -- Statements that merge a new call into a job that holds the unique key and has not started. The caller has locked that
 -- job's state row.
 
 -- name: merge_waiting
--- Update a waiting job with the new call's values, add `:edges` dependencies, and mark it to be resolved again.
+-- Update a waiting job with the new call's values, add `:edges` dependencies, and mark its edges from the position
+-- `:place` on to be resolved.
 update relet.waiting
 set run_at = :run_at, flags = :flags, attempt = :attempt, edges = edges + :edges, told = case told when 2 then 2 else 0 end,
+    resolve_from = case when told = 1 or resolve_from > :place then :place else resolve_from end,
     limit_name = null, limit_key = null, line_place = null
 where job_id = :job_id;
 

@@ -1,8 +1,29 @@
 -- Deliver events and the outcomes of child jobs to the flows that wait for them. See `flows/delivery.py`.
 
+-- name: flow_mark
+-- The mark of the flow `f` with the job `j`, or null if it has none. An older command line that retries an undone flow
+-- starts a round without taking a new mark.
+case when coalesce(f.marked_round, 1) = coalesce(f.round, 1) then j.event_mark end;
+
+-- name: event_reaches
+-- Whether the event `e` was committed after the flow `f` with the job `j` was enqueued. Within one transaction the order
+-- of the calls decides. Without a mark, the clock decides.
+case when relet.flow_mark() is null then (e.said_at, e.id) > (f.since_at, f.job_id)
+     when e.tx = j.event_tx then coalesce(e.call_number, e.number) > j.event_mark
+     else e.number > j.event_mark end;
+
+-- name: event_is_for_wait
+-- Whether the wait `s` may receive the event `e`. A mailbox that has a cursor also receives events from before the mark.
+(relet.event_reaches()
+ or s.name <> e.name and exists (select 1 from relet.step c where c.job_id = s.job_id and c.round = 0 and c.name = s.name));
+
+-- name: record_position
+-- The position of the last event that the wait `s` has taken. Older code that answers a wait stores only the event's id.
+coalesce((select p.position from relet.event p where p.id = s.event_id), s.event_position);
+
 -- name: event_new
 -- Store an event. Its time (`said_at`) is later than the start of every flow that waits for it, even if the clock was
--- set back.
+-- set back. That serves flows without a mark, and older workers.
 insert into relet.event (id, name, value, said_at, said_by, told)
 values (:id, :name, :value, coalesce(
     (select max(coalesce(s.said_at, f.since_at)) + 1 from relet.step s join relet.flow f on f.job_id = s.job_id
@@ -12,59 +33,112 @@ on conflict do nothing;
 
 -- name: delivery_due
 -- Return whether there are undelivered events, and whether there are marked step records to process.
-select (select count(*) from (select 1 from relet.event e where e.told = 0 limit 1) e),
+select (select count(*) from (select 1 from relet.event e where e.delivered is null limit 1) e),
        (select count(*) from (select 1 from relet.step s where s.pending > 0 limit 1) s);
 
+-- name: event_without_position
+-- Return a row if a committed event has no position yet (index event_undelivered).
+select 1 from relet.event e where e.delivered is null and e.position is null limit 1;
+
+-- name: event_named_without_position
+-- Return a row if a committed event with this name has no position yet (index event_positions).
+select 1 from relet.event e where e.name = :event and e.position is null limit 1;
+
 -- name: event_undelivered
-select e.id from relet.event e where e.told = 0 order by e.id limit :limit;
+select e.id from relet.event e where e.delivered is null and e.position is not null order by e.number limit :limit;
 
 -- name: event_mark_delivered
-update relet.event set told = 1 where id = :id;
+update relet.event set told = 1, delivered = 1 where id = :id and position is not null;
 
 -- name: event_waits
--- Return the open waits that an event can answer (index step_waits). The flow must have existed when the event was
--- emitted, and the event must not be later than the wait's timeout.
+-- Return the open waits that an event can answer (index step_waits). The event must not be later than the wait's timeout.
 select s.job_id, s.round, s.name, s.key
 from relet.event e
-join relet.step s on s.name = e.name and s.kind = 'wait' and s.state = 'open'
+join relet.step s on s.name in (e.name, '$each:' || e.name) and s.kind = 'wait' and s.state = 'open'
 join relet.flow f on f.job_id = s.job_id and f.round = s.round
+join relet.job j on j.id = s.job_id
 where e.id = :id and e.said_at <= coalesce(s.due_at, e.said_at) and f.released = 0
-  and (e.said_at, e.id) > (coalesce(s.said_at, f.since_at), coalesce(s.event_id, f.job_id))
+  and (e.position is null or e.position > coalesce(s.event_position, 0)) and relet.event_is_for_wait()
   and (select x.job_id from relet.finished x where x.job_id = s.job_id) is null
 limit :limit;
 
 -- name: step_answer_event
--- Answer a wait with the earliest event that matches it (index event_named).
+-- Answer a wait with the first event that matches it (index event_positions). A position is never lower than its number,
+-- so the search can start at the mark. A mailbox must not skip an event, so it also takes a late event that precedes
+-- one that came in time.
 update relet.step
-set state = 'done', value = a.value, said_by = a.said_by, said_at = a.said_at, event_id = a.id, ended_at = relet.now_us(),
-    pending = :pending
-from (select e.id, e.value, e.said_by, e.said_at
-      from relet.step s join relet.flow f on f.job_id = s.job_id join relet.event e on e.name = :name
-      where s.job_id = :job_id and s.round = :round and s.name = :name and s.key = :key
-        and e.said_at <= coalesce(s.due_at, e.said_at)
-        and (e.said_at, e.id) > (coalesce(s.said_at, f.since_at), coalesce(s.event_id, f.job_id))
-      order by e.said_at, e.id limit 1) a
+set state = 'done', value = a.value, said_by = a.said_by, said_at = a.said_at, event_id = a.id, event_position = a.position,
+    ended_at = relet.now_us(), pending = :pending
+from (select e.id, e.value, e.said_by, e.said_at, e.position
+      from relet.step s join relet.flow f on f.job_id = s.job_id join relet.job j on j.id = :job_id
+      join relet.event e on e.name = :event and e.position > coalesce(s.event_position, relet.flow_mark(), 0)
+      where s.job_id = :job_id and s.round = :round and s.name = :name and s.key = :key and s.state = 'open'
+        and relet.event_is_for_wait()
+        and (e.said_at <= coalesce(s.due_at, e.said_at) or s.name <> e.name and exists (
+            select 1 from relet.event l where l.name = e.name and l.position > e.position and l.said_at <= s.due_at))
+      order by e.position limit 1) a
 where job_id = :job_id and round = :round and name = :name and key = :key and state = 'open'
 returning event_id;
+
+-- name: wait_start_after
+-- Make a new wait continue after a cursor, or after the previous record of its mailbox. Older emitters read `said_at`.
+update relet.step set event_position = p.position, said_at = p.said_at, event_id = p.event_id
+from (select s.event_position as position, s.said_at, s.event_id from relet.step s
+      where s.job_id = :job_id and s.round = :n and s.name = :name and s.key = :previous_key) p
+where job_id = :job_id and round = :round and name = :name and key = :key and state = 'open' and event_position is null;
+
+-- name: wait_position
+-- Return the position of the event that has answered a wait, if one has.
+select coalesce(relet.record_position(), 0), s.name from relet.step s
+where s.job_id = :job_id and s.round = :round and s.name = :name and s.key = :key and s.value is not null;
+
+-- name: wait_mark_winner
+update relet.step set task = :task where job_id = :job_id and round = :round and name = :name and key = :key;
+
+-- name: wait_erase
+delete from relet.step where job_id = :job_id and round = :round and name = :name and key = :key;
+
+-- Statements that let a new child flow receive the events that reach its parent.
+
+-- name: events_share_mark
+update relet.job set event_mark = p.mark, event_tx = p.event_tx
+from (select relet.flow_mark() as mark, j.event_tx from relet.flow f join relet.job j on j.id = :job_id where f.job_id = :job_id) p
+where id = :child_id;
+
+-- name: events_share_start
+insert into relet.flow (job_id, round, since_at, released, round_mark)
+select :child_id, 1, f.since_at, 0, f.round_mark from relet.flow f where f.job_id = :job_id
+on conflict do nothing;
+
+-- name: events_share_cursors
+-- Copy the cursors of waits, so that the child does not receive the events that its parent's last round has used.
+insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, tries, doubt, pending, error_kind, error, stack,
+                        event_position, said_at, event_id)
+select :child_id, 0, c.name, '', 0, 'wait', 'done', c.started_at, 0, 0, 0, '', '', '', c.event_position, c.said_at, c.event_id
+from relet.step c where c.job_id = :job_id and c.round = 0 and c.name not like '$each:%'
+on conflict do nothing;
 
 -- name: step_answer_child
 -- Answer the step record of a child job with the job's outcome, if it has ended (index step_children). `doubt` is set
 -- if a run was interrupted and so may have had its effect. `:job_id` selects one flow, or every flow if it is the
--- child's own id.
+-- child's own id. A child flow that died without giving up counts as a defect, also if it passed its deadline.
 update relet.step
 set state = case when a.ended = '' then 'done' else 'failed' end, error_kind = a.ended, value = a.result, error = a.error,
-    stack = a.stack, tries = a.attempt, ended_at = a.at, pending = 2,
+    stack = a.stack, tries = a.attempt, ended_at = a.at, pending = 2, result_no = null, defect = nullif(a.defect, 0),
     doubt = case when exists (
         select 1 from relet.attempt t
         where t.job_id = :child_id and t.outcome in ('lost', 'timeout', 'release', 'cancel', 'crash', 'child_died', 'deadline'))
         then 1 else 0 end
 from (select case when e.outcome = 'succeeded' then '' else 'JobCancelled' end as ended, e.result,
-             coalesce(e.error, '') as error, '' as stack, e.attempt, e.finished_at as at
+             coalesce(e.error, '') as error, '' as stack, e.attempt, e.finished_at as at, 0 as defect
       from relet.finished e where e.job_id = :child_id
       union all
-      select 'JobFailed', null, d.error, d.stack, d.attempt, d.failed_at from relet.dead d where d.job_id = :child_id
+      select 'JobFailed', null, d.error, d.stack, d.attempt, d.failed_at,
+             case when d.reason <> 'rejected' and exists (select 1 from relet.flow f where f.job_id = :child_id) then 1
+                  else coalesce(d.defect, 0) end
+      from relet.dead d where d.job_id = :child_id
       union all
-      select 'JobCancelled', null, 'it was deleted', '', 0, relet.now_us()
+      select 'JobCancelled', null, 'it was deleted', '', 0, relet.now_us(), 0
       where not exists (select 1 from relet.job j where j.id = :child_id)) a
 where child_id = :child_id and state = 'open' and :job_id in (job_id, child_id)
 returning child_id;
@@ -99,19 +173,5 @@ update relet.step set pending = 0 where job_id = :job_id and round = :round and 
 -- Make a scheduled flow due now.
 update relet.scheduled set run_at = relet.now_us() where job_id = :job_id and run_at > relet.now_us();
 
--- name: event_horizon
--- Return the creation time of the oldest unfinished or dead job. That job may still wait for any event emitted since.
-select min((select j.created_at from relet.job j where j.id = o.job_id)) from (
-    select (select p.job_id from relet.waiting p order by p.job_id limit 1) as job_id
-    union all select (select p.job_id from relet.scheduled p order by p.job_id limit 1)
-    union all select (select p.job_id from relet.ready p order by p.job_id limit 1)
-    union all select (select p.job_id from relet.running p order by p.job_id limit 1)
-    union all select (select p.job_id from relet.dead p order by p.job_id limit 1)) o;
-
--- name: event_oldest
--- Among the oldest events, return the ones that were emitted more than `:older_us` ago.
-select o.id, o.said_at from (select e.id, e.said_at from relet.event e order by e.id limit :limit) o
-where o.said_at < relet.now_us() - :older_us;
-
--- name: erase_event
-delete from relet.event where id = :id;
+-- name: flow_requirements
+update relet.job set needs = :needs where id = :job_id;

@@ -17,6 +17,9 @@ on conflict do nothing;
 -- name: flow_flag
 update relet.running set flags = flags | :flags where job_id = :job_id;
 
+-- name: flow_progress_set
+update relet.flow set percent = :percent, message = :message where job_id = :job_id;
+
 -- name: flow_reset
 -- Reset a running flow's counts of failures, crashes and lost sessions.
 update relet.running set attempt = 0, crashes = 0, suspicions = 0 where job_id = :job_id;
@@ -25,25 +28,28 @@ update relet.running set attempt = 0, crashes = 0, suspicions = 0 where job_id =
 -- Insert or update a step record. A record that is done or failed is not changed. A time of 0 means null, and so does
 -- the flow's own id as `:child_id` or `:batch_id`.
 insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, due_at, tries, doubt, task, args,
-                        undo, child_id, batch_id, value, error_kind, error, stack, pending)
+                        undo, child_id, batch_id, value, error_kind, error, stack, pending, result_no, defect)
 values (:job_id, :round, :name, :key, :seq, :kind, :state, :started_at, nullif(:ended_at, 0), nullif(:due_at, 0), :tries,
         :doubt, :task, :args, :undo, nullif(:child_id, :job_id), nullif(:batch_id, :job_id), :value, :error_kind, :error,
-        :stack, :pending)
+        :stack, :pending, nullif(:result_no, 0), nullif(:defect, 0))
 on conflict (job_id, round, name, key) do update
 set kind = excluded.kind, state = excluded.state, ended_at = excluded.ended_at, due_at = excluded.due_at,
     tries = excluded.tries, doubt = excluded.doubt, task = excluded.task, args = excluded.args, undo = excluded.undo,
     child_id = excluded.child_id, batch_id = excluded.batch_id, value = excluded.value, error_kind = excluded.error_kind,
-    error = excluded.error, stack = excluded.stack, pending = excluded.pending
+    error = excluded.error, stack = excluded.stack, pending = excluded.pending, result_no = excluded.result_no,
+    defect = excluded.defect
 where relet.step.state = 'open';
 
 -- name: step_done
 -- A shorter form of `step_write` for the common case: a step without an undo has succeeded on its first try.
 insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, ended_at, tries, doubt, task, value,
-                        error_kind, error, stack, pending)
-select column1, column2, column3, column4, column5, 'step', 'done', column6, relet.now_us(), 0, 0, column7, column8, '', '', '', 0
-from (values (:job_id, :round, :name, :key, :seq, :started_at, :task, :value)) where true
+                        error_kind, error, stack, pending, result_no)
+select column1, column2, column3, column4, column5, 'step', 'done', column6, relet.now_us(), 0, 0, column7, column8, '', '', '', 0,
+       nullif(column9, 0)
+from (values (:job_id, :round, :name, :key, :seq, :started_at, :task, :value, :result_no)) where true
 on conflict (job_id, round, name, key) do update
-set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, task = excluded.task, value = excluded.value
+set kind = 'step', state = 'done', ended_at = excluded.ended_at, due_at = null, task = excluded.task, value = excluded.value,
+    result_no = excluded.result_no, defect = null
 where relet.step.state = 'open';
 
 -- name: step_lock
@@ -54,13 +60,34 @@ for update;
 -- Mark a failed step as the cause of the flow's failure, so that a retry of the flow reopens it.
 update relet.step set fatal = 1 where job_id = :job_id and round = :round and name = :name and key = :key;
 
+-- name: step_number
+-- Give a finished record its position in the order in which the flow receives its results.
+update relet.step set result_no = :result_no
+where job_id = :job_id and round = :round and name = :name and key = :key and state <> 'open';
+
+-- name: step_abandon
+-- Delete an open record, because the flow's code has cancelled the branch that waited for it.
+delete from relet.step where job_id = :job_id and round = :round and name = :name and key = :key and state = 'open';
+
+-- name: step_child_claims
+-- Return how many times a waiting, scheduled or ready child job has been claimed, and its options.
+select j.id, coalesce((select p.epoch from relet.waiting p where p.job_id = j.id),
+                      (select p.epoch from relet.scheduled p where p.job_id = j.id),
+                      (select p.epoch from relet.ready p where p.job_id = j.id)), j.options
+from relet.job j where j.id = :job_id;
+
 -- name: step_refuse
--- Reopen a wait because the event's value was rejected, at most once per event. `said_at` and `event_id` are kept, so
+-- Reopen a wait because the event's value was rejected, at most once per event. The event's position is kept, so
 -- only a later event can answer the wait now.
 update relet.step
 set state = 'open', value = null, ended_at = null, said_by = '', tries = :tries, error_kind = :error_kind, error = :error,
-    args = :args, pending = 1
+    args = :args, pending = 1, result_no = null,
+    event_position = coalesce((select e.position from relet.event e where e.id = relet.step.event_id), event_position)
 where job_id = :job_id and round = :round and name = :name and key = :key and tries < :tries;
+
+-- name: flow_queue
+-- Return a flow's queue, and its options, which name the flow that waits for it.
+select j.queue, j.options from relet.job j where j.id = :job_id;
 
 -- The undo job is a child that waits for its flow to fail. It is held back while the flow is dead and could still be
 -- retried.
@@ -91,13 +118,20 @@ from relet.job j where j.id = :id;
 -- name: undo_edge
 insert into relet.edge (child_id, parent_id, place, need, hold, outcome) values (:id, :job_id, 0, 'failure', 1, null);
 
--- name: undo_needed
--- Return the flow if any step or child job that has an undo may have had its effect.
-select f.job_id from relet.flow f
-where f.job_id = :job_id and exists (
+-- name: has_steps_to_undo
+-- Whether a step or child job of the flow `f` has an undo and may have had its effect, or a child flow has died with
+-- its undo job held.
+exists (
     select 1 from relet.step s
-    where s.job_id = f.job_id and s.round = f.round and s.undo is not null
-      and (s.state = 'done' or s.value is not null or s.doubt = 1 or s.state = 'open' and s.due_at is null));
+    where s.job_id = f.job_id and s.round = f.round and (
+        s.undo is not null
+        and (s.state = 'done' or s.value is not null or s.doubt = 1 or s.state = 'open' and s.due_at is null)
+        or s.defect = 1 and s.value is null
+        and (select c.undo_id from relet.flow c where c.job_id = s.child_id and c.released = 0) is not null));
+
+-- name: undo_needed
+-- Return the flow if it has something to undo.
+select f.job_id from relet.flow f where f.job_id = :job_id and relet.has_steps_to_undo();
 
 -- name: undo_unhold
 -- Stop holding back the undo job, so that the flow's dead state counts as the failure that it waits for.
@@ -112,17 +146,23 @@ update relet.flow set released = 1 where job_id = :job_id;
 
 -- name: flow_gave_up
 -- Return a row if the flow of this child job was cancelled or undone, including a flow that has since restarted without
--- this child.
+-- this child. A round that `flow.again` has started has a `round_mark`, and does not count as a restart. The same
+-- goes for a flow that has reset the record of this child.
 select 1 from relet.flow f
 where f.job_id = :job_id and f.undoes is null and (
     f.released > 0
     or (select e.outcome from relet.finished e where e.job_id = f.job_id) = 'cancelled'
-    or f.round > 1 and not exists (
-        select 1 from relet.step s where s.job_id = f.job_id and s.round = f.round and s.child_id = :child_id));
+    or f.round > 1 and f.round_mark is null and not exists (
+        select 1 from relet.step s where s.job_id = f.job_id and s.round = f.round and s.child_id = :child_id)
+    or f.reset_round = f.round and not exists (
+        select 1 from relet.step s where s.job_id = f.job_id and s.round > 0 and s.child_id = :child_id));
 
 -- name: flow_next_round
 -- Start a new round of a flow that was undone. The step records of earlier rounds no longer apply.
-update relet.flow set round = round + 1, since_at = relet.now_us(), undo_id = null, released = 0 where job_id = :job_id;
+update relet.flow
+set round = round + 1, marked_round = round + 1, round_mark = null, since_at = relet.now_us(), undo_id = null, released = 0,
+    percent = null, message = null
+where job_id = :job_id;
 
 -- name: flow_without_undo
 update relet.flow set undo_id = null where job_id = :job_id;
@@ -135,14 +175,15 @@ for update;
 
 -- name: step_recovered
 -- Mark as done the records of child jobs that made the flow fail but have succeeded since. See `step_answer_again`.
-update relet.step set state = 'done', fatal = 0, error_kind = '', error = '', stack = ''
+update relet.step set state = 'done', fatal = 0, error_kind = '', error = '', stack = '', result_no = null, defect = null
 where job_id = :job_id and round = :round and state = 'failed' and fatal = 1 and value is not null;
 
 -- name: step_reopen
 -- Reopen, with fresh tries, the steps that made the flow fail and the child jobs that have failed since. A child job
 -- that was cancelled or deleted loses its id, so that it is enqueued again.
 update relet.step
-set state = 'open', fatal = 0, tries = 0, ended_at = null, due_at = relet.now_us(), pending = 1,
+set state = 'open', fatal = 0, tries = 0, ended_at = null, due_at = relet.now_us(), pending = 1, result_no = null,
+    defect = null,
     child_id = (select j.id from relet.job j where j.id = relet.step.child_id and relet.step.error_kind = 'JobFailed')
 where job_id = :job_id and round = :round and state = 'failed' and fatal = 1
 returning child_id;
@@ -155,15 +196,11 @@ update relet.step set due_at = null, fatal = 0 where job_id = :job_id and state 
 -- Cleanup.
 
 -- name: undo_idle
--- Return the held undo jobs of dead flows that were resolved long enough ago and have nothing to undo (see
--- `undo_needed`).
+-- Return the held undo jobs of dead flows that were resolved long enough ago and have nothing to undo.
 select (select f.undo_id from relet.flow f where f.job_id = d.job_id) from relet.dead d
 where d.resolved = 1 and d.resolved_at < relet.now_us() - :older_us and (
     select w.job_id from relet.flow f join relet.waiting w on w.job_id = f.undo_id
-    where f.job_id = d.job_id and f.released = 0 and not exists (
-        select 1 from relet.step s
-        where s.job_id = f.job_id and s.round = f.round and s.undo is not null
-          and (s.state = 'done' or s.value is not null or s.doubt = 1 or s.state = 'open' and s.due_at is null))) is not null
+    where f.job_id = d.job_id and f.released = 0 and not relet.has_steps_to_undo()) is not null
 order by d.job_id limit :limit
 for update skip locked;
 
@@ -199,7 +236,7 @@ where s.job_id > :past and s.job_id <= :least and s.state = 'open' and s.child_i
 -- Queries for reading flows.
 
 -- name: flow_one
-select f.job_id, j.task, j.queue, j.created_at, f.round, f.undo_id, f.undoes, f.released
+select f.job_id, j.task, j.queue, j.created_at, f.round, f.undo_id, f.undoes, f.released, f.round_at, f.reset_round
 from relet.flow f join relet.job j on j.id = f.job_id where f.job_id = :job_id and j.id = :job_id;
 
 -- name: flow_page
@@ -211,15 +248,17 @@ where f.job_id < :before and f.undoes is null
   and (:name_like = '' or exists (
       select 1 from relet.step s
       where s.job_id = f.job_id and s.round = f.round and s.kind = 'wait' and s.state = 'open'
-        and lower(s.name) like lower(:name_like) escape '!'))
+        and (lower(s.name) like lower(:name_like) escape '!' or lower(s.name) like '$each:' || lower(:name_like) escape '!')))
 order by f.job_id desc limit :limit;
 
 -- name: step_all
 select s.job_id, s.round, s.name, s.key, s.seq, s.kind, s.state, s.started_at, s.ended_at, s.due_at, s.tries, s.doubt,
-       s.task, s.args, s.undo, s.child_id, s.batch_id, s.value, s.error_kind, s.error, s.stack, s.said_by
-from relet.step s where s.job_id = :job_id and (:state = '' or s.state = :state);
+       s.task, s.args, s.undo, s.child_id, s.batch_id, s.value, s.error_kind, s.error, s.stack, s.said_by,
+       coalesce(s.result_no, 0), coalesce(s.defect, 0)
+from relet.step s where s.job_id = :job_id and s.round > 0 and (:state = '' or s.state = :state);
 
 -- name: step_one
 select s.job_id, s.round, s.name, s.key, s.seq, s.kind, s.state, s.started_at, s.ended_at, s.due_at, s.tries, s.doubt,
-       s.task, s.args, s.undo, s.child_id, s.batch_id, s.value, s.error_kind, s.error, s.stack, s.said_by
+       s.task, s.args, s.undo, s.child_id, s.batch_id, s.value, s.error_kind, s.error, s.stack, s.said_by,
+       coalesce(s.result_no, 0), coalesce(s.defect, 0)
 from relet.step s where s.job_id = :job_id and s.round = :round and s.name = :name and s.key = :key;

@@ -116,7 +116,12 @@ select j.id, j.task, j.queue, j.priority,
        f.result,
        -- For a job that is waiting to run again, this is the error of its last run.
        case when f.outcome = 'succeeded' then null else coalesce(d.error, f.error, a.error) end,
-       u.percent, u.message, c.reason,
+       -- A flow keeps its progress while it waits.
+       coalesce(u.percent, case when f.job_id is null and d.job_id is null then (
+           select p.percent from relet.flow p where p.job_id = j.id) end),
+       coalesce(u.message, case when f.job_id is null and d.job_id is null then (
+           select p.message from relet.flow p where p.job_id = j.id) end),
+       c.reason,
        coalesce(u.ready_at, f.ready_at, case when d.job_id is not null then a.ready_at end)
 from page
 cross join relet.job j -- The cross join forces this join order on SQLite.

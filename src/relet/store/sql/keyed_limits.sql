@@ -30,7 +30,8 @@ returning limit_name, key, job_id, units,
 -- name: gate_refill
 -- Return the first waiters of a key, as many as slots were just freed, and whether each can simply take over a freed
 -- slot. That requires that the key was full and is not paused, that its rates have capacity even if every stored
--- counter still counts, and that the job is due and needs only one unit of this one key.
+-- counter still counts, and that the job is due and needs exactly one unit of this one key. A flow that
+-- resumes (flag 2048) needs none.
 select w.limit_name, w.limit_key, w.job_id, w.epoch,
        (select r.concurrency = :most + (select count(*) from relet.slot s where s.limit_name = :limit_name and s.key = :key)
                and max(coalesce(r.paused_until, 0), coalesce(g.paused_until, 0)) <= relet.now_us()
@@ -41,7 +42,7 @@ select w.limit_name, w.limit_key, w.job_id, w.epoch,
                        + (select total(t.units) from relet.tally t
                           where t.limit_name = :limit_name and t.key = :key and t.window_us = json_extract(e.value, '$[1]'))))
         from relet.limit_rule r cross join relet.gate g where r.name = :limit_name and g.limit_name = :limit_name and g.key = :key)
-       and w.flags & 64 = 0 and coalesce(w.run_at, 0) <= relet.now_us()
+       and w.flags & (64 | 2048) = 0 and coalesce(w.run_at, 0) <= relet.now_us()
        and not exists (select 1 from relet.queue q where q.name = w.queue and q.fair = 1)
        and instr(j.options, '"gates":[' || json_array(:limit_name, :key, 1) || ']') > 0
 from relet.waiting w cross join relet.job j
@@ -57,9 +58,12 @@ update relet.slot set epoch = -1 - epoch where job_id = :job_id and epoch >= 0;
 -- Return a page of the slots that `slot_leave` has marked.
 select s.limit_name, s.key, s.job_id from relet.slot s where s.epoch < 0 order by s.job_id limit :limit;
 
--- name: slot_marked
--- Return the job if its slots are still marked by `slot_leave`.
-select s.job_id from relet.slot s where s.job_id = :job_id and s.epoch < 0;
+-- name: slot_free_marked
+-- Free one slot if it is still marked by `slot_leave`. Return it with the job's start time, as `slot_free` does.
+delete from relet.slot where limit_name = :limit_name and key = :key and job_id = :job_id and epoch < 0
+returning limit_name, key, units, coalesce(
+    (select f.started_at from relet.finished f where f.job_id = relet.slot.job_id and f.epoch > -1 - relet.slot.epoch),
+    (select max(a.started_at) from relet.attempt a where a.job_id = relet.slot.job_id and a.epoch > -1 - relet.slot.epoch));
 
 -- name: gate_candidates
 -- Return the job, with its options, if only its keyed limits still block it.

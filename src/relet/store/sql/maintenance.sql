@@ -5,7 +5,7 @@
 -- are left to `promote_special`. Both statements see the same rows, because SQLite has a single writer.
 insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
 -- A flow that resumes has already waited, so it goes to the front.
-select d.queue, d.rank, relet.next_seq() * case when d.flags & 512 = 0 then 1 else -1 end,
+select d.queue, d.rank, relet.next_seq() * case when d.flags & (512 | 2048) = 0 then 1 else -1 end,
        d.job_id, d.task, d.needs, d.flags, d.epoch,
        d.attempt, d.crashes, d.suspicions, d.releases, relet.now_us()
 from (select * from relet.scheduled where run_at <= relet.now_us() order by run_at, job_id limit :limit) d
@@ -49,12 +49,10 @@ update relet.queue set closed_at = null, closed_by = null, close_reason = null, 
 where reopen_at is not null and reopen_at <= relet.now_us();
 
 -- name: prune_finished
--- Return the jobs that finished long enough ago, oldest id first. A job with an unfinished child is kept, because the
--- child may need its result.
+-- Return the jobs that finished long enough ago, oldest id first. A job that another job still needs is kept.
 select f.job_id from relet.finished f
 where f.finished_at < relet.now_us() - :older_us
-  and not exists (select 1 from relet.edge e where e.parent_id = f.job_id
-                  and not exists (select 1 from relet.finished c where c.job_id = e.child_id))
+  and not exists (relet.needed_by(f.job_id))
 order by f.job_id limit :limit;
 
 -- name: prune_dead
@@ -63,8 +61,7 @@ order by f.job_id limit :limit;
 select d.job_id from relet.dead d
 where d.resolved = 1 and d.resolved_at < relet.now_us() - :older_us
   and not exists (select 1 from relet.order_line l where l.job_id = d.job_id)
-  and not exists (select 1 from relet.edge e where e.parent_id = d.job_id
-                  and not exists (select 1 from relet.finished c where c.job_id = e.child_id))
+  and not exists (relet.needed_by(d.job_id))
 order by d.job_id limit :limit
 for update skip locked;
 

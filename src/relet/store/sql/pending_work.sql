@@ -14,6 +14,8 @@ select
                and (select 1 from relet.scheduled s where s.breaker = b.name limit 1) = 1),
     -- SCHEDULES. If `settled_until` is more than a minute ahead, the clock was set back.
     exists (select 1 from relet.schedule s where s.untold = 1)
+    or exists (select 1 from relet.schedule s
+               where s.next_at <= (select at from soon) and s.paused_at is null and s.disabled_by = 'relet')
     or exists (select 1 from relet.schedule s where s.paused_at is null and s.disabled_at is null and (
         s.pending_at is not null or s.next_at <= (select at from soon)
         or s.next_at is not null and s.settled_until > (select at from soon) - :soon_us + 60000000)),
@@ -29,14 +31,14 @@ select
     -- LINES
     exists (select 1 from relet.order_line),
     -- FLOWS
-    exists (select 1 from relet.event e where e.told = 0) or exists (select 1 from relet.step s where s.pending > 0),
+    exists (select 1 from relet.event e where e.delivered is null) or exists (select 1 from relet.step s where s.pending > 0),
     -- WAITING
     exists (select 1 from relet.waiting) or exists (select 1 from relet.slot)
     or exists (select 1 from relet.batch b where b.ended_at is null),
     -- ENDS
     (select ends from lately),
     -- DEAD
-    exists (select 1 from relet.dead),
+    exists (select 1 from relet.dead d where d.resolved = 0 and d.failed_at > (select at from soon) - 180000000),
     -- MUTED
     (select ends from lately) and exists (select 1 from relet.muted),
     -- HOLDS
@@ -47,6 +49,8 @@ select
     exists (select 1 from relet.budget_use u where u.untold is not null),
     -- WEBHOOKS
     exists (select 1 from relet.outbox) or exists (select 1 from relet.ready r where r.queue = :webhook_queue),
+    -- INBOX
+    relet.inbox_has_rows(),
     -- ASKED
     :session_id is not null and (
         exists (select 1 from relet.breaker b where b.opened_at is not null)

@@ -54,14 +54,18 @@ select s.name from relet.schedule s where s.name = :schedule
 for update;
 
 -- name: schedule_due
--- Lock and return the schedules that are due or wait for other schedules (indexes schedule_due, schedule_pending). A
--- schedule that another worker is firing is skipped. If `settled_until` is more than a minute ahead, the clock was set
+-- Lock and return the schedules that are due, must be checked for a trial run, or wait for other schedules (indexes
+-- schedule_due, schedule_trial, schedule_pending).
+-- A schedule that another worker is firing is skipped. If `settled_until` is more than a minute ahead, the clock was set
 -- back, and the next due time must be computed again.
 select s.name from relet.schedule s
 where s.name in (
     select d.name from relet.schedule d
     where (d.next_at <= relet.now_us() or d.settled_until > relet.now_us() + 60000000)
       and d.paused_at is null and d.disabled_at is null
+    union all
+    select t.name from relet.schedule t
+    where t.next_at <= relet.now_us() and t.paused_at is null and t.disabled_by = 'relet'
     union all
     select p.name from relet.schedule p
     where p.pending_at is not null and p.paused_at is null and p.disabled_at is null)
@@ -70,9 +74,12 @@ limit :limit
 for update skip locked;
 
 -- name: schedule_next
--- Return the earliest next due time, the current time, and the number of automatically disabled schedules that must be
--- reported at once.
-select min(case when s.settled_until > relet.now_us() + 60000000 then relet.now_us() else s.next_at end), relet.now_us(),
+-- Return the earliest next due time, the earliest check for a trial run, the current time, and the number of
+-- automatically disabled schedules that must be reported at once.
+select min(case when s.settled_until > relet.now_us() + 60000000 then relet.now_us() else s.next_at end),
+       (select min(t.next_at) from relet.schedule t
+        where t.next_at is not null and t.paused_at is null and t.disabled_by = 'relet'),
+       relet.now_us(),
        (select count(*) from relet.schedule u where u.untold = 1)
 from relet.schedule s
 where s.next_at is not null and s.paused_at is null and s.disabled_at is null;
@@ -99,6 +106,10 @@ select s.name, s.successes from relet.schedule s where s.name = :schedule;
 update relet.schedule
 set settled_until = :settled_at, next_at = :next_at, pending_at = :pending_at, previous_at = :previous_at, missed = :missed
 where name = :schedule;
+
+-- name: schedule_set_check
+-- Store when a schedule that failures have disabled must be checked for a trial run.
+update relet.schedule set next_at = :next_at where name = :schedule;
 
 -- name: schedule_fired
 -- Record that a schedule has fired, with the success counts of its dependencies at that time (`seen`).
@@ -195,8 +206,10 @@ where job_id = :job_id and session_id = :session_id and epoch = :epoch and attem
 
 -- name: pass_record
 -- Add successful passes to a schedule, unless the run has ended meanwhile. The outcome of an ended run takes
--- precedence.
-update relet.schedule set successes = successes + :n, failures = 0, success_at = relet.now_us()
+-- precedence. If failures have disabled the schedule, it is checked at once.
+update relet.schedule
+set successes = successes + :n, failures = 0, success_at = relet.now_us(),
+    next_at = case when disabled_by = 'relet' then relet.now_us() else next_at end
 where name = :schedule
   and exists (select 1 from relet.firing f where f.job_id = :job_id and f.schedule = :schedule and f.ended_at is null);
 
@@ -211,14 +224,19 @@ returning schedule, job_id, outcome;
 update relet.firing set ended_at = null, outcome = null where job_id = :job_id;
 
 -- name: schedule_succeeded
+-- Count a successful run. If failures have disabled the schedule, it is checked at once, and may be enabled again.
 update relet.schedule
-set successes = successes + 1, failures = 0, ended_at = relet.now_us(), success_at = relet.now_us()
+set successes = successes + 1, failures = 0, ended_at = relet.now_us(), success_at = relet.now_us(),
+    next_at = case when disabled_by = 'relet' then relet.now_us() else next_at end
 where name = :schedule;
 
 -- name: schedule_failed
--- Count a failed run, and disable the schedule when it reaches `max_failures` failures in a row.
+-- Count a failed run, and disable the schedule when it reaches `max_failures` failures in a row. A schedule that is
+-- disabled in this way is checked at once, which plans its next trial run.
 update relet.schedule
 set failures = failures + 1, ended_at = relet.now_us(), failure_at = relet.now_us(),
+    next_at = case when disabled_by = 'relet' or disabled_at is null and failures + 1 >= max_failures
+                   then relet.now_us() else next_at end,
     error = (select d.error from relet.dead d where d.job_id = :job_id),
     disabled_at = case when disabled_at is null and failures + 1 >= max_failures then relet.now_us() else disabled_at end,
     disabled_by = case when disabled_at is null and failures + 1 >= max_failures then 'relet' else disabled_by end,

@@ -48,9 +48,15 @@ set renewed_at = relet.now_us(), lease_us = :lease_us, boot = relet.boot(), leas
     turned_at = :turned_at
 where id = :session_id and ended_at is null and boot = relet.boot();
 
+-- name: session_set_tasks
+update relet.session set tasks = :tasks, queues = :queues where id = :session_id and ended_at is null;
+
 -- name: session_update_stats
 -- Store a worker's statistics between two lease renewals.
 update relet.session set busy = :busy, done = :done, failed = :failed, dead = :dead where id = :session_id and ended_at is null;
+
+-- name: session_set_offers
+update relet.session set offers = :offers where id = :session_id and ended_at is null;
 
 -- name: session_extend_lease
 -- Extend the lease on behalf of a worker that cannot renew it itself. Its statistics are not changed, and a lapsed

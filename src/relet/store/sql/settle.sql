@@ -31,17 +31,18 @@ from relet.running r where r.job_id = :job_id and r.session_id = :session_id and
 
 -- name: settle_dead
 -- Record a running job as dead.
-insert into relet.dead (job_id, epoch, session_id, reason, error, stack, attempt, crashes, failed_at, resolved, task, queue)
+insert into relet.dead (job_id, epoch, session_id, reason, error, stack, attempt, crashes, failed_at, resolved, task, queue,
+                        defect)
 select r.job_id, r.epoch, r.session_id, :reason, :error, :stack, :attempt, :crashes, relet.now_us(), 0,
-       (select j.task from relet.job j where j.id = r.job_id), r.queue
+       (select j.task from relet.job j where j.id = r.job_id), r.queue, nullif(:defect, 0)
 from relet.running r where r.job_id = :job_id and r.session_id = :session_id and r.epoch = :epoch;
 
 -- name: settle_scheduled
 -- Schedule a running job to run again, for a retry or a snooze. `:breaker` names the circuit breaker that caused it, if
--- any.
+-- any. `:flags` is the new value of the flag RESUMES (2048).
 insert into relet.scheduled (job_id, run_at, queue, rank, task, needs, flags, epoch, attempt, crashes, suspicions, releases,
                              breaker)
-select r.job_id, relet.now_us() + :delay_us, r.queue, r.rank, j.task, j.needs, r.flags, r.epoch,
+select r.job_id, relet.now_us() + :delay_us, r.queue, r.rank, j.task, j.needs, (r.flags & ~2048) | :flags, r.epoch,
        :attempt, :crashes, :suspicions, :releases, :breaker
 from relet.running r join relet.job j on j.id = r.job_id
 where r.job_id = :job_id and r.session_id = :session_id and r.epoch = :epoch;

@@ -16,6 +16,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from relet.store.connections.caller import caller_id
+from relet.store.connections.proxies import without_proxies
 
 _CHECKOUTS: ContextVar[tuple[tuple[weakref.ref[Any], int], ...]] = ContextVar("relet_pooled", default=())
 """The connections checked out of SQLAlchemy pools in this context, each with the id of the task or thread
@@ -102,7 +103,7 @@ def caller_has_open_transaction(file: str, origins: Mapping[int, tuple[str, int]
             if path not in (None, file):
                 continue
             # Read the file name only from the caller's own connections, because others may be in use or closing.
-            is_mine = any(candidate is connection for connection in pooled) or (
+            is_mine = any(candidate is without_proxies(connection) for connection in pooled) or (
                 creator in caller_ids and _is_thread_bound(candidate)
             )
             if is_mine and (path or _file_of(candidate)) == file:

@@ -12,6 +12,7 @@ from typing import Any, Self
 import apsw
 
 from relet.errors import Contended, OutcomeUnknown, SchemaMismatch, StoreError, StoreFull, StoreUnavailable, Unstorable
+from relet.store.connections.proxies import without_proxies
 from relet.store.db.db_connection import Row
 from relet.store.db.tables import missing_table_error
 from relet.store.sqlite.as_apsw import Connection
@@ -134,7 +135,7 @@ class StdlibDriver(Driver):
     connection: type[sqlite3.Connection] = sqlite3.Connection
 
     def __init__(self, target: str) -> None:
-        self.raw = sqlite3.connect(
+        opened = sqlite3.connect(
             target,
             isolation_level=None,
             check_same_thread=False,
@@ -142,6 +143,7 @@ class StdlibDriver(Driver):
             uri=target.startswith("file:"),
             factory=self.connection,
         )
+        self.raw: sqlite3.Connection = without_proxies(opened)  # A tracing library may have patched `connect`.
         if sys.version_info >= (3, 12):
             # Keep SQLite from recompiling a statement whenever its parameter values change.
             self.raw.setconfig(sqlite3.SQLITE_DBCONFIG_ENABLE_QPSG, True)

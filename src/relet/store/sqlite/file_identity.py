@@ -6,7 +6,6 @@ name, so a log left by the old file would be applied to the new file and corrupt
 
 from __future__ import annotations
 
-import fcntl
 import os
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
@@ -14,6 +13,7 @@ from pathlib import Path
 
 from relet.logs import get_logger
 from relet.runtime.clock import MS, SECOND, SystemClock, pause
+from relet.runtime.platform.locks import open_creation_lock, try_lock, unlock_and_close
 from relet.store.sqlite.library import LIBRARIES
 
 REPLACEMENT_WAIT_US = 2 * SECOND
@@ -74,7 +74,7 @@ class WatchedFile:
 
         If another process has already deleted it, a log at that path belongs to the new file and is kept.
         """
-        with _directory_lock(self.file):
+        with _creation_lock(self.file):
             if self._wal_identity is not None and identity(_companion_file(self.file, "-wal")) == self._wal_identity:
                 _remove_logs(self.file)
 
@@ -101,7 +101,7 @@ def exclusive_creation(file: Path) -> Generator[None]:
     if not _is_empty(file):
         yield
         return
-    with _directory_lock(file):
+    with _creation_lock(file):
         if _is_empty(file):
             _remove_logs(file)
         yield
@@ -126,18 +126,18 @@ def _companion_file(file: Path, suffix: str) -> Path:
 
 
 @contextmanager
-def _directory_lock(file: Path) -> Generator[None]:
-    """Lock the file's directory for the block. Opening and closing the file itself would drop SQLite's locks on it."""
+def _creation_lock(file: Path) -> Generator[None]:
+    """Keep other processes from creating the file or deleting its logs during the block."""
     try:
-        descriptor = os.open(_companion_file(file, "").parent, os.O_RDONLY)
-    except OSError:  # Opening the directory fails if it has execute permission but no read permission.
+        descriptor = open_creation_lock(_companion_file(file, ""))
+    except OSError:  # For example, the directory has execute permission but no read permission.
         yield
         return
     try:
         _lock(descriptor)
         yield
     finally:
-        os.close(descriptor)
+        unlock_and_close(descriptor)
 
 
 def _lock(descriptor: int) -> None:
@@ -147,10 +147,7 @@ def _lock(descriptor: int) -> None:
     """
     clock = SystemClock()
     until = clock.steady() + CREATION_TIMEOUT_US
-    while clock.steady() < until:
-        with suppress(BlockingIOError):
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            return
+    while not try_lock(descriptor) and clock.steady() < until:
         pause(5 * MS)
 
 

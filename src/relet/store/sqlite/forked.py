@@ -8,11 +8,12 @@ waits for that.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import select
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+
+from relet.runtime.platform.processes import register_at_fork
 
 SHARED_LOCK_RANGE = (0x40000002, 510)
 """The offset and length of the bytes that SQLite's shared lock covers (os_unix.c: SHARED_FIRST, SHARED_SIZE)."""
@@ -30,7 +31,7 @@ class ForkLockHandlers:
         """Register the handlers. `files` returns the database files that this process has open through `sqlite3`."""
         self._files = files
         self._pipe: tuple[int, int] | None = None
-        os.register_at_fork(
+        register_at_fork(
             before=self._before_fork,
             after_in_parent=self._after_fork_in_parent,
             after_in_child=self._after_fork_in_child,
@@ -62,6 +63,8 @@ def _take_shared_lock(file: str, start: int, length: int) -> None:
 
     The descriptor stays open, because closing it would drop all locks on the file.
     """
+    import fcntl  # Only systems that can fork have this module.
+
     with suppress(OSError):
         descriptor = os.open(file, os.O_RDWR)
         fcntl.lockf(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB, length, start)

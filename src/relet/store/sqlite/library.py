@@ -22,6 +22,7 @@ from urllib.parse import unquote
 import apsw
 
 from relet.runtime.clock import MS, pause
+from relet.runtime.platform.processes import register_at_fork
 from relet.store.connections.caller import caller_id
 from relet.store.db.db_connection import SelfDeadlock
 from relet.store.sqlite.caller import caller_has_open_transaction, close_abandoned, listen_to_pools
@@ -139,7 +140,7 @@ class Libraries:
         if not self._hooked:
             self._hooked = True
             sys.addaudithook(self._on_audit_event)
-            os.register_at_fork(after_in_child=self._reset_lock)
+            register_at_fork(after_in_child=self._reset_lock)
             ForkLockHandlers(lambda: [path for path, file in tuple(self._files.items()) if file.shared])
 
     def _reset_lock(self) -> None:

@@ -16,6 +16,7 @@ from relet.store.port.values import ClaimRequest, LimitedQueue
 from relet.store.sqlite.tx import SqliteTx
 
 _COUNTED = int(Flag.COUNTED)
+_RESUMES = int(Flag.RESUMES)
 
 
 class ClaimLimits:
@@ -29,7 +30,12 @@ class ClaimLimits:
             rows = tx.all("limit_get", rule=rule_name(queue))
             if rows and rows[0][3]:
                 self._rules[queue] = rule_of(rows[0])
-        self._capacity = {queue: self._read_capacity(queue, session_id).free for queue in self._rules}
+        capacities = {queue: self._read_capacity(queue, session_id) for queue in self._rules}
+        self._out_of_units = {queue for queue, capacity in capacities.items() if capacity.units <= 0}
+        self._capacity = {
+            queue: max(0, capacity.slots) if queue in self._out_of_units else capacity.free
+            for queue, capacity in capacities.items()
+        }
 
     @property
     def has_limits(self) -> bool:
@@ -45,6 +51,10 @@ class ClaimLimits:
     def capacity(self, queue: str, most: int) -> int:
         """Return how many jobs may be claimed from the queue, up to `most`."""
         return min(most, self._capacity.get(queue, most))
+
+    def is_out_of_units(self, queue: str) -> bool:
+        """Return whether a rate of the queue is used up, so that only resuming flows may be claimed from it."""
+        return queue in self._out_of_units
 
     def counted_marker(self, queue: str) -> int | None:
         """Return 1 if the queue has a limit, and otherwise None.
@@ -63,7 +73,8 @@ class ClaimLimits:
             return list(claims)
         queue = claims[0].queue
         self._capacity[queue] -= len(claims)
-        self._record_starts(queue, len(claims))
+        if starts := sum(not claim.flags & _RESUMES for claim in claims):
+            self._record_starts(queue, starts)
         return [replace(claim, flags=claim.flags | _COUNTED) for claim in claims]
 
     def remaining(self) -> tuple[LimitedQueue, ...]:
@@ -71,10 +82,10 @@ class ClaimLimits:
 
         Full queues are also removed from `tx.freed`, the queues for which idle workers are woken after the commit.
         """
-        self._tx.freed.difference_update([queue for queue, capacity in self._capacity.items() if capacity <= 0])
+        left = self._capacity | dict.fromkeys(self._out_of_units, 0)
+        self._tx.freed.difference_update([queue for queue, capacity in left.items() if capacity <= 0])
         return tuple(
-            LimitedQueue(queue, True, capacity, self._next_start_at(queue))
-            for queue, capacity in self._capacity.items()
+            LimitedQueue(queue, True, capacity, self._next_start_at(queue)) for queue, capacity in left.items()
         )
 
     def _record_starts(self, queue: str, units: int) -> None:

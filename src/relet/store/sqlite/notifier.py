@@ -11,7 +11,7 @@ import os
 import sys
 
 # Import from `_socket`, because importing `socket` takes milliseconds and adds nothing that is needed here.
-from _socket import AF_UNIX, SOCK_DGRAM, socket
+from _socket import SOCK_DGRAM, socket
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -94,6 +94,8 @@ def _bind_free_address(sock: socket, name: str) -> bool:
 
 
 def _datagram_socket() -> socket:
+    from _socket import AF_UNIX  # Windows lacks this name.
+
     sock = socket(AF_UNIX, SOCK_DGRAM)
     sock.setblocking(False)
     return sock

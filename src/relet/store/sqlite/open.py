@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import re
 import warnings
 from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager
@@ -12,6 +10,7 @@ from urllib.parse import parse_qs, urlsplit
 
 from relet.errors import ReletWarning, SettingsError, StoreUnavailable
 from relet.runtime.clock import MS, SECOND, Clock, SystemClock, pause
+from relet.runtime.platform.host import file_system
 from relet.store.sqlite.db_connection import SqliteDbConnection
 from relet.store.sqlite.driver import ERRORS, ApswDriver, Driver, SharedDriver, StdlibDriver, has_wal_reset_bug, is_busy
 from relet.store.sqlite.file_identity import WatchedFile, exclusive_creation
@@ -46,8 +45,6 @@ NETWORK_FILE_SYSTEMS = frozenset(
         for name in ("sshfs", "glusterfs", "s3fs", "rclone", "gcsfuse", "blobfuse2", "juicefs", "ceph", "davfs2")
     }
 )
-_ESCAPED = re.compile(r"\\([0-7]{3})")
-"""An octal escape, which /proc/mounts uses for a space in a mount point (man 5 fstab)."""
 _PARAMETERS = frozenset({"name", "synchronous"})
 
 REPLICA_APPLICATION_ID = 0x524C4354
@@ -132,7 +129,9 @@ def _check_options(url: str, options: dict[str, str]) -> None:
     for name in options.keys() - _PARAMETERS:
         raise SettingsError(f"Store URL {url}: unknown parameter {name!r}. Known: {', '.join(sorted(_PARAMETERS))}.")
     if options.get("synchronous", "full") not in ("full", "normal", "extra"):
-        raise SettingsError(f"Store URL {url}: synchronous={options['synchronous']!r}; use full, normal or extra.")
+        raise SettingsError(
+            f"Store URL {url}: synchronous={options['synchronous']!r} is not valid. Use full, normal or extra."
+        )
 
 
 def _memory_opener(driver: Callable[[str], Driver], options: dict[str, str]) -> Callable[[LibraryUser], Driver]:
@@ -250,22 +249,3 @@ def refuse_network(file: Path, url: str) -> None:
             f"SQLite store {url} is on a network file system ({kind}), where SQLite's locks cannot be trusted and jobs "
             "could be lost. Nothing was written. Use a local disk, or PostgreSQL."
         )
-
-
-def file_system(directory: Path) -> str:
-    """Return the Linux name of the file system type that holds a directory, or "" if it cannot be determined."""
-    try:
-        mounts = Path("/proc/mounts").read_text().splitlines()
-    except OSError:
-        return ""
-    real = os.path.realpath(directory)
-    mount_points = [
-        (_ESCAPED.sub(lambda code: chr(int(code[1], 8)), mount_point), kind)
-        for _, mount_point, kind, *_ in map(str.split, mounts)
-    ]
-    matches = [(len(mount_point), kind) for mount_point, kind in mount_points if _is_under(real, mount_point)]
-    return max(matches)[1] if matches else ""
-
-
-def _is_under(path: str, mount: str) -> bool:
-    return mount == "/" or path == mount or path.startswith(mount + "/")

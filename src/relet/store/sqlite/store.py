@@ -20,6 +20,7 @@ from relet.store.db.db_connection import Tx
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import ADMISSION_FLAGS, admission_flags_of, admit_successors
 from relet.store.jobs.enqueue import check_queues_open, write_batches
+from relet.store.jobs.holds import mark_held
 from relet.store.jobs.turn import delete_claims, fence_of, write_settles
 from relet.store.limits.shares import mark_shared
 from relet.store.port.insights import Insights
@@ -42,6 +43,7 @@ from relet.store.sqlite.notifier import SqliteNotifier, notify_workers
 from relet.store.sqlite.turn import (
     FAST_PATH_FLAGS,
     MAX_SEPARATE_LANES,
+    ONLY_RESUMING,
     claim_filters,
     claim_from_lane,
     claim_from_many_lanes,
@@ -192,7 +194,7 @@ class SqliteStore(RelationalStore):
             claims = _claim_by_lane(tx, session_id, request, now, limits)
         if claims and tx.all("control_any"):
             claims = [replace(claim, cancel=_cancel_reason(tx, claim.job_id)) for claim in claims]
-        return tuple(claims), () if limits is None else limits.remaining()
+        return mark_held(tx, claims), () if limits is None else limits.remaining()
 
 
 def _claim_by_lane(
@@ -207,13 +209,9 @@ def _claim_by_lane(
         if limits is None:
             claims += claims_from_rows(lane, claim_from_lane(tx, session_id, lane, remaining, filters, now), now)
         elif (capacity := limits.capacity(lane.queue, remaining)) > 0:
-            claims += limits.charge(
-                claims_from_rows(
-                    lane,
-                    claim_from_lane(tx, session_id, lane, capacity, filters, now, limits.counted_marker(lane.queue)),
-                    now,
-                )
-            )
+            narrowed = filters | ONLY_RESUMING if limits.is_out_of_units(lane.queue) else filters
+            rows = claim_from_lane(tx, session_id, lane, capacity, narrowed, now, limits.counted_marker(lane.queue))
+            claims += limits.charge(claims_from_rows(lane, rows, now))
     return claims
 
 

@@ -14,17 +14,22 @@ from typing import Any
 import msgspec
 
 from relet.job.job import Claim, Counters, Flag
+from relet.job.requirements import CURRENT_FLOWS
 from relet.runtime.clock import FAR_FUTURE
 from relet.store.db.db_connection import Row
 from relet.store.port.values import ClaimRequest, Lane
 from relet.store.sqlite.tx import SqliteTx
 
 _ZERO_COUNTERS = Counters()
-FAST_PATH_FLAGS = int(Flag.UNIQUE | Flag.FAIR | Flag.FLOW)
+FAST_PATH_FLAGS = int(Flag.UNIQUE | Flag.FAIR | Flag.FLOW | Flag.RESUMES)
 """The job flags that allow the fast path for recording a success.
 
 They require no follow-up work, apart from releasing the job's unique key.
 """
+
+ONLY_RESUMING = {"until_seq": 0, "flags": int(Flag.RESUMES)}
+"""The filters that narrow a claim to the flows that resume at the front of a lane."""
+_END_OF_LANE = 2**63 - 1
 
 MAX_SEPARATE_LANES = 64
 """The maximum number of lanes (queue and priority pairs) that a claim queries one by one.
@@ -62,8 +67,10 @@ def claim_filters(request: ClaimRequest, now: int) -> dict[str, Any]:
     """Return the statement parameters that restrict which jobs the worker may claim."""
     return {
         "tasks": json.dumps(request.tasks),
-        "offers": json.dumps(request.offers),
+        "offers": json.dumps((*request.offers, CURRENT_FLOWS)),
         "ready_before": now - request.younger_than_us if request.younger_than_us is not None else FAR_FUTURE,
+        "until_seq": _END_OF_LANE,
+        "flags": 0,
     }
 
 

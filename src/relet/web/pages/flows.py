@@ -11,10 +11,12 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from relet.job.moment import from_at
+from relet.job.redact import redact
+from relet.job.state import State
 from relet.job.steps import UNDO_SUFFIX
 from relet.operations.flows import FlowPage
 from relet.operations.jobs import ShownJob
-from relet.records.flows import FlowSteps, StepInfo, collapse_fan_outs
+from relet.records.flows import FlowInfo, FlowSteps, StepInfo, collapse_fan_outs
 from relet.records.formatting import plural, to_epoch_us
 from relet.records.output import RedactedText, Value
 from relet.records.record import Record
@@ -42,6 +44,7 @@ class StepBar(Record, frozen=True):
     result: Value = None
     error: RedactedText = ""
     stack: RedactedText = ""
+    can_skip: bool = False
     x: float = 0
     width: float = 0
 
@@ -80,7 +83,18 @@ def load_steps_panel(request: PageRequest) -> PageData:
         "flow_rows": positioned,
         "flow_left_out": len(rows) - len(positioned),
         "flow_waits": [(step, fields_of(step.expects)) for step in waits.values()][:MAX_EVENT_FORMS],
+        "flow_retry_steps": _retry_choices(flow_steps.flow, flow_steps.steps),
     }
+
+
+def _retry_choices(flow: FlowInfo, steps: Sequence[StepInfo]) -> list[str]:
+    """Return the labels of the steps from which a dead flow may be retried. A fan-out is offered by its first job."""
+    if flow.state is not State.DEAD or flow.undo_state not in (None, State.WAITING) or flow.task.endswith(UNDO_SUFFIX):
+        return []
+    labels: dict[object, str] = {}
+    for step in (step for step in steps if step.round == flow.round):
+        labels.setdefault(step.batch_id or step.label, redact(step.label))
+    return [*labels.values()][-MAX_STEP_ROWS:]
 
 
 def _step_bar(flow_steps: FlowSteps, step: StepInfo, now: datetime, kind: str) -> StepBar:
@@ -95,6 +109,7 @@ def _step_bar(flow_steps: FlowSteps, step: StepInfo, now: datetime, kind: str) -
         result=step.result,
         error=step.error,
         stack=step.stack,
+        can_skip=step.kind in ("sleep", "wait") and step.state == "waiting" and step.due_at is not None,
     )
 
 

@@ -44,6 +44,7 @@ NEEDS_CONFIRMATION = frozenset(
 ) | frozenset(
     (
         "dead.undo",
+        "flows.skip",
         "routines.delete",
         "schedules.delete",
         "webhooks.delete",
@@ -189,7 +190,8 @@ class FormHandler:
             (bulk_actions.preview, form.to_input()) if bulk else (form.operation, form.to_input(dry_run=True))
         )
         answer = msgspec.json.decode((await perform(self._layout.pool, operation, visitor, params))[1])
-        return {"matched": answer.get("purged", len(answer.get("jobs", ()))), **answer}
+        matched = 1 if "steps" in answer else answer.get("purged", len(answer.get("jobs", ())))
+        return {"matched": matched, **answer}
 
     async def _check_typed(self, visitor: Visitor, form: Form) -> None:
         if form.typed != form.verb and _needs_typed_confirmation(preview := await self._preview(visitor, form)):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from contextlib import suppress
 from datetime import datetime
 from decimal import Decimal
 from shlex import quote
@@ -12,12 +11,12 @@ from typing import Any, cast
 from urllib.parse import quote as quote_url
 from uuid import UUID
 
-import msgspec
 from msgspec.structs import asdict
 
 from relet.errors import NotFound
 from relet.job.cause import cause_key
 from relet.job.costs import spent_text
+from relet.job.trace import decode_trace
 from relet.operations.jobs import ShownJob
 from relet.records.jobs import AttemptInfo, JobInfo, UsageEntry
 from relet.records.output import RedactedText, to_output
@@ -87,10 +86,7 @@ def load_page(request: PageRequest) -> PageData:
 
 def _trace(request: PageRequest, options: str | None) -> tuple[str, str]:
     """Return the id of the trace in which the job was enqueued, and its URL if `trace_url` is configured."""
-    carrier: dict[str, str] = {}
-    with suppress(msgspec.MsgspecError):
-        carrier = msgspec.json.decode(options_of(options).trace or "{}", type=dict[str, str])
-    parts = carrier.get("traceparent", "").split("-")
+    parts = decode_trace(options_of(options).trace).get("traceparent", "").split("-")
     if len(parts) < 4:
         return "", ""
     return parts[1], request.call.app.settings.trace_url.replace("{trace}", quote_url(parts[1], safe=""))

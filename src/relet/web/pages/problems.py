@@ -8,23 +8,13 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from relet.job.ids import id_text
-from relet.job.requirements import satisfied
-from relet.records.formatting import ago, plural, to_epoch_us
+from relet.records.formatting import ago, to_epoch_us
 from relet.records.health import Health
 from relet.records.output import RedactedText
-from relet.records.queues import QueueInfo
-from relet.records.record import Record, decode_string_list
+from relet.records.record import Record
 from relet.records.status import ProblemInfo, Status
 from relet.web.filters import count, segment
 from relet.web.pages.page import PageRequest
-
-HEAD_JOBS = 200
-MAX_QUEUES_CHECKED = 20
-"""The maximum number of queues that are checked for jobs that no worker can run.
-
-The queues with the longest wait are chosen, and only the first `HEAD_JOBS` jobs of each are checked.
-"""
 
 
 class ProblemItem(Record, frozen=True):
@@ -47,14 +37,6 @@ def find_problems(request: PageRequest, status: Status, health: Health) -> list[
     items = [*map(_with_remedy, status.problems), *_pause_problems(request, status)]
     linked = {item.link for item in items}
     items += (item for item in _health_problems(health) if item.link not in linked)
-    waiting = sorted(
-        (item for item in status.queues if item.ready), key=lambda item: item.oldest_ready_at or status.now
-    )
-    items += (
-        problem
-        for queue in waiting[:MAX_QUEUES_CHECKED]
-        for problem in _unrunnable_job_problems(request, status, queue)
-    )
     if not any(worker.live for worker in status.workers) and not health.healthy:
         items.insert(0, ProblemItem(health.because, "/workers", command="relet worker"))
     return items or ([] if health.healthy else [ProblemItem(health.because, "/health")])
@@ -70,6 +52,8 @@ def _with_remedy(problem: ProblemInfo) -> ProblemItem:
     match shlex.split(problem.next)[1:] if problem.next.startswith("relet ") else []:
         case ["dead", *_]:
             return ProblemItem(text, "/dead", "Review")
+        case ["why", job_id]:
+            return ProblemItem(text, f"/jobs/{job_id}", "Why?")
         case ["recover"]:
             return ProblemItem(text, "/workers", operation="leases.recover")
         case ["worker", "-q", name]:
@@ -104,17 +88,3 @@ def _health_problems(health: Health) -> Iterator[ProblemItem]:
                 yield ProblemItem(
                     f"{noun} {subject.name} is not healthy: {subject.because}", f"/{noun}s/{segment(subject.name)}"
                 )
-
-
-def _unrunnable_job_problems(request: PageRequest, status: Status, queue: QueueInfo) -> Iterator[ProblemItem]:
-    workers = [worker for worker in status.workers if worker.serves(queue.name)]
-    groups: dict[tuple[str, str | None], list[bytes]] = {}
-    for job_id, task, needs in request.call.store.insights.queue_head(queue.name, HEAD_JOBS) if workers else ():
-        groups.setdefault((task, needs), []).append(job_id)
-    for (task, needs), jobs in groups.items():
-        with_task = [worker for worker in workers if task in worker.tasks]
-        if not any(satisfied(decode_string_list(needs), {*worker.offers}) for worker in with_task):
-            lacks = f"offers {', '.join(decode_string_list(needs))}" if with_task else "has this task"
-            job_count = f"{'at least ' if queue.ready > HEAD_JOBS else ''}{plural(len(jobs), 'job')}"
-            text = f"{job_count} of {task} cannot start: no worker of queue {queue.name} {lacks}"
-            yield ProblemItem(text, f"/jobs/{id_text(jobs[0])}", "Why?")

@@ -29,7 +29,7 @@ _STATE_SYNONYMS = {
 """State names of other job systems, mapped to Relet's states."""
 _FLAGS = ("resolved", "failed", "pending", "internal")
 _SPACE_AFTER_COLON = re.compile(rf"(?<!\S)({'|'.join(FIELDS)}|args\.[\w.]+):\s+(?=\S)")
-_TERM = re.compile(r'([\w.]+):(?:"((?:[^"]|"")*)"|(\S+))|"([^"]*)"|(\S+)')
+_TERM = re.compile(r'([\w.]+):(?:"((?:[^"]|"")*)"|(\S+))|"((?:[^"]|"")*)"|(\S+)')
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class PageQuery:
             elif name.startswith(ARGS) and name != ARGS:
                 args[name.removeprefix(ARGS)] = value
             else:
-                text.append(f"{name}:{value}" if name else phrase or word)
+                text.append(f"{name}:{value}" if name else phrase.replace('""', '"') or word)
         return cls(fields, " ".join(text), args)
 
     @classmethod
@@ -89,7 +89,8 @@ class PageQuery:
         """Return the query as a user would type it."""
         named = {**self.fields, **{ARGS + path: value for path, value in self.args.items()}}
         terms = [f"{name}:{quoted(value)}" for name, value in named.items()]
-        text = self.text if PageQuery.parse(self.text) == PageQuery(text=self.text) else f'"{self.text}"'
+        is_plain = PageQuery.parse(self.text) == PageQuery(text=self.text) and self.text == self.text.strip()
+        text = self.text if is_plain else '"' + self.text.replace('"', '""') + '"'
         return " ".join([*terms, text] if text else terms)
 
 

@@ -20,6 +20,8 @@ _PAST_TENSES = {
 }
 _FIXED_MESSAGES = {
     "dead.note": "Note saved.",
+    "dead.retry-from": "The flow was retried from that step.",
+    "flows.skip": "Skipped. The flow continues now.",
     "dead.undo": "The flow is being undone.",
     "queues.share": "Share saved.",
     "leases.recover": "The jobs of lost workers are ready again.",

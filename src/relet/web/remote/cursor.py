@@ -13,9 +13,9 @@ import msgspec
 
 from relet.errors import UsageError
 from relet.runtime.clock import SECOND
-from relet.web.remote.protocol import ClaimNumber, TurnAnswer, TurnRequest, WorkAnswer, WorkRequest
+from relet.web.remote.protocol import ClaimNumber, TurnAnswer, WorkAnswer, WorkRequest, WorkTurn
 from relet.web.remote.server import RemoteCall
-from relet.web.remote.sessions import close_session, open_session
+from relet.web.remote.sessions import close_session, open_session_for_known_tasks
 from relet.web.remote.turn import RemoteTurn
 
 IDLE_WAIT_S = 5
@@ -61,24 +61,24 @@ class WorkCall:
         self._holding = [entry for entry in self._cursor.holding if (entry[0].int, entry[1]) not in done]
 
     @property
-    def turn(self) -> TurnRequest | None:
-        """Return this request as a `TurnRequest` (report runs and claim jobs), or None if the worker has no session
-        yet.
-        """
+    def turn(self) -> WorkTurn | None:
+        """Return this request as a turn, or None if the worker has no session yet."""
         request = self._request
         session = self._cursor.session
         if session is None:
             return None
-        take = 0 if request.drain else max(0, request.slots - len(self._holding))
+        # The turn subtracts the claims that the store has. The cursor also lists abandoned runs, which take no slot.
+        take = 0 if request.drain else request.slots
         wait = IDLE_WAIT_S if take and not self._holding else 0
-        return TurnRequest(session, request.done, request.say, self._holding, take, wait)
+        return WorkTurn(session, request.done, request.say, self._holding, take, wait, worker=request)
 
     def continue_session(self, turn: RemoteTurn, answer: TurnAnswer) -> WorkAnswer | None:
         """Build the response to `POST /work`, or return None if the worker's session must end because of a stop or
         drain.
         """
         holding = [*self._holding, *((claimed.job, claimed.claim) for claimed in answer.jobs)]
-        drained = (self._request.drain or answer.go == "drain") and not holding
+        abandoned = [(job, claim) for job, claim in self._holding if not turn.holds(job.bytes, claim)]
+        drained = (self._request.drain or answer.go == "drain") and len(abandoned) == len(holding)
         if drained or answer.go == "stop":
             return None
         until = turn.renewed_at + round(turn.session.lease_us * USABLE_LEASE_FRACTION)
@@ -88,8 +88,15 @@ class WorkCall:
             *(claimed.timeout for claimed in answer.jobs),
         ]
         leases = [max_seconds if limit is None or limit > max_seconds else limit for limit in time_limits]
-        cursor = WorkCursor(self._cursor.session, holding)
-        return WorkAnswer(str(cursor), answer.jobs, _leases_by_claim(holding, leases), answer.answers, None)
+        return WorkAnswer(
+            cursor=str(WorkCursor(self._cursor.session, holding)),
+            jobs=answer.jobs,
+            leases=dict(zip(_run_keys(holding), leases, strict=True)),
+            answers=answer.answers,
+            go=None,
+            abandoned=_run_keys(abandoned),
+            warnings=turn.warnings(self._request.tasks),
+        )
 
     def replace_session(self, call: RemoteCall, answer: TurnAnswer | None) -> WorkAnswer:
         """Close the worker's current session, and open a new one unless the worker should stop.
@@ -103,11 +110,20 @@ class WorkCall:
             close_session(call, session)
             row = call.store.insights.session(session.bytes)
             stops = stops or (row is not None and bool(row.verb))
-        cursor = WorkCursor(session if stops else open_session(call, self._request).session, self._holding)
-        leases = _leases_by_claim(self._holding, [0] * len(self._holding))
-        return WorkAnswer(str(cursor), [], leases, answer.answers if answer else [], "stop" if stops else None)
+        warnings = list[str]()
+        if not stops:
+            session, warnings = open_session_for_known_tasks(call, self._request)
+        abandoned = _run_keys(self._holding)
+        return WorkAnswer(
+            cursor=str(WorkCursor(session, self._holding)),
+            jobs=[],
+            leases=dict.fromkeys(abandoned, 0),
+            answers=answer.answers if answer else [],
+            go="stop" if stops else None,
+            abandoned=abandoned,
+            warnings=warnings,
+        )
 
 
-def _leases_by_claim(claims: list[tuple[UUID, int]], leases: list[float]) -> dict[str, float]:
-    encoded = msgspec.to_builtins(claims)
-    return {f"{job}/{claim}": seconds for (job, claim), seconds in zip(encoded, leases, strict=True)}
+def _run_keys(claims: list[tuple[UUID, int]]) -> list[str]:
+    return [f"{job}/{claim}" for job, claim in msgspec.to_builtins(claims)]

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from relet.app.inbox import InboxJobs
+from relet.maintain.inbox import ProcessInbox
 from relet.maintain.metrics import WriteMetrics
 from relet.maintain.pending_check import PendingCheck
 from relet.maintain.runner import MaintenanceRunner
 from relet.maintain.tasks import NotifyWork, report_reclaimed
-from relet.runtime.clock import DAY, SECOND, Clock, SystemClock, jitter
+from relet.runtime.clock import DAY, SECOND, Clock, Ids, SystemClock, jitter
 from relet.runtime.events import Emitter
 from relet.settings import Settings
 from relet.store.connections.connectivity import Connectivity
@@ -36,13 +38,14 @@ class RemoteMaintenance:
         clock = SystemClock()
         self.waiters = Waiters(app.open_store)
         self._webhooks = WebhookWorker(Worker, settings, clock, emit)
-        pending_check = PendingCheck(settings.poll_us, clock, server.stats.totals)
+        pending_check = PendingCheck(settings.poll_us, clock, server.stats.totals, tasks=app.tasks)
         tasks = [
             pending_check,
             ReclaimWhenReachable(settings.heartbeat_us, clock, self.waiters.notify, emit),
             *sessionless_tasks(
                 _without_default_retention(settings), app.clock, self.waiters.notify, self._webhooks.start, emit
             ),
+            ProcessInbox(InboxJobs(app.tasks, Ids(app.clock)), self.waiters.notify, emit),
             WriteMetrics(
                 server.stats, settings.worker, settings.health_rules, clock, emit, pending_check=pending_check
             ),

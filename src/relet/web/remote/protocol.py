@@ -163,6 +163,13 @@ class WorkRequest(NewSession):
     """Whether the worker wants no more jobs. The server answers with "stop" once the last run has been reported."""
 
 
+class WorkTurn(TurnRequest, kw_only=True):
+    """The turn that the server derives from a `WorkRequest`. A client never sends it."""
+
+    worker: NewSession
+    """The worker's description of itself, which may name tasks that its session does not serve yet."""
+
+
 class RemoteParent(Record, frozen=True):
     """A job or batch that the claimed job depends on."""
 
@@ -185,6 +192,7 @@ class RemoteJob(Record, frozen=True):
     timeout: float | None
     """The seconds that remain until the job's timeout or deadline."""
     tags: dict[str, str]
+    headers: dict[str, str]
     trace: str | None
     parents: list[RemoteParent] | None
     """The job's parents. They are sent only for tasks that are declared with a `Context` parameter."""
@@ -225,6 +233,13 @@ class WorkAnswer(Record, frozen=True):
     The list is empty if the session had already ended.
     """
     go: Literal["stop"] | None
+    abandoned: list[str]
+    """The keys of `leases` whose runs no longer count, because their lease was lost or their grace period is over.
+
+    These runs take up no slot. The worker should report each of them as aborted, without waiting for it to end.
+    """
+    warnings: list[str]
+    """For each task of the request that this worker gets no jobs of, the reason."""
 
 
 class ClosedSession(Record, frozen=True):

@@ -112,16 +112,19 @@ class RemoteRun(Run):
     def delivery(self) -> RemoteJob | Outcome:
         """Return the job to send to the worker, or the run's outcome if the job must not start."""
         if (key_id := key_of(self.claim.args)) is not None:
-            return verdict(Snooze(MISSING_KEY_DELAY_S, f"this server cannot decrypt its arguments (key {key_id})"))
+            postponed = Snooze(MISSING_KEY_DELAY_S, f"this server cannot decrypt its arguments (key {key_id})")
+            return replace(verdict(postponed), started=False)
         plain = self.claim.cancel is None and self.claim.options is None and not self._task.can_expire
         try:
-            return (None if plain else self.admit()) or self._check_arguments() or self._to_remote_job()
+            return (self.claim.hold if plain else self.admit()) or self._check_arguments() or self._to_remote_job()
         except PayloadError as error:  # The result of a job that this job depends on could not be decoded.
             return self.raised(error)
 
     def _check_arguments(self) -> Outcome | None:
+        if (outcome := self.load_input()) is not None:
+            return outcome
         try:
-            self._task.codec.check_args(self.claim.args)
+            self._task.codec.check_args(self.stored_args)
         except BaseException:  # noqa: BLE001  a user's own types may raise anything
             return self.decode()
         return None
@@ -134,10 +137,11 @@ class RemoteRun(Run):
             claim.epoch,
             claim.task,
             claim.queue,
-            self._task.arguments(claim.args),
+            self._task.arguments(self.stored_args),
             claim.counters.attempt + 1,
             None if left is None else max(0, left[0] - self.age_us) / SECOND,
             self.options.tags,
+            self.options.headers,
             self.options.trace,
             [_parent(parent) for parent in self.parents()] if self.registered.takes_context else None,
         )

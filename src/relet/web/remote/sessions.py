@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from uuid import UUID
 
-from relet.errors import LeaseLost, UsageError
+from msgspec.structs import replace
+
+from relet.errors import LeaseLost, StoreUnavailable, UsageError
+from relet.job.envelope import NEED
 from relet.job.names import queue_name, worker_name
 from relet.job.requirements import offers
 from relet.job.suggest import nearest
@@ -28,7 +31,9 @@ def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
     """Open a session for a remote worker. Raises UsageError or Forbidden."""
     server = call.server
     app = call.server.app
-    tasks = tuple(sorted({_check_remote_task(server, name) for name in request.tasks}))
+    if reasons := unserved_reasons(server, request.tasks, filter(server.offers, request.tasks)):
+        raise UsageError(reasons[0])
+    tasks = tuple(sorted(set(request.tasks)))
     queues = tuple(sorted({*map(queue_name, request.queues)} or {app.tasks[name].spec.queue for name in tasks}))
     _check_queues(call.visitor, queues)
     name = worker_name(request.worker)
@@ -41,6 +46,43 @@ def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
     call.store.open_session(info, lease_us)
     server.emit("worker.started", worker=name)
     return OpenedSession(UUID(bytes=info.id), lease_us / SECOND, lease_us // 3 / SECOND)
+
+
+def open_session_for_known_tasks(call: RemoteCall, worker: NewSession) -> tuple[UUID, list[str]]:
+    """Open a session for the worker's tasks that this server declares. Return its id and a warning for each other task.
+
+    A worker may be deployed before its server. If the server declares none of its tasks, this raises StoreUnavailable,
+    so that the worker repeats the request.
+    """
+    known = list(filter(call.server.offers, worker.tasks))
+    warnings = unserved_reasons(call.server, worker.tasks, known)
+    if not known:
+        raise StoreUnavailable(f"{warnings[0]} The worker gets no jobs until the server declares one of its tasks.")
+    return open_session(call, replace(worker, tasks=known)).session, warnings
+
+
+def add_new_tasks(call: RemoteCall, row: SessionRow, worker: NewSession) -> SessionRow:
+    """Extend a session by the worker's tasks that the server has declared since the session was opened.
+
+    Returns the current session. A task whose queue the caller may not serve is left out.
+    """
+    tasks = decode_string_list(row.tasks)
+    queues = set(decode_string_list(row.queues))
+    added = list[str]()
+    for name in filter(call.server.offers, set(worker.tasks).difference(tasks)):
+        needed = () if worker.queues else (call.server.app.tasks[name].spec.queue,)
+        if all(_may_serve(call.visitor, queue) for queue in needed):
+            added.append(name)
+            queues.update(needed)
+    if not added:
+        return row
+    call.store.set_session_tasks(row.id, sorted([*tasks, *added]), sorted(queues))
+    return session_of(call, UUID(bytes=row.id))
+
+
+def unserved_reasons(server: RemoteServer, requested: Collection[str], served: Iterable[str]) -> list[str]:
+    """Explain, for each requested task that is not served, why the worker gets none of its jobs."""
+    return [_unserved_reason(server, name) for name in sorted(set(requested).difference(served))]
 
 
 def close_session(call: RemoteCall, session: UUID) -> ClosedSession:
@@ -65,7 +107,20 @@ def session_of(call: RemoteCall, session: UUID) -> SessionRow:
     _check_queues(call.visitor, decode_string_list(row.queues))
     if row.ended_at is not None:
         raise lease_lost(row.end_cause or "no cause recorded")
+    _update_encryption_keys(call, row)
     return row
+
+
+def _update_encryption_keys(call: RemoteCall, row: SessionRow) -> None:
+    """List this server's encryption keys for the session, because the server decrypts the remote worker's jobs.
+
+    A session outlives a restart of the server, which may have changed the keys.
+    """
+    stored = decode_string_list(row.offers)
+    keys = call.store.encryption.key_ids if call.store.encryption else ()
+    current = [*(offer for offer in stored if not offer.startswith(NEED)), *(NEED + key_id for key_id in keys)]
+    if set(current) != set(stored):
+        call.store.set_session_offers(row.id, current)
 
 
 def lease_lost(cause: str = "lease expired") -> LeaseLost:
@@ -76,20 +131,24 @@ def lease_lost(cause: str = "lease expired") -> LeaseLost:
     )
 
 
-def _check_remote_task(server: RemoteServer, name: str) -> str:
+def _unserved_reason(server: RemoteServer, name: str) -> str:
     if server.offers(name):
-        return name
+        return f"Task {name!r} requires a token with the scope turns.queue.{server.app.tasks[name].spec.queue}."
     if name in server.app.tasks:
-        raise UsageError(f"Task {name!r} is run by Python workers. To run it over HTTP, give it executor='remote'.")
+        return f"Task {name!r} is run by Python workers. To run it over HTTP, give it executor='remote'."
     suggestion = nearest(name, [task_name for task_name in server.app.tasks if server.offers(task_name)])
     how_to_declare = (
         f"Declare it with @app.task(name={name!r}, executor='remote'), and start relet web with that app (-A)."
     )
     advice = f"Did you mean {suggestion!r}?" if suggestion else how_to_declare
-    raise UsageError(f"The app of this server has no task {name!r}. {advice}")
+    return f"The app of this server has no task {name!r}. {advice}"
+
+
+def _may_serve(visitor: Visitor, queue: str) -> bool:
+    return visitor.may(f"turns.queue.{queue}", Role.OPERATOR)
 
 
 def _check_queues(visitor: Visitor, queues: Iterable[str]) -> None:
     for queue in queues:
-        if not visitor.may(f"turns.queue.{queue}", Role.OPERATOR):
+        if not _may_serve(visitor, queue):
             raise Forbidden(f"Serving queue {queue!r} requires the scope turns.queue.{queue}. Nothing was done.")

@@ -12,7 +12,6 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from relet.job.customer import Holds
 from relet.job.envelope import NEED
 from relet.job.job import Claim, ClaimKey
 from relet.job.outcome import Ended, Outcome
@@ -24,10 +23,10 @@ from relet.store.open import is_cluster
 from relet.store.port.store import Store
 from relet.store.port.values import ClaimRequest, Lane, SessionStats, SessionStatus, TurnResult
 from relet.web.remote.breakers import TurnBreakers
-from relet.web.remote.protocol import RemoteJob, RunReport, StopRun, TurnAnswer, TurnRequest
+from relet.web.remote.protocol import RemoteJob, RunReport, StopRun, TurnAnswer, TurnRequest, WorkTurn
 from relet.web.remote.run import RemoteRun, TurnHost
 from relet.web.remote.server import RemoteCall
-from relet.web.remote.sessions import lease_lost, session_of
+from relet.web.remote.sessions import add_new_tasks, lease_lost, session_of, unserved_reasons
 from relet.work.claiming.breakers import FAILED
 from relet.work.claiming.lanes import LOWEST_FIRST_EVERY, MAX_LANES
 from relet.work.claiming.update_buffer import NO_UPDATES, group_updates
@@ -60,6 +59,8 @@ class RemoteTurn:
         self._server = call.server
         self._request = request
         self.session = session_of(call, request.session)
+        if isinstance(request, WorkTurn):
+            self.session = add_new_tasks(call, self.session, request.worker)
         self.queues = decode_string_list(self.session.queues)
         self.next_poll_us = POLL_INTERVAL_US
         """The delay after which another poll may find more work, even without a notification."""
@@ -80,6 +81,14 @@ class RemoteTurn:
     def now(self) -> int:
         """Return the store's time when the handling of this request or recheck began."""
         return self._host.at
+
+    def holds(self, job_id: bytes, claim: int) -> bool:
+        """Return whether the session still holds this claim. Call this after `take`."""
+        return (job_id, claim) in self._runs
+
+    def warnings(self, tasks: Sequence[str]) -> list[str]:
+        """Explain why the session does not serve some of these tasks."""
+        return unserved_reasons(self._server, tasks, decode_string_list(self.session.tasks))
 
     def time_left(self, job_id: bytes, claim: int) -> float | None:
         """Return for how many seconds a run may continue: 0 if it must be aborted, or None if it has no time limit.
@@ -282,9 +291,8 @@ class RemoteTurn:
         """
         jobs: list[RemoteJob] = []
         refused: list[Settle] = []
-        holds = Holds(self._store.insights.holds() if claims else ())
         for run in map(self._make_run, claims):
-            delivery = (holds.outcome(run.claim) if holds.known else None) or run.delivery()
+            delivery = run.delivery()
             if isinstance(delivery, RemoteJob):
                 self._runs[run.key] = run
                 jobs.append(delivery)

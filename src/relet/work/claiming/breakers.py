@@ -53,7 +53,9 @@ LISTING_LAG_US = 100 * MS
 TIME_BUDGET_RATIO = 20
 """Limits the time that a worker spends searching for trial jobs for half-open breakers. A value of 20 means 5%."""
 
-BLOCKED_BY_BREAKER = Outcome(Ended.RELEASE, error="released before it started: a circuit breaker had opened")
+BLOCKED_BY_BREAKER = Outcome(
+    Ended.RELEASE, error="released before it started: a circuit breaker had opened", started=False
+)
 
 FAILED = frozenset({Ended.FAILURE, Ended.TIMEOUT, Ended.RETRY_LATER, Ended.CHILD_DIED, Ended.CRASH})
 """The outcomes that a breaker counts as failures. Of the other outcomes, only a success is counted."""

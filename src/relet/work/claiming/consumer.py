@@ -82,6 +82,7 @@ class Consumer:
         self.session_id: bytes | None = None
         self.held: set[ClaimKey] = set()
         """The jobs that this worker has claimed and whose outcome the store has not acknowledged yet."""
+        self.claimed = 0
         self.done = 0
         self.failed_count = 0
         self.stopping = False
@@ -166,6 +167,18 @@ class Consumer:
         self.limits.notify()
         if again:
             self.lanes.reset_positions()
+
+    def rescan(self) -> None:
+        """List the queues and scan them from their start at once, including those that were at their limit."""
+        self.lanes.start_over()
+        self.limits.unblock_all()
+        self.poll_timer.reset()
+
+    @property
+    def is_idle(self) -> bool:
+        """True if the worker has nothing to run or to write, and its last scan of all queues found nothing more."""
+        is_scanned = self.poll_timer.exhausted and self.lanes.is_up_to_date
+        return self._is_claiming() and is_scanned and self.drained and not self.breakers.has_unreported
 
     @property
     def drained(self) -> bool:
@@ -391,6 +404,7 @@ class Consumer:
         known = () if self.held.isdisjoint(keys) else self.held.intersection(keys)
         new = [claim for claim in claims if (claim.job_id, claim.epoch) not in known] if known else list(claims)
         self.held.update(keys)
+        self.claimed += len(new)
         if session_id != self.session_id or self.stopping:
             self._release(session_id, new, now)
             return []
@@ -516,5 +530,7 @@ class Consumer:
         return self._accept_claims(session_id, answer.claims, now)
 
 
-_RELEASED = Outcome(Ended.RELEASE, error="released before it started: the worker was stopping or had no free slot")
+_RELEASED = Outcome(
+    Ended.RELEASE, error="released before it started: the worker was stopping or had no free slot", started=False
+)
 _FAILED = FAILED | {Ended.REJECT}

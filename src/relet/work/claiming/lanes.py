@@ -139,6 +139,16 @@ class Lanes:
         """
         return self._fetched_at < 0
 
+    @property
+    def is_up_to_date(self) -> bool:
+        """True if neither a new list of the lanes with ready jobs nor a scan from their start is pending."""
+        return not (self.never_fetched or self._needs_fetch or self._needs_full_scan)
+
+    def start_over(self) -> None:
+        """Fetch the list of lanes with ready jobs before the next claim, and scan them from their start."""
+        self._fetched_at = FAR_PAST
+        self.reset_positions()
+
     def idle_fetch_at(self) -> int:
         """Return the time at which an idle worker should query which queues and priorities have ready jobs.
 

@@ -51,6 +51,8 @@ class WorkerLimits:
         self._last_claim_at = FAR_PAST
         self._queue_by_claim: dict[ClaimKey, str] = {}
         """The queue name of each claimed job that counts against its queue's limit."""
+        self.rate_ends: dict[str, int] = {}
+        """For each queue whose rate is used up, the time by the store's clock at which its next job may start."""
 
     def blocked_queues(self, now: int) -> Collection[str]:
         """Return the queues to skip in a claim that is made now."""
@@ -73,6 +75,10 @@ class WorkerLimits:
         """Retry the blocked queues early, because capacity may have become free."""
         for queue, block in self._blocked.items():
             self._blocked[queue] = block._replace(until=min(block.until, block.since + block.notify_delay_us))
+
+    def unblock_all(self) -> None:
+        """Include every queue in the next claim, whatever is known about its limit."""
+        self._blocked.clear()
 
     def unblock_for_settles(self, keys: Iterable[ClaimKey]) -> None:
         """Allow claims again from the queues of these finished jobs.
@@ -103,6 +109,7 @@ class WorkerLimits:
         for queue in self._known.intersection(lane.queue for lane in lanes) - names:
             self._known.discard(queue)
             self._blocked.pop(queue, None)
+            self.rate_ends.pop(queue, None)
         self._queue_by_claim |= {(claim.job_id, claim.epoch): claim.queue for claim in claims if claim.queue in names}
         started = {claim.queue for claim in claims}
         return [state.queue for state in limited if self._update_block(state, state.queue in started, now, wall_now)]
@@ -113,6 +120,10 @@ class WorkerLimits:
         Claims are also paused if the last one could not lock that limit in the store.
         """
         before = self._blocked.pop(limited.queue, None)
+        if limited.next_at is not None:
+            self.rate_ends[limited.queue] = limited.next_at
+        elif limited.held:
+            self.rate_ends.pop(limited.queue, None)
         if limited.held and limited.left > 0:
             self._known.add(limited.queue)
             return False

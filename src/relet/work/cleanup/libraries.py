@@ -40,7 +40,7 @@ class RunLibraries:
         if self._has_checked and sqlalchemy is self._sqlalchemy and django is self._django:
             return False
         if self._has_checked and sqlalchemy and not self._sqlalchemy:
-            self._sessions = Hook(_hook_with_untracked_sessions(), takes_context=False)
+            self._sessions = Hook(_hook_with_untracked_sessions(), "run")
         self._django = django
         self._sqlalchemy = sqlalchemy
         self._has_checked = True
@@ -133,6 +133,6 @@ async def roll_back_sessions_async() -> AsyncGenerator[None]:
 
 
 _CONNECTIONS, _ASYNC_CONNECTIONS, _SESSIONS, _ASYNC_SESSIONS = (
-    Hook(fn, takes_context=False)
+    Hook(fn, "run")
     for fn in (clean_django_connections, clean_django_connections_async, roll_back_sessions, roll_back_sessions_async)
 )

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import getweakrefcount
 
 from relet.app.awaitables import PLAIN_RESULT_TYPES, await_result
+from relet.job.chain_input import may_have_input
 from relet.job.outcome import Outcome
 from relet.store.connections.blocking_calls import run_in_own_thread
 from relet.store.connections.current import RUNNING
@@ -110,7 +111,9 @@ class LoopExecutor:
     async def _run(self, run: Run) -> None:
         RUNNING.set(run)
         try:
-            outcome = self._runner.prepare(run)
+            # Reading the previous result of a chain calls the store, which must not block the event loop.
+            outcome = await asyncio.to_thread(run.load_input) if may_have_input(run.claim.options) else None
+            outcome = outcome or self._runner.prepare(run)
             if outcome is None:
                 if run.pace is None:
                     value = await run.registered.fn(*run.args, **run.kwargs)

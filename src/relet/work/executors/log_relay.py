@@ -6,8 +6,12 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
+from functools import partial
+from operator import call
 
 from relet.context.context import Running, enter
+from relet.logs.output import is_own_record
+from relet.store.connections.current import unless_replayed
 from relet.work.executors.child_protocol import Logged
 
 _STANDARD_ATTRIBUTES = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
@@ -42,7 +46,11 @@ class RelayHandler(logging.Handler):
             self._fallback.handle(record)
             return
         with suppress(Exception):
-            self._send(_to_message(record))
+            (call if is_own_record(record) else unless_replayed)(partial(self._send_quietly, _to_message(record)))
+
+    def _send_quietly(self, line: Logged) -> None:
+        with suppress(Exception):
+            self._send(line)
 
 
 def _to_message(record: logging.LogRecord) -> Logged:

@@ -210,7 +210,7 @@ class ProcessPool:
         location = import_location(run.task)
         outcome = run.admit() if location is not None else _not_importable(run)
         if run.stop is not None:
-            outcome = Outcome(run.stop.ended, error=run.stop.reason)
+            outcome = Outcome(run.stop.ended, error=run.stop.reason, started=False)
         if outcome is not None or location is None:
             self._runner.end(run, outcome or _not_importable(run))
             return
@@ -218,7 +218,7 @@ class ProcessPool:
             child = self._child_for(run)
         except OSError as error:
             message = f"its process could not be started: {describe(error)}"
-            self._runner.end(run, Outcome(Ended.SNOOZE, error=message, delay_us=SPAWN_RETRY_US))
+            self._runner.end(run, Outcome(Ended.SNOOZE, error=message, delay_us=SPAWN_RETRY_US, started=False))
             return
         child.run = run
         run.handle = child

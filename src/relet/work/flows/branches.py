@@ -7,43 +7,47 @@ doing work, and every asyncio task without subtasks is waiting in such a method.
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
+from types import FrameType
 from typing import Any, TypeVar
 
 from relet.app import App
 from relet.app.awaitables import set_result_awaiter
-from relet.errors import StoreError
+from relet.errors import StoreError, UsageError
 from relet.job.outcome import Ended, Outcome
-from relet.job.steps import StepKey, StepKind, StepRow, StepState
+from relet.job.steps import StepKey, StepKind, StepRow, StepState, can_resume
 from relet.runtime.clock import SECOND
 from relet.store.connections.current import RUNNING
 from relet.store.port.flows import Recorded, StepRecord
+from relet.work.flows.concurrent_call import CURRENT_CALL, Phase
 from relet.work.flows.journal import Journal
+from relet.work.flows.loop_timers import LoopTimers, observe_timers
+from relet.work.flows.reaction import Branch
+from relet.work.flows.recorder import Recorder
+from relet.work.flows.result_order import ResultOrder
+from relet.work.flows.slot_loan import SlotLoan
 from relet.work.flows.tries import TIMED_OUT, StepTry
 from relet.work.flows.waiting import Waiter
 from relet.work.runs.run import Run
 
 T = TypeVar("T")
-Branch = asyncio.Future[Any]
 
 POLL_S = 1.0
 """How often an async flow that is not suspended polls the store for the events and child jobs that it waits for."""
-
-QUIET_ITERATIONS = 16
-"""An async flow is suspended only after this many event loop iterations in which none of its asyncio tasks made
-progress.
-
-Several are needed, because the result of an asyncio task takes one iteration to pass through each nested `gather`.
-"""
 
 MAX_STEP_THREADS = 32
 """The maximum number of synchronous steps that one async flow runs at once.
 
 Each takes a thread, and may take a database connection.
 """
+
+_INSTEAD_OF_TIMERS = (
+    "Pass timeout= to flow.wait_for, give the step's task a timeout, or race the call against flow.sleep."
+)
 
 _FLOW: ContextVar[LoopWaiter | None] = ContextVar("relet_flow", default=None)
 """The flow that the current code belongs to, also inside one of its steps."""
@@ -55,6 +59,10 @@ def _own_flow() -> LoopWaiter | None:
     The flow therefore does not track the asyncio tasks that a step starts.
     """
     return None if type(RUNNING.get(None)) is StepTry else _FLOW.get()
+
+
+def _own_timers() -> LoopTimers | None:
+    return None if _FLOW.get() is None or (flow := _own_flow()) is None else flow.timers
 
 
 def mark_as_helper_task() -> None:
@@ -83,6 +91,7 @@ class _FlowTaskFactory:
         factory = loop.get_task_factory()
         if not isinstance(factory, _FlowTaskFactory):
             loop.set_task_factory(factory := cls(factory))
+            observe_timers(loop, _own_timers)
         return factory
 
     def deliver_answers(self) -> None:
@@ -104,6 +113,10 @@ class _FlowTaskFactory:
 class LoopWaiter(Waiter):
     """Runs an async flow, tracks its asyncio tasks, and suspends the flow when all of them are waiting."""
 
+    unwinds_with = asyncio.CancelledError
+    timers: LoopTimers
+    _order: ResultOrder
+
     def __init__(self, run: Run, app: App, journal: Journal, *, alone: bool) -> None:
         """Prepare to run an async flow.
 
@@ -114,6 +127,7 @@ class LoopWaiter(Waiter):
         self._app = app
         self._journal = journal
         self._alone = alone
+        self._loan = SlotLoan(run)
         self._loop = asyncio.get_running_loop()
         self._shared = _FlowTaskFactory.of(self._loop)
         self._parents: dict[Branch, Branch | None] = {}
@@ -127,16 +141,25 @@ class LoopWaiter(Waiter):
         self._threads: asyncio.Semaphore | None = None
         self.helper_tasks: set[Branch | None] = set()
         self._changed: asyncio.Future[None] = self._loop.create_future()
-        self._unwinding = self._warned = False
+        self._timer_is_set = self._warned = False
         self._poll_at = self._loop.time() + POLL_S
+
+    def attach(self, flow: Recorder) -> None:
+        """Set the recorder that stores the order of the flow's results. Call this before `drive`."""
+        self._order = ResultOrder(weakref.proxy(flow))
+        self.timers = LoopTimers(self._order.on_timer)
 
     def __exit__(self, _kind: object, _error: object, _traceback: object) -> None:
         self._active_calls -= 1
         if self._parked or self.finished:
-            self._notify()
+            self.notify()
 
-    def _notify(self) -> None:
-        """Trigger a new check of whether the flow can be suspended, because one of its asyncio tasks changed state."""
+    def notify(self) -> None:
+        # A check visits every waiting branch, so it is not repeated for each result of a long replay.
+        if self._order.dispatcher is None or not self._timer_is_set:
+            self._check_now()
+
+    def _check_now(self) -> None:
         if not self._changed.done():
             self._changed.set_result(None)
 
@@ -147,17 +170,44 @@ class LoopWaiter(Waiter):
 
     def drop_references(self) -> None:
         self._parents.clear()
+        self.timers.handles.clear()
 
     def adopt(self, task: Branch) -> None:
         """Track an asyncio task that the flow's code has started, as a concurrent branch of the flow."""
         self._parents[task] = asyncio.current_task(self._loop)
         self._live.add(task)
+        self._order.reaction.branches.add(task)
+        self._order.on_activity()
         task.add_done_callback(self._on_branch_done)
 
     def _on_branch_done(self, task: Branch) -> None:
         self._live.discard(task)
-        self._shielded.pop(task, None)
-        self._notify()
+        self._order.reaction.branches.discard(task)
+        self._order.on_activity()
+        self.notify()
+
+    def _on_shielded_done(self, task: Branch) -> None:
+        del self._shielded[task]
+        self.notify()
+
+    async def has_other_branches(self) -> bool:
+        own: set[Branch] = set()
+        task: Branch | None = asyncio.current_task()
+        while task is not None:
+            own.add(task)
+            task = self._parents.get(task)
+        while others := self._live.difference(own, self.helper_tasks):
+            if not (cancelled := [task for task in others if isinstance(task, asyncio.Task) and task.cancelling()]):
+                return True
+            await asyncio.wait(cancelled, return_when=asyncio.FIRST_COMPLETED)
+        await self._order.end_concurrency()
+        if self._shielded:
+            await asyncio.wait(self._shielded)
+        return False
+
+    def _is_outermost(self, frame: FrameType) -> bool:
+        task = asyncio.current_task(self._loop)
+        return task is not None and frame is getattr(task.get_coro(), "cr_frame", None)
 
     def branch_errors(self) -> list[BaseException]:
         errors = (task.exception() for task in self._parents if task.done() and not task.cancelled())
@@ -171,6 +221,7 @@ class LoopWaiter(Waiter):
             await self._watch()
             if not self.finished or self.halted is not None:
                 self.awaited = [row for _, rows in self._parked.values() for row in rows]
+                self._warn_of_lost_timers()
                 return None
         finally:
             await self._unwind()
@@ -191,32 +242,33 @@ class LoopWaiter(Waiter):
     async def _watch(self) -> None:
         """Wait until the flow has finished or can be suspended. Steps that are in progress finish first."""
         while True:
-            timer = self._loop.call_later(self._seconds_until_poll(), self._notify) if self._parked else None
+            timer = self._loop.call_later(self._seconds_until_poll(), self._check_now) if self._parked else None
+            self._timer_is_set = timer is not None
             await self._changed
             self._changed = self._loop.create_future()
             if timer is not None:
                 timer.cancel()
             if self._parked:
                 await self._wake_ready_branches()
-            if self._idle and (self.finished or self.halted or await self._all_wait()):
+            if self._idle and (self.finished or self.halted or self._all_wait()):
                 return
+            if not (self._alone or self._changed.done()):
+                self._loan.lend_to([row for _, rows in self._parked.values() for row in rows] if self._idle else ())
 
     @property
     def _idle(self) -> bool:
         return (
             self._active_calls == len(self._parked)
             and not self._shielded
+            and self._order.dispatcher is None
+            and self._order.tasks <= self._parked.keys()
             and not any(woken.done() for woken, _ in self._parked.values())
         )
 
-    async def _all_wait(self) -> bool:
+    def _all_wait(self) -> bool:
         if not self._parked:
             return False
-        for _ in range(QUIET_ITERATIONS if len(self._parents) > 1 else 0):
-            await asyncio.sleep(0)
-        if self._changed.done() or not self._idle:
-            return False
-        return (
+        return not self._changed.done() and (
             not self._branches_waiting_elsewhere()
             or self._run.graceful_stop_reason is not None
             or (self._alone and self._warned)
@@ -234,7 +286,7 @@ class LoopWaiter(Waiter):
                 inner.add(parent)
                 parent = self._parents.get(parent)
         inner = {task for task in inner if not _waits_independently(task)}
-        return self._live.difference(inner, self._parked, self.helper_tasks)
+        return self._live.difference(inner, self._parked, self._order.callers, self.helper_tasks)
 
     def _seconds_until_poll(self) -> float:
         now = self._journal.now()
@@ -252,14 +304,15 @@ class LoopWaiter(Waiter):
         now = self._journal.now()
         current_rows = self._journal.rows
         for woken, rows in self._parked.values():
-            due = any(row.due_at is not None and row.due_at <= now for row in rows)
-            answered = rows and all(current_rows[row.name, row.key].state is not StepState.OPEN for row in rows)
+            current = [current_rows[row.name, row.key] for row in rows]  # An operator may have skipped a sleep.
+            due = any(row.due_at is not None and row.due_at <= now for row in current)
+            answered = rows and can_resume(current)
             if (due or answered) and not woken.done():
                 woken.set_result(None)
 
     async def _read_answers(self) -> None:
         parked = [row for _, rows in self._parked.values() for row in rows]
-        listening = [(row.name, row.key) for row in parked if row.kind is StepKind.WAIT or row.child_id]
+        listening = [(row.name, row.key) for row in parked if row.kind is not StepKind.STEP or row.child_id]
         keys = [key for key in listening if self._journal.rows[key].state is StepState.OPEN]
         with suppress(StoreError):  # The next poll, a second later, tries again.
             for row in await self.blocking(lambda: self._journal.read(keys)) if keys else ():
@@ -275,17 +328,25 @@ class LoopWaiter(Waiter):
             )
         self._stuck = bool(foreign_waits)
 
+    def _warn_of_lost_timers(self) -> None:
+        if self.halted is None and self._run.graceful_stop_reason is None and self.timers.any_pending:
+            self._run.warn(
+                "This flow has left its worker to wait while a timer of the event loop was pending, as in "
+                f"asyncio.timeout or asyncio.wait_for. That timer will never fire. {_INSTEAD_OF_TIMERS}"
+            )
+
     async def _unwind(self) -> None:
         """Cancel all asyncio tasks of the flow.
 
         If the flow's job was cancelled, running steps that have an undo task may finish first, so that they can be
         undone.
         """
-        self.finished = self._unwinding = True
+        self.finished = self.unwinding = True
         stop = self._run.stop
         job_cancelled = stop is not None and stop.ended is Ended.CANCEL
         try:
-            while remaining := self._live.union(self._shielded):
+            order = self._order
+            while remaining := self._live.union(self._shielded, order.tasks, _unless_done(order.dispatcher)):
                 for task in remaining:
                     if not (job_cancelled and self._shielded.get(task)):
                         task.cancel()
@@ -296,17 +357,56 @@ class LoopWaiter(Waiter):
 
     # ── the Waiter interface ──────────────────────────────────────────────────────────────────────────────────────
 
+    async def run_call(self, work: Coroutine[Any, Any, T]) -> T:
+        if self.halted is not None or self.finished:
+            return await work
+        order = self._order
+        is_concurrent = len(self._live) > 1 or asyncio.current_task(self._loop) not in self._live
+        try:
+            if is_concurrent:
+                context = copy_context()
+                context.run(_FLOW.set, None)
+                return await order.run(work, context)
+            if order.tasks or order.dispatcher is not None:
+                await order.end_concurrency()
+            return await work
+        except asyncio.CancelledError:
+            work_was_cancelled_by_code = is_concurrent and order.reaction.is_recorded and _is_being_cancelled()
+            if not work_was_cancelled_by_code and self.halted is None and not self.finished:
+                await self._refuse_cancellation()
+            raise
+        finally:
+            if not is_concurrent:
+                work.close()
+                order.reaction.is_recorded = True
+
+    async def _refuse_cancellation(self) -> None:
+        """Halt the run, because the next run would not see this cancellation and could take another path."""
+        self.set_engine_error(
+            UsageError(
+                "A call of a flow method was cancelled by something that is not recorded, such as asyncio.timeout or "
+                f"asyncio.wait_for, so a replay could take another path. The flow's records are kept. {_INSTEAD_OF_TIMERS}"
+            )
+        )
+        with self:
+            await self.halt()
+
     async def park(self, rows: Sequence[StepRow]) -> None:
-        if self._unwinding:
+        if self.unwinding:
+            await asyncio.sleep(0)  # A loop that catches BaseException must not block the worker's other jobs.
             raise asyncio.CancelledError
+        if (call := CURRENT_CALL.get()) is not None:
+            call.enter(Phase.PARKED)
         branch = asyncio.current_task()
         woken = self._loop.create_future()
         self._parked[branch] = woken, rows
-        self._notify()
+        self.notify()
         try:
             await woken
         finally:
             del self._parked[branch]
+        if call is not None:
+            call.phase = Phase.WRITING
 
     def send(self, record: StepRecord) -> Awaitable[Recorded | None]:
         self._send(record, answer := self._loop.create_future())
@@ -333,17 +433,29 @@ class LoopWaiter(Waiter):
             return step.awaiting.result()
 
         outcome = asyncio.wrap_future(step.call_in_thread(lambda: set_result_awaiter(await_on_loop)))
+        token = _FLOW.set(None)  # The step's timeout is not a timer of the flow's code.
         try:
             await asyncio.wait([outcome], timeout=step.timeout_s)
         finally:
+            _FLOW.reset(token)
             timed_out = None if outcome.done() else step.abandon(TIMED_OUT)
         return timed_out or await outcome
 
     async def run_shielded(self, work: Coroutine[Any, Any, T], *, spared: bool) -> T:
         task = asyncio.Task(work, loop=self._loop)
         self._shielded[task] = spared
-        task.add_done_callback(self._on_branch_done)
+        task.add_done_callback(self._on_shielded_done)
         return await asyncio.shield(task)
+
+
+def _unless_done(task: Branch | None) -> list[Branch]:
+    return [] if task is None or task.done() else [task]
+
+
+def _is_being_cancelled() -> bool:
+    """Return False if a CancelledError in the current task has come from inside a step, and not from `Task.cancel`."""
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0
 
 
 def _waits_independently(task: Branch) -> bool:

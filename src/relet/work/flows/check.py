@@ -5,6 +5,7 @@ Each flow's function is replayed with its stored step results, up to the first n
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextvars import Context
 from typing import NamedTuple, NoReturn
@@ -15,18 +16,22 @@ from relet.app import App
 from relet.app.awaitables import run_on_new_loop
 from relet.app.flow import run_synchronously
 from relet.context.context import enter
-from relet.errors import StoreUnavailable, UsageError
+from relet.errors import PayloadError, StoreUnavailable, UsageError
+from relet.job.codec import STORED_UNCHANGED
 from relet.job.error_matching import is_final_flow_error, verdict_in
-from relet.job.job import Claim, ClaimKey, Counters
+from relet.job.job import Claim, ClaimKey, Counters, NewBatch, NewJob
 from relet.job.outcome import Ended, FlowSuspended
-from relet.job.steps import FOREVER_US, StepRow, StepState
+from relet.job.state import State
+from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
 from relet.job.textsafe import describe
 from relet.store.db.options import options_of
-from relet.store.port.flows import FlowFilter, FlowRow, WriteMode
+from relet.store.port.flows import FlowFilter, FlowRow, StepRecord, WriteMode
 from relet.store.port.rows import JobRow
 from relet.store.port.values import JobUpdate
+from relet.work.flows.child_jobs import START_PREFIX
 from relet.work.flows.driver import FlowDriver
 from relet.work.flows.methods import FlowMethods
+from relet.work.flows.results import undo_problem
 from relet.work.registry import RegisteredTask
 from relet.work.runs.run import NullExecutor, Run
 
@@ -56,14 +61,20 @@ class FlowCheckResult(NamedTuple):
     """The error that the flow's code raised between steps, or the reason why its arguments or a stored result could not
     be decoded.
     """
+    stranded: tuple[str, ...] = ()
+    """The open waits, sleeps and child jobs that the code no longer reaches. The flow stays asleep for them."""
+    replaced: tuple[str, ...] = ()
+    """The finished waits, sleeps and readings of the clock that the code would repeat under another name or key."""
+    unfit: tuple[str, ...] = ()
+    """A description of each recorded result that no longer fits its task's return type or its undo task."""
 
     @property
     def ok(self) -> bool:
         """True if the flow would resume where it stopped under the current code.
 
-        Merely removing steps does not make it False.
+        Merely removing finished steps does not make it False.
         """
-        return not (self.inserted or self.unknown or self.error)
+        return not (self.inserted or self.unknown or self.error or self.stranded or self.replaced or self.unfit)
 
 
 def check(app: App, task: str = "") -> Iterator[FlowCheckResult]:
@@ -85,7 +96,10 @@ def check(app: App, task: str = "") -> Iterator[FlowCheckResult]:
             stored = job.args, job.options, job.created_at
             claim = Claim(job.id, job.epoch + 1, job.task, job.queue, 0, 0, 0, Counters(), *stored, now, None)
             replay = _replay(
-                app, driver, Run(claim, RegisteredTask(flow_task, flow_task.fn), b"", _DryRunHost(now), NullExecutor())
+                app,
+                driver,
+                job,
+                Run(claim, RegisteredTask(flow_task, flow_task.fn), b"", _DryRunHost(now), NullExecutor()),
             )
             yield Context().run(run_on_new_loop if flow_task.is_async else run_synchronously, replay)
 
@@ -103,7 +117,7 @@ def _unfinished_flows(app: App, task: str) -> Iterator[tuple[FlowRow, JobRow, in
         page_filter = replace(page_filter, before=page[-1].job_id)
 
 
-async def _replay(app: App, driver: FlowDriver, run: Run) -> FlowCheckResult:
+async def _replay(app: App, driver: FlowDriver, job: JobRow, run: Run) -> FlowCheckResult:
     run.options = options_of(run.claim.options)
     if (decode_failure := run.decode()) is not None:
         return FlowCheckResult(run.claim.job_id, run.claim.task, error=decode_failure.error)
@@ -116,9 +130,13 @@ async def _replay(app: App, driver: FlowDriver, run: Run) -> FlowCheckResult:
         result = await driver.run(flow, run.args[1:], run.kwargs)
     except Exception as raised:  # noqa: BLE001  any error of the flow is reported as a finding
         error = "" if is_final_flow_error(raised) or verdict_in(raised) else describe(raised)
-    if isinstance(result, FlowSuspended) and result.outcome.ended is Ended.SNOOZE:
+    if isinstance(result, FlowSuspended) and result.outcome.is_release:
+        error = result.outcome.error
+    elif isinstance(result, FlowSuspended) and result.outcome.ended is Ended.SNOOZE:
         raise StoreUnavailable(result.outcome.error)
-    return flow.findings(app, error)
+    # A flow that already waits for just what this code waits for has adapted to the change in an earlier run.
+    has_adapted = isinstance(result, FlowSuspended) and result.outcome.error == job.error
+    return flow.findings(app, error, has_adapted=has_adapted, is_dead=job.state is State.DEAD)
 
 
 class _DryRecorder(FlowMethods):
@@ -133,20 +151,40 @@ class _DryRecorder(FlowMethods):
         return False
 
     async def before_work(self, rows: Sequence[StepRow]) -> None:
+        await super().before_work(rows)
         self._next += tuple(rows)
         await self.waiter.park(())
 
     async def save(self, row: StepRow, delay_us: int | None = None, writing: WriteMode = WriteMode.SAVE) -> StepRow:  # noqa: ARG002  nothing is written
         return self.journal.keep(row)
 
-    async def mark_fatal(self, rows: Sequence[StepRow]) -> None:
-        """Do nothing, because a dry run writes nothing."""
+    async def save_separately(
+        self,
+        records: Sequence[StepRecord],
+        jobs: Sequence[NewJob] = (),  # noqa: ARG002  nothing is enqueued
+        batches: Sequence[NewBatch] = (),  # noqa: ARG002  nothing is enqueued
+    ) -> StepRow:
+        for record in records:
+            self.journal.keep(record.row)
+        return records[0].row
 
-    def findings(self, app: App, error: str) -> FlowCheckResult:
+    def findings(self, app: App, error: str, *, has_adapted: bool, is_dead: bool) -> FlowCheckResult:
         rows = self.journal.rows
         unasked = [row for key, row in rows.items() if key in self.journal.unreached]
         goes_on = tuple(row.label for row in self._next)
         skips = any(row.state is not StepState.OPEN for row in unasked)
+        # The wait of a cancelled branch has no record, so it looks new in every replay.
+        live = (row for key, row in rows.items() if key not in self.journal.cancelled)
+        new = [row for row in live if row.seq > self.journal.last_loaded_seq]
+        # After an error, the replay has not shown which records the code would have reached.
+        dropped = [] if error or (has_adapted and not new and not goes_on) else unasked
+        # A retry wakes a dead flow, so no wait can keep that flow asleep.
+        stranded = [] if is_dead else [row for row in dropped if _is_waiting(row)]
+        repeated = [row for row in dropped if _is_finished_wait(row) and any(row.kind is other.kind for other in new)]
+        unfit = [
+            *(_result_problem(app, row) for row in dropped if row.has_succeeded),
+            *(undo_problem(app, row) for row in rows.values() if row.has_succeeded),
+        ]
         return FlowCheckResult(
             self.run.claim.job_id,
             self.run.claim.task,
@@ -156,7 +194,39 @@ class _DryRecorder(FlowMethods):
             inserted=tuple(row.label for row in self._next if skips and row.seq > self.journal.last_loaded_seq),
             unknown=tuple(sorted({row.undo for row in rows.values() if row.undo and row.undo not in app.tasks})),
             error=error,
+            stranded=_with_successors(stranded, new),
+            replaced=_with_successors(repeated, new),
+            unfit=tuple(filter(None, unfit)),
         )
+
+
+def _is_waiting(row: StepRow) -> bool:
+    return row.state is StepState.OPEN and row.kind is not StepKind.STEP
+
+
+def _is_finished_wait(row: StepRow) -> bool:
+    return row.state is StepState.DONE and row.kind in (StepKind.WAIT, StepKind.SLEEP, StepKind.NOW)
+
+
+def _with_successors(rows: Sequence[StepRow], new: Sequence[StepRow]) -> tuple[str, ...]:
+    """Return the labels of these records, each with the next new record of the same kind if there is one."""
+    successors = defaultdict[StepKind, list[str]](list)
+    for row in reversed(new):
+        successors[row.kind].append(row.label)
+    return tuple(
+        f"{row.label} (replaced by {successors[row.kind].pop()})" if successors[row.kind] else row.label for row in rows
+    )
+
+
+def _result_problem(app: App, row: StepRow) -> str:
+    """Return why a recorded result does not fit the return type of its task, or "" if it fits."""
+    task = app.tasks.get(row.task or "")
+    if task is not None and not row.name.startswith(START_PREFIX):
+        try:
+            task.codec.decode_result(row.value or "null")
+        except PayloadError as error:
+            return f"{row.label} ({str(error).removesuffix(STORED_UNCHANGED).rstrip('. ')})"
+    return ""
 
 
 class _DryRunHost:

@@ -1,16 +1,18 @@
-"""Implement `flow.run` and `flow.run_all`, which enqueue child jobs and record them in the flow in one transaction."""
+"""Implement `flow.run`, `flow.run_all` and `flow.start`, which enqueue jobs and record them in one transaction."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
-from contextlib import nullcontext
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any
+from uuid import UUID
 
+import msgspec
 from msgspec.structs import replace
 
 from relet.app import App
+from relet.app.enqueue_hooks import run_enqueue_hooks
 from relet.app.new_jobs import build_jobs
 from relet.app.task import Call
 from relet.errors import Refused, UniqueConflict, UsageError
@@ -18,12 +20,17 @@ from relet.job.job import NewBatch, NewJob
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.job.textsafe import storable
 from relet.runtime.clock import SECOND
+from relet.store.port.flows import StepRecord, WriteMode
+from relet.work.flows.prepare import name_of
 from relet.work.flows.recorder import Recorder
 
 MAX_RETRY_DELAY_US = 60 * SECOND
 """The longest delay before retrying an enqueue that was refused because the queue is closed or the unique
 key is taken.
 """
+
+START_PREFIX = "start:"
+"""The prefix of the record names of `flow.start`. It keeps a job's id from being mistaken for the job's result."""
 
 
 async def run_jobs(flow: Recorder, app: App, requested: Sequence[tuple[StepRow, Call[Any]]]) -> list[StepRow]:
@@ -33,38 +40,106 @@ async def run_jobs(flow: Recorder, app: App, requested: Sequence[tuple[StepRow, 
     """
     new = [(row, call) for row, call in requested if row.state is StepState.OPEN and row.child_id is None]
     if new:
-        await _enqueue(flow, app, [replace(row, kind=StepKind.RUN) for row, _ in new], [call for _, call in new])
+        rows = [replace(row, kind=StepKind.RUN) for row, _ in new]
+        await _until_admitted(flow, rows, partial(_write_children, flow, app, rows, [call for _, call in new]))
     return await flow.wait([row for row, _ in requested])
 
 
-async def _enqueue(flow: Recorder, app: App, rows: list[StepRow], calls: Sequence[Call[Any]]) -> None:
-    """Enqueue a flow's child jobs, retrying with back-off while the store refuses them.
+async def start_job(flow: Recorder, call: Call[Any], name: str | None, key: str) -> UUID:
+    """Enqueue a job that the flow does not wait for, unless an earlier run has done so, and return the job's id.
 
-    The reason for a refusal is saved in the first of the step rows.
+    Raises UniqueConflict, which is recorded so that every run sees it.
     """
+    with flow.waiter:
+        task = flow.step_factory.call(call).task
+        row, _ = await flow.get_row(StepKind.STEP, START_PREFIX + name_of(task.fn, name), key)
+        if row.state is StepState.OPEN:
+            row = replace(row, task=task.name)
+            await _until_admitted(flow, [row], partial(_write_started, flow, row, call))
+            row = flow.journal.rows[row.name, row.key]
+        await flow.deliver([row])
+    if row.state is StepState.DONE:
+        return msgspec.json.decode(row.value or "", type=UUID)
+    unique_key, holder = msgspec.json.decode(row.args or "", type=tuple[str, UUID])
+    conflict = UniqueConflict(row.error, key=unique_key, holder=holder)
+    flow.failures.append((conflict, [row]))
+    raise conflict
+
+
+async def _until_admitted(flow: Recorder, rows: Sequence[StepRow], write: Callable[[], Awaitable[None]]) -> None:
+    """Call `write`, which enqueues the jobs of these rows, and retry it with back-off while the store refuses them.
+
+    The reason for a refusal is saved in the first row.
+    """
+    first = rows[0]
     while True:
-        if rows[0].due_at is not None:
-            await flow.wait(rows[:1])
+        if first.due_at is not None:
+            await flow.wait([first])
         await flow.before_work(rows)
         try:
-            return await _write(flow, app, rows, calls)
+            return await write()
         except Refused as error:
             conflict = isinstance(error, UniqueConflict) and f"unique key {error.key!r} is held by job {error.holder}"
             reason = storable(conflict or str(error))
-            tries = rows[0].tries
-            refused = replace(rows[0], tries=tries + 1, error_kind=type(error).__name__, error=reason)
-        rows[0] = await flow.save(refused, min(MAX_RETRY_DELAY_US, SECOND << min(tries, 10)))
+            refused = replace(first, tries=first.tries + 1, error_kind=type(error).__name__, error=reason)
+        first = await flow.save(refused, min(MAX_RETRY_DELAY_US, SECOND << min(first.tries, 10)))
 
 
-async def _write(flow: Recorder, app: App, rows: Sequence[StepRow], calls: Sequence[Call[Any]]) -> None:
+def _without_refusal(row: StepRow) -> StepRow:
+    return replace(row, due_at=None, tries=0, error_kind="", error="", stack="")
+
+
+async def _write_children(flow: Recorder, app: App, rows: Sequence[StepRow], calls: Sequence[Call[Any]]) -> None:
     batch = NewBatch(app.ids.job(), f"{flow.run.claim.task}: {rows[0].name}")
     jobs = [_as_child(job, batch, flow.run.claim.job_id) for job in build_jobs(calls, app.ids.jobs(len(calls)))]
+    if flow.run.registered.spec.flow == "undo":
+        jobs = [_without_order_key(job, flow.run.options.order) for job in jobs]
     _refuse_same_key(jobs)
     _refuse_deadlock(jobs, flow.run.claim.job_id, flow.run.options.order)
-    fresh = partial(replace, batch_id=batch.id, due_at=None, tries=0, error_kind="", error="", stack="")
-    records = [flow.journal.record(fresh(row, child_id=job.id)) for row, job in zip(rows, jobs, strict=True)]
-    with app.tracing.sending(jobs) if app.tracing else nullcontext(jobs) as traced:
-        await flow.save_separately(records, traced, [batch])
+    records = [
+        flow.journal.record(replace(_without_refusal(row), child_id=job.id, batch_id=batch.id))
+        for row, job in zip(rows, jobs, strict=True)
+    ]
+    await _save_with_jobs(flow, records, jobs, [batch])
+
+
+async def _write_started(flow: Recorder, row: StepRow, call: Call[Any]) -> None:
+    app = flow.step_factory.app
+    jobs = build_jobs([call], app.ids.jobs(1))
+    _refuse_own_unique_key(jobs[0], flow)
+    row = replace(_without_refusal(row), tries=flow.journal.rows[row.name, row.key].tries)
+    record = flow.journal.record(replace(row, state=StepState.DONE))
+    record = replace(record, writing=WriteMode.START, needs_current_workers=True)
+    try:
+        await _save_with_jobs(flow, [record], jobs)
+    except UniqueConflict as error:
+        details = msgspec.json.encode((error.key, error.holder)).decode()
+        failed = replace(row, state=StepState.FAILED, tries=row.tries + 1, args=details)
+        failed = replace(failed, error_kind=UniqueConflict.__name__, error=storable(str(error)))
+        await flow.write(replace(flow.journal.record(failed), needs_current_workers=True))
+
+
+async def _save_with_jobs(
+    flow: Recorder, records: Sequence[StepRecord], jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()
+) -> None:
+    """Save the records and enqueue their jobs in one transaction, inside the app's enqueue hooks."""
+    with run_enqueue_hooks(flow.step_factory.app.around.enqueues, jobs) as (jobs, created):
+        await flow.save_separately(records, jobs, batches)
+        for record in records:
+            row = flow.journal.rows[record.row.name, record.row.key]
+            if row.child_id is not None:
+                created.add(row.child_id)
+            elif row.state is StepState.DONE:  # The result of `flow.start` is the id of its job, or of a duplicate.
+                created.add(msgspec.json.decode(row.value or "", type=UUID).bytes)
+
+
+def _refuse_own_unique_key(job: NewJob, flow: Recorder) -> None:
+    key = job.options.unique
+    if key is not None and (job.task, key) == (flow.run.claim.task, flow.run.options.unique):
+        raise UsageError(
+            f"flow.start cannot start {job.task} with the unique key {key!r}, because this flow holds that key. "
+            "Nothing was enqueued. To continue with other arguments, call flow.again(…)."
+        )
 
 
 def _as_child(job: NewJob, batch: NewBatch, flow_id: bytes) -> NewJob:
@@ -75,6 +150,13 @@ def _as_child(job: NewJob, batch: NewBatch, flow_id: bytes) -> NewJob:
     """
     options = replace(job.options, batch=batch.id.hex(), flow=flow_id.hex())
     return replace(job, options=options, on_conflict="raise", rerun=False)
+
+
+def _without_order_key(job: NewJob, held_key: str | None) -> NewJob:
+    """Remove the order key of an undo task's job if the undo job holds that line, and so runs the job in its own turn."""
+    if job.options.order != held_key:
+        return job
+    return replace(job, options=replace(job.options, order=None, order_continues=False))
 
 
 def _refuse_same_key(jobs: Sequence[NewJob]) -> None:
@@ -93,7 +175,7 @@ def _refuse_deadlock(jobs: Sequence[NewJob], flow_id: bytes, order: str | None) 
             raise UsageError(
                 f"{job.task} depends on this flow, and the flow waits for that job, so each would wait for the other "
                 "forever. "
-                "Enqueue it in a step instead."
+                "Enqueue it with flow.start instead."
             )
         if order is not None and job.options.order == order:
             raise UsageError(

@@ -6,22 +6,28 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import dropwhile
 from typing import Any, cast
 
+from msgspec.structs import replace
+
 from relet.app import App
 from relet.app.awaitables import with_awaited_result
 from relet.app.flow import AsyncFlow, Flow, run_synchronously
 from relet.app.task import AnyTask
 from relet.context.context import ContextBackend
 from relet.job.error_matching import causes
+from relet.job.ids import id_text
 from relet.job.outcome import Ended, FlowSuspended, Outcome
 from relet.job.steps import FOREVER_US, StepKind, StepRow, StepState
+from relet.job.why.flows import steps_to_undo
 from relet.runtime.clock import MS, Rng, jitter
 from relet.store.connections.current import RUNNING
+from relet.store.port.flows import WriteMode
+from relet.work.flows.between_steps import BetweenSteps
 from relet.work.flows.branches import LoopWaiter
-from relet.work.flows.journal import BetweenSteps, Journal
+from relet.work.flows.journal import Journal
 from relet.work.flows.methods import FlowMethods
 from relet.work.flows.prepare import StepFactory
 from relet.work.flows.recorder import OUTAGES, Recorder, outage_outcome
-from relet.work.flows.undo import Undo
+from relet.work.flows.undo import Undo, wait_for_earlier_undo
 from relet.work.flows.waiting import ThreadWaiter
 from relet.work.runs.run import Run
 
@@ -65,8 +71,12 @@ class FlowDriver:
         Call this in the thread that runs the flow.
         """
         journal = Journal(run, self._app)
-        waiter = LoopWaiter(run, self._app, journal, alone=self._alone) if self._task.is_async else ThreadWaiter(run)
-        return recorder_class(run, journal, waiter, self._step_factory, self._rng)
+        if not self._task.is_async:
+            return recorder_class(run, journal, ThreadWaiter(run), self._step_factory, self._rng)
+        waiter = LoopWaiter(run, self._app, journal, alone=self._alone)
+        flow = recorder_class(run, journal, waiter, self._step_factory, self._rng)
+        waiter.attach(flow)
+        return flow
 
     async def run(self, flow: FlowMethods, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Run the flow's function and return its result, or a `FlowSuspended` value if the flow has to wait or was
@@ -77,6 +87,8 @@ class FlowDriver:
         try:
             if flow.run.claim.epoch > 1 or self._is_undo:
                 await flow.waiter.blocking(flow.journal.load)
+            if flow.run.options.unique is not None and (outcome := await wait_for_earlier_undo(flow)):
+                return FlowSuspended(outcome)
         except OUTAGES as error:
             return FlowSuspended(outage_outcome(error))
         try:
@@ -88,8 +100,13 @@ class FlowDriver:
             raise
         finally:
             flow.run.set_context(None)
+            flow.run.between_steps = None
             flow.waiter.drop_references()
+        if flow.waiter.engine_error is not None:
+            flow.journal.release_held_updates(new=True)
+            raise flow.waiter.engine_error
         if flow.waiter.awaited is not None:
+            await _keep_progress(flow, flow.waiter.awaited)
             return FlowSuspended(flow.waiter.halted or _suspended_outcome(flow, flow.waiter.awaited))
         _finish_after_return(flow)
         return value
@@ -100,19 +117,48 @@ class FlowDriver:
         if self._is_undo:
             return Undo(flow).run if task.is_async else lambda: run_synchronously(Undo(flow).run())
         flow_class = AsyncFlow if task.is_async else Flow
-        backend = cast("ContextBackend", BetweenSteps(run, flow.journal))
-        run.set_context(context := flow_class(run.info, backend, flow, run.claim.created_at))
+        run.between_steps = BetweenSteps(run, flow.journal, flow.halt_with_error)
+        backend = cast("ContextBackend", run.between_steps)
+        stored = flow.journal.flow
+        if stored is None or stored.round_at is None:
+            context = flow_class(run.info, backend, flow, run.claim.created_at)
+        else:
+            context = flow_class(run.info, backend, flow, stored.round_at, stored.round)
+        run.set_context(context)
         fn = task.fn if task.is_async else with_awaited_result(task.fn)
         return lambda: fn(context, *args, **kwargs)
 
 
+async def _keep_progress(flow: Recorder, awaited: Sequence[StepRow]) -> None:
+    """Store the progress of a flow that is about to wait, because the progress of a run ends with that run."""
+    journal = flow.journal
+    if journal.progress is not None and awaited and flow.waiter.halted is None:
+        record = journal.record(awaited[0], None, WriteMode.FENCE)
+        await flow.save_separately([replace(record, undo_id=None, progress=journal.progress)])
+
+
 def _finish_after_return(flow: Recorder) -> None:
     flow.journal.release_held_updates(new=True)
+    if flow.journal.cancelled:
+        _warn_of_abandoned_children(flow)
     if flow.journal.unreached:
         unreached = [row.label for key, row in flow.journal.rows.items() if key in flow.journal.unreached]
         flow.run.warn(
             f"This flow finished without reaching these recorded steps: {_short_list(unreached)}. Its code has changed, "
             "or depends on something that is not recorded, such as the clock, random values or a read outside a step."
+        )
+
+
+def _warn_of_abandoned_children(flow: Recorder) -> None:
+    rows = (row for key, row in flow.journal.rows.items() if key in flow.journal.cancelled)
+    if started := [
+        f"{row.label} (job {id_text(row.child_id)})"
+        for row in rows
+        if row.child_id is not None and (row.state is StepState.OPEN or row.has_succeeded)
+    ]:
+        flow.run.warn(
+            f"These child jobs had already started when the flow cancelled their branches: {_short_list(started)}. "
+            "They were not stopped, and they are not undone, because the flow has succeeded."
         )
 
 
@@ -128,6 +174,21 @@ async def _finish_after_error(flow: Recorder, error: Exception) -> None:
         and (rows := _uncaught_failures(flow, error) + _unseen_failures(flow))
     ):
         await flow.mark_fatal(rows)
+        if flow.run.raised(error).defect or not steps_to_undo(list(flow.journal.rows.values())):
+            _warn_of_later_steps(flow, rows[0])
+
+
+def _warn_of_later_steps(flow: Recorder, failed: StepRow) -> None:
+    """Warn if the flow has run steps after this failure, as in a `finally` block, because a retry skips them."""
+    journal = flow.journal
+    reached = flow.reached_at_failure.get((failed.name, failed.key), journal.reached_seq)
+    rows = (row for row in journal.rows.values() if reached < row.seq <= journal.reached_seq)
+    if later := [row.label for row in rows if row.kind in (StepKind.STEP, StepKind.RUN) and row.has_succeeded]:
+        flow.run.warn(
+            f"These steps ran after {failed.label} had failed: {_short_list(later)}. A retry continues at "
+            f"{failed.label}, and does not run them again. If they released something that it needs, retry from an "
+            f"earlier step: relet dead retry {id_text(failed.job_id)} --from STEP"
+        )
 
 
 def _uncaught_failures(flow: Recorder, error: Exception) -> list[StepRow]:
@@ -168,6 +229,7 @@ def _suspended_outcome(flow: Recorder, rows: Sequence[StepRow]) -> Outcome:
         Ended.WAIT,
         error=f"waits for {_short_list([_describe_wait(row) for row in rows])}",
         delay_us=max(0, min(due_times) - now),
+        resumes=not any(row.kind is StepKind.STEP and row.child_id is None for row in rows),
     )
 
 
@@ -175,7 +237,7 @@ def _describe_wait(row: StepRow) -> str:
     if row.kind is StepKind.SLEEP:
         return f"the end of {row.label}"
     if row.kind is StepKind.WAIT:
-        return f"event {row.name}"
+        return f"event {row.event}"
     return f"job {row.label}" if row.child_id else f"the next try of {row.label}"
 
 

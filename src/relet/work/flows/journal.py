@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, NoReturn
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
@@ -11,17 +10,11 @@ from relet.app import App
 from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob, Options, encode_options
 from relet.job.steps import StepKey, StepKind, StepRow, StepState
+from relet.records.formatting import size
 from relet.runtime.clock import SECOND
 from relet.store.port.flows import FlowRow, Recorded, StepRecord, WriteMode
-from relet.store.port.values import JobUpdate, JobUsage
+from relet.store.port.values import JobProgress, JobUpdate
 from relet.work.runs.run import Run
-
-MAX_RECORDS = 10_000
-MAX_RESULT_CHARS = 16_000_000
-"""The limit on the total size of a flow's step results. It exists because they are all read each time the flow resumes.
-
-The total restarts at zero if the flow's steps are undone and the flow is then retried.
-"""
 
 _CALLS = (StepKind.STEP, StepKind.RUN)
 _OPEN = StepState.OPEN
@@ -41,11 +34,23 @@ class Journal:
         self.rows: dict[StepKey, StepRow] = {}
         self.unreached: set[StepKey] = set()
         """The keys of the steps stored by earlier runs that the flow's code has not reached yet in this run."""
-        self.held_updates: list[JobUpdate] = []
+        self.held_reports: list[Callable[[], object]] = []
         """The logs, progress and usage reported since the last call of a flow method such as `flow.step`.
 
         They are held back because the code may be replaying, in which case an earlier run has already reported them.
         """
+        self.holds_updates = False
+        """True while several branches are running. Their updates are held back until the flow is idle."""
+        self.cancelled: set[StepKey] = set()
+        """The keys of the waits, sleeps and child jobs whose branches the flow's code has cancelled."""
+        self.sharing_events: set[StepKey] = set()
+        """The keys of the child jobs that are to receive the events that reach this flow."""
+        self.needs_current_workers = False
+        """True if the flow's code has asked for child jobs in a way that older versions of Relet do not offer."""
+        self.progress: tuple[float, str] | None = None
+        """The latest percentage and message that this run has reported as its progress."""
+        self.generations: dict[StepKey, int] = {}
+        """The generation of each record that a retry from a chosen step has reset. It is part of the idempotency key."""
         self.flow: FlowRow | None = None
         self.round = 1
         self.last_loaded_seq = 0
@@ -53,11 +58,15 @@ class Journal:
 
         Steps with a higher one are new in this run.
         """
+        self.last_loaded_result_no = 0
+        """The highest result number that earlier runs have stored."""
         self.active_tries = 0
         """The number of step attempts that are in progress."""
         self._run = run
         self._app = app
-        self._seq = self._chars = 0
+        self._seq = self._chars = self._replayed_seq = self._result_no = 0
+        self._max_records = app.settings.max_flow_records
+        self._max_chars = app.settings.max_flow_results_bytes
         self._flow_stored = self._warned = self._needs_undo = False
         self._has_failed = any(run.claim.counters[:3])
         self._has_undo = run.registered.spec.flow == "undo"
@@ -80,6 +89,8 @@ class Journal:
             if flow is None:
                 return
             rows = [row for row in store.insights.steps(flow.job_id) if row.round == flow.round]
+            if flow.was_reset:
+                self.generations = store.insights.step_generations(flow.job_id, flow.round)
         self.round = flow.round
         self._flow_stored = True
         self._has_undo = self._has_undo or flow.undo_id is not None
@@ -88,6 +99,7 @@ class Journal:
             self.keep(replace(row, doubt=1) if row.under_way else row)
         self.unreached = set(self.rows)
         self._seq = self.last_loaded_seq = rows[-1].seq if rows else 0
+        self._result_no = self.last_loaded_result_no = max((row.result_no for row in rows), default=0)
         self._warned = self._exceeds(10)
 
     def read(self, keys: Sequence[StepKey]) -> list[StepRow]:
@@ -105,15 +117,20 @@ class Journal:
         """
         row = self.rows.get((name, key))
         if row is None:
-            if len(self.rows) >= MAX_RECORDS // 10 or self._chars >= MAX_RESULT_CHARS // 10:
+            if len(self.rows) >= self._max_records // 10 or self._chars >= self._max_chars // 10:
                 self._check_size()
             self._seq = seq = self._seq + 1
             job_id = self._run.claim.job_id
             now = self._steady() + self._clock_offset
             self.rows[name, key] = row = StepRow(job_id, self.round, name, key, seq, kind, _OPEN, now, task=task)
-            if self.held_updates:
+            if self.held_reports and not self.holds_updates:
                 self.release_held_updates(new=True)
             return row, True
+        if (name, key) not in self.unreached and kind is row.kind is StepKind.WAIT:
+            raise UsageError(
+                f"This flow waits for the event {row.label!r} a second time, and would get the same event again. To "
+                "receive each event once, loop over flow.each(…). To wait once more after a timeout, pass key=…."
+            )
         if (name, key) not in self.unreached:
             raise UsageError(
                 f"This flow uses the name {row.label!r} a second time for a step or wait, and would get the result of "
@@ -126,21 +143,42 @@ class Journal:
                 "another name or key."
             )
         self.unreached.remove((name, key))
+        self._replayed_seq = max(self._replayed_seq, row.seq)
         self.release_held_updates(new=False)
         return row, False
+
+    @property
+    def reached_seq(self) -> int:
+        """The highest sequence number among the steps that the flow's code has reached in this run."""
+        return self._seq if self._seq > self.last_loaded_seq else self._replayed_seq
 
     def release_held_updates(self, *, new: bool) -> None:
         """Report the held-back logs, progress and usage if the flow has reached new code, or discard them if it is
         replaying.
         """
-        held, self.held_updates = self.held_updates, []
-        for note in held if new else ():
-            self._run.note(note)
+        held, self.held_reports = self.held_reports, []
+        for report in held if new else ():
+            report()
+
+    def unless_replayed(self, report: Callable[[], object]) -> None:
+        """Call `report` unless the calling code is being replayed. If that is not known yet, hold the call back."""
+        if self.unreached or self.holds_updates:
+            self.held_reports.append(report)
+        else:
+            report()
+
+    def report(self, update: JobUpdate) -> None:
+        """Send a job update to the worker, and remember it if it is the flow's progress."""
+        if isinstance(update, JobProgress):
+            self.progress = update.percent, update.message
+        self._run.note(update)
 
     def keep(self, row: StepRow) -> StepRow:
         """Keep the latest version of a step's row in memory, and return it."""
-        self.rows[row.name, row.key] = row
-        self._chars += len(row.value or "")
+        key = row.name, row.key
+        previous = self.rows.get(key)
+        self.rows[key] = row
+        self._chars += len(row.value or "") - len((previous and previous.value) or "")
         return row
 
     def may_have_passed(self, row: StepRow) -> bool:
@@ -152,24 +190,28 @@ class Journal:
         return any(self.rows[key].seq > row.seq and self.rows[key].started_at >= since for key in self.unreached)
 
     def _exceeds(self, divisor: int) -> bool:
-        return len(self.rows) >= MAX_RECORDS // divisor or self._chars >= MAX_RESULT_CHARS // divisor
+        return len(self.rows) >= self._max_records // divisor or self._chars >= self._max_chars // divisor
 
     def _check_size(self) -> None:
         if not self._exceeds(1 if self._warned else 10):
             return
-        size = (
-            f"This flow has {len(self.rows):,} records with {self._chars / 1e6:.1f} MB of results; the limits are "
-            f"{MAX_RECORDS:,} and {MAX_RESULT_CHARS / 1e6:.0f} MB."
+        summary = (
+            f"This flow has {len(self.rows):,} records with {size(self._chars)} of results; the limits are "
+            f"{self._max_records:,} (max_flow_records) and {size(self._max_chars)} (max_flow_results)."
         )
         if self._exceeds(1):
             raise UsageError(
-                f"{size} Run parts of the flow as flows of their own (flow.run), or enqueue a new flow to continue "
-                "the work."
+                f"{summary} Its records are kept. To finish it, raise that setting and retry the flow. To keep flows "
+                "small, call flow.again, or run parts as child flows, whose steps are not undone once they succeed."
             )
         self._warned = True
-        self._run.warn(size)
+        self._run.warn(summary)
 
     # ── writing ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def next_result_no(self) -> int:
+        self._result_no += 1
+        return self._result_no
 
     def record(
         self, row: StepRow, delay_us: int | None = None, writing: WriteMode = WriteMode.SAVE, own: int = 0
@@ -185,10 +227,15 @@ class Journal:
         resets = is_progress and self._has_failed and writing is _SAVE and self.active_tries <= own
         wants_undo = not self._has_undo and (self._needs_undo or row.undo is not None or row.child_id is not None)
         record = StepRecord(claim.epoch, row, writing, delay_us, not self._flow_stored, resets)
+        if self.sharing_events and row.child_id is not None and (row.name, row.key) in self.sharing_events:
+            record = replace(record, shares_events=True)
+        if self.needs_current_workers and row.kind is StepKind.RUN:
+            record = replace(record, needs_current_workers=True)
         if not wants_undo:
             return record
-        # The job that undoes a failed flow inherits the flow's tags and trace, because hooks may need them.
-        options = Options(tags=self._run.options.tags, trace=self._run.options.trace)
+        # The job that undoes a failed flow inherits the flow's tags, headers and trace, because hooks may need them.
+        flow_options = self._run.options
+        options = Options(tags=flow_options.tags, headers=flow_options.headers, trace=flow_options.trace)
         return replace(record, undo_id=self._app.ids.job(), undo_options=encode_options(options))
 
     def announce_try(self, row: StepRow) -> None:
@@ -229,35 +276,3 @@ class Journal:
     def survives_write(self, record: StepRecord) -> bool:
         """Return False if a test simulates a worker crash before this step is saved."""
         return self._run.record_hook is None or self._run.record_hook(record.row, False)
-
-
-class BetweenSteps:
-    """Handles the logs, progress and usage that a flow's code reports between its steps.
-
-    That code runs again each time the flow resumes. Its reports are therefore held back until the next call such as
-    `flow.step` shows whether they are new or replayed.
-    """
-
-    def __init__(self, run: Run, journal: Journal) -> None:
-        self._run = run
-        self._journal = journal
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._run, name)
-
-    def note(self, note: JobUpdate) -> None:
-        """Report a job update, or hold it back if the flow is replaying steps from an earlier run.
-
-        Usage (cost) entries are always held back, so that they are written together with the next step.
-        """
-        if self._journal.unreached or isinstance(note, JobUsage):
-            self._journal.held_updates.append(note)
-        else:
-            self._run.note(note)
-
-    def begin_effects(self) -> NoReturn:
-        """Raise UsageError, because a transaction outside a step would stay open until the flow ends."""
-        raise UsageError(
-            "A flow has no transaction of its own. Open ctx.transaction() in a step: the transaction then commits "
-            "together with the step's result."
-        )

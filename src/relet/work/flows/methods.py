@@ -6,36 +6,65 @@ and returns the saved result.
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from datetime import datetime
 from functools import partial
-from typing import Any
+from types import CoroutineType
+from typing import Any, Concatenate, NoReturn, ParamSpec, TypeVar, assert_never
+from uuid import UUID
 
 from msgspec.structs import replace
 
 from relet.app.task import AnyTask, Call
-from relet.errors import PayloadError
-from relet.job.codec import STORED_UNCHANGED
+from relet.errors import UsageError
 from relet.job.duration import Duration
-from relet.job.envelope import require_decrypted
-from relet.job.moment import from_at, span_or_at
+from relet.job.moment import end_of_wait, from_at
 from relet.job.retry import Retry
-from relet.job.steps import StepKind, StepRow, StepState, checked_name
-from relet.job.textsafe import storable
-from relet.store.port.flows import WriteMode
-from relet.work.flows.child_jobs import run_jobs
+from relet.job.steps import StepKind, StepRow, StepState
+from relet.runtime.forksafe import cached_property
+from relet.store.connections.current import RUNNING
+from relet.work.flows.again import start_again
+from relet.work.flows.child_jobs import run_jobs, start_job
+from relet.work.flows.concurrent_call import Phase
+from relet.work.flows.events import EventWaits
 from relet.work.flows.prepare import name_of
 from relet.work.flows.recorder import Recorder
+from relet.work.flows.results import read_result
 from relet.work.flows.steps import run_step
+from relet.work.flows.tries import StepTry
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 _OPEN = StepState.OPEN
 _DONE = StepState.DONE
 _FAILED = StepState.FAILED
 
 
+def flow_method(
+    method: Callable[Concatenate[FlowMethods, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[FlowMethods, P], CoroutineType[Any, Any, T]]:
+    """Mark a method that the flow's code calls. It raises only recorded failures, and any other error halts the run."""
+
+    async def call(flow: FlowMethods, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        flow.waiter.check_caller()
+        try:
+            return await flow.waiter.run_call(method(flow, *args, **kwargs))
+        except Exception as error:
+            if flow.failures and error is flow.failures[-1][0]:
+                raise
+            flow.halt_with_error(error)
+
+    return call
+
+
 class FlowMethods(Recorder):
     """The implementation of the flow methods for one run. See `relet.app.flow.Flow` for the contract of each."""
 
+    _steps_with_flow_key: tuple[str, ...] = ()
+    """The labels of the first two steps that have read `flow.idempotency_key` in this run."""
+
+    @flow_method
     def step(
         self, what: object, name: str | None, key: str, undo: AnyTask | None, retry: Retry | int | None
     ) -> Coroutine[Any, Any, Any]:
@@ -43,11 +72,25 @@ class FlowMethods(Recorder):
         undoes = None if undo is None else partial(self.step_factory.undo_fields, undo, work.call)
         return run_step(self, work, name, key, undoes)
 
+    @flow_method
     async def results(self, calls: list[tuple[str, Call[Any]]], name: str | None, undo: AnyTask | None) -> list[Any]:
         rows = await self.run_jobs(calls, name, undo)
         if failed := [row for row in rows if row.state is _FAILED]:
             self.fail(failed)
-        return [call.task.codec.decode_result(row.value or "null") for row, (_, call) in zip(rows, calls, strict=True)]
+        return [await read_result(self, call.task.codec, row) for row, (_, call) in zip(rows, calls, strict=True)]
+
+    @flow_method
+    async def outcomes(self, calls: list[tuple[str, Call[Any]]], name: str | None) -> list[Any]:
+        self.journal.needs_current_workers = True
+        rows = await self.run_jobs(calls, name)
+        return [
+            self.hand_over_error([row]) if row.state is _FAILED else await read_result(self, call.task.codec, row)
+            for row, (_, call) in zip(rows, calls, strict=True)
+        ]
+
+    @flow_method
+    async def start(self, call: Call[Any], name: str | None, key: str) -> UUID:
+        return await start_job(self, call, name, key)
 
     async def run_jobs(
         self, calls: list[tuple[str, Call[Any]]], name: str | None, undo: AnyTask | None = None
@@ -60,41 +103,75 @@ class FlowMethods(Recorder):
                 requested.append(
                     (replace(row, **self.step_factory.undo_fields(undo, call)) if row.state is _OPEN else row, call)
                 )
-            return await run_jobs(self, self.step_factory.app, requested)
+            rows = await run_jobs(self, self.step_factory.app, requested)
+            await self.deliver(rows)
+            return rows
 
+    @flow_method
     async def sleep(self, until: datetime | Duration, key: str) -> None:
         with self.waiter:
             row, new = await self.get_row(StepKind.SLEEP, "sleep", key)
-            await self._finish_wait(await self._open_wait(row, span_or_at(until, name="sleep")) if new else row)
-
-    async def wait_for(self, event: str, hint: Any, timeout: datetime | Duration | None, key: str) -> Any:
-        codec, schema = self.step_factory.event(hint)
-        with self.waiter:
-            row, new = await self.get_row(StepKind.WAIT, checked_name(event, "The name of an event"), key)
             if new:
-                until = (None, None) if timeout is None else span_or_at(timeout, name="timeout")
-                row = await self._open_wait(replace(row, args=schema), until)
-            while (row := await self._finish_wait(row)).value is not None:
-                # If this worker cannot decrypt the event, raise an error. The event may be valid, so keep it.
-                require_decrypted(row.value, f"The value of event {event!r}")
-                try:
-                    return codec.decode_result(row.value)
-                except PayloadError as error:
-                    problem = str(error).replace("the result of task 'wait_for'", f"The value of event {event!r}")
-                # Do not skip this invalid event if an earlier version of the flow's code may have used it.
-                if row.args != schema and self.journal.may_have_passed(row):
-                    raise PayloadError(problem)
-                row = await self._refuse_event(
-                    replace(row, args=schema), problem.replace(STORED_UNCHANGED, "The flow waits for another event.")
-                )
-            return None
+                row = await self._open_wait(row, end_of_wait(until, name="sleep"))
+            await self.deliver([await self._finish_wait(row)])
 
+    @cached_property
+    def _events(self) -> EventWaits:
+        return EventWaits(self)
+
+    @flow_method
+    async def wait_for(self, event: str, hint: Any, timeout: datetime | Duration | None, key: str) -> Any:
+        return await self._events.wait_for(event, hint, timeout, key)
+
+    @flow_method
+    async def first(
+        self, events: Mapping[str, Any], timeout: datetime | Duration | None, key: str
+    ) -> tuple[str, Any] | None:
+        return await self._events.first(events, timeout, key)
+
+    @flow_method
+    async def next_message(self, event: str, hint: Any, idle: Duration | None, key: str) -> tuple[str, Any] | None:
+        return await self._events.next_message(event, hint, idle, key)
+
+    async def again(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NoReturn:
+        # This call has no result to deliver, and must run in the calling branch in order to find the other branches.
+        self.waiter.check_caller()
+        try:
+            assert_never(await start_again(self, self._events, args, kwargs))
+        except Exception as error:  # noqa: BLE001  the attempt fails with it
+            self.halt_with_error(error)
+
+    def note_key_read(self) -> None:
+        step = RUNNING.get(None)
+        labels = self._steps_with_flow_key
+        if isinstance(step, StepTry) and len(labels) < 2 and step.row.label not in labels:
+            self._steps_with_flow_key = (*labels, step.row.label)
+            if labels:
+                self.run.warn(
+                    f"The steps {labels[0]} and {step.row.label} both read flow.idempotency_key, which is the same for "
+                    "the whole flow, so a service may ignore the second request. For a key of its own, a step reads "
+                    "relet.current().idempotency_key."
+                )
+
+    def share_events(self, call: Call[Any], name: str | None, key: str) -> None:
+        try:
+            task = self.step_factory.call(call).task
+            self.journal.sharing_events.add((name_of(task.fn, name), key))
+        except UsageError as error:
+            self.halt_with_error(error)
+        if not task.spec.flow:
+            self.halt_with_error(
+                UsageError(f"share_events applies only to child flows, and {task.name} is not a flow. Remove it.")
+            )
+
+    @flow_method
     async def now(self, key: str) -> datetime:
         with self.waiter:
             row, new = await self.get_row(StepKind.NOW, "now", key)
             if new:
-                row = await self.save(replace(row, state=_DONE))
-                await self.halt_if_stopped()
+                await self.wait_to_begin(row, Phase.WRITING)
+                row = await self.save(replace(row, state=_DONE, result_no=self.take_result_no()))
+            await self.deliver([row])
             return from_at(row.ended_at or row.started_at)
 
     async def _open_wait(self, row: StepRow, until: tuple[int | None, int | None]) -> StepRow:
@@ -109,10 +186,3 @@ class FlowMethods(Recorder):
             row = await self.save(replace(row, state=_DONE))
             await self.halt_if_stopped()
         return row
-
-    async def _refuse_event(self, row: StepRow, problem: str) -> StepRow:
-        self.run.warn(problem)
-        reopened = replace(row, state=_OPEN, value=None, ended_at=None, tries=row.tries + 1)
-        return await self.save(
-            replace(reopened, error_kind="PayloadError", error=storable(problem)), None, WriteMode.REFUSE
-        )

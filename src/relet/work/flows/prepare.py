@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Mapping
 from contextlib import suppress
+from copy import deepcopy
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, cast
@@ -26,6 +27,7 @@ from relet.job.textsafe import shown
 from relet.job.type_hints import HintError, hints_of
 from relet.work.registry import RegisteredTask
 
+_IMMUTABLE_TYPES = frozenset((str, int, float, bool, bytes, type(None)))
 _PLAIN_TASK = TaskSpec()
 _PLAIN_CALL = CallSpec()
 _STEP_OPTIONS = (
@@ -200,6 +202,22 @@ class StepFactory:
 
         returns.__annotations__ = {} if hint is inspect.Signature.empty else {"return": hint}
         return Codec.for_function(returns, task=name, max_bytes=self.app.max_payload_bytes)
+
+
+def own_arguments(call: Call[Any]) -> tuple[tuple[Any, ...], Mapping[str, Any]]:
+    """Return the arguments for one try of a step, as copies if they could be the arguments of a job.
+
+    A replay skips the step, so the flow must not see the step's changes to them. Other arguments, such as a client or a
+    connection, are passed as they are.
+    """
+    arguments = call.args, call.kwargs
+    if not call.kwargs and _IMMUTABLE_TYPES.issuperset(map(type, call.args)):
+        return arguments
+    try:
+        call.task.codec.encode_args(*arguments)
+        return deepcopy(arguments)
+    except Exception:  # noqa: BLE001  encoding and copying call the user's own classes
+        return arguments
 
 
 def name_of(fn: Callable[..., Any], given_name: str | None) -> str:

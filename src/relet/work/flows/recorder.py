@@ -5,18 +5,22 @@ It checks whether the run may continue, and looks up and writes the stored row o
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NoReturn
 from uuid import UUID
+
+from msgspec.structs import replace
 
 from relet.errors import JobCancelled, JobFailed, OutcomeUnknown, ReletError, StepFailed
 from relet.job.job import NewBatch, NewJob
 from relet.job.outcome import Cancel, Ended, Outcome
-from relet.job.steps import StepKind, StepRow, StepState
+from relet.job.steps import StepKey, StepKind, StepRow, StepState, can_resume
 from relet.job.textsafe import describe
 from relet.runtime.clock import SECOND, Rng
 from relet.store.port.flows import Recorded, StepRecord, WriteMode
+from relet.store.port.store import Store
 from relet.work.connection import UNAVAILABLE_ERRORS
+from relet.work.flows.concurrent_call import CURRENT_CALL, Phase
 from relet.work.flows.journal import Journal
 from relet.work.flows.prepare import StepFactory
 from relet.work.flows.waiting import Waiter
@@ -47,6 +51,8 @@ class Recorder:
         """The errors that calls such as `flow.step` have raised, each with the rows of the failed steps
         that caused it.
         """
+        self.reached_at_failure: dict[StepKey, int] = {}
+        """For each failed step, the highest sequence number that the flow had reached when it received the error."""
 
     def may_continue(self) -> bool:
         """Return False if this run must start no more work and return no more results to the flow's code."""
@@ -79,25 +85,51 @@ class Recorder:
         Never returns if the run must stop.
         """
         await self.halt_if_stopped()
+        if (call := CURRENT_CALL.get()) is not None:
+            call.keys.append((name, key))
         return self.journal.get_or_create(kind, name, key)
 
-    async def before_work(self, rows: Sequence[StepRow]) -> None:  # noqa: ARG002  `flows check` stops here
+    async def before_work(self, rows: Sequence[StepRow]) -> None:
         """Stop the flow here unless the run may continue.
 
         Called just before these steps start their work. A dry run overrides it in order to always stop at this point.
         """
+        await self.wait_to_begin(rows[0], Phase.WRITING)
+
+    async def wait_to_begin(self, row: StepRow, phase: Phase) -> None:
+        """Wait until no other branch has a result of an earlier run to receive. Never returns if the run must stop."""
+        if (call := CURRENT_CALL.get()) is not None and self.may_continue():
+            await call.wait_to_begin(phase, is_new=row.seq > self.journal.last_loaded_seq)
         await self.halt_if_stopped()
 
     async def wait(self, rows: Sequence[StepRow]) -> list[StepRow]:
-        """Wait until all these steps have finished or the due time of one has come, and return their current rows."""
+        """Wait until the call of these steps can resume or one of them is due, and return their current rows."""
         while True:
             await self.halt_if_stopped()
             rows = [self.journal.rows[row.name, row.key] for row in rows]
             now = self.journal.now()
             waiting = [row for row in rows if row.state is StepState.OPEN]
-            if not waiting or any(row.due_at is not None and row.due_at <= now for row in waiting):
+            if can_resume(rows) or any(row.due_at is not None and row.due_at <= now for row in waiting):
                 return rows
             await self.waiter.park(waiting)
+
+    async def deliver(self, rows: Sequence[StepRow]) -> None:
+        """Wait until the flow's code may receive the result that these finished rows make up.
+
+        Every flow method calls this inside `with waiter:`, as its last `await` before it returns or raises the result.
+        """
+        if rows and (call := CURRENT_CALL.get()) is not None and self.may_continue():
+            await call.wait_for_delivery(rows)
+        if not self.may_continue():
+            await self.waiter.halt()
+
+    def take_result_no(self) -> int:
+        """Return the number to store with the result that the calling flow method writes next, or 0 if it needs none."""
+        return 0 if (call := CURRENT_CALL.get()) is None else call.take_number()
+
+    def halt_with_error(self, error: Exception) -> NoReturn:
+        """Halt the run with an engine error, which fails the attempt and which the flow's code cannot catch."""
+        self.waiter.halt_with_error(error)
 
     # ── writing (a failed write halts the run, which takes effect at the next `halt_if_stopped`) ──────────────────
 
@@ -130,6 +162,28 @@ class Recorder:
             self.journal.keep(row)
         return self.apply_answer(records[0], first)
 
+    async def write_fenced(self, row: StepRow, write: Callable[[Store, bytes, StepRecord], Recorded]) -> StepRow:
+        """Call a store method that writes under the flow's fence, and return the row of its reply.
+
+        `write` gets the store, the session's id, and a record of `row` that carries the fence. Never returns if the run
+        must stop.
+        """
+        record = replace(self.journal.record(row, None, WriteMode.FENCE), undo_id=None, needs_current_workers=True)
+
+        def call_store() -> Recorded:
+            if not self.journal.survives_write(record):
+                return Recorded()
+            with self.step_factory.app.shared.use() as store:
+                return write(store, self.run.session_id, record)
+
+        try:
+            answer = await self.waiter.blocking(call_store)
+        except OUTAGES as error:
+            return await self.waiter.halt(outage_outcome(error))
+        stored = self.apply_answer(record, answer)
+        await self.halt_if_stopped()
+        return stored
+
     async def mark_fatal(self, rows: Sequence[StepRow]) -> None:
         """Mark these steps as the cause of the flow's failure, so that retrying the flow runs them again.
 
@@ -147,17 +201,22 @@ class Recorder:
             self.halt(LEASE_LOST)
         elif answer.cancel is not None:
             self.halt(Outcome(Ended.CANCEL, error=answer.cancel))
-        return answer.row or self.journal.rows[record.row.name, record.row.key]
+        return answer.row or self.journal.rows.get((record.row.name, record.row.key), record.row)
 
     def halt(self, outcome: Outcome) -> None:
         """Halt the run with this outcome, unless it was halted before."""
         self.waiter.halted = self.waiter.halted or outcome
 
     def fail(self, rows: Sequence[StepRow]) -> NoReturn:
-        """Raise the error of the first of these failed steps."""
-        error = _error_of(rows[0], len(rows) - 1)
+        """Raise the error of the first of these failed steps, or of the first defect, which must hold the undo."""
+        raise self.hand_over_error(rows)
+
+    def hand_over_error(self, rows: Sequence[StepRow]) -> ReletError:
+        """Return the error that `fail` raises, and note that the flow's code has received it."""
+        error = _error_of(max(rows, key=lambda row: row.defect), len(rows) - 1)
         self.failures.append((error, rows))
-        raise error
+        self.reached_at_failure[rows[0].name, rows[0].key] = self.journal.reached_seq
+        return error
 
 
 def _error_of(row: StepRow, others: int) -> ReletError:
@@ -166,7 +225,13 @@ def _error_of(row: StepRow, others: int) -> ReletError:
             return Cancel(row.error)
         message = f"Step {row.label} failed after {row.tries} {'try' if row.tries == 1 else 'tries'}: {row.error}"
         return StepFailed(
-            message, step=row.label, kind=row.error_kind, error=row.error, stack=row.stack, tries=row.tries
+            message,
+            step=row.label,
+            kind=row.error_kind,
+            error=row.error,
+            stack=row.stack,
+            tries=row.tries,
+            defect=bool(row.defect),
         )
     job_id = UUID(bytes=row.child_id)
     job = f"Job {job_id} of {row.label}"
@@ -176,5 +241,10 @@ def _error_of(row: StepRow, others: int) -> ReletError:
             f"{job} was cancelled{more}{row.error and ': '}{row.error}", job_id=job_id, reason=row.error
         )
     return JobFailed(
-        f"{job} is dead{more}: {row.error}", job_id=job_id, error=row.error, stack=row.stack, attempts=row.tries
+        f"{job} is dead{more}: {row.error}",
+        job_id=job_id,
+        error=row.error,
+        stack=row.stack,
+        attempts=row.tries,
+        defect=bool(row.defect),
     )

@@ -12,8 +12,10 @@ from relet.job.outcome import Ended, Outcome
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.store.port.flows import StepRecord
+from relet.work.flows.concurrent_call import CURRENT_CALL, Phase
 from relet.work.flows.prepare import StepWork
 from relet.work.flows.recorder import Recorder
+from relet.work.flows.results import read_result
 from relet.work.flows.tries import StepTry
 
 _ERROR_KINDS = {
@@ -47,6 +49,8 @@ async def run_step(flow: Recorder, work: StepWork, name: str, key: str, undo_fie
             if row.due_at is not None:
                 await flow.wait([row])
                 row = replace(row, due_at=None)
+            if CURRENT_CALL.get() is not None:
+                await flow.wait_to_begin(row, Phase.RUNNING_STEP)
             if not flow.may_begin():
                 await flow.before_work([row])
             elif row.undo is None and (work.registered.is_async or not flow.run.registered.is_async):
@@ -54,11 +58,10 @@ async def run_step(flow: Recorder, work: StepWork, name: str, key: str, undo_fie
                 row = row if record is None else await flow.write(record)
             else:
                 row = await _try_shielded(flow, row, work)
-            if not flow.may_continue():
-                await flow.waiter.halt()
+        await flow.deliver((row,))
     if row.state is not _DONE:
         flow.fail([row])
-    return work.registered.codec.decode_result(row.value or "null")
+    return await read_result(flow, work.registered.codec, row)
 
 
 async def _refresh_open_row(flow: Recorder, row: StepRow, task: str | None, undo_fields: UndoFields | None) -> StepRow:
@@ -76,13 +79,17 @@ async def _try_shielded(flow: Recorder, row: StepRow, work: StepWork) -> StepRow
     step would run again each time the flow resumes.
     """
 
+    def may_begin() -> bool:
+        call = CURRENT_CALL.get()
+        return flow.may_begin() and not (call and call.cancelled)
+
     async def attempt() -> StepRow:
-        if not flow.may_begin():
+        if not may_begin():
             return row
         # Save the step's start first, so that a later undo knows that the step may have had side effects.
         if row.undo is not None:
             await flow.save(row)
-            if not flow.may_begin():
+            if not may_begin():
                 return await flow.save(row, 0)
         tried, record = await _try(flow, row, work)
         return tried if record is None else await flow.write(record)
@@ -109,7 +116,7 @@ async def _try(flow: Recorder, row: StepRow, work: StepWork) -> tuple[StepRow, S
     if step.recorded is not None:
         return flow.apply_answer(*step.recorded), None
     if outcome.ended is _SUCCESS:
-        return row, journal.record(replace(row, state=_DONE, value=outcome.result))
+        return row, journal.record(replace(row, state=_DONE, value=outcome.result, result_no=flow.take_result_no()))
     if outcome.ended is Ended.RELEASE or (step.stop is None and step.stop_reason() is not None):
         flow.halt(outcome)  # The flow was stopped and the step itself did not fail, so the step stays unfinished.
         return row, None
@@ -132,6 +139,8 @@ def _record_of_unsuccessful_try(flow: Recorder, step: StepTry, outcome: Outcome)
         error_kind=_ERROR_KINDS.get(outcome.ended) or step.error_kind,
         error=settle.error,
         stack=settle.stack,
+        defect=int(outcome.defect and not will_retry),
+        result_no=0 if will_retry else flow.take_result_no(),
     )
     record = flow.journal.record(row, settle.delay_us if will_retry else None)
     return replace(record, max_attempts=settle.max_attempts) if settle.is_failure else record

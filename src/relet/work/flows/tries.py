@@ -7,23 +7,25 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from contextvars import copy_context
 from threading import Lock, Thread
-from typing import Any
+from typing import Any, cast
 from uuid import UUID, uuid5
 
 from msgspec.structs import replace
 
 from relet.app.awaitables import PLAIN_RESULT_TYPES, await_result
+from relet.app.handles import Job
 from relet.context import Context
 from relet.context.run_info import RunInfo
 from relet.errors import UsageError, Verdict
 from relet.job.job import Claim, Counters
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, SettleAnswer
-from relet.job.steps import StepRow, StepState
+from relet.job.steps import StepKey, StepRow, StepState
 from relet.runtime.clock import SECOND, Rng
 from relet.store.connections.blocking_calls import end_in_own_thread
 from relet.store.connections.caller import loop_runs_here
@@ -33,19 +35,22 @@ from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import JobUpdate
 from relet.work.cleanup.libraries import close_thread_connections, step_session_cleanup
 from relet.work.flows.journal import Journal
-from relet.work.flows.prepare import StepWork
+from relet.work.flows.prepare import StepWork, own_arguments
 from relet.work.runs.run import Run, RunStop
 
 TIMED_OUT = RunStop(Ended.TIMEOUT, "ran into its timeout")
+_NO_HOOKS = nullcontext()
+_USE_START = "To enqueue a job without waiting for it, write flow.start(task.call(…)) instead of this step."
 
 
-def idempotency_key(row: StepRow) -> str:
+def idempotency_key(row: StepRow, generations: Mapping[StepKey, int]) -> str:
     """Return an idempotency key that is unique to a flow step and is the same in all its attempts.
 
-    The key changes if the flow's steps are undone and the flow is then retried, because the step must then take effect
-    again.
+    The key changes when the step must take effect again: in a new round, and when it is reset after it has succeeded.
     """
-    return str(uuid5(UUID(bytes=row.job_id), json.dumps([row.round, row.name, row.key])))
+    generation = generations.get((row.name, row.key))
+    parts = [row.round, row.name, row.key, *([generation] if generation else [])]
+    return str(uuid5(UUID(bytes=row.job_id), json.dumps(parts)))
 
 
 class StepTry(Run):
@@ -96,7 +101,7 @@ class StepTry(Run):
         """Run a plain step function in this thread, and commit or roll back its transaction."""
         token = RUNNING.set(self)
         try:
-            with step_session_cleanup():
+            with step_session_cleanup(), self._step_hooks():
                 value = self._invoke()
             outcome = self.returned(value)
         except (Exception, SystemExit) as error:  # noqa: BLE001  any error of a step becomes its outcome
@@ -135,8 +140,9 @@ class StepTry(Run):
         token = RUNNING.set(self)
         try:
             async with step_session_cleanup():
-                value = await (self._invoke() if self._work.timeout_us is None else self._within_timeout())
-                value = value if type(value) in PLAIN_RESULT_TYPES else await await_result(value)
+                with self._step_hooks():
+                    value = await (self._invoke() if self._work.timeout_us is None else self._within_timeout())
+                    value = value if type(value) in PLAIN_RESULT_TYPES else await await_result(value)
             outcome = self.returned(value)
         except (Exception, SystemExit) as error:  # noqa: BLE001  any error of a step becomes its outcome
             outcome = self._failed(error)
@@ -174,18 +180,28 @@ class StepTry(Run):
 
     def returned(self, value: Any) -> Outcome:
         self.has_returned = not isinstance(value, Verdict)
-        return Run.returned(self, value)
+        outcome = Run.returned(self, value)
+        if outcome.defect and _holds_job(value):
+            return replace(outcome, error=f"{outcome.error} {_USE_START}")
+        return outcome
+
+    def _step_hooks(self) -> AbstractContextManager[object]:
+        """Enter the hooks that integrations have registered for all steps."""
+        hooks = self.task.around.steps
+        if not hooks:
+            return _NO_HOOKS
+        with ExitStack() as scopes:
+            for hook in hooks.values():
+                scopes.enter_context(hook(self.context, self.row))
+            return scopes.pop_all()
 
     def _invoke(self) -> Any:
         fn = self._work.fn
         call = self._work.call
         if call is None:
             return fn()
-        return (
-            fn(self.context, *call.args, **call.kwargs)
-            if self.registered.takes_context
-            else fn(*call.args, **call.kwargs)
-        )
+        args, kwargs = own_arguments(call)
+        return fn(self.context, *args, **kwargs) if self.registered.takes_context else fn(*args, **kwargs)
 
     def _failed(self, error: BaseException) -> Outcome:
         self.error_kind = type(error).__name__
@@ -205,7 +221,7 @@ class StepTry(Run):
 
         The flow's job is not marked as finished, so the flow keeps running.
         """
-        done = replace(self.row, state=StepState.DONE, value=settle.result)
+        done = replace(self.row, state=StepState.DONE, value=settle.result, result_no=0)
         record = self._journal.record(done, own=1)
         answer = Recorded()
         try:
@@ -228,7 +244,10 @@ class StepTry(Run):
         return replace(self._flow.info, task=self.task.name, attempt=self.row.tries + 1)
 
     def _new_context(self) -> Context:
-        return _StepContext(self.info, self, lambda: self._work.idempotency_key or idempotency_key(self.row))
+        return _StepContext(self.info, self, self._idempotency_key)
+
+    def _idempotency_key(self) -> str:
+        return self._work.idempotency_key or idempotency_key(self.row, self._journal.generations)
 
     def drop_references(self) -> None:
         if self._info is not None:
@@ -237,7 +256,7 @@ class StepTry(Run):
             self._outage_error = None
 
     def note(self, note: JobUpdate) -> None:
-        self._flow.note(note)
+        self._journal.report(note)
 
     def stop_reason(self) -> str | None:
         """Return the reason why this step should stop, or None.
@@ -256,6 +275,10 @@ class StepTry(Run):
     def on_lost(self, callback: Callable[[], object]) -> None:
         self._flow.on_lost(callback)
 
+    @property
+    def flow_claim(self) -> Claim | None:
+        return self._flow.claim
+
     def wait_for(self, job_id: bytes) -> None:
         self._flow.wait_for(job_id)
 
@@ -269,6 +292,12 @@ class StepTry(Run):
                 "which a concurrent step may need in order to end its own transaction."
             )
         return super().begin_effects()
+
+
+def _holds_job(result: Any) -> bool:
+    """Return whether a step's result is what `enqueue` or `enqueue_many` returns."""
+    items = cast("list[object]", result) if type(result) is list else [result]
+    return any(isinstance(item, Job) for item in items)
 
 
 class _StepContext(Context):

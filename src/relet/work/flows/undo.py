@@ -6,28 +6,53 @@ code.
 
 from __future__ import annotations
 
-import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from relet.app.task import AnyTask, Call
-from relet.errors import JobCancelled, JobFailed, NotFound, PayloadError, StepFailed
+from relet.errors import JobCancelled, JobFailed, NotFound, PayloadError, Refused, StepFailed, UniqueConflict
 from relet.job.envelope import require_decrypted
 from relet.job.ids import id_text
-from relet.job.outcome import Cancel, Reject
-from relet.job.steps import StepKind, StepRow, StepState
+from relet.job.job import Flag
+from relet.job.outcome import Cancel, Ended, Outcome, Reject
+from relet.job.state import State
+from relet.job.steps import StepKey, StepKind, StepRow, StepState
+from relet.runtime.clock import SECOND
 from relet.work.flows.methods import FlowMethods
 from relet.work.flows.prepare import StepWork, name_of, queue_option
 from relet.work.flows.recorder import OUTAGES, outage_outcome
+from relet.work.flows.results import wait_for_newer_code
 from relet.work.flows.steps import run_step
 from relet.work.flows.tries import idempotency_key
 from relet.work.runs.outcomes import UNSERIALISABLE_PREFIX
 
+T = TypeVar("T")
+
+MAX_POLL_DELAY_US = 60 * SECOND
+"""The longest delay between two checks of whether the descendants of a flow have ended."""
+
 CANCEL_BATCH_SIZE = 500
 """The number of child jobs that are cancelled in one transaction."""
+
+
+async def wait_for_earlier_undo(flow: FlowMethods) -> Outcome | None:
+    """Return the outcome that makes a new flow wait, if an earlier flow with its unique key is still being undone."""
+    if flow.journal.flow is not None:
+        return None
+
+    def read() -> bytes | None:
+        with flow.step_factory.app.shared.use() as store:
+            return store.insights.undo_ahead_of(
+                flow.run.claim.job_id, flow.run.claim.task, flow.run.options.unique or ""
+            )
+
+    if (undo_id := await flow.waiter.blocking(read)) is None:
+        return None
+    reason = f"waits for job {id_text(undo_id)}, which undoes an earlier flow with its unique key"
+    return Outcome(Ended.WAIT, error=reason, delay_us=0, started=False, resumes=True)
 
 
 class Undo:
@@ -37,19 +62,21 @@ class Undo:
         self._flow = flow
         self._app = flow.step_factory.app
         self._failed: list[StepRow] = []
+        self._generations: dict[StepKey, int] = {}
 
     async def run(self) -> None:
-        """Cancel the flow's unfinished child jobs, then undo its steps, newest first.
+        """Cancel the flow's unfinished child jobs and undo its dead child flows, then undo its steps, newest first.
 
         An undo that fails permanently does not block the others. At the end, raise Reject with a list of the steps that
         were not undone.
         """
         not_undone: list[str] = []
-        for row in reversed(await self._rows_to_undo()):
+        for row in reversed(await self._call_store(self._read_and_cancel)):
             try:
                 await self._undo(row)
             except (NotFound, PayloadError) as error:
                 not_undone.append(f"{row.label} ({error})")
+        await self._keep_keys_for_descendants()
         if not_undone := not_undone + [f"{row.key} ({row.name}: {row.error})" for row in self._failed]:
             error = Reject(
                 f"Not undone: {'; '.join(not_undone)}. All other steps were undone. Retry this job to try these again."
@@ -57,10 +84,32 @@ class Undo:
             self._flow.failures.append((error, self._failed))
             raise error
 
-    async def _rows_to_undo(self) -> list[StepRow]:
+    async def _keep_keys_for_descendants(self) -> None:
+        """If this job holds keys of its flow, suspend it until the flow's child jobs and their undo jobs have ended.
+
+        It polls, because a stored wait could close a cycle with a job that joins the line of this job later.
+        """
+        run = self._flow.run
+        if run.options.unique is None and run.options.order is None:
+            return
+        if (job_id := await self._call_store(self._read_unfinished_descendant)) is not None:
+            delay_us = min(MAX_POLL_DELAY_US, SECOND << min(run.claim.epoch - 1, 10))
+            with self._flow.waiter:
+                await self._flow.waiter.halt(
+                    Outcome(Ended.WAIT, error=f"waits for job {id_text(job_id)}", delay_us=delay_us, resumes=True)
+                )
+
+    def _read_unfinished_descendant(self) -> bytes | None:
+        own_flow = self._flow.journal.flow
+        if own_flow is None or own_flow.undoes is None:
+            return None
+        with self._app.shared.use() as store:
+            return store.insights.unfinished_descendant(own_flow.undoes, own_flow.job_id)
+
+    async def _call_store(self, call: Callable[[], T]) -> T:
         with self._flow.waiter:
             try:
-                return await self._flow.waiter.blocking(self._read_and_cancel)
+                return await self._flow.waiter.blocking(call)
             except OUTAGES as error:
                 return await self._flow.waiter.halt(outage_outcome(error))
 
@@ -70,10 +119,47 @@ class Undo:
             raise Reject("This undo job does not belong to a flow. To undo a dead flow, use: relet dead undo JOB.")
         with self._app.shared.use() as store:
             rows = [row for row in store.insights.steps(own_flow.undoes) if row.round == own_flow.round]
+            self._generations = store.insights.step_generations(own_flow.undoes, own_flow.round)
         self._cancel(
             [row for row in rows if row.state is StepState.OPEN], f"flow {id_text(own_flow.undoes)} was given up"
         )
+        self._undo_dead_child_flows(rows)
+        is_first_run = not (self._flow.journal.rows or self._flow.run.claim.flags & Flag.RESUMES)
+        if is_first_run:
+            self._log_final_children(rows)
         return [row for row in rows if row.undo is not None]
+
+    def _log_final_children(self, rows: Sequence[StepRow]) -> None:
+        """Log each child flow whose steps had undo tasks, but stay in effect because that flow has succeeded."""
+        for row in rows:
+            if row.child_id is not None and self._is_final_flow(row) and self._had_undos(row.child_id):
+                self._flow.run.warn(
+                    f"The child flow {row.label} (job {id_text(row.child_id)}) has succeeded, so its steps are not "
+                    "undone. To reverse a child flow together with its parent, pass undo= to flow.run."
+                )
+
+    def _is_final_flow(self, row: StepRow) -> bool:
+        task = self._app.tasks.get(row.task or "")
+        return row.has_succeeded and row.undo is None and (task is None or bool(task.spec.flow))
+
+    def _had_undos(self, flow_id: bytes) -> bool:
+        """Return whether a step of this flow, or of one of its child flows, had an undo task."""
+        with self._app.shared.use() as store:
+            rows = store.insights.steps(flow_id)
+        return any(row.undo for row in rows) or any(
+            self._had_undos(row.child_id) for row in rows if row.child_id is not None and self._is_final_flow(row)
+        )
+
+    def _undo_dead_child_flows(self, rows: Sequence[StepRow]) -> None:
+        """Release the undo jobs of the child flows that have died with their undo held."""
+        for job_id in (row.child_id for row in reversed(rows) if row.child_id and not row.has_succeeded):
+            with self._app.shared.use() as store, suppress(Refused):  # A user may have undone it a moment ago.
+                child = store.insights.flow(job_id)
+                if child is not None and child.state is State.DEAD and child.undo_id and not child.released:
+                    try:
+                        store.undo_dead(job_id, self._flow.run.claim.task)
+                    except UniqueConflict as conflict:
+                        self._flow.run.warn(str(conflict))
 
     def _cancel(self, rows: Sequence[StepRow], reason: str) -> None:
         """Cancel the child jobs of these steps.
@@ -97,14 +183,17 @@ class Undo:
         """
         with self._app.shared.use() as store:
             job = store.insights.job(job_id)
-            return job is not None and job.epoch > 0 and store.insights.flow(job_id) is None
+            return job is not None and job.starts > 0 and store.insights.flow(job_id) is None
 
     async def _undo(self, row: StepRow) -> None:
         result = await self._result(row)
         if result is None:
             return
         task = self._task(row.undo)
-        call = _call(task, f"{{{json.dumps(next(iter(task.codec.signature.parameters), ''))}:{result}}}")
+        step_task = self._app.tasks.get(row.task or "")
+        if step_task is not None and (path := step_task.codec.unknown_result_field(result)):
+            await wait_for_newer_code(self._flow, f"the field {path} in the result of {row.label}")
+        call = Call(task, *task.codec.result_as_argument(result))
         name = name_of(task.fn, None)
         if queue_option(task):
             (undone,) = await self._flow.run_jobs([(row.label, call)], name)
@@ -138,8 +227,12 @@ class Undo:
             return None
         # The step may or may not have had its side effect, so run it again before undoing it.
         # The same idempotency key ensures that the effect happens exactly once.
-        key = idempotency_key(row) if row.child_id is None else id_text(row.child_id)
-        work = replace(self._flow.step_factory.work_for_call(_call(task, row.args or "{}")), idempotency_key=key)
+        key = idempotency_key(row, self._generations) if row.child_id is None else id_text(row.child_id)
+        arguments = row.args or "{}"
+        if path := task.codec.unknown_argument(arguments):
+            await wait_for_newer_code(self._flow, f"the argument {path} of {row.label}")
+        call = Call(task, *task.codec.decode_args(arguments))
+        work = replace(self._flow.step_factory.work_for_call(call), idempotency_key=key)
         repeated = await self._step(work, "repeat", row.label)
         if repeated.state is StepState.FAILED and repeated.error_kind not in ("Reject", "Cancel"):
             self._failed.append(repeated)
@@ -164,7 +257,3 @@ class Undo:
         if task is None:
             raise NotFound(f"this worker has no task named {name}")
         return task
-
-
-def _call(task: AnyTask, arguments: str) -> Call[Any]:
-    return Call(task, *task.codec.decode_args(arguments))

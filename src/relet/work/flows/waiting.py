@@ -5,17 +5,19 @@ Waiting is the only difference between synchronous and async flows.
 
 from __future__ import annotations
 
+import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import wait
 from contextlib import AbstractAsyncContextManager, nullcontext
 from queue import SimpleQueue
 from threading import get_ident
+from types import FrameType, TracebackType
 from typing import Any, NoReturn, TypeVar
 
 from relet.app.awaitables import with_awaited_result
 from relet.errors import UsageError
-from relet.job.outcome import Outcome
+from relet.job.outcome import Ended, Outcome
 from relet.job.steps import StepKey, StepRow
 from relet.store.connections.current import RUNNING
 from relet.store.port.flows import Recorded, StepRecord
@@ -38,18 +40,25 @@ class Waiter(ABC):
     Each flow method (`step`, `sleep` and so on) runs inside `with waiter:`.
     """
 
+    unwinds_with: type[BaseException] = UnwindFlow
+    """The exception that makes the flow's code leave its function."""
+
     def __init__(self, run: Run) -> None:
         self.halted: Outcome | None = None
         """The outcome that the run gets because it was stopped early, or None.
 
         Once it is set, no new work starts, and the result of the flow's function is ignored.
         """
+        self.engine_error: Exception | None = None
+        """The error that halted the run, if any. The attempt fails with it, and the flow's code cannot catch it."""
         self.awaited: Sequence[StepRow] | None = None
         """The steps, sleeps, events and child jobs that the suspended flow is waiting for, or None if it was not
         suspended.
         """
         self.finished = False
         """True once the flow's function has finished, or is being interrupted to suspend or stop the flow."""
+        self.unwinding = False
+        """True once the asyncio tasks of an async flow are being cancelled, because its run is over."""
         self._run = run
         self._thread = get_ident()
         self._active_calls = 0
@@ -64,17 +73,29 @@ class Waiter(ABC):
         run.on_recorded = self._answered
         run.on_wake = self._stop_waiting
 
-    def __enter__(self) -> None:
+    def check_caller(self) -> None:
+        """Refuse a flow method that is called inside a step or from another thread."""
         if RUNNING.get(self._run) is not self._run:
             raise UsageError(
                 "A flow method, such as flow.step or flow.sleep, was called inside a step. "
                 "Call it from the flow's own function, or from a helper that is not a step."
             )
         if get_ident() != self._thread:
-            raise UsageError(
-                "A flow method, such as flow.step or flow.sleep, was called from another thread. To run steps "
-                "concurrently, write the flow as `async def` and use asyncio.gather, or use flow.run_all."
+            self.halt_with_error(
+                UsageError(
+                    "A flow method, such as flow.step or flow.sleep, was called from another thread. To run steps "
+                    "concurrently, write the flow as `async def` and use asyncio.gather, or use flow.run_all."
+                )
             )
+
+    def run_call(self, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
+        """Run the work of a flow method that the flow's code has called."""
+        return work
+
+    def notify(self) -> None:  # noqa: B027  a plain flow is suspended as soon as it waits
+        """Check again whether the flow can be suspended."""
+
+    def __enter__(self) -> None:
         self._active_calls += 1
         self._stuck = False
 
@@ -118,9 +139,43 @@ class Waiter(ABC):
         collector.
         """
 
+    async def has_other_branches(self) -> bool:
+        """Return whether the flow has unfinished asyncio tasks besides the calling one and those that started it.
+
+        Tasks that the flow has cancelled get time to finish first.
+        """
+        return False
+
     def branch_errors(self) -> list[BaseException]:
         """Return the exceptions raised by the asyncio tasks that the flow has started."""
         return []
+
+    def halt_with_error(self, error: Exception) -> NoReturn:
+        """Halt the run, and make the attempt fail with this error.
+
+        The error is not recorded, so code that caught it would take a path that the next run may not take. The flow's
+        code therefore sees only a BaseException, and every later flow method halts too.
+        """
+        self.set_engine_error(error)
+        raise self.unwinds_with from error
+
+    def set_engine_error(self, error: Exception) -> None:
+        """Make the attempt fail with this error, unless the run has already been halted or has finished."""
+        if self.halted is None and not self.finished:
+            self.engine_error = self._with_calling_frames(error)
+            self.halted = Outcome(Ended.FAILURE)
+
+    def _with_calling_frames(self, error: Exception) -> Exception:
+        """Add the lines of the flow's code to the error's traceback, because the error is not raised through them."""
+        traceback = error.__traceback__
+        frame = inspect.currentframe() if traceback is None else traceback.tb_frame
+        while frame is not None and not self._is_outermost(frame) and (frame := frame.f_back) is not None:
+            traceback = TracebackType(traceback, frame, frame.f_lasti, frame.f_lineno)
+        return error.with_traceback(traceback)
+
+    @abstractmethod
+    def _is_outermost(self, frame: FrameType) -> bool:
+        """Return whether the callers of this frame belong to the worker and not to the flow."""
 
     async def halt(self, outcome: Outcome | None = None) -> NoReturn:
         """Stop the calling code of the flow permanently, and keep the flow's other asyncio tasks from starting new
@@ -171,10 +226,13 @@ class ThreadWaiter(Waiter):
         try:
             return body()
         except BaseException:
-            if self.awaited is None:
+            if self.awaited is None and self.engine_error is None:
                 raise
         finally:
             self.finished = True
+
+    def _is_outermost(self, frame: FrameType) -> bool:
+        return frame.f_code is ThreadWaiter.drive.__code__
 
     async def park(self, rows: Sequence[StepRow]) -> None:
         if not self.finished:

@@ -20,6 +20,7 @@ from relet.job.error_matching import leaf_errors
 from relet.job.job import Claim, ClaimKey, Counters, Options
 from relet.job.outcome import Ended
 from relet.job.steps import StepKey, StepRow
+from relet.store.connections.current import ReplayedCode
 from relet.store.connections.shared_connection import SharedConnection, transaction_connection
 from relet.store.db.db_connection import EventLoopDeadlock
 from relet.store.open import store_location
@@ -101,6 +102,8 @@ class RunContextBackend(ABC):
     """
     record_hook: Callable[[StepRow, bool], bool] | None = None
     """A test hook, called before and after each flow step is saved. It returns False to simulate a worker crash."""
+    between_steps: ReplayedCode | None = None
+    """The handler for the reports of a flow's own code, while that flow's function is running."""
     on_progress: Callable[[], object] | None = None
     pace: Pace | None
     """The call counter and sleep timer of a continuous run, which calls its function repeatedly until it is stopped.
@@ -182,6 +185,7 @@ class RunContextBackend(ABC):
             self.options.fire,
             self.options.trace,
             self.task.prices,
+            self.options.headers,
         )
 
     def now(self) -> int:
@@ -315,6 +319,10 @@ class RunContextBackend(ABC):
         if connection is not None:
             connection.finish()
         return effects
+
+    @property
+    def flow_claim(self) -> Claim | None:
+        return self.claim if self.registered.spec.flow else None
 
     # ── waiting for other jobs ────────────────────────────────────────────────────────────────────────────────────
     def wait_for(self, job_id: bytes) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from relet.errors import JobFailed, PayloadError, StepFailed, Verdict
-from relet.job.error_matching import causes, error_matches, is_outage
+from relet.job.error_matching import causes, error_matches, is_defect, is_outage
 from relet.job.outcome import Ended, Outcome, from_verdict
 from relet.job.payload import NOTHING_WRITTEN
 from relet.job.retry import Retry
@@ -21,7 +21,7 @@ RESULT_PREFIX = "It returned:\n"
 """The prefix that marks a stored traceback field (`stack`) as holding the job's result instead of a traceback."""
 
 
-def failure(error: BaseException, *, retryable: bool, spares: tuple[str, ...] = ()) -> Outcome:
+def failure(error: BaseException, *, retryable: bool, spares: tuple[str, ...] = (), defect: bool = False) -> Outcome:
     """Return the outcome of a run that failed with this error.
 
     The failure does not count against the circuit breakers named in `spares`.
@@ -33,16 +33,26 @@ def failure(error: BaseException, *, retryable: bool, spares: tuple[str, ...] = 
         retryable=retryable,
         spares=spares,
         outage=retryable and is_outage(error),
+        defect=defect,
     )
 
 
 def flow_failure(error: BaseException) -> Outcome:
     """Return the outcome of a flow that failed because of a failed step or child job.
 
-    The outcome includes the traceback of that step or job, if there is one.
+    The outcome includes the traceback of that step or job, if there is one. The flow gives up and is undone, unless a
+    defect caused the failure.
     """
     stacks = (cause.stack for cause in causes(error) if isinstance(cause, (StepFailed, JobFailed)))
-    return Outcome(Ended.REJECT, error=describe(error), stack=next(stacks, "") or stack_of(error))
+    if stack := next(stacks, ""):
+        # Keep the notes that the flow or its hooks have added to the error, as a traceback does.
+        notes = [note for note in getattr(error, "__notes__", ()) if isinstance(note, str)]
+        stack = storable(clip("\n".join([stack.rstrip("\n"), *notes]), STACK_CHARS)) if notes else stack
+    else:
+        stack = stack_of(error)
+    if is_defect(error):
+        return Outcome(Ended.FAILURE, error=describe(error), stack=stack, retryable=False, defect=True)
+    return Outcome(Ended.REJECT, error=describe(error), stack=stack)
 
 
 def unserialisable_result(error: PayloadError) -> Outcome:
@@ -54,7 +64,7 @@ def unserialisable_result(error: PayloadError) -> Outcome:
     fate = "its result is lost" if error.stored is None else "what it returned is kept here as JSON"
     message = f"{UNSERIALISABLE_PREFIX}: {problem} The function has run; {fate}, and it is not tried again."
     stack = "" if error.stored is None else clip(f"{RESULT_PREFIX}{error.stored}", STACK_CHARS)
-    return Outcome(Ended.FAILURE, error=message, stack=storable(stack), retryable=False)
+    return Outcome(Ended.FAILURE, error=message, stack=storable(stack), retryable=False, defect=True)
 
 
 def verdict(task_verdict: Verdict) -> Outcome:

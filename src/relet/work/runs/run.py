@@ -1,7 +1,7 @@
 """One run of one job, as a pipeline: claim, decode the arguments, call the function, build the outcome, save it.
 
 Each stage passes a finished value to the next. Anything that a task returns or raises leaves the pipeline as an
-`Outcome`. No stage calls the store, except for a transaction that the task opened itself.
+`Outcome`. No stage calls the store, except to read a chain's result, and for a transaction that the task opened itself.
 """
 
 from __future__ import annotations
@@ -12,11 +12,14 @@ from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from relet.errors import LeaseLost, OutcomeUnknown, PayloadError, Verdict
+from relet.errors import LeaseLost, OutcomeUnknown, PayloadError, Refused, Verdict
 from relet.job.breaker import queue_breaker, task_breaker
-from relet.job.error_matching import chain_contains, is_final_flow_error, leaf_errors, verdict_in
+from relet.job.chain_input import may_have_input, with_input
+from relet.job.envelope import key_of
+from relet.job.error_matching import chain_contains, is_defect, is_final_flow_error, leaf_errors, verdict_in
 from relet.job.firing import KEPT_UP
-from relet.job.job import Claim, Counters, decode_options
+from relet.job.job import Claim, Counters, decode_options, options_of
+from relet.job.newer_code import leave_to_newer_code
 from relet.job.outcome import Ended, Outcome
 from relet.job.retry import Retry
 from relet.job.settlement import Policy, RunTiming, Settle, SettleAnswer, is_dead, settle, success
@@ -65,6 +68,7 @@ class Run(RunContextBackend):
     """The value of `ticks()` when the function was started, or 0 if it has not started."""
     committed: tuple[LineKey, ...] = ()
     """The log lines and usage entries that were committed in the task's own transaction."""
+    _completed_args: str | None = None
 
     def __init__(
         self, claim: Claim, known: RegisteredTask, session_id: bytes, host: RunHost, executor: Executor
@@ -85,21 +89,23 @@ class Run(RunContextBackend):
 
     # ── the pipeline ──────────────────────────────────────────────────────────────────────────────────────────────
     def admit(self) -> Outcome | None:
-        """Return None if the run may start, or its outcome if the job is cancelled, expired, past its deadline or has
-        unreadable options.
+        """Return None if the run may start, or else its outcome.
+
+        A job does not start if it is cancelled, expired or past its deadline, if its options are unreadable, or if its
+        customer is paused or throttled.
         """
         claim = self.claim
         if claim.cancel is None and claim.options is None and not self.registered.has_time_limit:
-            return None
+            return claim.hold
         if claim.cancel is not None:
-            return Outcome(Ended.CANCEL, error=storable(clip(claim.cancel, REASON_CHARS)))
+            return Outcome(Ended.CANCEL, error=storable(clip(claim.cancel, REASON_CHARS)), started=False)
         if claim.options is not None:
             try:
                 self.options = decode_options(claim.options)
             except Exception as error:  # noqa: BLE001  corrupt stored options must fail only this job
                 return failure(error, retryable=False, spares=self._breaker_names)
             self._set_pace()
-        return self._outcome_if_too_late()
+        return self._outcome_if_too_late() or claim.hold
 
     def _set_pace(self) -> None:
         idle_us = self.registered.spec.idle_us
@@ -111,11 +117,11 @@ class Run(RunContextBackend):
         spec = self.registered.spec
         age = self.claim.claimed_at - self.claim.created_at
         expires = self.options.bound(self.options.expires_us, spec.expires_us)
-        if expires is not None and age > expires and self.claim.epoch == 1:
-            return Outcome(Ended.EXPIRE, error="it was not started before it expired")
+        if expires is not None and age > expires and self.options.starts(self.claim.epoch - 1) == 0:
+            return Outcome(Ended.EXPIRE, error="it was not started before it expired", started=False)
         deadline = self.deadline_us
         if deadline is not None and age > deadline:
-            return Outcome(Ended.DEADLINE, error="its deadline had passed before this attempt")
+            return Outcome(Ended.DEADLINE, error="its deadline had passed before this attempt", started=False)
         return None
 
     @property
@@ -147,23 +153,61 @@ class Run(RunContextBackend):
                 return deadline, Ended.DEADLINE
         return None if timeout is None else (timeout, Ended.TIMEOUT)
 
+    @property
+    def stored_args(self) -> str:
+        """The job's arguments as JSON. After `load_input`, they include the previous result of its chain."""
+        return self._completed_args or self.claim.args
+
+    def load_input(self) -> Outcome | None:
+        """Read the previous result of the job's chain from the store, if the job takes one and it was not read yet.
+
+        Return an outcome if the job cannot start.
+        """
+        if self._completed_args is not None or not may_have_input(self.claim.options):
+            return None
+        first = self.registered.codec.input_parameter
+        try:
+            shape = options_of(self.claim.options).input
+            if shape is not None and first is not None and key_of(self.claim.args) is None:
+                results = self.task.app.stored_parent_results(self.claim.job_id)
+                self._completed_args = with_input(self.claim.args, first, shape, results)
+        except UNAVAILABLE_ERRORS as error:
+            return Outcome(Ended.SNOOZE, error=describe(error), delay_us=SECOND, started=False)
+        except IndexError:
+            missing = PayloadError("The previous result of this job's chain is no longer stored. Enqueue a new chain.")
+            return failure(missing, retryable=False, spares=self._breaker_names)
+        except Refused as error:  # This worker lacks the key of an encrypted result, which another worker may have.
+            return failure(error, retryable=True, spares=self._breaker_names)
+        return None
+
     def decode(self) -> Outcome | None:
         """Decode the job's arguments into `args` and `kwargs`.
 
-        Return a failure if they do not match the function, otherwise None.
+        Return None if they match the function. If they have a parameter or field that this code lacks, return an
+        outcome that leaves the job to newer code. For any other mismatch, return a failure.
         """
         known = self.registered
-        if known.allows_no_args and self.claim.args == "{}":
+        args = self.claim.args
+        if self.claim.options is not None:
+            if (outcome := self.load_input()) is not None:
+                return outcome
+            args = self.stored_args
+        if known.allows_no_args and args == "{}":
             if known.takes_context:
                 self.args = (self.context,)
             return None
         try:
-            self.args, self.kwargs = known.codec.decode_args(self.claim.args)
+            self.args, self.kwargs = known.codec.decode_args(args)
         except BaseException as error:  # noqa: BLE001  constructors of the user's types may raise anything
-            return failure(error, retryable=False, spares=self._breaker_names)
+            waiting = self._wait_for_newer_code()
+            return waiting or failure(error, retryable=False, spares=self._breaker_names, defect=True)
         if known.takes_context:
             self.args = (self.context, *self.args)
         return None
+
+    def _wait_for_newer_code(self) -> Outcome | None:
+        path = self.registered.codec.unknown_argument(self.stored_args)
+        return leave_to_newer_code(self.claim.counters, f"the argument {path}", started=False) if path else None
 
     def returned(self, value: Any) -> Outcome:
         """Return the outcome of a run whose function returned `value`."""
@@ -182,7 +226,7 @@ class Run(RunContextBackend):
             return unserialisable_result(error)
         except BaseException as error:  # noqa: BLE001  encoding calls the user's own classes
             message = f"result not serialisable: {describe(error)}"
-            return Outcome(Ended.FAILURE, error=message, stack=stack_of(error), retryable=False)
+            return Outcome(Ended.FAILURE, error=message, stack=stack_of(error), retryable=False, defect=True)
 
     def raised(self, error: BaseException) -> Outcome:
         """Return the outcome of a run whose function, or a hook around it, raised `error`."""
@@ -198,7 +242,11 @@ class Run(RunContextBackend):
         if self.registered.spec.flow and is_final_flow_error(error):
             return flow_failure(error)
         spares = self.task.spares(self.claim.queue, error)
-        return failure(error, retryable=is_retryable(self.registered.spec.retry, error), spares=spares)
+        retries = (self.registered.spec.retry, self._policy().retry)  # They differ if a step was given `retry=`.
+        retryable = all(is_retryable(retry, error) for retry in retries)
+        # A flow that raises any other error has not given up, so its parent must not be undone either.
+        defect = bool(self.registered.spec.flow) or all(is_defect(error, retry.give_up_on) for retry in retries)
+        return failure(error, retryable=retryable, spares=spares, defect=defect)
 
     @property
     def _breaker_names(self) -> tuple[str, ...]:

@@ -15,7 +15,6 @@ from typing import NamedTuple
 from uuid import UUID
 
 from relet.errors import UsageError
-from relet.job.customer import Holds
 from relet.job.job import SOLO_SUSPICIONS, Claim, ClaimKey, Counters
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import RunTiming, Settle, SettleAnswer
@@ -80,7 +79,6 @@ class Runner:
         self.breakers = WorkerBreakers()
         """The circuit breaker state, which the consumer thread owns."""
         self.stats = WorkerRunStats()
-        self.holds = Holds()
         self.usage_totals = UsageTotals(emit)
         self.timers: dict[ClaimKey, RunTimer] = {}
         self.continuous: dict[ClaimKey, Run] = {}
@@ -148,22 +146,10 @@ class Runner:
         for runs in runs_by_executor.values():
             self.runs.update(zip(map(_KEY, runs), runs, strict=True))
         for executor, runs in runs_by_executor.items():
-            executor.start(
-                self._filter_startable(runs) if self.holds.known or self._graceful_stop_reason is not None else runs
-            )
-
-    def _filter_startable(self, runs: list[Run]) -> list[Run]:
-        """Return the runs that may start now.
-
-        A run is ended instead if an operator has paused or throttled the jobs of its customer. If the worker is
-        shutting down, the returned runs also get a graceful stop request.
-        """
-        for run in runs:
-            if held := self.holds.outcome(run.claim):
-                self.end(run, held)
-            elif self._graceful_stop_reason is not None:
-                run.stop_gracefully(self._graceful_stop_reason)
-        return [run for run in runs if run.key in self.runs]
+            if (reason := self._graceful_stop_reason) is not None:
+                for run in runs:
+                    run.stop_gracefully(reason)
+            executor.start(runs)
 
     def _executor_for(self, known: RegisteredTask, counters: Counters) -> Executor:
         """Choose the executor for a job. A child process is used if the task requires one or the job is suspected of
@@ -181,7 +167,7 @@ class Runner:
         for claim in claims:
             run = Run(claim, self.prepared_tasks[claim.task], session_id, self, NullExecutor())
             self.runs[run.key] = run
-            self.end(run, Outcome(Ended.RELEASE, error="the worker's lease expired before the job could start"))
+            self.end(run, _LEASE_EXPIRED)
 
     def prepare(self, run: Run) -> Outcome | None:
         """Check that the run may start, decode its arguments and start its timer. Return an outcome if it must not
@@ -203,7 +189,7 @@ class Runner:
             self._set_timer(RunTimer(self._clock.steady() + left[0], run, left[1]))
         run.began = ticks()
         run.begun = True
-        return None if run.stop is None else Outcome(run.stop.ended, error=run.stop.reason)
+        return None if run.stop is None else Outcome(run.stop.ended, error=run.stop.reason, started=False)
 
     def begin_pass(self, run: Run) -> None:
         """Start the timeout for the next call of a continuously repeated task."""
@@ -445,10 +431,11 @@ class Runner:
 
 
 _PASSED = Outcome(Ended.SUCCESS)
+_LEASE_EXPIRED = Outcome(Ended.RELEASE, error="the worker's lease expired before the job could start", started=False)
 _SHOW = WriteMode.SHOW
 _TASK_AND_COUNTERS = attrgetter("task", "counters")
 _KEY = attrgetter("key")
 
 
 def _no_effects(_session_id: bytes) -> EffectsTransaction:
-    raise UsageError("ctx.transaction() is not available, because this runner has no connection to a store.")
+    raise UsageError("ctx.transaction() is not available, because this job runs without a connection to a database.")

@@ -149,6 +149,10 @@ class WorkerRunStats:
         """The number of jobs that became dead letters since the worker started."""
         return self._totals[_DEAD]
 
+    def results(self) -> dict[RunResult, int]:
+        """Return the number of runs with each result since the worker started."""
+        return {result: self._totals[counter_index(result)] for result in RunResult}
+
     def totals(self) -> tuple[int, int]:
         """Return the numbers of successful and failed runs since the worker started.
 

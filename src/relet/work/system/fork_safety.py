@@ -15,6 +15,7 @@ from threading import get_ident
 from weakref import WeakMethod
 
 from relet.runtime.events import ignore
+from relet.runtime.platform.processes import register_at_fork
 
 Hook = Callable[[], None]
 
@@ -27,8 +28,7 @@ def at_fork(*, in_child: Hook, before: Hook | None = None, after: Hook | None = 
 
     `in_child` runs in the forked child. `before` and `after` run in this process.
     """
-    if hasattr(os, "register_at_fork"):
-        os.register_at_fork(before=_weakly(before), after_in_parent=_weakly(after), after_in_child=_weakly(in_child))
+    register_at_fork(before=_weakly(before), after_in_parent=_weakly(after), after_in_child=_weakly(in_child))
 
 
 def _weakly(method: Hook | None) -> Hook:

@@ -1,26 +1,16 @@
-"""Read the host name, and the memory and CPU usage of this process."""
+"""Read the host name, and the CPU usage of this process."""
 
 from __future__ import annotations
 
 import os
-from pathlib import Path
 
 from relet.runtime.clock import SECOND, Clock
+from relet.runtime.platform.host import node_name
 
 
 def host_name() -> str:
     """Return the host name in ASCII, or "unknown"."""
-    name = os.uname().nodename if hasattr(os, "uname") else os.environ.get("COMPUTERNAME", "")
-    return name.encode("ascii", "replace").decode() or "unknown"
-
-
-def rss_bytes() -> int:
-    """Return the resident memory of this process, or 0 on platforms without /proc."""
-    try:
-        pages = int(Path("/proc/self/statm").read_text().split()[1])
-    except (OSError, ValueError, IndexError):
-        return 0
-    return pages * os.sysconf("SC_PAGESIZE")
+    return node_name().encode("ascii", "replace").decode() or "unknown"
 
 
 def cpu_us() -> int:

@@ -1,6 +1,6 @@
 """Detect dead workers on this host with file locks, which the kernel releases when their process exits.
 
-Each session holds an `flock` on its own file in a local directory. The session's row in the store records the host's
+Each session holds a lock on its own file in a local directory. The session's row in the store records the host's
 boot id and the directory's device and inode. Only a process that sees the same directory may declare the session dead.
 A missing file proves nothing, because it may have been cleaned up, so the lease decides in that case. Process ids prove
 nothing either, because they are reused.
@@ -17,15 +17,12 @@ from contextlib import suppress
 from pathlib import Path
 
 from relet.errors import SettingsError
+from relet.runtime.clock import MS, pause
+from relet.runtime.platform import locks
 from relet.store.port.rows import SessionRow
 from relet.work.system.fork_safety import at_fork, redirect_to_null
 
 _NAME = re.compile("[0-9a-f]{32}[.]lock")
-
-try:
-    import fcntl
-except ImportError:  # This platform has no flock, so dead workers are detected only by their leases.
-    fcntl = None
 
 
 class LivenessLocks:
@@ -37,13 +34,13 @@ class LivenessLocks:
         Raises SettingsError if it cannot be used.
         """
         self.boot = boot
-        self._path = _ensure_directory(Path(directory)) if directory else _ensure_directory(default_directory())
+        self._path = _ensure_directory(Path(directory) if directory else locks.default_directory())
         self._held: dict[bytes, int] = {}
         info = self._path.stat()
-        self.directory_id = f"{info.st_dev}:{info.st_ino}" if fcntl is not None else ""
+        self.directory_id = f"{info.st_dev}:{info.st_ino}" if locks.AVAILABLE else ""
         """The directory's `device:inode`, which is the same for every process that sees it.
 
-        Empty if flock is unavailable.
+        Empty if this system has no file locks, so that dead workers are detected only by their leases.
         """
         at_fork(in_child=self._in_forked_child)
 
@@ -56,11 +53,11 @@ class LivenessLocks:
 
     def hold(self, session_id: bytes) -> None:
         """Create and lock the file of a new session. The lock lasts until it is released or this process exits."""
-        if fcntl is None:
+        if not locks.AVAILABLE:
             return
-        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-        fd = os.open(self._file(session_id), flags, 0o600)
-        fcntl.flock(fd, fcntl.LOCK_EX)
+        fd = locks.open_lock_file(self._file(session_id), create=True)
+        while not locks.try_lock(fd):  # Another worker is checking the new file, which takes only a moment.
+            pause(MS)
         os.write(fd, f"{os.getpid()}\n".encode())
         self._held[session_id] = fd
 
@@ -70,10 +67,8 @@ class LivenessLocks:
         Only an existing, unlocked file marks a worker as dead.
         """
         fd = self._held.pop(session_id, None)
-        if fd is None:
-            return
-        self.forget(session_id)
-        os.close(fd)
+        if fd is not None:
+            locks.delete_lock_file(self._file(session_id), fd)
 
     def close(self) -> None:
         """Release all locks of this process."""
@@ -97,32 +92,21 @@ class LivenessLocks:
 
     def _is_free(self, session_id: bytes) -> bool:
         """Return whether the session's file exists and is not locked."""
-        assert fcntl is not None
         try:
-            fd = os.open(self._file(session_id), os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC)
+            fd = locks.open_lock_file(self._file(session_id))
         except OSError:
             return False
         try:
-            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return locks.try_lock(fd)
         except OSError:
             return False
         finally:
-            os.close(fd)
-        return True
+            locks.unlock_and_close(fd)
 
     def forget(self, session_id: bytes) -> None:
         """Delete the lock file of a session that has ended or was reclaimed."""
         with suppress(OSError):
             self._file(session_id).unlink()
-
-
-def default_directory() -> Path:
-    """Return the default lock directory, which is the same for all processes of a user on this host."""
-    if not hasattr(os, "getuid"):
-        return Path(tempfile.gettempdir()) / "relet-locks"
-    # Avoid /run/user/…, which exists only during a login, and $TMPDIR, which varies. All workers of a user must find
-    # the same directory, whether they were started by a login, cron or a service manager.
-    return Path("/tmp") / f"relet-{os.getuid()}"
 
 
 def _ensure_directory(path: Path) -> Path:
@@ -133,13 +117,14 @@ def _ensure_directory(path: Path) -> Path:
     try:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         info = path.lstat()
+        tempfile.TemporaryFile(dir=path).close()  # The directory may exist on a read-only file system.
     except OSError as error:
         raise SettingsError(
-            f"lock_dir: {path} cannot be used: {error}.\n"
+            f"lock_dir: {path} cannot be used: {error.strerror or error}.\n"
             "Without it, a dead worker is noticed only when its lease "
             "expires.\nChoose a local directory that this user can write to, for example: RELET_LOCK_DIR=/run/relet"
         ) from None
-    if not stat.S_ISDIR(info.st_mode) or (hasattr(os, "getuid") and info.st_uid not in (0, os.getuid())):
+    if not stat.S_ISDIR(info.st_mode) or not locks.has_trusted_owner(info):
         raise SettingsError(
             f"lock_dir: {path} is not a directory of this user.\nIts owner could make live workers look dead.\n"
             "Choose another directory, for example: RELET_LOCK_DIR=/run/relet"

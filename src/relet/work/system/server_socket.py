@@ -6,6 +6,7 @@ import socket
 from collections.abc import MutableMapping
 
 from relet.errors import StoreUnavailable
+from relet.runtime.platform.sockets import allow_restart
 
 UNREAD_TIMEOUT_MS = 30_000
 """A client that reads nothing for this long is disconnected, so that it frees one of the limited
@@ -20,7 +21,7 @@ def listen(host: str, port: int) -> socket.socket:
     """Return a listening TCP socket. Raises StoreUnavailable if the address cannot be bound."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     listening = socket.socket(family, socket.SOCK_STREAM)
-    listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    allow_restart(listening)
     if hasattr(socket, "TCP_USER_TIMEOUT"):  # This option exists only on Linux. Accepted connections inherit it.
         listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNREAD_TIMEOUT_MS)
     try:

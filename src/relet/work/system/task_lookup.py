@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import runpy
 import sys
 from collections.abc import Iterable, Mapping
@@ -13,6 +12,7 @@ from typing import Any, NamedTuple, cast
 
 from relet.app.task import AnyTask, Task
 from relet.errors import DefinitionError, UsageError
+from relet.runtime.platform.processes import HAS_POSIX_PROCESSES, refusal
 from relet.work.system.app_import import import_app_module
 
 IMPORTING: ContextVar[bool] = ContextVar("relet_importing", default=False)
@@ -49,6 +49,8 @@ def current_main_module() -> MainModule:
 
 def import_location(task: AnyTask) -> tuple[str, str] | None:
     """Return the module and qualified name by which a child process can import a task, or None if it cannot."""
+    if not HAS_POSIX_PROCESSES:
+        return None
     module = getattr(task.fn, "__module__", None)
     qualname = getattr(task.fn, "__qualname__", None)
     if not module or not qualname or "<locals>" in qualname or "<lambda>" in qualname:
@@ -63,10 +65,8 @@ def check_tasks(tasks: Iterable[AnyTask]) -> None:
     for task in tasks:
         if task.spec.executor != "process":
             continue
-        if os.name != "posix":
-            raise DefinitionError(
-                f"task {task.name!r}: executor='process' is not available on this platform. Use 'thread'."
-            )
+        if message := refusal("executor='process'", "give the task executor='thread' there"):
+            raise DefinitionError(f"task {task.name!r}: {message}")
         if import_location(task) is None:
             raise DefinitionError(
                 f"task {task.name!r}: a child process cannot import its function, because it is defined inside "

@@ -125,7 +125,7 @@ class Deliveries:
     def _prepare_message(self, delivery_id: bytes, store: Store) -> PreparedMessage:
         row = store.insights.delivery(delivery_id)
         if row is None:
-            raise Cancel("the message is no longer in the store")
+            raise Cancel("the webhook message has been deleted from the database, so it cannot be sent")
         hook = store.insights.webhook(row.webhook) if row.webhook else None
         if row.webhook and hook is None:
             raise Cancel(f"webhook {row.webhook} was deleted")
@@ -147,7 +147,7 @@ class Deliveries:
             row.id, body_of(happened, _payload(store, row), body_format, store.insights.origin()), body_format
         )
         if stored is None:
-            raise Cancel("the message is no longer in the store")
+            raise Cancel("the webhook message has been deleted from the database, so it cannot be sent")
         return stored
 
     async def _disable_if_dead(

@@ -4,7 +4,7 @@ slots.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from importlib.util import find_spec
 from threading import Lock
 from typing import Protocol
@@ -14,6 +14,7 @@ from relet.job.webhook import QUEUE
 from relet.runtime.clock import Clock
 from relet.runtime.events import Emitter, ignore
 from relet.settings import Settings
+from relet.work.burst import BurstParts
 from relet.work.maintenance import webhook_sender_tasks
 
 SUFFIX = "/webhooks"
@@ -24,6 +25,7 @@ class SenderWorker(Protocol):
     """The methods of `Worker` that are needed to run the webhook sender."""
 
     def start(self) -> None: ...
+    def burst_parts(self) -> Sequence[BurstParts]: ...
     def drain(self, grace: float) -> None: ...
     def wait(self, timeout: float) -> bool: ...
 
@@ -61,6 +63,10 @@ class WebhookWorker:
         app = create_delivery_app(settings, clock, emit)
         self._close_app = app.close
         return self._make_worker(app, settings, emit=emit, clock=clock, chores=webhook_sender_tasks)
+
+    def burst_parts(self) -> Sequence[BurstParts]:
+        """Return the sender's threads, which a burst must wait for, or none if the sender has not started."""
+        return () if self._worker is None else self._worker.burst_parts()
 
     def drain(self, grace: float) -> None:
         """Stop taking deliveries and shut down within `grace` seconds. A second call can shorten the grace period."""

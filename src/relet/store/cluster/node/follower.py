@@ -73,9 +73,9 @@ class Follower:
         with replica.transaction():
             position = replica.checked_position()
         if position.log != node.cluster.config.id:
-            raise Damaged("the replica belongs to another cluster")
+            raise Damaged("this node's copy of the database belongs to another cluster")
         if node.outvoted.is_set():
-            raise Damaged("the replica differs from the other two nodes' replicas")
+            raise Damaged("this node's copy of the database differs from the copies on the other two nodes")
         tickets = self._etcd.call("kv/range", prefix_range(QUEUE_PREFIX))
         self._writer_queue.reset(tickets.kvs, tickets.header.revision)
         if position.number >= node.status.head:

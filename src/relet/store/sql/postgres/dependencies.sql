@@ -5,15 +5,14 @@
 insert into relet.edge (child_id, parent_id, place, need, hold, outcome)
 select e.child_id, e.parent_id, e.place, e.need, e.hold, null
 from unnest(:child_ids, :parent_ids, :place_integers, :need_texts, :hold_integers) as e(child_id, parent_id, place, need, hold)
-where e.place < 0 or not exists (select 1 from relet.edge f where f.child_id = e.child_id and f.place = e.place)
+-- The sort order forces a lookup in the index edge_place. The planner could otherwise hash the whole table.
+where e.place < 0 or e.place is distinct from (
+    select f.place from relet.edge f where f.child_id = e.child_id and f.place >= e.place order by f.place limit 1)
 on conflict do nothing;
 
 -- name: member_new
 insert into relet.member (batch_id, job_id) select e.batch_id, e.job_id from unnest(:batch_ids, :job_ids) as e(batch_id, job_id)
 on conflict do nothing;
-
--- name: edge_guard
-select pg_advisory_xact_lock(hashtextextended('relet.edge', 0));
 
 -- name: edge_known
 select e.id from unnest(:parent_ids) as e(id)
@@ -25,7 +24,7 @@ from unnest(:parent_ids, :outcome_texts, :most_integers) as p(id, outcome, most)
 cross join lateral (
     select e.child_id, e.parent_id from relet.edge e
     where e.parent_id = p.id and e.outcome is null
-      and (p.outcome <> 'failure' or e.need = 'failure') and not (e.hold = 1 and p.outcome = 'dead')
+      and (p.outcome <> 'failure' or e.need = 'failure') and not (e.hold = 1 and p.outcome in ('dead', 'retryable'))
     order by e.child_id limit p.most) e;
 
 -- name: waiting_lock
@@ -34,9 +33,9 @@ from unnest(:job_ids) as c(id)
 cross join lateral (select w.job_id, w.flags from relet.waiting w where w.job_id = c.id limit 1 for update) w;
 
 -- name: edge_end
-update relet.edge e set outcome = p.outcome
+update relet.edge e set outcome = case p.outcome when 'retryable' then 'failed' else p.outcome end
 from unnest(:parent_ids, :outcome_texts) as p(id, outcome)
-where e.parent_id = p.id and e.outcome is null and not (e.hold = 1 and p.outcome = 'dead')
+where e.parent_id = p.id and e.outcome is null and not (e.hold = 1 and p.outcome in ('dead', 'retryable'))
 returning e.child_id, e.parent_id, e.need, e.outcome;
 
 -- name: waiting_count
@@ -53,7 +52,7 @@ cross join lateral (select w.* from relet.waiting w where w.job_id = c.id and w.
 
 -- name: free_ready
 insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
-select w.queue, w.rank, relet.next_seq(), w.job_id, w.task, w.needs, w.flags, w.epoch,
+select w.queue, w.rank, relet.next_seq() * case when w.flags & 2048 = 0 then 1 else -1 end, w.job_id, w.task, w.needs, w.flags, w.epoch,
        w.attempt, w.crashes, w.suspicions, w.releases, relet.now_us()
 from unnest(:job_ids) as c(id)
 cross join lateral (
@@ -75,7 +74,10 @@ from unnest(:job_ids) as c(id) cross join lateral (select j.id, j.options from r
 -- name: resolve_open_edges
 select e.child_id, e.parent_id
 from unnest(:job_ids) as c(id)
-cross join lateral (select e.child_id, e.parent_id from relet.edge e where e.child_id = c.id and e.outcome is null) e;
+cross join lateral (
+    select e.child_id, e.parent_id from relet.edge e
+    where e.child_id = c.id and e.outcome is null
+      and e.place >= coalesce((select w.resolve_from from relet.waiting w where w.job_id = c.id), -1) offset 0) e;
 
 -- name: parent_mark_running
 update relet.running p set flags = p.flags | 2
@@ -99,10 +101,9 @@ cross join lateral (select h.job_id from relet.ready h where h.job_id = c.id lim
 where p.job_id = h.job_id returning p.job_id;
 
 -- name: parent_lock_batch
-select b.id, b.ended_at, b.failures
+select b.id, b.ended_at is not null and b.open <= 0, b.dead, b.cancelled + coalesce(b.abandoned, 0)
 from unnest(:parent_ids) as c(id)
-cross join lateral (
-    select b.id, b.ended_at, b.dead + b.cancelled as failures from relet.batch b where b.id = c.id limit 1 for update) b;
+cross join lateral (select b.* from relet.batch b where b.id = c.id limit 1 for update) b;
 
 -- name: parent_outcome
 select f.job_id, f.outcome
@@ -119,13 +120,14 @@ cross join lateral (
     select w.job_id, w.flags from relet.waiting w where w.job_id = c.id and w.told = 0 limit 1 for update skip locked) w;
 
 -- name: edge_end_one
-update relet.edge e set outcome = p.outcome
+update relet.edge e set outcome = case p.outcome when 'retryable' then 'failed' else p.outcome end
 from unnest(:child_ids, :parent_ids, :outcome_texts) as p(child_id, parent_id, outcome)
-where e.child_id = p.child_id and e.parent_id = p.parent_id and e.outcome is null and not (e.hold = 1 and p.outcome = 'dead')
+where e.child_id = p.child_id and e.parent_id = p.parent_id and e.outcome is null and not (e.hold = 1 and p.outcome in ('dead', 'retryable'))
 returning e.child_id, e.parent_id, e.need, e.outcome;
 
 -- name: resolve_done
-update relet.waiting w set told = 1 from unnest(:job_ids) as c(id) where w.job_id = c.id returning w.job_id, w.edges;
+update relet.waiting w set told = 1, resolve_from = null
+from unnest(:job_ids) as c(id) where w.job_id = c.id returning w.job_id, w.edges;
 
 -- name: part_waiting
 -- A part of the bulk enqueue in `enqueue.sql`: insert the `waiting` rows of jobs with dependencies. Each row has the

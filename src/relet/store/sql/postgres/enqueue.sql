@@ -102,7 +102,8 @@ left join lateral (
     select 'waiting' as state, w.flags, w.epoch, w.attempt, w.run_at, null::bigint as claimed_at
     from relet.waiting w where w.job_id = k.job_id
     union all
-    select 'scheduled', s.flags, s.epoch, s.attempt, s.run_at, null from relet.scheduled s where s.job_id = k.job_id
+    select 'scheduled', s.flags, s.epoch, s.attempt, case when s.breaker is null then s.run_at end, null
+    from relet.scheduled s where s.job_id = k.job_id
     union all
     select 'ready', r.flags, r.epoch, r.attempt, null, null from relet.ready r where r.job_id = k.job_id
     union all

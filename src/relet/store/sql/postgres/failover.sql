@@ -4,9 +4,10 @@
 -- name: standby_await
 -- Make the commit of a transaction that has written nothing wait for the synchronous standby. The data that it has read
 -- may exist only on this server, because a commit becomes visible when its own wait is interrupted, for example by a
--- restart. Emitting an empty message needs no privilege.
+-- restart. Emitting an empty message needs no privilege. Having a transaction id does not prove a write: an insert that
+-- meets a duplicate has drawn one for a column default.
 select pg_logical_emit_message(true, 'relet', '') is null
-where pg_current_xact_id_if_assigned() is null and current_setting('synchronous_standby_names') <> '';
+where current_setting('synchronous_standby_names') <> '';
 
 -- name: timeline_now
 -- Return the current timeline, from the first eight digits of the WAL file name. Any role may read it, and it changes

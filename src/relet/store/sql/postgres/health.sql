@@ -19,3 +19,7 @@ from pg_class c
     cross join unnest(array['SELECT', 'INSERT', 'UPDATE', 'DELETE']) as p (verb)
 where n.nspname = :schema and c.relkind in ('r', 'p') and not c.relispartition and not has_table_privilege(c.oid, p.verb)
 order by 1;
+
+-- name: engine_is_replicated
+-- Return whether logical replication publishes the jobs of this database, or writes them.
+select relet.is_replicated();

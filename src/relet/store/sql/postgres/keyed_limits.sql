@@ -8,6 +8,13 @@ returning s.limit_name, s.key, s.units, coalesce(
     (select max(a.started_at) from relet.attempt a where a.job_id = s.job_id and a.epoch > greatest(s.epoch, -1 - s.epoch))),
     s.job_id;
 
+-- name: slot_free_marked
+delete from relet.slot s using unnest(:limit_name_texts, :key_texts, :job_ids) as c(name, key, id)
+where s.limit_name = c.name and s.key = c.key and s.job_id = c.id and s.epoch < 0
+returning s.limit_name, s.key, s.units, coalesce(
+    (select f.started_at from relet.finished f where f.job_id = s.job_id and f.epoch > -1 - s.epoch),
+    (select max(a.started_at) from relet.attempt a where a.job_id = s.job_id and a.epoch > -1 - s.epoch));
+
 -- name: slot_vacate
 -- Free the slots of all these jobs, or of none if any job does not hold exactly one slot. In that case, the jobs' keys
 -- must be locked in one ordered pass together with the keys of the waiters.
@@ -57,7 +64,7 @@ with gate as materialized (
     cross join lateral (select '"gates":[[' || to_json(c.name) || ',' || to_json(c.key) || ',1]]' as alone offset 0) a
     cross join lateral (
         select array_agg(w.job_id) as job_ids, count(*) as n, bool_and(
-                   w.flags & 64 = 0 and coalesce(w.run_at, 0) <= (select relet.now_us())
+                   w.flags & (64 | 2048) = 0 and coalesce(w.run_at, 0) <= (select relet.now_us())
                    and w.queue <> all(array(select q.name from relet.queue q where q.fair = 1))
                    and coalesce((select strpos(j.options, a.alone) from relet.job j where j.id = w.job_id), 0) > 0) as plain
         from (select w.job_id, w.flags, w.run_at, w.queue from relet.waiting w where w.limit_name = c.name and w.limit_key = c.key

@@ -17,7 +17,7 @@ marked as materialized (
 now as (
     insert into relet.ready (queue, rank, seq, job_id, task, needs, flags, epoch, attempt, crashes, suspicions, releases, ready_at)
     -- A flow that resumes has already waited, so it goes to the front.
-    select d.queue, d.rank, relet.next_seq() * case when d.flags & 512 = 0 then 1 else -1 end,
+    select d.queue, d.rank, relet.next_seq() * case when d.flags & (512 | 2048) = 0 then 1 else -1 end,
            d.job_id, d.task, d.needs, d.flags, d.epoch,
            d.attempt, d.crashes, d.suspicions, d.releases, (select relet.now_us())
     from (select * from marked where all_flags & 68 = 0 order by run_at, job_id) d
@@ -50,14 +50,12 @@ select relet.sweep_retired(:limit::int4);
 (select f.job_id from relet.finished f
  where f.job_id < (select relet.day_id(relet.now_us() - :older_us - 172800000000))
    and f.finished_at < (select relet.now_us() - :older_us)
-   and not exists (select 1 from relet.edge e where e.parent_id = f.job_id
-                  and not exists (select 1 from relet.finished c where c.job_id = e.child_id))
+   and not exists (relet.needed_by(f.job_id))
  order by f.job_id limit :limit)
 union
-(select e from relet.finished_early((select relet.day_id(relet.now_us() - :older_us + 86400000000)),
-                                    (select relet.now_us() - :older_us), :limit::int4) e
- where not exists (select 1 from relet.edge c where c.parent_id = e
-                   and not exists (select 1 from relet.finished f where f.job_id = c.child_id)))
+(select early from relet.finished_early((select relet.day_id(relet.now_us() - :older_us + 86400000000)),
+                                    (select relet.now_us() - :older_us), :limit::int4) early
+ where not exists (relet.needed_by(early)))
 limit :limit;
 
 -- name: erase_lock

@@ -136,19 +136,21 @@ rate as materialized (
     cross join lateral (
         select sum(t.units)::bigint as units, min(t.step) as oldest from relet.tally t
         where t.limit_name = w.name and t.key = '' and t.window_us = w.window_us and t.step between w.step - 60 and w.step + 60) t),
--- Compute how many jobs each limited queue may start now. Slots that this turn frees count as free.
+-- Compute how many jobs each limited queue may start now. Slots that this turn frees count as free. If a rate is used
+-- up, the queue is `spent`, and may start only the flows that resume (flag 2048) at the front of its lanes.
 room as materialized (
-    select r.queue, greatest(0, least(
+    select r.queue, coalesce(e.units <= 0, false) as spent, greatest(0, least(1000000000,
         r.concurrency
             - (select count(*) from relet.running u where u.queue = r.queue and u.counted is not null)
             + (select count(*) from gone g where g.queue = r.queue and g.counted is not null),
         r.per_worker
             - (select count(*) from relet.running u where u.queue = r.queue and u.session_id = me.id and u.counted is not null)
             + (select count(*) from gone g where g.queue = r.queue and g.counted is not null),
-        (select min(e.units - e.used) from rate e where e.queue = r.queue))) as most
-    from me cross join rule r),
+        case when e.units > 0 then e.units end)) as most
+    from me cross join rule r cross join lateral (select min(e.units - e.used) as units from rate e where e.queue = r.queue) e),
 lane as materialized (
-    select l.queue, l.rank, l.after, me.now - :younger_than_us as before
+    select l.queue, l.rank, l.after, me.now - :younger_than_us as before,
+           exists (select 1 from room m where m.queue = l.queue and m.spent) as spent
     from me cross join unnest(:queue_texts, :rank_integers, :after_integers) as l(queue, rank, after)
     where me.live and me.claims and not exists (
         select 1 from relet.queue q where q.name = l.queue and q.paused_at is not null
@@ -168,6 +170,8 @@ taken as (
                 cross join lateral (
                     select r.ctid as place from relet.ready r
                     where r.queue = l.queue and r.rank = l.rank and r.seq > l.after
+                      and r.seq < case when l.spent then 0 else 9223372036854775807 end
+                      and (not l.spent or r.flags & 2048 <> 0)
                       and r.task = any(:task_texts)
                       and (r.needs is null or not exists (
                           select 1 from jsonb_array_elements_text(r.needs::jsonb) n where n.value <> all(:offer_texts)))
@@ -188,7 +192,9 @@ held as (
            t.ready_at, case when t.flags & 32 <> 0 then 1 end
     from me cross join taken t),
 started as materialized (
-    select m.queue, (select count(*) from taken t where t.queue = m.queue) as units from room m),
+    select m.queue, t.units, case when m.spent then 0 else m.most - t.jobs end as still_free
+    from room m cross join lateral (
+        select count(*) as jobs, count(*) filter (where t.flags & 2048 = 0) as units from taken t where t.queue = m.queue) t),
 told as (
     insert into relet.tally (limit_name, key, window_us, step, units)
     select e.name, '', e.window_us, e.step, s.units from rate e join started s on s.queue = e.queue and s.units > 0
@@ -202,7 +208,7 @@ swept as (
 -- The statement's result: one row for each group of similar claims, or a single row if nothing was claimed. Each row
 -- starts with the values for the whole turn. The placeholders are replaced with the parts below, or with null. Similar
 -- jobs are returned as arrays, because separate rows cost more on both the server and the client.
-select me.now, me.live, {accepted}, {effect}, {limits}, {left}, {walk}, {kind}
+select me.now, me.live, {accepted}, {effect}, {limits}, {left}, {walk}, {holds}, {kind}
 from (values (1)) one left join me on true
 
 -- name: part_claimed
@@ -249,7 +255,7 @@ case when (select count(*) from gone) < cardinality(:settle_ids) then array(sele
 -- Do the same as `part_wake`, except for the queues whose free slots this turn has taken itself.
 (select relet.ring_freed(array_agg(g.queue)) from gone g
  where g.counted is not null
-   and not exists (select 1 from room m join started s on s.queue = m.queue where m.queue = g.queue and m.most <= s.units))
+   and not exists (select 1 from started s where s.queue = g.queue and s.still_free <= 0))
 
 -- name: part_quick
 -- For a turn that only claims: commit without waiting for the disk or for a standby.
@@ -258,15 +264,22 @@ set_config('synchronous_commit', 'off', true)
 -- name: part_limits
 (select queues from limited)
 
+-- name: part_holds
+-- The rows of `hold_active` as JSON, if any job was claimed. They come from the same snapshot as the claimed jobs, so a
+-- hold applies to every job that is enqueued after it.
+(select json_agg(json_build_array(h.name, h.field, '', h.rate, '', '', h.created_at, h.until_at, h.next_at))::text
+ from relet.hold h
+ -- The condition on the name makes the plan use the primary key.
+ where h.name > '' and (h.until_at is null or h.until_at > me.now) and exists (select 1 from taken))
+
 -- name: part_left
 -- Describe each requested queue with a limit, as JSON: whether its rule was locked, how many more jobs may start, and
 -- when the next may start if a rate is exhausted.
 (select json_agg(json_build_array(
-            d.queue, m.queue is not null, coalesce(m.most - s.units, 0),
+            d.queue, s.queue is not null, coalesce(s.still_free, 0),
             (select max(((e.oldest + 61) * e.window_us + 59) / 60) from rate e
              where e.queue = d.queue and e.units - e.used <= s.units)))::text
  from unnest(:line_texts) d(queue)
- left join room m on m.queue = d.queue
  left join started s on s.queue = d.queue
  where d.queue = any((select queues from limited)::text[]))
 

@@ -9,11 +9,12 @@ select 1 from relet.ready where queue = ? and rank = ? and seq > ? limit 1;
 
 -- name: claim_lane
 -- Return the jobs of one lane, after a position, that this worker knows and may take, with everything needed to run
--- them. `created_at` is null if the job's row was deleted by hand.
+-- them. `created_at` is null if the job's row was deleted by hand. `:until_seq` and `:flags` can narrow the claim to
+-- resuming flows.
 select r.job_id, r.epoch + 1, r.task, r.seq, r.flags, r.attempt, r.crashes, r.suspicions, r.releases,
        j.args, j.options, j.created_at, r.ready_at
 from relet.ready r left join relet.job j on j.id = r.job_id
-where r.queue = :queue and r.rank = :rank and r.seq > :after
+where r.queue = :queue and r.rank = :rank and r.seq > :after and r.seq < :until_seq and r.flags & :flags = :flags
   and r.task in (select value from json_each(:tasks))
   and (r.needs is null or not exists (
       select 1 from json_each(r.needs) n where n.value not in (select value from json_each(:offers))))
@@ -75,7 +76,8 @@ update relet.counter set n = n + :count where name = 'ready' returning n;
 
 -- name: fresh_job
 -- Insert new jobs. Positional parameters: rows of id, task, queue, priority, args, options, needs, created_at, trace.
-insert into relet.job (id, task, queue, priority, args, options, needs, created_at, trace) values (?, ?, ?, ?, ?, ?, ?, ?, ?);
+insert into relet.job (id, task, queue, priority, args, options, needs, created_at, trace, event_mark)
+select *, relet.event_mark() from (values (?, ?, ?, ?, ?, ?, ?, ?, ?));
 
 -- name: fresh_ready
 -- Make new jobs ready. Positional parameters: rows of queue, rank, seq, job_id, task, needs, ready_at, flags.

@@ -1,0 +1,34 @@
+"""A chat session that answers each message once, in order, and closes after an hour of silence."""
+
+from relet import App, Context, Flow
+
+app = App()
+
+MESSAGES_PER_ROUND = 50
+"""The number of messages after which the flow starts a new round, so that resuming it stays cheap."""
+REMEMBERED_LINES = 20
+
+
+@app.task(name="chat.session", unique="chat:{session_id}")
+def session(flow: Flow, session_id: str, history: list[str]) -> list[str]:
+    """Answer the events `chat:SESSION_ID`, and return the end of the conversation."""
+    for count, (turn, text) in enumerate(flow.each(f"chat:{session_id}", str, idle="1h"), 1):
+        answer = turn.step(compose_answer.call(history, text))
+        turn.step(send.call(session_id, answer))
+        history = [*history, text, answer][-REMEMBERED_LINES:]
+        if count == MESSAGES_PER_ROUND:
+            flow.again(session_id, history)  # The next round continues with the first unread message.
+    flow.step(send.call(session_id, "This chat is closed. Start a new one if you need more help."))
+    return history
+
+
+@app.task(name="chat.compose_answer")
+def compose_answer(history: list[str], text: str) -> str:
+    """Return a canned answer. A real app would call a language model here."""
+    return f"You wrote: {text}" if history else f"Welcome! You wrote: {text}"
+
+
+@app.task(name="chat.send")
+def send(ctx: Context, session_id: str, text: str) -> None:
+    """Log a message. A real app would push it to the user's browser here."""
+    ctx.log(text, session=session_id)

@@ -1,0 +1,106 @@
+"""Chains and groups, which run calls one after another or side by side. Each may contain the other.
+
+chain(group(fetch.call(page) for page in pages), merge.partial(), publish.partial("daily")).enqueue()
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, cast
+
+from relet.app.handles import Job
+from relet.app.task import Call, CallResults, PartialCall
+from relet.errors import UsageError
+
+
+class _Composition:
+    def __init__(self, steps: Iterable[Step]) -> None:
+        self.steps = tuple(steps)
+        for step in self.steps:
+            if not isinstance(step, Call | _Composition):  # pyright: ignore[reportUnnecessaryIsInstance]  user input
+                raise UsageError(
+                    f"{type(self).__name__.lower()}(…) takes calls of tasks, chains and groups, and got a "
+                    f"{type(step).__name__}. For example: chain(group(fetch.call(1), fetch.call(2)), store.partial())."
+                )
+        self.calls: tuple[Call[Any], ...] = tuple(
+            call for step in self.steps for call in ((step,) if isinstance(step, Call) else step.calls)
+        )
+        """All calls, including those of nested chains and groups, in the order in which they were written."""
+        if len(set(map(id, self.calls))) < len(self.calls):
+            raise UsageError(f"{self!r} contains the same call twice. Write task.call(…) once for each job.")
+
+    def enqueue(self, *, tx: object | None = None) -> list[Job[Any]]:
+        """Enqueue all calls in one transaction, and return their jobs in the order in which the calls were written.
+
+        If a chain ends with a call, the result of the last job is the result of the chain.
+        """
+        return self.calls[0].task.app.enqueue_many(self.calls, tx=tx) if self.calls else []
+
+    async def aenqueue(self, *, tx: object | None = None) -> list[Job[Any]]:
+        """The async version of `enqueue`."""
+        return await self.calls[0].task.app.aenqueue_many(self.calls, tx=tx) if self.calls else []
+
+    def __iter__(self) -> Iterator[Call[Any]]:
+        return iter(self.calls)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {', '.join(call.task.name for call in self.calls)}>"
+
+
+class Chain(_Composition):
+    """Steps that each run after the previous one has succeeded. Iterate over it to get the calls."""
+
+
+class Group(_Composition):
+    """Steps that run side by side. Iterate over it to get the calls."""
+
+
+Step = Call[Any] | Chain | Group
+
+
+def chain(*steps: Step) -> Chain:
+    """Run calls, groups and chains in sequence: `chain(fetch.call(1), clean.partial()).enqueue()`.
+
+    A `task.partial(…)` gets the previous step's result as its first argument, and a `task.call(…)` does not. If a job
+    dies or is cancelled, the later ones are cancelled, unless their `on_dep_failure` is "run" or "hold". Raises
+    UsageError if there are no steps.
+    """
+    if not steps:
+        raise UsageError("chain(…) takes calls of tasks: chain(fetch.call(1), store.partial()).")
+    linked = Chain(steps)
+    _link(linked, (), None)
+    return linked
+
+
+def group(*steps: Step | Iterable[Step]) -> Group:
+    """Run calls and chains side by side: `group(fetch.call(page) for page in pages)`. Takes steps, or iterables of them.
+
+    In a chain, the next step waits for all of them, and a `task.partial(…)` gets the list of their results. A group
+    inside a group adds its members to that list.
+    """
+    given = [member for step in steps for member in _as_iterable(step)]
+    return Group(member for step in given for member in (step.steps if isinstance(step, Group) else (step,)))
+
+
+def _as_iterable(step: Any) -> Iterable[Any]:
+    is_collection = isinstance(step, Iterable) and not isinstance(step, _Composition)
+    return cast("Iterable[Any]", step) if is_collection else [step]
+
+
+def _link(
+    step: Step, parents: tuple[Call[Any], ...], results: CallResults | None
+) -> tuple[tuple[Call[Any], ...], CallResults | None]:
+    """Make a step wait for `parents` and receive `results`. Return the same two values for the step after it."""
+    if isinstance(step, Call):
+        linked = set(step.parents)  # A nested chain has linked its own steps already.
+        step.after(*(parent for parent in parents if parent not in linked))
+        if isinstance(step, PartialCall) and results is not None:
+            step.input = results
+        return (step,), step
+    if isinstance(step, Chain):
+        for member in step.steps:
+            parents, results = _link(member, parents, results)
+        return parents, results
+    ends = [_link(member, parents, results) for member in step.steps]
+    last_calls = tuple(dict.fromkeys(call for calls, _ in ends for call in calls))
+    return last_calls or parents, [member_results for _, member_results in ends]

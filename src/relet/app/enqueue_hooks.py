@@ -1,0 +1,112 @@
+"""Hooks that wrap each enqueue (`app.around_enqueue`), and store the caller's context with the new jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Generator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import NamedTuple, cast
+from uuid import UUID
+
+import msgspec
+from msgspec.structs import replace
+
+from relet.app.hooks import Hook, HookScope
+from relet.errors import UsageError
+from relet.job.job import NewJob, Options
+from relet.job.textsafe import storable
+from relet.job.trace import DELAYED, encode_trace
+
+MAX_HEADER_BYTES = 8 * 1024
+"""The size limit for the headers of one enqueue, as JSON. Each of its jobs stores a copy of them."""
+
+
+class OutgoingJob(NamedTuple):
+    """A job that is being enqueued."""
+
+    id: UUID
+    task: str
+    queue: str
+    created: bool
+    """Whether the enqueue has created the job. It is False before the hook's `yield`, and for a duplicate."""
+
+
+class Enqueue:
+    """One call that enqueues jobs, as an `around_enqueue` hook receives it."""
+
+    __slots__ = ("_created", "_jobs", "headers", "trace")
+
+    def __init__(self, jobs: Sequence[NewJob], created: Collection[bytes]) -> None:
+        self._jobs = jobs
+        self._created = created
+        self.headers: dict[str, str] = {}
+        """Strings to store with each job. Set them before the `yield`. The job's runs read them in `ctx.headers`."""
+        self.trace: dict[str, str] = {}
+        """The carrier into which a tracing library injects its context. Runs read it as JSON in `ctx.trace`."""
+
+    @property
+    def jobs(self) -> list[OutgoingJob]:
+        """The jobs of this call, in order. Each has `id`, `task`, `queue` and `created`."""
+        return [OutgoingJob(UUID(bytes=job.id), job.task, job.queue, job.id in self._created) for job in self._jobs]
+
+
+@contextmanager
+def run_enqueue_hooks(hooks: Sequence[Hook], jobs: Sequence[NewJob]) -> Generator[tuple[Sequence[NewJob], set[bytes]]]:
+    """Run the hooks around a block that writes jobs. Raises UsageError if the hooks set invalid headers.
+
+    Yield the jobs to write, which carry the hooks' headers and trace context, and a set. The block adds the ids of the
+    jobs that it has created to that set.
+    """
+    created: set[bytes] = set()
+    if not hooks or not jobs:
+        yield jobs, created
+        return
+    enqueue = Enqueue(jobs, created)
+    with ExitStack() as scopes:
+        for hook in hooks:
+            scopes.enter_context(HookScope(hook, enqueue))
+        _check_strings("headers", enqueue.headers)
+        _check_strings("trace", enqueue.trace)
+        _check_size(enqueue.headers)
+        yield _with_context(jobs, dict(enqueue.headers), enqueue.trace), created
+
+
+def _check_strings(attribute: str, fields: Mapping[str, str]) -> None:
+    for name, value in cast("Mapping[object, object]", fields).items():
+        for text in (name, value):
+            if isinstance(text, str) and storable(text) == text:
+                continue
+            found = "a NUL character or a lone surrogate" if isinstance(text, str) else type(text).__name__
+            raise UsageError(
+                f"An around_enqueue hook set enqueue.{attribute}[{name!r}], whose name and value must be plain strings, "
+                f"but Relet found {found}. Nothing was enqueued. Convert the value to text, or leave it out."
+            )
+
+
+def _check_size(headers: Mapping[str, str]) -> None:
+    if (size := len(msgspec.json.encode(headers))) > MAX_HEADER_BYTES:
+        raise UsageError(
+            f"The headers from the around_enqueue hooks take {size:,} bytes, and the limit is {MAX_HEADER_BYTES:,}. "
+            "Nothing was enqueued. Pass large values as arguments of the task."
+        )
+
+
+def _with_context(jobs: Sequence[NewJob], headers: dict[str, str], trace: Mapping[str, str]) -> Sequence[NewJob]:
+    """Return copies of the jobs that carry these headers and this trace context.
+
+    A job that copies another one keeps the original's headers, because they belong to its arguments.
+    """
+    if not headers and not trace:
+        return jobs
+    immediate_trace = encode_trace(trace) if trace else None
+    delayed_trace = encode_trace({**trace, DELAYED: "1"}) if trace else None
+    # Jobs that are enqueued together usually share one `Options` object, so it is copied only once.
+    copies: dict[tuple[int, bool], Options] = {}
+    result: list[NewJob] = []
+    for job in jobs:
+        is_delayed = job.delay_us > 0 or job.run_at is not None
+        key = id(job.options), is_delayed
+        if key not in copies:
+            job_trace = (delayed_trace if is_delayed else immediate_trace) or job.options.trace
+            copies[key] = replace(job.options, headers=job.options.headers or headers, trace=job_trace)
+        result.append(replace(job, options=copies[key], trace=trace.get("traceparent")))
+    return result

@@ -1,0 +1,104 @@
+"""Build jobs from the rows that SQL clients insert into the inbox. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, cast
+
+import msgspec
+
+from relet.app.new_jobs import build_job_by_name
+from relet.app.options import CallOptions
+from relet.app.task import AnyTask
+from relet.errors import PayloadError, UsageError
+from relet.job.by_name import encode_by_name
+from relet.job.job import NewJob
+from relet.job.payload import MAX_INT, NOTHING_WRITTEN, parse_json
+from relet.job.suggest import nearest
+from relet.job.textsafe import describe
+from relet.runtime.clock import Ids
+from relet.store.port.inbox import InboxRejection, InboxRow
+
+UNREADABLE_ARGS = "unreadable_args"
+"""The argument in which a dead letter keeps the text of an `args` column that is not a JSON object.
+
+The task has no such parameter, so a retry cannot run it with its default arguments by mistake.
+"""
+_NOT_OPTIONS = ("task", "args", "by_name")
+_MAX_OPTIONS_SHOWN = 2000
+
+
+class InboxJobs:
+    """Builds the jobs of these tasks as `app.enqueue_by_name` does. See `InboxJobBuilder`."""
+
+    def __init__(self, tasks: Mapping[str, AnyTask], ids: Ids) -> None:
+        self._tasks = tasks
+        self._ids = ids
+
+    @property
+    def task_names(self) -> list[str]:
+        return list(self._tasks)
+
+    def build(self, row: InboxRow) -> NewJob:
+        task = self._tasks[row.task]
+        arguments = _parse_object(row.args, "args")
+        return build_job_by_name(task, task.name, arguments, _parse_options(row), self._ids.job, task.app.hash_key)
+
+    def reject(self, row: InboxRow, error: Exception) -> InboxRejection:
+        problem = describe(error).replace(NOTHING_WRITTEN, "").replace("Nothing was enqueued. ", "").strip()
+        details = f"Row {row.id} of the inbox could not be enqueued. Its options were: "
+        details += _readable(row.options)[:_MAX_OPTIONS_SHOWN] or "none"
+        return InboxRejection(self._build_dead_job(row), f"invalid inbox row: {problem}", details)
+
+    def _build_dead_job(self, row: InboxRow) -> NewJob:
+        """Build a job that keeps as much of an invalid row as possible, so that an operator can correct and retry it."""
+        task = self._tasks[row.task]
+        job_id = self._ids.job()
+        try:
+            arguments = _parse_object(row.args, "args")
+            encoded = encode_by_name(arguments, task=task.name, max_bytes=MAX_INT)
+        except PayloadError:
+            arguments = {UNREADABLE_ARGS: _readable(row.args)}
+            encoded = msgspec.json.encode(arguments).decode()
+        with suppress(Exception):
+            task = task.options(**_parse_options(row))
+        with suppress(Exception):  # The task's keys may need an argument that is missing or invalid.
+            return task.job_of(job_id, encoded, lambda: arguments)
+        return NewJob(job_id, task.name, task.spec.queue, task.spec.priority, encoded, needs=task.spec.needs)
+
+
+def _parse_object(text: str | bytes | None, column: str) -> dict[str, Any]:
+    """Parse a column that holds a JSON object or is null. Raises PayloadError."""
+    value: object = {} if text is None else parse_json(text, f"the column {column}")
+    if not isinstance(value, dict):
+        raise PayloadError(f'the column {column} must be a JSON object, such as {{"name": "value"}}.', path="")
+    return cast("dict[str, Any]", value)
+
+
+def _parse_options(row: InboxRow) -> CallOptions:
+    """Parse a row's options, which are those of the HTTP request that enqueues a job. Raises UsageError."""
+    given = _parse_object(row.options, "options")
+    if not given:
+        return {}
+    from relet.operations.jobs import EnqueueJob, enqueue_options  # Imported here because most workers never need it.
+
+    known = [name for name in EnqueueJob.__struct_fields__ if name not in _NOT_OPTIONS]
+    if unknown := [name for name in given if name not in known]:
+        closest = nearest(unknown[0], known)
+        advice = f"Did you mean {closest!r}?" if closest else f"The options are {', '.join(known)}."
+        raise UsageError(f"there is no option {unknown[0]!r}. {advice}")
+    # SQLite has no booleans, so its JSON functions write them as numbers.
+    if given.get("rerun") in (0, 1):
+        given["rerun"] = bool(given["rerun"])
+    try:
+        params = msgspec.convert(given | {"task": row.task}, EnqueueJob)
+    except msgspec.ValidationError as error:
+        raise UsageError(f"the column options: {error}") from None
+    return cast("CallOptions", enqueue_options(params))
+
+
+def _readable(column: str | bytes | None) -> str:
+    """Return a column's value as text that every store accepts."""
+    text = column.decode(errors="replace") if isinstance(column, bytes) else column or ""
+    return text.replace("\0", "\ufffd")

@@ -1,0 +1,193 @@
+"""Run a WASI 0.2 command component under the same limits as a module.
+
+wasmtime implements the WASI interfaces, except for waiting. Its own `poll` blocks the thread, and neither a timeout nor
+a cancel could end it. So Relet defines the resource `pollable`, and every function that creates or waits for one.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import itertools
+import threading
+from collections.abc import Callable
+from functools import cache, partial
+from typing import Any
+
+import wasmtime
+from wasmtime import _bindings as c_api  # pyright: ignore[reportPrivateUsage]  see `_set_stdin`
+from wasmtime.component import Component, Linker, ResourceAny, ResourceHost, ResourceType
+
+from relet.app.wasm.compiled import RUN_INTERFACE, new_engine
+from relet.app.wasm.sandbox import Limits, Sandbox, Trapped
+from relet.app.wasm.wasi import Streams
+from relet.errors import ModuleFailed
+from relet.runtime.clock import SystemClock
+
+MAX_POLLABLES = 10_000
+_POLLABLE = 1
+"""The number that identifies Relet's resource type `pollable` to wasmtime."""
+_ALWAYS_READY = {
+    "io/streams": ("input-stream", "output-stream"),
+    "sockets/tcp": ("tcp-socket",),
+    "sockets/udp": ("udp-socket", "incoming-datagram-stream", "outgoing-datagram-stream"),
+    "sockets/ip-name-lookup": ("resolve-address-stream",),
+}
+"""The resources that have a `subscribe` method. Streams are in memory and sockets are refused, so none has to wait."""
+
+
+class ComponentSandbox(Sandbox):
+    """One run of a component, which has no access to files, the network or environment variables."""
+
+    # A toolchain links a component from many core modules, which share one memory.
+    max_instances = 1_000
+
+    def __init__(
+        self, name: str, engine: wasmtime.Engine, component: Component, limits: Limits, streams: Streams
+    ) -> None:
+        super().__init__(name, engine, component, limits)
+        self._streams = streams
+        self._pollables = _Pollables(self.aborted)
+
+    def _new_wasi(self) -> wasmtime.WasiConfig:
+        wasi = super()._new_wasi()
+        _set_stdin(wasi, self._streams.stdin.getvalue())
+        wasi.stdout_custom = partial(self._write, self._streams.write_stdout)
+        wasi.stderr_custom = partial(self._write, self._streams.write_stderr)
+        return wasi
+
+    def _write(self, write: Callable[[bytes], None], data: bytes) -> int:
+        try:
+            if not self.aborted.is_set():
+                write(data)
+                return len(data)
+        except Exception as error:  # noqa: BLE001  raised in the caller's thread
+            self.abort(error)
+        return -errno.EIO
+
+    def _new_linker(self, _imports: object, /) -> Linker:
+        linker = Linker(self._engine)
+        linker.add_wasip2()
+        linker.allow_shadowing = True
+        pollables = self._pollables
+        with linker.root() as root:
+            for interface, functions in pollables.functions().items():
+                with root.add_instance(f"wasi:{interface}@{_wasi_version()}") as instance:
+                    if interface == "io/poll":
+                        instance.add_resource("pollable", ResourceType.host(_POLLABLE), pollables.drop)
+                    for name, function in functions.items():
+                        instance.add_func(name, partial(self._call_host, function))
+        return linker
+
+    def _call_host(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        try:
+            return function(*arguments)
+        except Exception as error:  # noqa: BLE001  raised in the caller's thread
+            self.abort(error)
+        # This is the only type of exception that wasmtime's binding does not pass through a global variable.
+        raise wasmtime.WasmtimeError("the WebAssembly component was stopped, because its job was aborted")
+
+    def _start(self, store: wasmtime.Store, linker: Any) -> int:
+        instance = self._instantiate(store, linker)
+        index = instance.get_export_index(store, "run", instance.get_export_index(store, RUN_INTERFACE))
+        run = index and instance.get_func(store, index)
+        if run is None:
+            raise ModuleFailed(f"{self.name} cannot start: its wasi:cli/run has no function named run.")
+        return 0 if run(store).tag == "ok" else 1
+
+
+class _Pollables:
+    """The things that one run of a component can wait for. Each becomes ready at a time of the monotonic clock."""
+
+    def __init__(self, aborted: threading.Event) -> None:
+        self._aborted = aborted
+        self._steady = SystemClock().steady
+        self._ready_ns: dict[int, int] = {}
+        self._numbers = itertools.count()
+
+    def functions(self) -> dict[str, dict[str, Callable[..., Any]]]:
+        """Return the functions that replace wasmtime's, by interface and name. Each takes the store first."""
+        return {
+            "io/poll": {
+                "poll": self._poll,
+                "[method]pollable.block": self._block,
+                "[method]pollable.ready": lambda store, pollable: self._time_of(store, pollable) <= self._now_ns(),  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType]  wasmtime's values are untyped
+            },
+            "clocks/monotonic-clock": {
+                "now": self._now_ns,
+                "subscribe-instant": self._new,
+                "subscribe-duration": self._new_after,
+            },
+            **{
+                interface: {f"[method]{resource}.subscribe": self._new_ready for resource in resources}
+                for interface, resources in _ALWAYS_READY.items()
+            },
+        }
+
+    def drop(self, _store: object, number: int) -> None:
+        self._ready_ns.pop(number, None)
+
+    def _now_ns(self, _store: object = None) -> int:
+        return 1000 * self._steady()
+
+    def _new(self, _store: object, ready_ns: int) -> ResourceHost:
+        if len(self._ready_ns) >= MAX_POLLABLES:
+            raise Trapped(
+                f"the WebAssembly component has more than {MAX_POLLABLES:,} pollables (timers and streams) open at once"
+            )
+        number = next(self._numbers) % 2**32
+        self._ready_ns[number] = ready_ns
+        return ResourceHost.own(number, _POLLABLE)
+
+    def _new_after(self, store: object, duration_ns: int) -> ResourceHost:
+        return self._new(store, self._now_ns() + duration_ns)
+
+    def _new_ready(self, store: wasmtime.StoreContext, borrowed: ResourceAny) -> ResourceHost:
+        borrowed.drop(store)
+        return self._new(store, 0)
+
+    def _time_of(self, store: wasmtime.StoreContext, borrowed: ResourceAny) -> int:
+        return self._ready_ns[borrowed.to_host(store).rep]
+
+    def _block(self, store: wasmtime.StoreContext, pollable: ResourceAny) -> None:
+        self._poll(store, [pollable])
+
+    def _poll(self, store: wasmtime.StoreContext, pollables: list[ResourceAny]) -> list[int]:
+        if not 0 < len(pollables) <= MAX_POLLABLES:
+            raise Trapped(
+                f"the WebAssembly component polled {len(pollables):,} pollables (timers and streams), an invalid number"
+            )
+        times = [self._time_of(store, pollable) for pollable in pollables]
+        first = min(times)
+        while (now := self._now_ns()) < first:
+            if self._aborted.wait(min((first - now) / 1e9, threading.TIMEOUT_MAX / 2)):
+                raise Trapped("the WebAssembly component was interrupted")
+        return [position for position, ready_ns in enumerate(times) if ready_ns <= now]
+
+
+def _set_stdin(wasi: wasmtime.WasiConfig, data: bytes) -> None:
+    """Give the run its stdin from memory.
+
+    The Python binding offers only a file, which would put decrypted arguments on the disk, so this calls the C API.
+    """
+    vector = c_api.wasm_byte_vec_t()
+    c_api.wasm_byte_vec_new(ctypes.byref(vector), len(data), (ctypes.c_ubyte * len(data)).from_buffer_copy(data))
+    c_api.wasi_config_set_stdin_bytes(wasi.ptr(), ctypes.byref(vector))
+
+
+@cache
+def _wasi_version() -> str:
+    """Return the version under which wasmtime defines its WASI 0.2 interfaces, such as "0.2.12".
+
+    A function replaces wasmtime's only under that exact version. wasmtime does not report it, but it refuses to define
+    the same function twice.
+    """
+    with new_engine() as engine, Linker(engine) as linker:
+        linker.add_wasip2()
+        for version in (f"0.2.{patch}" for patch in range(100)):
+            try:
+                with linker.root() as root, root.add_instance(f"wasi:io/poll@{version}") as instance:
+                    instance.add_func("poll", print)
+            except wasmtime.WasmtimeError:
+                return version
+    raise ModuleFailed("This version of wasmtime cannot run WASI 0.2 components. Next: pip install 'wasmtime==51.*'")

@@ -1,0 +1,112 @@
+"""Store a model provider's error with its flow step, and rebuild it for the agent.
+
+A failed step stores only the class name, message and traceback of its error. pydantic-ai and the flow's code need the
+real class and attributes such as `status_code`, in every run of the flow. They are therefore added to the error as a
+note, which becomes the last line of the stored traceback.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, cast
+
+from pydantic_ai import exceptions
+from pydantic_ai.exceptions import FallbackExceptionGroup, ModelAPIError
+
+from relet.errors import StepFailed
+from relet.job.textsafe import clip
+
+_NOTE = "Provider error: "
+_NOTE_CHARS = 12_000
+"""The size limit of the note. A long traceback is shortened in the middle, and its last 16,000 characters are kept."""
+_KEPT_HEADERS = ("retry", "ratelimit", "request-id")
+"""Parts of the names of the response headers that are stored. Other headers may hold cookies or account ids."""
+
+
+def provider_errors(error: BaseException) -> list[ModelAPIError]:
+    """Return the error if it is a provider's, or the error of each model if a `FallbackModel` has failed."""
+    members = error.exceptions if isinstance(error, FallbackExceptionGroup) else [error]
+    return [member for member in members if isinstance(member, ModelAPIError)]
+
+
+def add_details(error: BaseException) -> None:
+    """Add the note from which `rebuild` restores a provider's error. Other errors are left unchanged."""
+    members = provider_errors(error)
+    if not members:
+        return
+    group = error.message if isinstance(error, FallbackExceptionGroup) else None
+    limit = _NOTE_CHARS
+    while True:
+        details = json.dumps({"group": group, "errors": [_encode(member, limit) for member in members]}, default=str)
+        limit //= 2
+        if len(details) <= _NOTE_CHARS or not limit:
+            break
+    error.add_note(_NOTE + details)
+
+
+def rebuild(failed: StepFailed, model_name: str | None) -> Exception | None:
+    """Return the pydantic-ai exception of a failed step, or None if the step raised another kind of error.
+
+    `model_name` is given if the step was a model request.
+    """
+    error_class = getattr(exceptions, failed.kind, Exception)
+    if (details := _read_details(failed)) is not None:
+        members = [_decode(member) for member in details["errors"]]
+        return members[0] if details["group"] is None else FallbackExceptionGroup(details["group"], members)
+    # Older versions stored no details, and a flow must get the same error in every run.
+    if model_name is not None and issubclass(error_class, ModelAPIError):
+        base_class = next(cls for cls in error_class.__mro__ if cls.__init__ is ModelAPIError.__init__)
+        return base_class(model_name, failed.error)
+    return exceptions.UserError(failed.error) if error_class is exceptions.UserError else None
+
+
+def _read_details(failed: StepFailed) -> dict[str, Any] | None:
+    """Decode the note of the step's own error. The notes of its causes, higher up in the traceback, do not count."""
+    for line in reversed(failed.stack.split("\n")):
+        if line.startswith(_NOTE):
+            try:
+                return json.loads(line.removeprefix(_NOTE))
+            except ValueError:
+                return None
+        if line.startswith(failed.kind):
+            break
+    return None
+
+
+def _encode(error: ModelAPIError, limit: int) -> dict[str, Any]:
+    """Return the error's classes and public attributes. An attribute above `limit` characters becomes shortened text."""
+    attributes = {name: value for name, value in vars(error).items() if not name.startswith("_")}
+    if headers := cast("dict[str, str] | None", attributes.get("headers")):
+        attributes["headers"] = {name: headers[name] for name in headers if any(part in name for part in _KEPT_HEADERS)}
+    for name, value in attributes.items():
+        if not isinstance(value, int | float | None) and not _fits(value, limit):
+            attributes[name] = clip(str(value), limit)
+    return {"classes": _public_classes(type(error)), "attributes": attributes}
+
+
+def _fits(value: object, limit: int) -> bool:
+    try:
+        return len(json.dumps(value, default=str)) <= limit
+    except (TypeError, ValueError):
+        return False
+
+
+def _decode(stored: dict[str, Any]) -> ModelAPIError:
+    # An HTTP error with a category has a private class that combines two public ones, so search by the public classes.
+    known = [cls for cls in vars(exceptions).values() if isinstance(cls, type) and issubclass(cls, ModelAPIError)]
+    names = set(stored["classes"])
+    fitting = [cls for cls in known if names.issuperset(_public_classes(cls))]
+    error_class = max(fitting, key=lambda cls: (len(_public_classes(cls)), -len(cls.__mro__)))
+    # The constructors differ by class, and would format the message a second time.
+    error = error_class.__new__(error_class, stored["attributes"]["message"])
+    vars(error).update(stored["attributes"])
+    return error
+
+
+def _public_classes(error_class: type) -> list[str]:
+    """Return the names of pydantic-ai's public exception classes that this class is or inherits from."""
+    return [cls.__name__ for cls in error_class.__mro__ if _is_public(cls)]
+
+
+def _is_public(cls: type) -> bool:
+    return not cls.__name__.startswith("_") and getattr(exceptions, cls.__name__, None) is cls

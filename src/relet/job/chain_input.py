@@ -1,0 +1,56 @@
+"""Pass the results of a chain's previous step to a job, as its first argument.
+
+The job is stored without that argument. Its option `input` says which of its parents supply it, and the worker adds it
+to the stored arguments before it decodes them.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+from msgspec import Raw
+
+from relet.job import trailer
+
+InputShape = int | list[Any]
+"""The position of the parent whose result is the argument, or for a group a list of such shapes."""
+
+
+def may_have_input(options: str | None) -> bool:
+    """Return False if a job with these stored options certainly has no input. This is faster than decoding them."""
+    return options is not None and '"input"' in options
+
+
+def with_input(args: str, first: inspect.Parameter, shape: InputShape, results: Sequence[str]) -> str:
+    """Return the stored arguments together with the input, which is built from the parents' stored `results`.
+
+    An argument that an operator has set for the parameter `first` takes precedence. If `first` is `*args`, the input
+    becomes its first item. Raises IndexError if a parent is missing.
+    """
+    members = msgspec.json.decode(args, type=dict[str, Raw])
+    details = trailer.read(args)
+    key = f".{first.name}"
+    if first.kind is first.VAR_POSITIONAL:
+        others = msgspec.json.decode(members.get(first.name, b"[]"), type=list[Raw])
+        old = details.get(key, {})
+        items = [_build(shape, results), *((item, old.get(f".{n}", {})) for n, item in enumerate(others))]
+        members[first.name], details[key] = _as_list(items)
+    elif first.name not in members:
+        members[first.name], details[key] = _build(shape, results)
+    return trailer.attach(
+        msgspec.json.encode(members).decode(), {name: inner for name, inner in details.items() if inner}
+    )
+
+
+def _build(shape: InputShape, results: Sequence[str]) -> tuple[Raw, trailer.Details]:
+    if isinstance(shape, int):
+        return Raw(results[shape].rstrip()), trailer.read(results[shape])
+    return _as_list([_build(member, results) for member in shape])
+
+
+def _as_list(items: Sequence[tuple[Raw, trailer.Details]]) -> tuple[Raw, trailer.Details]:
+    text = msgspec.json.encode([value for value, _ in items])
+    return Raw(text), {f".{n}": details for n, (_, details) in enumerate(items) if details}

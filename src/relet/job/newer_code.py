@@ -1,0 +1,35 @@
+"""Leave a job to a worker with newer code, if this worker's code lacks one of its parameters or fields.
+
+During a rolling deploy, old workers claim jobs that new code has enqueued. Running such a job would drop a value, and
+failing it would lose the work. The worker therefore gives the job back. That uses no attempt, and counts as a release.
+The number of releases limits the wait, because the newer worker may never come.
+"""
+
+from __future__ import annotations
+
+from relet.job.job import Counters
+from relet.job.outcome import Ended, Outcome
+from relet.job.textsafe import clip, storable
+from relet.runtime.clock import SECOND
+
+WAITS_FOR_NEWER_CODE = "it waits for a worker with newer code"
+"""The start of the stored reason. `relet why` recognizes the wait by this text, so it must not be reworded."""
+
+_MAX_DELAY_US = 30 * SECOND
+_MAX_RELEASES = 124
+"""With delays that double from one second to `_MAX_DELAY_US`, this many releases take an hour."""
+_PATH_CHARS = 200
+
+
+def leave_to_newer_code(counters: Counters, unknown: str, *, started: bool) -> Outcome | None:
+    """Return the outcome that gives the job back, or None if the job has waited long enough.
+
+    `unknown` names what this worker's code lacks, such as "the argument mail.dry_run".
+    """
+    if counters.releases >= _MAX_RELEASES:
+        return None
+    reason = (
+        f"{WAITS_FOR_NEWER_CODE} for up to an hour, because the last worker did not know {clip(unknown, _PATH_CHARS)}"
+    )
+    delay_us = min(SECOND << counters.releases, _MAX_DELAY_US)
+    return Outcome(Ended.SNOOZE, error=storable(reason), delay_us=delay_us, started=started, is_release=True)

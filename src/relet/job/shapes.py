@@ -1,0 +1,243 @@
+"""Compare plain JSON with the structure that a type hint describes.
+
+msgspec and pydantic silently drop the fields that a class does not have. `find_unknown_field` finds them, so that a
+worker with older code does not run a job without a part of its arguments.
+"""
+
+from __future__ import annotations
+
+import enum
+import typing
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, cast, get_args, get_origin
+
+import msgspec
+
+from relet.job.payload import DUMP_MODES
+from relet.job.roundtrip import equal
+from relet.job.type_hints import decode_hook, is_model, is_union
+
+_MAX_EXACT_FLOAT = 2**53
+_MAX_GENERIC_FORMS = 20
+_WRAPPERS = ("Annotated", "Final", "Required", "NotRequired", "ReadOnly")
+
+
+class Shape:
+    """The JSON structure of one type hint."""
+
+    def __init__(self, kind: type | None = None, rest: Shape | None = None) -> None:
+        self.kind = kind
+        """The class of the JSON value: dict, list, int or float. It is None for any other value, and for a union."""
+        self.members: dict[str | int, Shape] = {}
+        """The shapes of the members that the hint lists, by key or index."""
+        self.rest = rest
+        """The shape of all other members, or None if the hint has no others."""
+        self.tags: dict[str | int, Collection[Any]] = {}
+        """The allowed values of the members that distinguish this class from the others in a union."""
+        self.cls: Any = None
+        """The class that the value is decoded into, if it is a record."""
+        self.alternatives: list[Shape] = []
+        """The members of a union."""
+
+
+def shape_of(hint: Any) -> Shape:
+    """Return the JSON structure of a type hint, which may be recursive."""
+    return _Builder().shape(hint, {})
+
+
+def find_unknown_field(shape: Shape, value: Any) -> list[str | int] | None:
+    """Return the keys and indexes that lead to the first member of `value` that `shape` has no place for, or None."""
+    if shape.alternatives:
+        found = [find_unknown_field(each, value) for each in _matching(shape, value)]
+        return max(filter(None, found), key=len) if found and all(found) else None
+    if shape.kind is not type(value):
+        return None
+    for place, member in _members(value):
+        inner = shape.members.get(place, shape.rest)
+        if inner is None:
+            if not _class_handles(shape.cls, value, place):
+                return [place]
+        elif type(member) in (dict, list) and (path := find_unknown_field(inner, member)):
+            return [place, *path]
+    return None
+
+
+def with_whole_numbers(shape: Shape, value: Any) -> Any:
+    """Return `value` with `3.0` replaced by `3` wherever the hint asks for an integer.
+
+    JSON has only one kind of number, and programs such as pandas write integers with a decimal point.
+    """
+    if shape.alternatives:
+        matching = _matching(shape, value)
+        if type(value) is float and not matching:
+            matching = _matching(shape, 0)
+        return with_whole_numbers(matching[0], value) if matching else value
+    if shape.kind is int and type(value) is float:
+        # A larger float may already have been rounded, so it does not identify one integer.
+        return int(value) if value.is_integer() and abs(value) < _MAX_EXACT_FLOAT else value
+    if shape.kind is not type(value) or shape.kind not in (dict, list):
+        return value
+    members = {
+        place: with_whole_numbers(shape.members.get(place) or shape.rest or _OTHER, member)
+        for place, member in _members(value)
+    }
+    return members if shape.kind is dict else list(members.values())
+
+
+def path_text(path: list[str | int]) -> str:
+    """Format keys and indexes as a path such as `order.lines[3].sku`."""
+    return "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in path).removeprefix(".")
+
+
+_OTHER = Shape()
+"""The shape of a value whose inside needs no check, such as text or `Any`."""
+
+
+def _members(value: Any) -> typing.Iterable[tuple[str | int, Any]]:
+    if isinstance(value, dict):
+        return cast("dict[str, Any]", value).items()
+    return enumerate(cast("list[Any]", value)) if isinstance(value, list) else ()
+
+
+def _matching(union: Shape, value: Any) -> list[Shape]:
+    """Return the members of a union that `value` could be decoded into."""
+    members = dict(_members(value))
+    return [
+        shape
+        for each in union.alternatives
+        for shape in (_matching(each, value) if each.alternatives else [each])
+        if shape.kind is type(value)
+        and all(members[place] in allowed for place, allowed in shape.tags.items() if place in members)
+    ]
+
+
+def _class_handles(cls: Any, value: Any, key: str | int) -> bool:
+    """Return whether a key that is no field of `cls` is nevertheless read or written by the class's own code."""
+    with suppress(Exception):  # This runs the user's validators. If they fail, the key is not known to be handled.
+        if hasattr(cls, "__attrs_attrs__"):  # msgspec also writes an attrs instance's other attributes.
+            return hasattr(cls, str(key)) or hasattr(msgspec.convert(value, cls, dec_hook=decode_hook), str(key))
+        if is_model(cls):
+            return _model_handles(cls, value, key)
+    return False
+
+
+def _model_handles(cls: Any, value: dict[str, Any], key: str | int) -> bool:
+    """Return whether the model writes the key, as a serializer may, or reads it, as a validator may."""
+    model = decode_hook(cls, value)
+    if any(key in model.model_dump(mode="json", **options) for options in DUMP_MODES):
+        return True
+    try:
+        without = decode_hook(cls, {name: member for name, member in value.items() if name != key})
+    except ValueError:
+        return True
+    return not equal(model.model_dump(exclude_unset=True), without.model_dump(exclude_unset=True))
+
+
+class _Builder:
+    """Builds the shapes of a hint and of all hints inside it."""
+
+    def __init__(self) -> None:
+        self._named: dict[tuple[Any, ...], Shape] = {}
+        """The shapes of the classes and aliases that were already met, which ends the recursion."""
+
+    def shape(self, hint: Any, variables: Mapping[Any, Shape]) -> Shape:
+        """Return the shape of `hint`. `variables` has the shapes of the enclosing class's type variables."""
+        origin = get_origin(hint) or hint
+        arguments = get_args(hint)
+        if isinstance(hint, typing.TypeVar):
+            return variables.get(hint) or self.shape(hint.__bound__, {})
+        if arguments and (origin is typing.Annotated or getattr(origin, "_name", "") in _WRAPPERS):
+            return self.shape(arguments[0], variables)
+        if isinstance(hint, typing.NewType):
+            return self.shape(hint.__supertype__, variables)
+        if origin is typing.Literal:
+            return Shape(int) if any(type(each) is int for each in arguments) else _OTHER
+        inner = [self.shape(each, variables) for each in arguments if each is not Ellipsis]
+        if is_union(hint):
+            union = Shape()
+            union.alternatives = inner
+            return union
+        if _is_record(origin) or type(origin).__name__ == "TypeAliasType":
+            return self._named_shape(origin, inner)
+        if origin is tuple and arguments and Ellipsis not in arguments:
+            fixed = Shape(list, _OTHER)
+            fixed.members = dict(enumerate(inner))
+            return fixed
+        return _plain_shape(origin, inner)
+
+    def _named_shape(self, cls: Any, arguments: list[Shape]) -> Shape:
+        key = (cls, *arguments)
+        if key in self._named:
+            return self._named[key]
+        # A generic class such as `Tree[T]` with a field `Tree[list[T]]` has endlessly many forms.
+        if sum(known[0] is cls for known in self._named) >= _MAX_GENERIC_FORMS:
+            return _OTHER
+        shape = self._named[key] = Shape()
+        variables = dict(zip(getattr(cls, "__parameters__", ()), arguments, strict=False))
+        if not isinstance(cls, type):
+            shape.alternatives = [self.shape(cls.__value__, variables)]
+        elif getattr(cls, "__pydantic_root_model__", False):
+            shape.alternatives = [self.shape(cast("Any", cls).model_fields["root"].annotation, variables)]
+        else:
+            self._fill_record(shape, cls, variables)
+        return shape
+
+    def _fill_record(self, shape: Shape, cls: Any, variables: Mapping[Any, Shape]) -> None:
+        config = getattr(cls, "__struct_config__", None)
+        fields = list(_json_fields(cls))
+        if config is not None and config.tag_field is not None:
+            fields.insert(0, (config.tag_field, cast("Any", typing.Literal)[config.tag]))
+        is_array = issubclass(cls, tuple) or (config is not None and config.array_like)
+        shape.cls = cls
+        shape.kind = list if is_array else dict
+        for index, (name, hint) in enumerate(fields):
+            place = index if is_array else name
+            shape.members[place] = self.shape(hint, variables)
+            if get_origin(hint) is typing.Literal:
+                shape.tags[place] = [each.value if isinstance(each, enum.Enum) else each for each in get_args(hint)]
+        # A model that sets `extra` itself has stated what is to happen with other fields.
+        model = cast("object", cls)
+        settings = getattr(model, "model_config", None) or getattr(model, "__pydantic_config__", None)
+        if isinstance(settings, dict) and cast("dict[str, Any]", settings).get("extra") in ("allow", "ignore"):
+            shape.rest = _OTHER
+
+
+def _plain_shape(cls: Any, arguments: list[Shape]) -> Shape:
+    if not isinstance(cls, type) or issubclass(cls, str | bytes | bytearray | memoryview | bool):
+        return _OTHER
+    if issubclass(cls, Mapping):
+        return Shape(dict, arguments[1] if len(arguments) > 1 else _OTHER)
+    if issubclass(cls, int | float):
+        return _INTEGER if issubclass(cls, int) else _FLOAT
+    return Shape(list, arguments[0] if arguments else _OTHER) if issubclass(cls, Collection) else _OTHER
+
+
+_INTEGER = Shape(int)
+_FLOAT = Shape(float)
+
+
+def _is_record(cls: Any) -> bool:
+    marks = ("__struct_fields__", "__dataclass_fields__", "__attrs_attrs__", "__required_keys__", "_field_defaults")
+    return isinstance(cls, type) and (is_model(cls) or any(hasattr(cls, mark) for mark in marks))
+
+
+def _json_fields(cls: Any) -> Iterator[tuple[str, Any]]:
+    """Yield each key that a record reads from its JSON, with the type hint of its value."""
+    pydantic_fields = cls.model_fields if is_model(cls) else getattr(cls, "__pydantic_fields__", None)
+    if pydantic_fields is not None:
+        for name, field in pydantic_fields.items():
+            aliases = (name, field.alias, field.validation_alias, field.serialization_alias)
+            yield from ((alias, field.annotation) for alias in aliases if isinstance(alias, str))
+        return
+    try:
+        hints = typing.get_type_hints(cls)
+    except (NameError, TypeError):  # Only pydantic can resolve the hints of this class, which is inside a model.
+        hints = dict.fromkeys(cls.__annotations__, Any)
+    if issubclass(cls, msgspec.Struct):
+        names = zip(cls.__struct_fields__, cls.__struct_encode_fields__, strict=True)
+        yield from ((key, hints.get(name, Any)) for name, key in names)
+        return
+    attrs_names = [field.name for field in getattr(cls, "__attrs_attrs__", ())]
+    for name in getattr(cls, "__dataclass_fields__", None) or attrs_names or getattr(cls, "_fields", None) or hints:
+        yield name, hints.get(name, Any)

@@ -1,0 +1,225 @@
+"""Keep the details of a value that its JSON cannot express, in a trailer that JSON readers ignore.
+
+The details are the named zone of a datetime, the unset fields of a pydantic model, and the places where Base64 text
+stands for bytes. They are stored as whitespace after the JSON, so the text is still valid and means the same to older
+workers, remote workers and SQL. Decision 43 gives the reasons. A value without such details has no trailer.
+
+The details form a tree that mirrors the value. A key that begins with a dot leads to a member, and a key that begins
+with `@` leads to a dictionary's key:
+
+    {".order": {".due": {"zone": "Europe/Berlin"}, "unset": ["note"]}}
+
+The trailer is that tree as compressed JSON, with a space for each 0 bit and a tab for each 1 bit, and a final tab.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections import deque
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Any, cast
+
+import msgspec
+
+from relet.job.payload import encode_hook
+from relet.job.roundtrip import field_names
+
+Details = dict[str, Any]
+
+END = "\t"
+"""The last character of every text that has a trailer."""
+BYTES_AS_TEXT = "bytes would come back as Base64 text; decode them, or use bytes in the type hint"
+
+_TO_WHITESPACE = str.maketrans("01", " \t")
+_TO_BITS = str.maketrans(" \t", "01")
+_RAW_DEFLATE = -9
+_MAX_DETAILS_BYTES = 64 * 1024 * 1024
+_SCALARS = frozenset((str, int, float, bool, type(None)))
+_BINARY = (bytes, bytearray, memoryview)
+
+
+class Carrier:
+    """A plain JSON value together with the details that it had when it was stored."""
+
+    details: Details
+
+
+_CARRIERS: dict[Any, Any] = {kind: type(kind.__name__, (Carrier, kind), {}) for kind in (str, list, dict)}
+
+
+def attach(text: str, details: Details) -> str:
+    """Return the JSON `text` followed by a trailer with `details`, if there are any."""
+    if not details:
+        return text
+    data = zlib.compress(msgspec.json.encode(details), wbits=_RAW_DEFLATE)
+    return text + f"{int.from_bytes(data):0{8 * len(data)}b}".translate(_TO_WHITESPACE) + END
+
+
+def read(text: str) -> Details:
+    """Return the details in the trailer of a JSON text. Any other trailing whitespace has no details."""
+    if not text.endswith(END):
+        return {}
+    bits = text[len(text.rstrip(" \t")) : -1].translate(_TO_BITS)
+    try:
+        data = int(bits, 2).to_bytes(len(bits) // 8)
+        return msgspec.json.decode(
+            zlib.decompressobj(_RAW_DEFLATE).decompress(data, _MAX_DETAILS_BYTES), type=dict[str, Any]
+        )
+    except (ValueError, OverflowError, zlib.error, msgspec.DecodeError):
+        return {}
+
+
+def as_member(name: str, text: str) -> str:
+    """Return a JSON object whose only member `name` is the stored value `text`, with that value's details."""
+    details = read(text)
+    member = f"{{{msgspec.json.encode(name).decode()}:{text.rstrip()}}}"
+    return attach(member, {f".{name}": details} if details else {})
+
+
+def stored_arguments(text: str) -> dict[str, Any]:
+    """Decode stored arguments as plain JSON values that keep their details when they are encoded again by name.
+
+    Raises `msgspec.MsgspecError` if the text is not a JSON object.
+    """
+    details = read(text)
+    arguments = msgspec.json.decode(text, type=dict[str, Any])
+    return {name: _carrying(value, details.get(f".{name}")) for name, value in arguments.items()}
+
+
+def stored_value(text: str) -> Any:
+    """Decode a stored value as a plain JSON value that keeps its details when it is encoded again."""
+    return _carrying(msgspec.json.decode(text), read(text))
+
+
+def _carrying(value: Any, details: Details | None) -> Any:
+    if not details or type(value) not in _CARRIERS:
+        return value
+    carrier = _CARRIERS[type(value)](value)
+    carrier.details = details
+    return carrier
+
+
+def collect(value: Any, *, with_bytes: bool = False, _parents: tuple[int, ...] = ()) -> Details:
+    """Return the details that the JSON of `value` would lose.
+
+    `with_bytes` also notes the places of bytes. That is needed if the sender does not know the receiver's type hints.
+    """
+    if isinstance(value, Carrier):
+        return value.details
+    if isinstance(value, datetime):
+        return {"zone": name} if (name := _zone_name(value)) else {}
+    if isinstance(value, _BINARY):
+        return {"bytes": True} if with_bytes else {}
+    if id(value) in _parents:  # A field that is excluded from the JSON may refer back to its parent.
+        return {}
+    details: Details = {}
+    if _is_model(value):
+        with_bytes = False  # A model encodes its own bytes, and not as Base64.
+        if unset := [name for name in field_names(type(value)) if name not in value.model_fields_set]:
+            details["unset"] = unset
+    parents = (*_parents, id(value))
+    for place, member in _members(value):
+        if type(member) not in _SCALARS and (inner := collect(member, with_bytes=with_bytes, _parents=parents)):
+            details[f".{_step(value, place)}"] = inner
+        if type(place) not in _SCALARS and isinstance(value, dict) and (inner := collect(place, with_bytes=with_bytes)):
+            details[f"@{_step(value, place)}"] = inner
+    return details
+
+
+def restore(value: Any, details: Details) -> Any:
+    """Return a freshly decoded value with its details put back. Records are changed in place.
+
+    Text that stands for bytes becomes bytes again, so the caller must check that the type hint allows bytes there.
+    Raises `ValueError`.
+    """
+    if not details:
+        return value
+    if "zone" in details:
+        return _in_zone(value, details["zone"]) if isinstance(value, datetime) and value.tzinfo else value
+    if "bytes" in details:
+        if type(value) is str:
+            return msgspec.convert(value, bytes)
+        if not isinstance(value, _BINARY):
+            raise ValueError(BYTES_AS_TEXT)
+        return cast("object", value)
+    if _is_model(value):
+        if has_bytes(details):
+            raise ValueError(f"bytes would reach {type(value).__name__} as Base64 text; pass an instance of the model")
+        value.model_fields_set.difference_update(details.get("unset", ()))
+    members: list[tuple[Any, Any]] = []
+    for place, member in _members(value):
+        step = _step(value, place)
+        key = restore(place, details.get(f"@{step}", {}))
+        members.append((key, restore(member, details.get(f".{step}", {}))))
+    return _with_members(value, members)
+
+
+def has_bytes(details: Details) -> bool:
+    """Return whether the trailer marks this value, or any value inside it, as `bytes`."""
+    return "bytes" in details or any(
+        has_bytes(cast("Details", inner)) for inner in details.values() if isinstance(inner, dict)
+    )
+
+
+def _members(value: Any) -> Iterable[tuple[Any, Any]]:
+    """Return the members of a container or record, each with its key, index or field name."""
+    if isinstance(value, dict):
+        return cast("dict[Any, Any]", value).items()
+    if isinstance(value, list | tuple | deque):
+        return enumerate(cast("list[Any]", value))
+    if isinstance(value, set | frozenset):
+        return ((member, member) for member in cast("set[Any]", value))
+    return ((name, getattr(value, name)) for name in field_names(type(value)) if hasattr(value, name))
+
+
+def _with_members(value: Any, members: list[tuple[Any, Any]]) -> Any:
+    if not members:
+        return value
+    if isinstance(value, dict):
+        mapping = cast("dict[Any, Any]", value)
+        mapping.clear()
+        mapping.update(dict(members))
+        return mapping
+    kind = cast("Any", type(value))
+    if isinstance(value, list | tuple | deque | set | frozenset):
+        return getattr(kind, "_make", kind)(member for _, member in members)
+    assign = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
+    for name, member in members:
+        if member is not getattr(value, name):
+            assign(value, name, member)
+    return value
+
+
+def _step(container: Any, place: Any) -> str:
+    """Return the text that identifies a member of `container`, both before encoding and after decoding."""
+    try:
+        text = place if type(place) is str else msgspec.json.encode(place, enc_hook=encode_hook).decode().strip('"')
+    except TypeError:  # Only a pydantic model knows how to encode this key.
+        text = str(place)
+    # A set's member is a value and may be a secret, so it must not be copied into the trailer.
+    return f"{zlib.crc32(text.encode()):x}" if isinstance(container, set | frozenset) else text
+
+
+def _is_model(value: object) -> bool:
+    return hasattr(type(value), "model_fields_set")
+
+
+def _zone_name(when: datetime) -> str | None:
+    """Return the IANA name of a datetime's zone, whether it comes from zoneinfo, pytz or dateutil."""
+    zone = when.tzinfo
+    name = getattr(zone, "key", None) or getattr(zone, "zone", None)
+    return name if isinstance(name, str) else str(getattr(zone, "_filename", "")).partition("zoneinfo/")[2] or None
+
+
+def _in_zone(when: datetime, name: str) -> datetime:
+    """Return the same instant in the named zone, with the same wall clock time unless the zone's rules have changed."""
+    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+    try:
+        zone = ZoneInfo(name)
+    except ZoneInfoNotFoundError:
+        raise ValueError(f"this host does not know the time zone {name!r}; install the package tzdata") from None
+    # `astimezone` alone would move a time that lies in the gap of a daylight saving change.
+    candidates = (when.replace(tzinfo=zone, fold=fold) for fold in (0, 1))
+    return next((each for each in candidates if each.utcoffset() == when.utcoffset()), None) or when.astimezone(zone)

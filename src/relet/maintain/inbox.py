@@ -1,0 +1,33 @@
+"""The maintenance task that enqueues the jobs which SQL clients have inserted into the inbox."""
+
+from __future__ import annotations
+
+import msgspec
+
+from relet.job.ids import id_text
+from relet.maintain.pending_check import BUSY_US
+from relet.maintain.tasks import BATCH, BATCH_PAUSE_US, NotifyWork
+from relet.runtime.events import Emitter
+from relet.store.port.inbox import InboxJobBuilder
+from relet.store.port.pending_work import PendingWork
+from relet.store.port.store import Store
+
+
+class ProcessInbox(msgspec.Struct):
+    """Replace the inbox rows of this worker's tasks by jobs, oldest first."""
+
+    name = "process inbox"
+    every_us = BUSY_US
+    runs_when = PendingWork.INBOX
+
+    builder: InboxJobBuilder
+    notify_work: NotifyWork
+    emit: Emitter
+
+    def run(self, store: Store) -> int | None:
+        batch = store.process_inbox(self.builder, BATCH)
+        for job, error, _ in batch.rejections:
+            self.emit("inbox.rejected", task=job.task, job=id_text(job.id), error=error)
+        if batch.rows:
+            self.notify_work(again=False)
+        return BATCH_PAUSE_US if batch.rows >= BATCH else None

@@ -1,0 +1,83 @@
+"""Read facts about this host and this process from the operating system."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from pathlib import Path
+
+_OCTAL_ESCAPE = re.compile(r"\\([0-7]{3})")
+"""An octal escape, which /proc/mounts uses for a space in a mount point (man 5 fstab)."""
+
+
+def node_name() -> str:
+    """Return the host name as the system reports it, which may be empty or contain any characters."""
+    return os.uname().nodename if hasattr(os, "uname") else os.environ.get("COMPUTERNAME", "")
+
+
+def open_files_limit() -> int | None:
+    """Return how many files this process may open, a negative number for no limit, or None if that is unknown."""
+    try:
+        import resource
+    except ImportError:
+        return None
+    return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+
+
+if sys.platform == "win32":
+    import winreg
+
+    _BOOT_KEY = r"SYSTEM\CurrentControlSet\Control\Session Manager\Memory Management\PrefetchParameters"
+
+    def boot_id() -> str:
+        """Return an id that changes when the host restarts, or "" if the system has none."""
+        try:
+            with winreg.OpenKey(winreg.HKEY_LOCAL_MACHINE, _BOOT_KEY) as key:
+                boots, _ = winreg.QueryValueEx(key, "BootId")
+        except OSError:
+            return ""
+        return f"{node_name()}-{boots}"
+
+    def rss_bytes() -> int:
+        """Return the resident memory of this process, or 0 if it is unknown, as it is on Windows."""
+        return 0
+
+    def file_system(directory: Path) -> str:
+        """Return "smbfs" for a directory on a network share or a mapped drive, and otherwise ""."""
+        drive = directory.resolve().drive  # Resolving turns a mapped drive into its \\server\share path.
+        return "smbfs" if drive.startswith("\\\\") and not drive.endswith(":") else ""
+
+else:
+
+    def boot_id() -> str:
+        """Return an id that changes when the host restarts, or "" if the system has none."""
+        try:
+            return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+        except OSError:
+            return ""
+
+    def rss_bytes() -> int:
+        """Return the resident memory of this process, or 0 on systems without /proc."""
+        try:
+            pages = int(Path("/proc/self/statm").read_text().split()[1])
+        except (OSError, ValueError, IndexError):
+            return 0
+        return pages * os.sysconf("SC_PAGESIZE")
+
+    def file_system(directory: Path) -> str:
+        """Return the Linux name of the file system type that holds a directory, or "" if it cannot be determined."""
+        try:
+            mounts = Path("/proc/mounts").read_text().splitlines()
+        except OSError:
+            return ""
+        real = os.path.realpath(directory)
+        mount_points = [
+            (_OCTAL_ESCAPE.sub(lambda code: chr(int(code[1], 8)), mount_point), kind)
+            for _, mount_point, kind, *_ in map(str.split, mounts)
+        ]
+        matches = [(len(mount_point), kind) for mount_point, kind in mount_points if _is_under(real, mount_point)]
+        return max(matches)[1] if matches else ""
+
+    def _is_under(path: str, mount: str) -> bool:
+        return mount == "/" or path == mount or path.startswith(mount + "/")

@@ -1,0 +1,113 @@
+"""Exclusive file locks, which the operating system releases when their process exits.
+
+A lock belongs to one open descriptor, so it also excludes other threads of the same process.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+if sys.platform == "win32":
+    import msvcrt
+
+    AVAILABLE = True
+    _OPEN_FLAGS = os.O_RDWR | os.O_BINARY
+
+    _LOCKED_BYTE = 0x4000_0200
+    """The offset of the byte that stands for the whole file.
+
+    Windows also blocks reads and writes of a locked byte, so it must never hold data. This one follows the 512 bytes
+    that SQLite locks, in a page that SQLite leaves unused (sqlite.org/fileformat.html, "The Lock-Byte Page").
+    """
+
+    def try_lock(fd: int) -> bool:
+        """Lock an open file until `unlock_and_close`, without waiting. Return False if it is already locked."""
+        try:
+            _set_lock(fd, msvcrt.LK_NBLCK)
+        except PermissionError:
+            return False
+        return True
+
+    def unlock_and_close(fd: int) -> None:
+        """Close a file, and release its lock if this descriptor holds it."""
+        with suppress(OSError):  # Closing alone would also release the lock, but Windows may delay that.
+            _set_lock(fd, msvcrt.LK_UNLCK)
+        os.close(fd)
+
+    def _set_lock(fd: int, mode: int) -> None:
+        os.lseek(fd, _LOCKED_BYTE, os.SEEK_SET)
+        try:
+            msvcrt.locking(fd, mode, 1)
+        finally:
+            os.lseek(fd, 0, os.SEEK_SET)
+
+    def open_creation_lock(database: Path) -> int:
+        """Open the file to lock while creating a SQLite database. On Windows, that is the database file itself."""
+        return os.open(database, _OPEN_FLAGS | os.O_CREAT)
+
+else:
+    try:
+        import fcntl
+    except ImportError:
+        fcntl = None
+
+    AVAILABLE = fcntl is not None
+    """Whether this system has file locks. If not, `try_lock` excludes nothing."""
+    _OPEN_FLAGS = os.O_RDWR | getattr(os, "O_NOFOLLOW", 0)
+
+    def try_lock(fd: int) -> bool:
+        """Lock an open file until `unlock_and_close`, without waiting. Return False if it is already locked."""
+        try:
+            if fcntl is not None:
+                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return False
+        return True
+
+    def unlock_and_close(fd: int) -> None:
+        """Close a file, and release its lock if this descriptor holds it."""
+        os.close(fd)
+
+    def open_creation_lock(database: Path) -> int:
+        """Open the file to lock while creating a SQLite database.
+
+        On POSIX that is its directory, because closing the database file would drop SQLite's own locks on it.
+        """
+        return os.open(database.parent, os.O_RDONLY)
+
+
+def open_lock_file(path: Path, *, create: bool = False) -> int:
+    """Open a file for `try_lock`. With `create`, the file must be new, and only this user may open it."""
+    return os.open(path, _OPEN_FLAGS | (os.O_CREAT | os.O_EXCL if create else 0), 0o600)
+
+
+def delete_lock_file(path: Path, fd: int) -> None:
+    """Delete, unlock and close a locked file.
+
+    The file is deleted first where possible, so that no other process sees it unlocked. Windows cannot delete an open
+    file.
+    """
+    with suppress(OSError):
+        path.unlink()
+    unlock_and_close(fd)
+    with suppress(OSError):
+        path.unlink(missing_ok=True)
+
+
+def default_directory() -> Path:
+    """Return the default lock directory, which is the same for all processes of a user on this host."""
+    if not hasattr(os, "getuid"):
+        import tempfile  # This module is slow to import, and every SQLite store imports this file.
+
+        return Path(tempfile.gettempdir()) / "relet-locks"  # On Windows, each user has a temporary directory.
+    # Avoid /run/user/…, which exists only during a login, and $TMPDIR, which varies. All workers of a user must find
+    # the same directory, whether they were started by a login, cron or a service manager.
+    return Path("/tmp") / f"relet-{os.getuid()}"
+
+
+def has_trusted_owner(info: os.stat_result) -> bool:
+    """Return whether a file belongs to this user or to root. Windows reports no owner, so every file is trusted."""
+    return not hasattr(os, "getuid") or info.st_uid in (0, os.getuid())

@@ -1,0 +1,138 @@
+"""Determine whether one job waits for another, so that no change makes a job wait for itself.
+
+These are all the ways to wait:
+
+- A job waits for its open parents, which are jobs or batches.
+- A next run waits for the earlier runs with its unique key. This is stored like a parent.
+- A job with an order key waits for the jobs ahead of it in its line.
+- A batch waits for its members.
+- A flow waits for its child jobs.
+
+A new job cannot close a cycle, because nothing waits for it yet, and `relet.job.dependencies` checks the jobs of one
+call against each other. Every change that makes an existing job wait for something more must call this module first.
+
+The functions here are generators that yield SQL statements and do no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from relet.job.job import Options
+from relet.store.db.db_connection import Row
+from relet.store.db.script import SqlScript, SqlStep
+
+_LINE_START = -(2**62)
+_LINE_END = 2**62
+
+
+def waits_for(waiters: Collection[bytes], awaited: bytes) -> SqlScript[bool]:
+    """Return whether any of these jobs or batches is the job `awaited`, or waits for it directly or indirectly."""
+    return (yield from _Search({awaited}).starting_at(waiters))
+
+
+def line_waits_for(order_key: str, awaited: Collection[bytes]) -> SqlScript[bool]:
+    """Return whether a job at the end of this line would wait for any of the jobs or batches in `awaited`."""
+    return bool(awaited) and (yield from _Search(awaited).starting_at((), order_key))
+
+
+def would_wait_for_itself(job_id: bytes, options: Options, parents: Collection[bytes]) -> SqlScript[bool]:
+    """Return whether an existing job would wait for itself if it also waited for these jobs or batches.
+
+    After an answer of False, other transactions that could close a cycle with this change wait until the commit.
+    """
+    if job_id in parents:
+        return True
+    new_parents = yield from _without_parents_of(job_id, set(parents))
+    if not new_parents:
+        return False
+    # A parent with a unique key may be getting this job as its own parent in a concurrent transaction.
+    may_be_awaited = options.order is not None or options.batch is not None or (yield from is_awaited(job_id, options))
+    if not may_be_awaited and not (yield from _fetch("unique_key_of", new_parents)):
+        return False
+    if (yield from waits_for(new_parents, job_id)):
+        return True
+    return bool((yield SqlStep("waits_lock", [{}], fetch=True))) and (yield from waits_for(new_parents, job_id))
+
+
+def is_awaited(job_id: bytes, options: Options) -> SqlScript[bool]:
+    """Return whether a flow or a child waits for this job, or a child waits for its batch. Its line does not count."""
+    if options.flow is not None:
+        return True
+    batches = [] if options.batch is None else [bytes.fromhex(options.batch)]
+    return bool((yield from _fetch("edge_awaited", [job_id, *batches])))
+
+
+class _Search:
+    """A breadth-first search for any of the `targets`, along everything that jobs and batches wait for."""
+
+    def __init__(self, targets: Collection[bytes]) -> None:
+        self._targets = set(targets)
+        self._target_positions: list[Row] | None = None
+        self._searched_before: dict[str, int] = {}
+        """For each order key, the position before which its line has been searched."""
+        self._unplaced: dict[bytes, str] | None = None
+
+    def starting_at(self, waiters: Collection[bytes], order_key: str | None = None) -> SqlScript[bool]:
+        """Return whether the search finds a target, starting at `waiters` and at the end of the line `order_key`."""
+        level = set(waiters)
+        if order_key is not None:
+            level |= yield from self._ahead_of_line_end(order_key)
+        seen = set[bytes]()
+        while level and level.isdisjoint(self._targets):
+            seen |= level
+            if len(self._targets) == 1:
+                level = yield from _without_parents_of(min(self._targets), level)
+            level = (yield from self._awaited_by(level)) - seen
+        return bool(level)
+
+    def _awaited_by(self, waiters: Collection[bytes]) -> SqlScript[set[bytes]]:
+        awaited: set[bytes] = {node for (node,) in (yield from _fetch("waits_directly", waiters))}
+        for job_id, key, place in (yield from _fetch("waits_position", waiters)):
+            if key is not None:
+                awaited |= yield from self._ahead_of_position(key, place)
+            elif unplaced_key := (yield from self._unplaced_jobs()).get(job_id):
+                awaited |= yield from self._ahead_of_line_end(unplaced_key, job_id)
+        return awaited
+
+    def _ahead_of_position(self, key: str, place: int) -> SqlScript[set[bytes]]:
+        """Return the jobs ahead of this position in a line that are targets or can lead to one."""
+        start = self._searched_before.get(key, _LINE_START)
+        if place <= start:
+            return set()
+        self._searched_before[key] = place
+        if self._target_positions is None:
+            self._target_positions = yield from _fetch("waits_position", self._targets)
+        targets = {job_id for job_id, line, position in self._target_positions if line == key and position < place}
+        if targets:
+            return targets
+        rows = yield SqlStep("waits_in_line", [{"key": key, "n": start, "place": place}], fetch=True)
+        return {job_id for (job_id,) in rows}
+
+    def _ahead_of_line_end(self, key: str, job_id: bytes | None = None) -> SqlScript[set[bytes]]:
+        """Return the jobs ahead of `job_id`, which joins its line at the commit, or ahead of any job that joins later."""
+        ahead = yield from self._ahead_of_position(key, _LINE_END)
+        for other, other_key in (yield from self._unplaced_jobs()).items():
+            if other == job_id:
+                break
+            if other_key == key:
+                ahead.add(other)
+        return ahead
+
+    def _unplaced_jobs(self) -> SqlScript[dict[bytes, str]]:
+        if self._unplaced is None:
+            self._unplaced = {row[0]: row[1] for row in (yield SqlStep("waits_unplaced", [{}], fetch=True))}
+        return self._unplaced
+
+
+def _without_parents_of(job_id: bytes, nodes: set[bytes]) -> SqlScript[set[bytes]]:
+    """Omit the nodes that the job already waits for, because those cannot be waiting for the job.
+
+    A search therefore does not walk a whole chain again for each link that is added to a job.
+    """
+    rows = [{"child_id": job_id, "parent_id": node} for node in sorted(nodes)]
+    return nodes - {parent for (parent,) in (yield SqlStep("edge_open", rows, fetch=True))}
+
+
+def _fetch(name: str, nodes: Iterable[bytes]) -> SqlScript[list[Row]]:
+    return (yield SqlStep(name, [{"job_id": node} for node in sorted(nodes)], fetch=True))

@@ -1,0 +1,98 @@
+"""Decide whether a caller's PostgreSQL connection leads to the store's database, however its address is spelled."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import closing
+from typing import Any, NamedTuple
+
+from relet.errors import StoreUnavailable
+
+IDENTITY_SQL = """
+select cast(extract(epoch from pg_postmaster_start_time()) as text) || '/' || cast(oid as text)
+from pg_catalog.pg_database where datname = current_database()
+"""
+"""Returns a text that identifies one database on one running server. It needs no privilege.
+
+An id in a table or the server's system identifier would not do, because a restored backup or a branch has the same.
+"""
+
+
+class Endpoint(NamedTuple):
+    """Everything that decides which database a connection reaches. Some poolers route by the user or the options."""
+
+    host: str
+    port: str
+    database: str
+    user: str
+    options: str = ""
+
+
+class DatabaseIdentity:
+    """Remembers which endpoints lead to the store's database, so that each is checked only once per process."""
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+        self._verdicts: dict[Endpoint, bool] = {}
+
+    def verdict(self, endpoint: Endpoint) -> bool | None:
+        """Return whether the endpoint leads to the store's database, or None if that takes a `compare`."""
+        if endpoint not in self._verdicts and endpoint in self._own_endpoints():
+            self._verdicts[endpoint] = True
+        return self._verdicts.get(endpoint)
+
+    def compare(self, endpoint: Endpoint, rows: Iterable[Iterable[Any]]) -> bool:
+        """Return whether `rows`, the endpoint's reply to `IDENTITY_SQL`, identify the store's database.
+
+        This opens a short connection to the store, because its identity changes with each restart. Raises
+        StoreUnavailable.
+        """
+        import psycopg
+
+        from relet.store.postgres.address import Address
+
+        address = Address.parse(self._url)
+        try:
+            own = read_identity(address.conninfo)
+        except psycopg.Error as error:
+            raise StoreUnavailable(
+                f"The store {address.shown} cannot be reached, so Relet cannot check that your transaction belongs to "
+                "its database. Nothing was written. Check the store's URL, and try again."
+            ) from error
+        is_same = self._verdicts[endpoint] = [tuple(row) for row in rows] == own
+        return is_same
+
+    def _own_endpoints(self) -> list[Endpoint]:
+        from psycopg.conninfo import conninfo_to_dict
+
+        from relet.store.postgres.address import Address
+
+        return [endpoint_of(conninfo_to_dict(server.conninfo)) for server in Address.parse(self._url).servers()]
+
+
+def read_identity(conninfo: str) -> list[tuple[Any, ...]]:
+    """Run `IDENTITY_SQL` on a new connection, and return its rows. Raises psycopg.Error."""
+    from relet.store.postgres.connection import DeadlineConnection
+
+    with closing(DeadlineConnection.connect(conninfo, autocommit=True, prepare_threshold=None)) as connection:
+        return connection.execute(IDENTITY_SQL).fetchall()
+
+
+def endpoint_of(keywords: Mapping[str, object]) -> Endpoint:
+    """Return the endpoint that libpq keywords name."""
+    host, port, database, user, options = (
+        str(keywords.get(name) or "") for name in ("host", "port", "dbname", "user", "options")
+    )
+    return Endpoint(host, port or "5432", database, user, options)
+
+
+def driver_endpoint(connection: Any) -> Endpoint:
+    """Return the endpoint of an open psycopg, psycopg2 or asyncpg connection, without any I/O."""
+    if (info := getattr(connection, "info", None)) is not None:
+        return Endpoint(info.host, str(info.port), info.dbname, info.user, info.options or "")
+    # asyncpg has no public API for this. A pool's proxy passes these attributes through.
+    address = connection._addr
+    host, port = address.rpartition("/.s.PGSQL.")[::2] if isinstance(address, str) else address[:2]
+    params = connection._params
+    settings: dict[str, str] = params.server_settings or {}
+    return Endpoint(host, str(port), params.database, params.user, settings.get("options", ""))

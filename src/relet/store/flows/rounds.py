@@ -1,0 +1,55 @@
+"""End the round of a flow that has called `flow.again`, and start its next round."""
+
+from __future__ import annotations
+
+from relet.errors import UsageError
+from relet.job.job import options_of
+from relet.job.steps import StepRow, event_of
+from relet.store.db.arguments import set_arguments
+from relet.store.db.db_connection import Tx
+from relet.store.db.script import run_script
+from relet.store.flows.reading import flows_among
+from relet.store.flows.waits import assign_missing_positions, wait_params
+from relet.store.port.flows import NextRound, StepRecord
+
+
+def begin_next_round(tx: Tx, record: StepRecord, next_round: NextRound) -> None:
+    """End the round of this record as a success, unless it has already ended. The caller has checked the fence.
+
+    Raises UsageError if a child job of the round is unfinished.
+    """
+    row = record.row
+    (flow,) = flows_among(tx, [row.job_id])
+    if flow.round != row.round:
+        return
+    ending = [{"job_id": row.job_id, "round": row.round, "epoch": record.epoch}]
+    for name, key in tx.each("round_unfinished_child", ending):
+        raise UsageError(
+            f"flow.again was called while the child job {f'{name}[{key}]' if key else name} is unfinished, and the next "
+            "round could neither wait for that job nor undo it. Wait for the job first, or enqueue it with flow.start."
+        )
+    _save_cursors(tx, row, next_round)
+    # The order matters, because `round_begin` overwrites the columns that the statements before it read.
+    for name in ("round_advance_mark", "round_erase_steps", "round_erase_attempts", "round_begin"):
+        tx.many(name, ending)
+    _store_arguments(tx, row.job_id, next_round.args)
+    if flow.undo_id is not None and tx.all("round_lock_undo", job_id=flow.undo_id):
+        for name in ("free_waiting", "erase_edges", "erase_control", "erase_flow", "erase_job"):
+            tx.many(name, [{"job_id": flow.undo_id}])
+
+
+def _save_cursors(tx: Tx, row: StepRow, next_round: NextRound) -> None:
+    """Store, for each name, the last event that the round has received. Call this before the flow's mark moves."""
+    assign_missing_positions(tx, [*next_round.mailboxes, *(name for name, _ in next_round.received)])
+    tx.run("cursor_erase_waits", job_id=row.job_id)
+    for name in next_round.mailboxes:
+        tx.many("cursor_open_mailbox", [{"job_id": row.job_id, "name": name, "event": event_of(name)}])
+    if next_round.received:
+        tx.many("cursor_advance", [wait_params((row.job_id, row.round, *key)) for key in next_round.received])
+
+
+def _store_arguments(tx: Tx, job_id: bytes, args: str) -> None:
+    if tx.cipher is not None:
+        ((_, options),) = tx.each("job_options", [{"job_id": job_id}])
+        args = tx.cipher.encrypt_arguments(args, options_of(options))
+    run_script(tx, set_arguments({job_id: args}))

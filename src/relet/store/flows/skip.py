@@ -1,0 +1,36 @@
+"""End a flow's sleep, or the timeout of one of its waits, ahead of time."""
+
+from __future__ import annotations
+
+from relet.errors import Refused
+from relet.job.ids import id_text
+from relet.job.steps import StepKind, StepRow, StepState
+from relet.job.textsafe import storable
+from relet.job.why.flows import find_step
+from relet.store.db.db_connection import Tx
+from relet.store.flows.reading import flows_among, steps_of_round
+from relet.store.flows.waits import wait_params_of
+
+
+def skip_step(tx: Tx, job_id: bytes, step: str, by: str) -> StepRow:
+    """Make the sleep or wait with this label due now, mark it so that its flow is woken, and return its earlier row.
+
+    Raises NotFound if the flow has no such step, and Refused if the step cannot be skipped.
+    """
+    flow = next(iter(flows_among(tx, [job_id])), None)
+    if flow is None or flow.state.ended:
+        problem = "has no recorded steps" if flow is None else f"has ended (it is {flow.state})"
+        raise Refused(f"Job {id_text(job_id)} {problem}, so there is nothing to skip. Nothing was changed.")
+    rows = steps_of_round(tx, flow)
+    open_rows = [row for row in rows if row.state is StepState.OPEN]
+    row = find_step(rows if any(row.label == step for row in rows) else open_rows, step, "unfinished step")
+    if row.kind not in (StepKind.SLEEP, StepKind.WAIT):
+        raise Refused(f"{row.label} is neither a sleep nor a wait for an event, so it cannot be skipped.")
+    if row.due_at is None and row.state is StepState.OPEN:
+        raise Refused(
+            f"The wait for {row.label} has no timeout, so the flow needs a value in order to continue. Nothing was "
+            f"changed. Emit the event {row.event!r} instead."
+        )
+    if not any(tx.many("step_skip", [wait_params_of(row) | {"by": storable(by)}])):
+        raise Refused(f"{row.label} has already ended. Nothing was changed.")
+    return row

@@ -1,0 +1,47 @@
+"""Withdraw the waits, sleeps and child jobs of a branch that a flow's code has cancelled."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import asdict, replace
+
+from relet.job.ids import id_text
+from relet.job.steps import StepRow, StepState
+from relet.store.db.db_connection import Tx
+from relet.store.db.options import options_of
+from relet.store.flows.reading import step_of
+from relet.store.jobs.control import find_and_cancel
+from relet.store.jobs.reorder import PENDING_STATES
+
+
+def abandon_records(tx: Tx, rows: Sequence[StepRow]) -> list[StepRow]:
+    """Delete these records of one flow if they are open, and cancel their child jobs. Return their current rows.
+
+    A child job that has started keeps running, and keeps its record. A cancelled child job loses its record, so that a
+    later run that still needs the job enqueues it again instead of failing with JobCancelled. A deleted record is
+    returned as open and without a child job.
+    """
+    stored = {found[2:4]: step_of(found) for found in tx.each("step_one", [asdict(row) for row in rows])}
+    open_rows = [row for _, row in sorted(stored.items()) if row.state is StepState.OPEN]
+    children = {row.child_id: row for row in open_rows if row.child_id is not None}
+    # The lock order is described in `flows/delivery.py`. A job that ends locks its own row before its record.
+    unstarted = _lock_unstarted(tx, sorted(children))
+    deleted = [row for row in open_rows if row.child_id is None] + [children[job_id] for job_id in unstarted]
+    if deleted:
+        tx.many("step_abandon", [asdict(row) for row in deleted])
+    if unstarted:
+        reason = f"flow {id_text(rows[0].job_id)} cancelled the branch that waited for this job"
+        request = {"reason": reason, "by": "its flow", "grace_us": 0}
+        tx.many("cancel_request", [{"job_id": job_id, **request} for job_id in unstarted])
+        find_and_cancel(tx, unstarted)
+    stored |= {(row.name, row.key): replace(row, child_id=None, due_at=None) for row in deleted}
+    return [stored.get((row.name, row.key), row) for row in rows]
+
+
+def _lock_unstarted(tx: Tx, job_ids: Sequence[bytes]) -> list[bytes]:
+    """Lock these jobs unless they are running or have ended, and return the ones whose function has never started."""
+    params = [{"job_id": job_id} for job_id in job_ids]
+    pending = {job_id for state in PENDING_STATES for job_id, _ in tx.each(f"lock_{state}", params)}
+    claims = tx.each("step_child_claims", [{"job_id": job_id} for job_id in sorted(pending)])
+    return sorted(job_id for job_id, epoch, options in claims if not options_of(options).starts(epoch))

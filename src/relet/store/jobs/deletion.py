@@ -1,0 +1,57 @@
+"""Delete jobs that have ended, unless another job still needs them.
+
+The shared SQL block `needed_by` in `sql/deletion.sql` is the one rule for that. Pruning passes over the jobs and batches
+that it protects, and every other deletion is refused by `refuse_if_needed`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from relet.errors import Refused
+from relet.job.ids import id_text
+from relet.store.db.db_connection import Tx
+from relet.store.flows.undo import refuse_delete
+
+_ERASE_STATEMENTS = (
+    "undo_abandoned",
+    "erase_finished",
+    "erase_dead",
+    "erase_attempts",
+    "erase_logs",
+    "erase_usage",
+    "erase_control",
+    "erase_edges",
+    "erase_steps",
+    "erase_flow",
+    "erase_job",
+)
+
+
+def refuse_if_needed(tx: Tx, job_id: bytes, *, is_dead: bool) -> None:
+    """Raise Refused if a job that has not finished still needs this job.
+
+    Jobs that only wait for a dead letter's retry do not protect it. Deleting it means that there will be no retry.
+    """
+    refuse_delete(tx, job_id)
+    for (other,) in tx.all("deletion_blocker", job_id=job_id, dead=int(is_dead)):
+        raise Refused(
+            f"Job {id_text(job_id)} is still needed by job {id_text(other)}, which has not finished and may read its "
+            "outcome. It was not deleted. Delete it after that job has succeeded, or was cancelled or deleted."
+        )
+
+
+def abandon_batches(tx: Tx, dead: Iterable[bytes]) -> list[bytes]:
+    """Record that the batches of these dead jobs can no longer succeed, because the jobs are being deleted.
+
+    Return the batches that have no open jobs.
+    """
+    batches = tx.each("batch_abandon", [{"job_id": job_id} for job_id in dead])
+    return [batch for batch, open_jobs in batches if open_jobs <= 0]
+
+
+def erase(tx: Tx, job_ids: Sequence[bytes]) -> None:
+    """Delete all rows of these jobs, which must have ended and must not be needed."""
+    rows = [{"job_id": job_id} for job_id in job_ids]
+    for name in _ERASE_STATEMENTS:
+        tx.many(name, rows)

@@ -1,0 +1,88 @@
+"""Check the schedules that failures have disabled: plan their trial runs, and enable those that have recovered.
+
+A disabled schedule has no due times, so its `next_at` holds the time of the next such check instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import NamedTuple
+
+from relet.errors import UsageError
+from relet.job.firing import ScheduleProgress, is_due, progress_from_now
+from relet.job.recurrence import ON_TIME_US
+from relet.job.schedule import Mode, Schedule
+from relet.runtime.clock import MINUTE, SECOND
+from relet.store.db.db_connection import Tx
+from relet.store.port.rows import ScheduleRow
+
+RECHECK_US = MINUTE
+"""The interval between checks while a trial is unfinished or cannot begin."""
+
+
+class TrialChecks(NamedTuple):
+    """The result of checking disabled schedules."""
+
+    trials: list[tuple[ScheduleRow, int]]
+    """The schedules that need a trial run now, each with the due time to record for it."""
+    recovered: list[str]
+    """The names of the schedules that were enabled, because a run has succeeded."""
+
+
+def check_disabled(tx: Tx, rows: Sequence[ScheduleRow], closed_queues: Collection[str], now: int) -> TrialChecks:
+    """Check these locked schedules, and store when each must be checked next."""
+    checks = TrialChecks([], [])
+    for row in rows:
+        schedule = row.definition
+        if row.recovers and not row.failures:
+            progress = restarted_progress(row, now)
+            tx.run(
+                "schedule_enable", schedule=schedule.name, settled_at=progress.settled_until, next_at=progress.next_at
+            )
+            checks.recovered.append(schedule.name)
+            continue
+        # A routine that runs only when it is triggered has its trial at the next trigger.
+        check_at = None if schedule.mode is Mode.TRIGGERED else row.trial_at
+        if check_at is not None and check_at <= now:
+            if not (row.live or row.unmet or schedule.queue in closed_queues):
+                checks.trials.append((row, _trial_due_time(tx, schedule, check_at, now)))
+            check_at = now + RECHECK_US
+        tx.run("schedule_set_check", schedule=schedule.name, next_at=check_at)
+    return checks
+
+
+def _trial_due_time(tx: Tx, schedule: Schedule, trial_at: int, now: int) -> int:
+    is_on_time = now - trial_at <= ON_TIME_US and _is_regular_due_time(schedule, trial_at)
+    if is_on_time and not tx.all("firing_at", schedule=schedule.name, due_at=trial_at):
+        return trial_at
+    return unused_due_time(tx, schedule, now)
+
+
+def unused_due_time(tx: Tx, schedule: Schedule, now: int) -> int:
+    """Choose the due time under which a run outside the schedule is recorded, such as a trial or a manual trigger.
+
+    Each due time can have only one run, so the result differs from all regular due times and all earlier runs.
+    """
+    at = now
+    while _is_regular_due_time(schedule, at) or tx.all("firing_at", schedule=schedule.name, due_at=at):
+        at += 1
+    return at
+
+
+def _is_regular_due_time(schedule: Schedule, at: int) -> bool:
+    try:
+        return is_due(schedule, at)
+    except UsageError:  # This host does not know the schedule's time zone.
+        return at % SECOND == 0
+
+
+def restarted_progress(row: ScheduleRow, now: int) -> ScheduleProgress:
+    """Return the progress (such as the next due time) of a schedule that restarts now.
+
+    If this process cannot compute the next due time, the schedule is marked as due at once. Another worker that can
+    compute the time then checks it.
+    """
+    try:
+        return ScheduleProgress(now, now) if row.unreadable else progress_from_now(row.definition, now)
+    except UsageError:
+        return ScheduleProgress(now, now)

@@ -1,0 +1,29 @@
+-- The rule for what may be deleted. See `jobs/deletion.py`.
+
+-- name: needed_by
+-- A shared block that selects the jobs which still need the job or batch `{id}`. A dead job counts, because it can be
+-- retried. A child needs its parents, and the members of a parent batch. A flow needs a child job until it has recorded
+-- that job's outcome. `can_give_up` means that deleting `{id}` from the dead letters is a valid end of the wait. An
+-- earlier run with the same unique key (`place` -1) is not needed. That test is written so that it uses no index.
+--
+-- On PostgreSQL, the function `staying` applies the same rule to a whole day. Change both together.
+select n.job_id, n.can_give_up from (
+    select e.child_id as job_id, e.outcome is null and e.need <> 'end' as can_give_up
+    from relet.edge e where e.parent_id = {id} and e.place is distinct from -1
+    union all
+    select e.child_id, true from relet.edge e
+    where e.parent_id = (select m.batch_id from relet.member m where m.job_id = {id} limit 1)
+    union all
+    select s.job_id, true from relet.step s where s.child_id = {id} and s.state = 'open' and s.child_id is not null
+) n
+where (select c.job_id from relet.finished c where c.job_id = n.job_id) is null
+  and (select j.id from relet.job j where j.id = n.job_id) is not null;
+
+-- name: deletion_blocker
+-- Return a job that keeps this job from being deleted. `:dead` is 1 if the job to delete is a dead letter.
+select b.job_id from (relet.needed_by(:job_id)) b where not (:dead = 1 and b.can_give_up) limit 1;
+
+-- name: batch_abandon
+-- Record that a dead member of a batch is being deleted. Return the batch and its number of open jobs.
+update relet.batch set abandoned = 1 where id = (select m.batch_id from relet.member m where m.job_id = :job_id limit 1)
+returning id, open;

@@ -1,0 +1,42 @@
+-- Delete the events that no flow can ask for any more. See `flows/event_retention.py`.
+
+-- name: event_any_old
+select 1 from relet.event e where e.said_at < relet.now_us() - :older_us limit 1;
+
+-- name: event_horizon
+-- Return the lowest mark of the jobs that may still wait for events, and the earliest start among those without a mark.
+-- The current number and time take their place if there are no such jobs. An undo job waits for no events, and an
+-- undone flow takes a new mark if it is retried.
+select coalesce(min(m.mark), relet.event_mark()), coalesce(min(case when m.mark is null then m.since_at end), relet.now_us())
+from (select relet.flow_mark() as mark, coalesce(f.since_at, j.created_at) as since_at
+      from (select p.job_id from relet.waiting p
+            union all select p.job_id from relet.scheduled p
+            union all select p.job_id from relet.ready p
+            union all select p.job_id from relet.running p
+            union all select p.job_id from relet.dead p where p.plain is null) o
+      join relet.job j on j.id = o.job_id
+      left join relet.flow f on f.job_id = o.job_id
+      where f.undoes is null and coalesce(f.released, 0) = 0) m;
+
+-- name: event_unneeded
+-- Return old events that are behind the horizon, except those that a mailbox has not read yet (index step_cursors).
+select e.id from relet.event e
+where e.said_at < relet.now_us() - :older_us and e.said_at < :since_at and e.number <= :event_mark
+  and not exists (
+      select 1 from relet.step c
+      where c.round = 0 and c.name = '$each:' || e.name and (e.position is null or e.position > c.event_position)
+        and (select x.job_id from relet.finished x where x.job_id = c.job_id) is null)
+order by e.id limit :limit;
+
+-- name: erase_event
+delete from relet.event where id = :id;
+
+-- name: dead_unmarked
+-- Return a page of the dead letters that may be flows and have no records, each with its task.
+select d.job_id, (select j.task from relet.job j where j.id = d.job_id) from relet.dead d
+where d.job_id > :past and d.plain is null and (select f.job_id from relet.flow f where f.job_id = d.job_id) is null
+order by d.job_id limit :limit;
+
+-- name: dead_mark_plain
+update relet.dead set plain = 1
+where job_id in (select d.job_id from relet.dead d where d.job_id = :job_id for update skip locked);

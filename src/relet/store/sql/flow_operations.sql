@@ -1,0 +1,31 @@
+-- Skip a sleep, and retry a flow from a chosen step. See `flows/skip.py` and `flows/reset.py`.
+
+-- name: step_skip
+-- Make an open sleep or wait due now. `pending` = 2 wakes the flow, also if it is leaving its worker at this moment.
+update relet.step
+set due_at = case when due_at < relet.now_us() then due_at else relet.now_us() end, pending = 2, said_by = :by
+where job_id = :job_id and round = :round and name = :name and key = :key and state = 'open';
+
+-- name: step_keep_reset
+-- Store the inactive form of a record. `:n` is 1 if the step has succeeded, and so needs a new idempotency key.
+insert into relet.step (job_id, round, name, key, seq, kind, state, started_at, tries, doubt, pending, error_kind, error, stack,
+                        generation, event_position)
+select s.job_id, -s.round, s.name, s.key, s.seq, s.kind, 'done', relet.now_us(), 0, 0, 0, '', '', '', :n, relet.event_mark()
+from relet.step s where s.job_id = :job_id and s.round = :round and s.name = :name and s.key = :key
+on conflict (job_id, round, name, key) do update
+set generation = relet.step.generation + excluded.generation, started_at = excluded.started_at,
+    event_position = excluded.event_position;
+
+-- name: flow_mark_reset
+update relet.flow set reset_round = round where job_id = :job_id;
+
+-- name: step_generations
+-- Return the records of a round that have been reset, each with its generation.
+select s.name, s.key, s.generation from relet.step s where s.job_id = :job_id and s.round = 0 - :round;
+
+-- name: wait_start_after_reset
+-- Make a new wait hear only the events since the record named `:reset_name` was reset. Older emitters read `said_at`.
+update relet.step set event_position = p.position, said_at = p.started_at
+from (select s.event_position as position, s.started_at from relet.step s
+      where s.job_id = :job_id and s.round = 0 - :round and s.name = :reset_name and s.key = :key) p
+where job_id = :job_id and round = :round and name = :name and key = :key and state = 'open' and event_position is null;

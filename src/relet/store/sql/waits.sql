@@ -1,0 +1,45 @@
+-- What a job or a batch waits for. `dependencies/waits.py` follows these links to prevent cycles.
+
+-- name: waits_directly
+-- Return what must end before this job or batch can end, apart from order keys: the open parents of a job (including
+-- earlier runs with its unique key), the members of a batch that have not finished, and the child jobs of a flow.
+-- The test of `child_id` is written so that the planner uses the primary key instead of the index step_children.
+select e.parent_id from relet.edge e where e.child_id = :job_id and e.outcome is null
+union all
+select m.job_id from relet.member m
+where m.batch_id = :job_id and (select f.job_id from relet.finished f where f.job_id = m.job_id) is null
+union all
+select s.child_id from relet.step s where s.job_id = :job_id and s.state = 'open' and coalesce(s.child_id, s.job_id) <> s.job_id;
+
+-- name: waits_position
+-- Return the order key and position of a job that waits in a line. Both are null if the job is in `waits_unplaced`.
+select w.job_id, w.order_key, w.order_place from relet.waiting w where w.job_id = :job_id and w.told = 2;
+
+-- name: waits_in_line
+-- Return the head of a line, and the jobs at the positions from `:n` to before `:place` that wait for more than their
+-- turn. Those have open parents, or are flows.
+select l.job_id from relet.order_line l where l.key = :key and l.job_id is not null
+union all
+select w.job_id from relet.waiting w
+where w.order_key = :key and w.order_place >= :n and w.order_place < :place and (w.edges > 1 or w.flags & 512 <> 0);
+
+-- name: waits_unplaced
+-- Return the jobs that this transaction has added to lines but that have no position yet, in order and with their order
+-- keys. SQLite assigns positions at once.
+select null, null where false;
+
+-- name: waits_lock
+-- Serialize the transactions that make an existing job wait for something, and return a row if another one may have
+-- committed meanwhile. SQLite has a single writer, so it needs no lock.
+select 1 where false;
+
+-- name: edge_open
+-- Return the parent if the job is still waiting for it.
+select e.parent_id from relet.edge e where e.child_id = :child_id and e.parent_id = :parent_id and e.outcome is null;
+
+-- name: edge_awaited
+-- Return the job or batch if any child is waiting for it.
+select e.parent_id from relet.edge e where e.parent_id = :job_id and e.outcome is null limit 1;
+
+-- name: edge_open_children
+select e.child_id from relet.edge e where e.parent_id = :job_id and e.outcome is null;

@@ -1,0 +1,38 @@
+"""Implement `flow.again`, which ends a flow's round and starts the flow afresh with new arguments."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NoReturn
+
+from relet.errors import UsageError
+from relet.job.outcome import Ended, Outcome
+from relet.job.steps import StepKind, StepRow, StepState
+from relet.store.port.flows import NextRound
+from relet.work.flows.events import EventWaits
+from relet.work.flows.recorder import Recorder
+
+
+async def start_again(flow: Recorder, events: EventWaits, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NoReturn:
+    """Start the flow's next round in the store, and end this run so that a worker claims the flow again."""
+    journal = flow.journal
+    with flow.waiter:
+        await flow.halt_if_stopped()
+        if await flow.waiter.has_other_branches():
+            raise UsageError(
+                "flow.again was called while another asyncio task of the flow is unfinished, and the next round could "
+                "neither continue that task nor undo its steps. Await or cancel the other tasks first."
+            )
+        next_round = NextRound(
+            flow.run.registered.codec.encode_args(args, kwargs),
+            tuple(events.last_keys.items()),
+            tuple(events.mailboxes),
+        )
+        # This row is never stored. It names the call for `flows check` and for the test harness.
+        row = StepRow(flow.run.claim.job_id, journal.round, "again", "", 0, StepKind.NOW, StepState.DONE)
+        await flow.before_work([row])
+        journal.release_held_updates(new=True)
+        await flow.write_fenced(
+            row, lambda store, session_id, record: store.begin_round(session_id, record, next_round)
+        )
+        await flow.waiter.halt(Outcome(Ended.WAIT, error=f"starts round {journal.round + 1}", delay_us=0))

@@ -1,0 +1,247 @@
+"""Implement the flow methods that receive events: `wait_for`, `first` and `each`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from functools import partial
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from relet.errors import PayloadError, UsageError
+from relet.job.codec import STORED_UNCHANGED, Codec
+from relet.job.duration import Duration
+from relet.job.envelope import require_decrypted
+from relet.job.moment import end_of_wait
+from relet.job.steps import FIRST_WINNER, MAILBOX_PREFIX, StepKind, StepRow, StepState, checked_name
+from relet.job.textsafe import shown, storable
+from relet.store.port.flows import Recorded, StepRecord, WriteMode
+from relet.store.port.store import Store
+from relet.work.flows.recorder import Recorder
+
+Timeout = datetime | Duration | None
+
+_OPEN = StepState.OPEN
+_DONE = StepState.DONE
+
+
+class _EventType(NamedTuple):
+    """The type that a flow expects an event's value to have."""
+
+    codec: Codec
+    schema: str | None
+
+
+class _Due(NamedTuple):
+    """When a wait times out: after a delay, at a time, or never if both are None."""
+
+    delay_us: int | None = None
+    at: int | None = None
+
+
+class Received(NamedTuple):
+    """An event that a wait has received, with its decoded value."""
+
+    event: str
+    value: Any
+
+
+class EventWaits:
+    """The waits for events of one run of a flow. See `relet.app.flow.Flow` for the contract of each method."""
+
+    def __init__(self, flow: Recorder) -> None:
+        self._flow = flow
+        self.last_keys: dict[str, str] = {}
+        """For each record name, the key of the last wait whose result the flow's code has received."""
+        self.mailboxes: set[str] = set()
+        """The record names of the mailboxes that the flow's code has read from."""
+        self._times_received: Counter[tuple[str, str | None]] = Counter()
+
+    async def wait_for(self, event: str, hint: Any, until: Timeout, key: str) -> Any:
+        received = await self._receive_one(_checked_event(event), self._type(hint), _due(until, "timeout"), key)
+        return None if received is None else received.value
+
+    async def next_message(self, event: str, hint: Any, idle: Timeout, key: str) -> Received | None:
+        """Return the next event of a mailbox, or None if its idle time has passed."""
+        name = MAILBOX_PREFIX + _checked_event(event)
+        self.mailboxes.add(name)
+        return await self._receive_one(name, self._type(hint), _due(idle, "idle"), key)
+
+    async def first(self, events: Mapping[str, Any], until: Timeout, key: str) -> tuple[str, Any] | None:
+        if not isinstance(events, Mapping) or not events:  # pyright: ignore[reportUnnecessaryIsInstance]  passing a list is a likely mistake
+            raise UsageError(
+                f"flow.first takes a mapping from event names to the types of their values, not {shown(events)}. "
+                'Write flow.first({"paid:7": int, "cancelled:7": bool}).'
+            )
+        types = {_checked_event(event): self._type(hint) for event, hint in events.items()}
+        due = _due(until, "timeout")
+        flow = self._flow
+        with flow.waiter:
+            # The winner has the lowest `seq`. The names of the losers may have been used again by later waits.
+            stored = (flow.journal.rows.get((name, key)) for name in types)
+            earliest = min(filter(None, stored), key=lambda row: row.seq, default=None)
+            if earliest is not None and earliest.task == FIRST_WINNER:
+                winner, _ = await flow.get_row(StepKind.WAIT, earliest.name, key)
+                received = Received(winner.event, _decode(winner, types[winner.name]))
+                await self._deliver([winner], is_new=False)
+                return winner.event, received.value
+            rows, is_new = await self._open_race(types, due, key)
+            rows, received = await self._race(rows, types)
+            await self._deliver(rows, is_new=is_new)
+            return None if received is None else (received.event, received.value)
+
+    def _type(self, hint: Any) -> _EventType:
+        return _EventType(*self._flow.step_factory.event(hint))
+
+    async def _receive_one(self, name: str, expected: _EventType, due: _Due, key: str) -> Received | None:
+        flow = self._flow
+        with flow.waiter:
+            row, is_new = await flow.get_row(StepKind.WAIT, name, key)
+            if is_new:
+                await self._open([replace(row, args=expected.schema)], due, is_race=False)
+            (row,), values = await self._await_valid_events([row], {name: expected})
+            await self._deliver([row], is_new=is_new)
+            return Received(row.event, values[name]) if values else None
+
+    async def _open(self, rows: Sequence[StepRow], due: _Due, *, is_race: bool) -> None:
+        """Store these new waits in one transaction."""
+        flow = self._flow
+        await flow.before_work(rows)
+        name = rows[0].name
+        is_mailbox = name.startswith(MAILBOX_PREFIX)
+        previous_key = self.last_keys.get(name) if is_mailbox else None
+        # A mailbox must not skip an event, so it receives the events of its reset records again.
+        reset_names = (row.name for row in rows if not is_mailbox and (row.name, row.key) in flow.journal.generations)
+        reset_name = next(reset_names, None)
+        records = [
+            replace(
+                flow.journal.record(replace(row, due_at=due.at), due.delay_us),
+                previous_key=previous_key,
+                reset_name=reset_name,
+                needs_current_workers=is_race or (is_mailbox and previous_key is None),
+            )
+            for row in rows
+        ]
+        await (flow.write(records[0]) if len(records) == 1 else flow.save_separately(records))
+
+    async def _open_race(self, types: Mapping[str, _EventType], due: _Due, key: str) -> tuple[list[StepRow], bool]:
+        """Return the waits of an undecided or timed-out `flow.first`, and whether any of them is new.
+
+        A name that a deploy has added joins the race with the timeout of the others, unless the race has timed out.
+        """
+        flow = self._flow
+        stored_names = [name for name in types if (name, key) in flow.journal.rows]
+        stored = [(await flow.get_row(StepKind.WAIT, name, key))[0] for name in stored_names]
+        if len(stored) == len(types) or (stored and all(map(_has_timed_out, stored))):
+            return stored, False
+        new = [
+            replace((await flow.get_row(StepKind.WAIT, name, key))[0], args=expected.schema)
+            for name, expected in types.items()
+            if name not in stored_names
+        ]
+        await self._open(new, _Due(at=stored[0].due_at) if stored else due, is_race=True)
+        return stored + new, True
+
+    async def _race(
+        self, rows: list[StepRow], types: Mapping[str, _EventType]
+    ) -> tuple[list[StepRow], Received | None]:
+        """Wait until the race is decided. Return the remaining rows, and the winner unless all waits have timed out."""
+        flow = self._flow
+        while True:
+            rows, values = await self._await_valid_events(rows, types)
+            if not values:
+                return rows, None
+            await flow.before_work(rows)
+            earliest = await flow.write_fenced(rows[0], partial(_keep_earliest_event, rows))
+            if earliest.task == FIRST_WINNER:
+                for loser in (row for row in rows if row.name != earliest.name):
+                    del flow.journal.rows[loser.name, loser.key]
+                return [earliest], Received(earliest.event, values[earliest.name])
+
+    async def _await_valid_events(
+        self, rows: list[StepRow], types: Mapping[str, _EventType]
+    ) -> tuple[list[StepRow], dict[str, Any]]:
+        """Wait until one of these waits has a valid event, or all have timed out.
+
+        Return the current rows, and the decoded values by record name.
+        """
+        flow = self._flow
+        while True:
+            rows = await flow.wait(rows)
+            answered = [row for row in rows if row.value is not None]
+            values: dict[str, Any] = {}
+            for row in answered:
+                # An event that this worker cannot decrypt may be valid, so it must not be skipped.
+                require_decrypted(row.value or "", f"The value of event {row.event!r}")
+                try:
+                    values[row.name] = _decode(row, types[row.name])
+                except PayloadError as error:
+                    await self._refuse(row, types[row.name], error)
+            if len(values) == len(answered) and (values or all(map(_has_timed_out, rows))):
+                return rows, values
+            for row in () if answered else rows:
+                if row.state is _OPEN:
+                    await flow.save(replace(row, state=_DONE))
+
+    async def _refuse(self, row: StepRow, expected: _EventType, error: PayloadError) -> None:
+        """Log an event whose value does not fit its type, and reopen the wait."""
+        flow = self._flow
+        # Do not skip this invalid event if an earlier version of the flow's code may have used it.
+        if row.args != expected.schema and flow.journal.may_have_passed(row):
+            raise error
+        problem = str(error).replace(STORED_UNCHANGED, "The flow waits for another event.")
+        flow.run.warn(problem)
+        reopened = replace(row, state=_OPEN, value=None, ended_at=None, tries=row.tries + 1, args=expected.schema)
+        refused = replace(reopened, error_kind="PayloadError", error=storable(problem), result_no=0)
+        await flow.save(refused, None, WriteMode.REFUSE)
+
+    async def _deliver(self, rows: Sequence[StepRow], *, is_new: bool) -> None:
+        flow = self._flow
+        await flow.deliver(rows)
+        for row in rows:
+            self.last_keys[row.name] = row.key
+            if row.value is None or row.name in self.mailboxes:
+                continue
+            self._times_received[row.name, row.value] += 1
+            is_replay = not is_new and flow.journal.unreached
+            if self._times_received[row.name, row.value] == 2 and not is_replay:
+                flow.run.warn(
+                    f"One event {row.name!r} has answered a second wait of this flow, {row.label}, because the first "
+                    "event of a name answers every wait for it. To receive each event once, loop over "
+                    f"flow.each({row.name!r})."
+                )
+
+
+def _keep_earliest_event(rows: Sequence[StepRow], store: Store, session_id: bytes, record: StepRecord) -> Recorded:
+    return store.keep_earliest_event(session_id, record, rows)
+
+
+def _checked_event(event: object) -> str:
+    name = checked_name(event, "The name of an event")
+    if name.startswith(MAILBOX_PREFIX):
+        raise UsageError(
+            f"The event name {name!r} starts with the reserved prefix {MAILBOX_PREFIX!r}. Rename the event."
+        )
+    return name
+
+
+def _due(timeout: Timeout, argument: str) -> _Due:
+    if timeout is None:
+        return _Due()
+    delay_us, at = end_of_wait(timeout, name=argument)
+    return _Due(delay_us) if at is None else _Due(at=max(1, at))
+
+
+def _has_timed_out(row: StepRow) -> bool:
+    return row.state is _DONE and row.value is None
+
+
+def _decode(row: StepRow, expected: _EventType) -> Any:
+    """Decode the value of the event that a wait has received. Raises PayloadError."""
+    subject = f"The value of event {row.event!r}"
+    try:
+        return expected.codec.decode_result(require_decrypted(row.value or "null", subject))
+    except PayloadError as error:
+        raise PayloadError(str(error).replace("the result of task 'wait_for'", subject)) from None

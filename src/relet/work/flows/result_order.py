@@ -1,0 +1,262 @@
+"""Deliver the results of an async flow's concurrent calls one at a time, in an order that is recorded.
+
+Each result gets a number. Whenever the flow is idle, it receives the result with the lowest number among those that its
+branches are waiting for. A replay therefore takes the same path through `gather`, `wait` and `TaskGroup`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from contextvars import Context
+from heapq import heappop, heappush
+from itertools import count
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from relet.job.steps import StepKind, StepRow, StepState
+from relet.runtime.clock import FAR_FUTURE
+from relet.store.port.flows import WriteMode
+from relet.work.flows.concurrent_call import CURRENT_CALL, ConcurrentCall, Phase
+from relet.work.flows.reaction import Branch, Reaction
+from relet.work.flows.recorder import Recorder
+
+T = TypeVar("T")
+CallOutcome = asyncio.Future[tuple[Any, BaseException | None]]
+
+
+class ResultOrder:
+    """Runs the concurrent calls of one run of an async flow, and decides when each begins and returns."""
+
+    def __init__(self, flow: Recorder) -> None:
+        self.reaction = Reaction()
+        self.callers: dict[Branch | None, ConcurrentCall] = {}
+        """The call that each branch is waiting for."""
+        self.tasks: set[Branch] = set()
+        """The asyncio tasks of all calls, including those of cancelled calls that have not ended yet."""
+        self.dispatcher: asyncio.Task[None] | None = None
+        """The task that delivers results. It exists only while there may be something to deliver, begin or write."""
+        self._flow = flow
+        self._journal = flow.journal
+        self._starting: set[ConcurrentCall] = set()
+        self._queued: dict[ConcurrentCall, None] = {}
+        self._unnumbered: list[ConcurrentCall] = []
+        self._numbered: list[tuple[int, int, ConcurrentCall]] = []
+        """A heap of the calls whose results have a number, whether or not the store has acknowledged it yet."""
+        self._tie_breakers = count()
+        self._cancelled: set[Branch] = set()
+        self._abandoned: list[StepRow] = []
+        self._is_replaying = False
+        """True if an earlier run has already executed the flow's current reaction."""
+
+    # ── running a call ────────────────────────────────────────────────────────────────────────────────────────────
+
+    async def run(self, work: Coroutine[Any, Any, T], context: Context) -> T:
+        """Run the work of a flow method in a task with this context, and return its result once that is delivered."""
+        loop = asyncio.get_running_loop()
+        branch = asyncio.current_task(loop)
+        call = self.callers[branch] = ConcurrentCall(self)
+        outcome: CallOutcome = loop.create_future()
+        context.run(CURRENT_CALL.set, call)
+        call.task = asyncio.Task(_capture(work, outcome), loop=loop, context=context)
+        call.task.add_done_callback(lambda _task: self._on_call_ended(call, work))
+        self.tasks.add(call.task)
+        self._starting.add(call)
+        self._journal.holds_updates = True
+        self.reaction.branches.discard(branch)
+        self.on_activity()
+        try:
+            value, error = await outcome
+        except asyncio.CancelledError:
+            self._cancel(call)
+            raise
+        finally:
+            del self.callers[branch]
+            if branch is not None:
+                self.reaction.branches.add(branch)
+        if error is not None:
+            raise error
+        return value
+
+    def _cancel(self, call: ConcurrentCall) -> None:
+        if self._flow.waiter.unwinding or call.task.done():
+            return
+        self._queued.pop(call, None)
+        self._cancelled.add(call.task)
+        call.cancel()
+        self.on_activity()
+
+    def _on_call_ended(self, call: ConcurrentCall, work: Coroutine[Any, Any, Any]) -> None:
+        work.close()  # A task that is cancelled before it starts never awaits its work.
+        self.tasks.discard(call.task)
+        self._cancelled.discard(call.task)
+        self._starting.discard(call)
+        if call.cancelled:
+            journal = self._journal
+            rows = [journal.rows[key] for key in call.keys if key in journal.rows]
+            journal.cancelled.update(call.keys)
+            self._abandoned += [
+                row
+                for row in rows
+                if row.state is StepState.OPEN
+                and (row.kind is not StepKind.STEP or row.child_id is not None)
+                and (call.has_begun or row.seq <= journal.last_loaded_seq)
+            ]
+        self._wake()
+
+    async def end_concurrency(self) -> None:
+        """Wait until the cancelled calls have ended, and their waits and child jobs have been withdrawn.
+
+        Call this when the flow has one branch left. Its next record then shows whether it is replaying.
+        """
+        self._journal.holds_updates = self._is_replaying = False
+        while busy := self.tasks or (self.dispatcher and {self.dispatcher}):
+            await asyncio.wait(busy)
+
+    # ── events ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def on_activity(self) -> None:
+        """Note that the flow's code is running, so that it receives nothing until it is idle again."""
+        self.reaction.is_active = True
+        if self.tasks:
+            self._wake()
+
+    def on_timer(self) -> None:
+        self.reaction.is_recorded = False
+        self.on_activity()
+
+    def phase_changed(self, call: ConcurrentCall) -> None:
+        if call in self._starting:
+            self._starting.remove(call)
+            self._is_replaying |= call.phase is not Phase.QUEUED
+        if call.phase is Phase.QUEUED:
+            self._queued[call] = None
+        elif call.phase is Phase.FINISHED and not call.number:
+            self._line_up(call)
+        self._wake()
+
+    def take_number(self, call: ConcurrentCall) -> int:
+        call.number = self._journal.next_result_no()
+        heappush(self._numbered, (call.number, next(self._tie_breakers), call))
+        return call.number
+
+    def _line_up(self, call: ConcurrentCall) -> None:
+        """Put a finished call in line at the highest number of its records, or note that it needs a number."""
+        numbers = [self._journal.rows[key].result_no for key in call.result]
+        if all(numbers):
+            call.number = max(numbers)
+            heappush(self._numbered, (call.number, next(self._tie_breakers), call))
+        else:
+            self._unnumbered.append(call)
+
+    # ── the dispatcher ────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _wake(self) -> None:
+        if self.dispatcher is None and not self._flow.waiter.unwinding:
+            self.dispatcher = asyncio.Task(self._dispatch(), context=Context())
+
+    async def _dispatch(self) -> None:
+        try:
+            while await self._advance():
+                pass
+        except Exception as error:  # noqa: BLE001  a write was refused, and the attempt fails with that error
+            self._flow.waiter.set_engine_error(error)
+            self._resume_all()
+        finally:
+            self.dispatcher = None
+            self._flow.waiter.notify()
+
+    async def _advance(self) -> bool:
+        """Do the next thing that is due, and return False if nothing was."""
+        if self.reaction.is_active:
+            await self.reaction.wait_until_idle()
+            self._release_held_updates()
+        if self._abandoned and self._flow.waiter.halted is None:
+            await self._withdraw_abandoned()
+            return True
+        if not self._flow.may_continue():
+            self._resume_all()
+            return False
+        first = self._first_in_line()
+        # Results of earlier runs come before new work, or a step that has lost a race would start again in each run.
+        if first is None or not first.was_finished:
+            if self._starting:
+                return False
+            if self._unnumbered:
+                await self._number_results()
+                return True
+            self._begin_queued()
+        if first is None or first.phase is not Phase.FINISHED:
+            return False
+        self._deliver_first()
+        return True
+
+    def _first_in_line(self) -> ConcurrentCall | None:
+        while self._numbered and self._numbered[0][2].cancelled:
+            heappop(self._numbered)
+        return self._numbered[0][2] if self._numbered else None
+
+    def _deliver_first(self) -> None:
+        number, _, call = heappop(self._numbered)
+        self._is_replaying = number <= self._journal.last_loaded_result_no
+        self._journal.holds_updates = self.reaction.is_recorded = self.reaction.is_active = True
+        call.resume()
+
+    def _begin_queued(self) -> None:
+        # New work may need something that a cancelled step is still releasing.
+        if not self._cancelled:
+            for call in self._queued:
+                call.resume()
+            self._queued.clear()
+
+    def _resume_all(self) -> None:
+        """Let every call notice that the run has stopped."""
+        for call in self.callers.values():
+            call.resume()
+
+    def _release_held_updates(self) -> None:
+        """Report the logs, progress and usage of the reaction that has just ended, unless an earlier run has done so."""
+        journal = self._journal
+        if journal.holds_updates and not self._flow.waiter.finished:
+            first = self._first_in_line()
+            has_gone_further = first is not None and first.number <= journal.last_loaded_result_no
+            is_new = not self._is_replaying or any(call.is_new for call in self._queued)
+            journal.release_held_updates(new=is_new and not has_gone_further)
+        journal.holds_updates = self._is_replaying = False
+
+    async def _number_results(self) -> None:
+        """Number the results that were stored without a number, in the order in which they came about."""
+        journal = self._journal
+        calls, self._unnumbered = [call for call in self._unnumbered if not call.cancelled], []
+        if not calls:
+            return
+        # Records that the flow has not reached yet are included, because an older release has numbered none of its
+        # records, and a chain of quick steps must still overtake a slow one.
+        keys = journal.unreached.union(*(call.result for call in calls))
+        rows = [row for key in keys if (row := journal.rows[key]).state is not StepState.OPEN and not row.result_no]
+        numbered = [replace(row, result_no=journal.next_result_no()) for row in sorted(rows, key=_time_of_result)]
+        if numbered:
+            await self._flow.save_separately([journal.record(row, None, WriteMode.NUMBER) for row in numbered])
+        for call in calls:
+            self._line_up(call)
+
+    async def _withdraw_abandoned(self) -> None:
+        """Delete the waits and sleeps of cancelled calls, and cancel their child jobs unless these have started."""
+        rows, self._abandoned = self._abandoned, []
+        await self._flow.save_separately([self._journal.record(row, None, WriteMode.ABANDON) for row in rows])
+
+
+async def _capture(work: Coroutine[Any, Any, Any], outcome: CallOutcome) -> None:
+    try:
+        result = await work, None
+    except BaseException as error:  # noqa: BLE001  the branch raises it
+        result = None, error
+    if not outcome.done():
+        outcome.set_result(result)
+
+
+def _time_of_result(row: StepRow) -> tuple[int, int]:
+    """Return the sort key of a finished record. A timer counts at its due time, however late the flow has noticed it."""
+    is_timer = row.kind is StepKind.SLEEP or (row.kind is StepKind.WAIT and row.value is None)
+    return (row.due_at if is_timer else row.ended_at) or FAR_FUTURE, row.seq

@@ -1,0 +1,206 @@
+"""Test `app.around_enqueue`, the hook that carries the caller's context to a job."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextvars import ContextVar, copy_context
+from typing import Any
+
+import pytest
+
+from relet import App, AsyncFlow, Context, Enqueue, Flow, Reject, Retry, Snooze
+from relet.errors import DefinitionError, Refused, UsageError
+from relet.testing import Harness, relet_test
+
+TENANT: ContextVar[str] = ContextVar("tenant", default="nobody")
+
+
+@pytest.fixture
+def app(shared_url: str) -> Iterator[App]:
+    with App(shared_url) as made:
+        yield made
+
+
+@pytest.fixture
+def t(app: App) -> Iterator[Harness]:
+    with relet_test(app) as harness:
+        yield harness
+
+
+def carry_tenant(app: App) -> None:
+    @app.around_enqueue
+    def send(enqueue: Enqueue) -> Iterator[None]:
+        enqueue.headers["tenant"] = TENANT.get()
+        yield
+
+    @app.around_run
+    def restore(ctx: Context) -> Iterator[None]:
+        token = TENANT.set(ctx.headers.get("tenant", "nobody"))
+        try:
+            yield
+        finally:
+            TENANT.reset(token)
+
+
+def as_tenant(tenant: str, action: Callable[[], Any]) -> Any:
+    context = copy_context()
+    context.run(TENANT.set, tenant)
+    return context.run(action)
+
+
+def tenant_of(n: int = 0) -> str:
+    return f"{TENANT.get()} {n}"
+
+
+def test_headers_reach_a_worker_by_every_way_to_enqueue(app: App) -> None:
+    carry_tenant(app)
+    task = app.task(tenant_of)
+
+    def in_transaction() -> Any:
+        with app.transaction():
+            return task.enqueue()
+
+    ways: dict[str, Callable[[], Any]] = {
+        "plain": task.enqueue,
+        "async": lambda: asyncio.run(task.aenqueue()),
+        "many": lambda: app.enqueue_many([task.call(1), task.options(delay=0.01).call()])[1],
+        "name": lambda: app.enqueue_by_name(task.name, {}),
+        "transaction": in_transaction,
+    }
+    jobs = {name: as_tenant(name, enqueue) for name, enqueue in ways.items()}
+    with app.worker(poll="20ms"):
+        assert [job.result("45s") for job in jobs.values()] == [f"{name} 0" for name in ways]
+
+
+def test_headers_survive_a_retry_and_a_copy_by_another_tenant(app: App, t: Harness) -> None:
+    carry_tenant(app)
+    seen: list[str] = []
+
+    @app.task(retry=Retry(2, first=1))
+    def flaky() -> None:
+        seen.append(TENANT.get())
+        if len(seen) == 1:
+            raise OSError("down")
+
+    job = as_tenant("acme", flaky.enqueue)
+    t.play("1m")
+    as_tenant("operator", lambda: app.jobs.again(job.id))
+    t.play("1m")
+    assert seen == ["acme"] * 3
+
+
+@pytest.mark.parametrize(("options", "expected"), [({}, "first 1"), ({"debounce": "5s"}, "second 2")])
+def test_merged_job_has_the_headers_of_the_call_whose_arguments_it_keeps(
+    app: App, t: Harness, options: dict[str, Any], expected: str
+) -> None:
+    carry_tenant(app)
+    task = app.task(unique="same", **options)(tenant_of)
+    job = as_tenant("first", lambda: task.enqueue(1))
+    as_tenant("second", lambda: task.enqueue(2))
+    t.play("1m")
+    assert job.result() == expected
+
+
+def test_headers_reach_the_children_and_the_undo_of_a_flow(app: App, t: Harness) -> None:
+    carry_tenant(app)
+    seen: dict[str, str] = {}
+
+    @app.task
+    def note(what: str) -> str:
+        seen[what] = TENANT.get()
+        return "undo"
+
+    @app.task
+    def order(flow: Flow) -> None:
+        flow.step(note.call("step"), undo=note)
+        flow.run(note.call("child"), name="child")
+        flow.start(note.call("started"), name="started")
+        raise Reject("no")
+
+    as_tenant("acme", order.enqueue)
+    t.play("1m")
+    assert seen == dict.fromkeys(["step", "child", "started", "undo"], "acme")
+
+
+def test_hook_learns_which_jobs_were_created(app: App, t: Harness) -> None:
+    calls: list[list[bool]] = []
+    task = app.task(unique="{n}")(tenant_of)
+
+    @app.around_enqueue
+    def watch(enqueue: Enqueue) -> Iterator[None]:
+        yield
+        calls.append([job.created for job in enqueue.jobs if job.task == task.name])
+
+    @app.task
+    async def starter(flow: AsyncFlow) -> None:
+        await flow.start(task.call(1), name="duplicate")
+        await flow.start(task.call(3), name="new")
+        await flow.run(task.call(4), name="child")
+
+    task.options(delay="1h").enqueue(1)
+    app.enqueue_many([task.call(1), task.call(2)])
+    starter.enqueue()
+    t.play("1m")
+    assert calls == [[True], [False, True], [], [False], [True], [True]]
+
+
+def test_error_before_the_yield_enqueues_nothing(app: App) -> None:
+    @app.around_enqueue
+    def require_tenant() -> Iterator[None]:
+        raise LookupError("no tenant")
+        yield
+
+    with pytest.raises(LookupError, match="no tenant"):
+        app.task(tenant_of).enqueue()
+    assert not list(app.jobs.list())
+
+
+@pytest.mark.parametrize("error", [ValueError("late"), Snooze(1)])
+def test_error_after_the_yield_is_only_logged(app: App, error: Exception, caplog: pytest.LogCaptureFixture) -> None:
+    @app.around_enqueue
+    def late() -> Iterator[None]:
+        yield
+        raise error
+
+    job = app.task(tenant_of).enqueue()
+    assert [listed.id for listed in app.jobs.list()] == [job.id]
+    assert "failed after its `yield`" in caplog.text
+
+
+def test_hook_cannot_hide_a_refused_enqueue(app: App) -> None:
+    seen: list[Exception] = []
+
+    @app.around_enqueue
+    def swallow() -> Iterator[None]:
+        try:
+            yield
+        except Refused as error:
+            seen.append(error)
+
+    app.queues["default"].drain()
+    with pytest.raises(Refused) as raised:
+        app.task(tenant_of).enqueue()
+    assert seen == [raised.value]
+
+
+@pytest.mark.parametrize(
+    ("value", "message"), [(7, "found int"), (None, "found NoneType"), ("a\0", "NUL"), ("x" * 9000, "limit is 8,192")]
+)
+def test_invalid_header_is_refused(app: App, value: Any, message: str) -> None:
+    @app.around_enqueue
+    def send(enqueue: Enqueue) -> Iterator[None]:
+        enqueue.headers["tenant"] = value
+        yield
+
+    with pytest.raises(UsageError, match=message):
+        app.task(tenant_of).enqueue()
+    assert not list(app.jobs.list())
+
+
+def test_async_hook_is_refused() -> None:
+    async def send() -> AsyncIterator[None]:
+        yield
+
+    with pytest.raises(DefinitionError, match="Write the hook with `def`"):
+        App().around_enqueue(send)

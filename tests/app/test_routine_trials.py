@@ -1,0 +1,150 @@
+"""Test the trial runs of a routine that its default failure limit has disabled."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+from itertools import pairwise
+from typing import Any
+
+import pytest
+
+from relet import App, Context
+from relet.errors import Refused
+from relet.testing import Harness, relet_test
+
+
+class Partner:
+    """A service that fails until the test repairs it, and notes the time of each call."""
+
+    def __init__(self, app: App, **options: Any) -> None:
+        self.is_broken = True
+        self.calls: list[datetime] = []
+        self.causes: list[str] = []
+
+        @app.routine(name="sync", retry=1, **options)
+        def sync(ctx: Context) -> None:
+            assert ctx.fire is not None
+            self.calls.append(ctx.fire.at)
+            self.causes.append(ctx.fire.cause)
+            if self.is_broken:
+                raise OSError("500 Internal Server Error")
+
+        self.routine = app.routines["sync"]
+
+    def gaps(self) -> list[int]:
+        """Return the minutes between the calls."""
+        return [round((after - before) / timedelta(minutes=1)) for before, after in pairwise(self.calls)]
+
+
+@pytest.fixture
+def app(shared_url: str) -> Iterator[App]:
+    with App(shared_url) as made:
+        yield made
+
+
+def play_until_disabled(t: Harness, partner: Partner, step: str) -> None:
+    while partner.routine.status().enabled:
+        t.play(step)
+
+
+def test_trials_back_off_to_an_hour_and_a_success_resumes_the_schedule(app: App) -> None:
+    partner = Partner(app, cron="* * * * *")
+    with relet_test(app) as t:
+        t.play("200m")
+        assert partner.gaps() == [1, 1, 1, 1, 1, 2, 4, 8, 16, 32, 60, 60]
+        assert partner.causes == ["due"] * 5 + ["trial after failures"] * 8
+        status = partner.routine.status()
+        assert (status.state, status.next_trial_at) == ("disabled", partner.calls[-1] + timedelta(hours=1))
+        assert "tries again at" in " ".join(partner.routine.why())
+        partner.is_broken = False
+        t.play("1h")
+        status = partner.routine.status()
+    assert (status.state, status.consecutive_failures, status.next_trial_at) == ("idle", 0, None)
+    assert set(partner.gaps()[13:]) == {1}
+
+
+def test_daily_routine_tries_hourly_and_returns_to_its_own_time(app: App) -> None:
+    partner = Partner(app, cron="0 3 * * *")
+    with relet_test(app) as t:
+        play_until_disabled(t, partner, "50m")
+        t.play("2h")
+        partner.is_broken = False
+        t.play("1d")
+    assert partner.gaps()[4:] == [60, 60, 60, 21 * 60]
+
+
+@pytest.mark.parametrize("limit", [2, 5])
+def test_explicit_limit_disables_until_an_operator_enables(app: App, limit: int) -> None:
+    partner = Partner(app, every="1m", max_consecutive_failures=limit)
+    with relet_test(app) as t:
+        t.play("10m")
+        partner.is_broken = False
+        t.play("3h")
+        assert len(partner.calls) == limit
+        partner.routine.trigger(force=True)
+        t.play("3h")
+        assert (partner.routine.status().state, len(partner.calls)) == ("disabled", limit + 1)
+
+
+@pytest.mark.parametrize("by", ["ada", "relet"])
+def test_operator_who_disables_the_routine_ends_its_trials(app: App, by: str) -> None:
+    partner = Partner(app, every="1m")
+    with relet_test(app) as t:
+        play_until_disabled(t, partner, "30s")
+        partner.routine.disable("broken for good", by=by)
+        t.play("3h")
+    assert len(partner.calls) == 5
+
+
+def test_pause_suspends_the_trials(app: App) -> None:
+    partner = Partner(app, cron="0 3 * * *")
+    with relet_test(app) as t:
+        play_until_disabled(t, partner, "50m")
+        partner.routine.pause()
+        t.play("3h")
+        assert len(partner.calls) == 5
+        partner.routine.resume()
+        t.play("1m")
+    assert len(partner.calls) == 6
+
+
+def test_trial_waits_while_its_queue_is_closed(app: App) -> None:
+    partner = Partner(app, every="1m", queue="partners")
+    with relet_test(app) as t:
+        play_until_disabled(t, partner, "30s")
+        app.queues["partners"].drain()
+        t.play("10m")
+        assert len(partner.calls) == 5
+        app.queues["partners"].resume()
+        t.play("1m")
+    assert len(partner.calls) == 6
+
+
+def test_routine_without_a_schedule_accepts_a_trigger_again_after_the_wait(app: App) -> None:
+    partner = Partner(app)
+    with relet_test(app) as t:
+        for _ in range(5):
+            partner.routine.trigger()
+            t.play("1s")
+        with pytest.raises(Refused, match="disabled"):
+            partner.routine.trigger()
+        t.play("3h")
+        assert len(partner.calls) == 5
+        partner.is_broken = False
+        partner.routine.trigger()
+        t.play("1s")
+        assert partner.routine.status().enabled
+
+
+def test_continuous_routine_resumes_with_all_its_replicas(app: App) -> None:
+    partner = Partner(app, continuous=True, replicas=2, idle="10s")
+    with relet_test(app) as t:
+        play_until_disabled(t, partner, "1s")
+        failed = len(partner.calls)
+        t.play("150s")  # The sixth failure, that of the other replica, has doubled the wait.
+        assert len(partner.calls) == failed + 1
+        partner.is_broken = False
+        t.play("5m")
+        assert partner.routine.status().enabled
+    assert partner.calls[-1] - partner.calls[-2] == timedelta(microseconds=1)  # Both replicas were started together.

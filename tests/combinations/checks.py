@@ -1,0 +1,100 @@
+"""Check the invariants that concern all jobs together, and the explanations of `why`."""
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Iterator
+from uuid import UUID
+
+from relet import App, State
+from tests.combinations.calls import FLOWS, unique_key_of
+from tests.combinations.model import KnownJob, Model, Violation
+
+_LIMITED_TASKS = ("limited", "rated", "limited_flow")
+_NOT_BLOCKED = re.compile(
+    "Nothing is in its way|no unfinished dependencies|the limit has capacity|any live worker starts|has finished. A live"
+    "|It was due|jobs? (is|are) ahead of it in queue|No (live )?worker|not defined yet"
+)
+_NAMED_JOB = re.compile(r"([0-9a-f-]{36}) \((waiting|scheduled|ready|running|dead|succeeded|cancelled)[,)]")
+_NAMED_HEAD = re.compile(r"behind job ([0-9a-f-]{36}) \(.*?\), which is (\w+)")
+
+
+def check_exclusion(model: Model) -> None:
+    """Check that order keys, unique keys and concurrency limits admit no more jobs than they may."""
+    admitted = [job for job in model.unfinished() if job.info.state is not State.WAITING]
+    _check_at_most(1, "an order key", admitted, lambda job: None if job.left_line else job.info.order)
+    _check_at_most(1, "a unique key", admitted, lambda job: unique_key_of(job.spec))
+    with_slot = [job for job in admitted if job.info.state is not State.SCHEDULED and job.info.task in _LIMITED_TASKS]
+    _check_at_most(model.slots, "a limit's key", with_slot, lambda job: job.info.args["customer"])
+
+
+def _check_at_most(most: int, what: str, jobs: list[KnownJob], key_of: Callable[[KnownJob], Hashable]) -> None:
+    groups: dict[Hashable, list[KnownJob]] = defaultdict(list)
+    for job in jobs:
+        groups[key_of(job)].append(job)
+    for key, group in groups.items():
+        if key is not None and len(group) > most:
+            raise Violation(f"too many jobs with {what} have been admitted: {', '.join(map(str, group))}")
+
+
+def check_queue_limit(model: Model, queue: str) -> None:
+    """Check, just after a claim, that a queue with a concurrency of 1 has no other running job."""
+    running = [job for job in model.unfinished() if job.info.state is State.RUNNING and job.info.queue == queue]
+    if queue in model.queue_limits:
+        _check_at_most(1, "a limited queue", running, lambda _job: queue)
+
+
+def check_cancellations(model: Model) -> None:
+    """Check that each cancelled job had a reason to be cancelled."""
+    for job in model.known_jobs():
+        if job.info.state is State.CANCELLED and not job.may_be_cancelled:
+            if not _has_reason_for_cancellation(model, job):
+                raise Violation(f"{job.name} was cancelled without a reason: {job.info.error}")
+            job.may_be_cancelled = True
+
+
+def _has_reason_for_cancellation(model: Model, job: KnownJob) -> bool:
+    error = job.info.error or ""
+    if "expired" in error:
+        return not job.has_started and (job.may_be_merged or model.clock.now() > job.expires_at)
+    if "unique key" in error or "deadline" in error:
+        return "unique" in job.spec
+    if error.startswith("skipped: its dependency"):
+        parent_id = UUID(error.split()[3])
+        parent = model.jobs.get(parent_id)
+        has_failed = parent is None or parent.was_dead or parent.info.state is State.CANCELLED
+        return has_failed and (job.spec.get("on_dep_failure") != "run" or parent is None or job.may_be_merged)
+    return job.is_nested  # A flow that is undone cancels its child jobs.
+
+
+def check_explanations(app: App, model: Model) -> None:
+    """Check that `why` names a real obstacle for each job that an idle worker has left."""
+    for job in model.unfinished():
+        if job.info.state is not State.RUNNING:
+            text = " ".join(app.why(job.info.id))
+            for flaw in _flaws_of(text, job, model):
+                raise Violation(f"the explanation of {job} {flaw}: {text}")
+
+
+def _flaws_of(text: str, job: KnownJob, model: Model) -> Iterator[str]:
+    is_ready = job.info.state is State.READY
+    names_obstacle = re.search("is paused|is at its|customer is", text)
+    if _NOT_BLOCKED.search(text) and not names_obstacle:
+        yield "names no obstacle"
+    is_queue_paused = model.is_paused("queue", job.info.queue)
+    if re.search(r"Queue \w+ is paused", text) and not is_queue_paused:
+        yield "names a pause that has ended"
+    if is_ready and is_queue_paused and "is paused" not in text:
+        yield "omits the pause of its queue"
+    customer = job.info.args.get("customer", "")
+    if "Its customer is paused" in text and not any(
+        model.is_paused(kind, customer) for kind in ("customer", "throttle")
+    ):
+        yield "names a hold that has ended"
+    if "the limit is paused" in text and not any(model.is_paused("limit", name) for name in ("slots", "rate")):
+        yield "names a pause that has ended"
+    if re.search(r"It is due in \d+[hd]", text) and job.info.task not in FLOWS:
+        yield "names a delay that no step asked for"
+    for named, state in (*_NAMED_JOB.findall(text), *_NAMED_HEAD.findall(text)):
+        other = model.jobs.get(UUID(named))
+        if other is not None and (other.info.state != state or not (other.is_unfinished or other.is_dead)):
+            yield f"is wrong about {other}"

@@ -1,0 +1,84 @@
+"""End a sequence: remove every cause that can keep a job from running, and expect every job to end."""
+
+from relet.runtime.clock import MINUTE
+from tests.combinations.calls import CUSTOMERS, FLOWS, QUEUES
+from tests.combinations.model import KnownJob, Violation
+from tests.combinations.player import Player
+
+PATIENCE_US = 10 * MINUTE
+"""No step makes a job wait as long as this."""
+MAX_ROUNDS = 300
+
+
+def recover(play: Player) -> None:
+    """Resume everything, let the tasks succeed, and retry the dead jobs. Raises Violation if a job is left."""
+    model = play.model
+    model.is_recovering = True
+    while play.open_runs:
+        play.finish()
+    for queue in QUEUES:
+        play.app.queues[queue].resume()
+        model.pauses.pop(("queue", queue), None)
+    for customer in CUSTOMERS:
+        if any((kind, customer) in model.pauses for kind in ("customer", "throttle")) or not model.is_sequential:
+            play.resume_customer(customer)
+    for limit in ("slots", "rate"):
+        if ("limit", limit) in model.pauses or not model.is_sequential:
+            play.resume_limit(limit)
+    retried: set[str] = set()
+    for _ in range(MAX_ROUNDS):
+        if any(job.spec.get("does") == "wait" for job in model.unfinished()):
+            play.emit()
+        play.work()
+        if not (_retry_dead_jobs(play, retried) or _wait(play) or _give_up_a_flow(play)):
+            break
+    for job in model.known_jobs():
+        if job.is_unfinished or (job.is_dead and not _involves_a_flow(job)):
+            reasons = {str(job): play.app.why(job.info.id) for job in model.known_jobs() if job.is_unfinished}
+            raise Violation(f"{job} never succeeds: {job.info.error or ''} {reasons}")
+
+
+def _retry_dead_jobs(play: Player, retried: set[str]) -> bool:
+    """Retry each dead job once. Return whether any retry was accepted."""
+    before = len(retried)
+    for job in play.model.known_jobs():
+        if job.is_dead and job.name not in retried:
+            play.retry(job.name)
+            retried.update([job.name] if play.refusal is None else [])
+    return len(retried) > before
+
+
+def _wait(play: Player) -> bool:
+    """Move the clock to the next time at which something is due. Return False if nothing is due soon."""
+    clock = play.model.clock
+    if not play.model.unfinished():
+        return False
+    due = play.harness.next_due()
+    if due is None or due > clock.now() + PATIENCE_US:
+        return False
+    clock.advance(max(due - clock.now(), 0))
+    return True
+
+
+def _give_up_a_flow(play: Player) -> bool:
+    """Get a dead flow, or a dead job of a flow, out of the way of other jobs. Return False if there is none.
+
+    A retry cannot help a flow that has been undone, or whose child job was cancelled or refused.
+    """
+    if not play.model.unfinished():
+        return False
+    for job in play.model.known_jobs():
+        if job.is_dead and _involves_a_flow(job):
+            for give_up in (play.undo_flow, play.delete):
+                give_up(job.name)
+                if play.refusal is None:
+                    return True
+    for line in play.app.lines.list(blocked=True):
+        if _involves_a_flow(play.model.jobs[line.head.id]):
+            play.skip_line(line.key)
+            return True
+    return False
+
+
+def _involves_a_flow(job: KnownJob) -> bool:
+    return job.info.task in FLOWS or job.is_nested or not job.spec

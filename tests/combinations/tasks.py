@@ -1,0 +1,113 @@
+"""Declare the app under test. Each of its jobs behaves as the description of its call says."""
+
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from relet import App, Context, Flow, Limit, Reject, Retry, Snooze
+from relet.app.task import Call
+from relet.errors import NotFound
+from relet.runtime.clock import SECOND
+from tests.combinations.calls import Spec, options_of
+from tests.combinations.model import Model
+
+SLOTS = Limit("slots", concurrency=1, per="{customer}")
+RATE = Limit("rate", rate="2/10s")
+RETRY = Retry(2, "fixed", first=2)
+EVENT = "go"
+
+
+class Tasks:
+    """The tasks of one app. `model` is replaced for each sequence."""
+
+    model: Model
+
+    def __init__(self, app: App) -> None:
+        self.app = app
+
+        def job(ctx: Context, name: str, customer: str) -> str:
+            return self._run_job(ctx, name)
+
+        def flow(flow: Flow, name: str, customer: str) -> str:
+            return self._run_flow(flow, name)
+
+        def reverse(name: str) -> None: ...
+
+        self._reverse = app.task(name="reverse")(reverse)
+        for name, function, limits in (
+            ("plain", job, []),
+            ("limited", job, [SLOTS]),
+            ("rated", job, [SLOTS, RATE]),
+            ("flow", flow, []),
+            ("limited_flow", flow, [SLOTS]),
+        ):
+            app.task(name=name, retry=RETRY, limits=limits, max_crashes=2)(function)
+
+    def call_of(self, spec: Spec, siblings: dict[str, Call[Any]] | None = None) -> Call[Any]:
+        """Build the call that `spec` describes. Its parents are `siblings`, or jobs and batches that exist."""
+        siblings = siblings or {}
+        options = options_of(spec)
+        parents = options.pop("after", ())
+        if stored := [self.model.ids[name] for name in parents if name in self.model.ids]:
+            options["after"] = stored
+        if "at" in options:
+            options["at"] = datetime.fromtimestamp(self.app.clock.now() / SECOND, UTC) + timedelta(seconds=spec["at"])
+        task = self.app.tasks[spec.get("task", "plain")]
+        built = task.options(**options).call(spec["name"], spec.get("customer", "ann"))
+        return built.after(*(siblings[name] for name in parents if name in siblings))
+
+    def _run_job(self, ctx: Context, name: str) -> str:
+        self._read_parents(ctx)
+        does = self.model.behaviour_of(name)
+        if does == "overrun":
+            self.model.clock.advance(2 * SECOND)
+        if does == "snooze" and ctx.epoch == 1:
+            raise Snooze(5)
+        _fail_if_described(does, ctx)
+        return name
+
+    def _run_flow(self, flow: Flow, name: str) -> str:
+        self._read_parents(flow)
+        spec = self.model.calls[name]
+        self.model.note_calls_of_flow(spec)
+
+        def prepare() -> str:
+            return name
+
+        flow.step(prepare, undo=self._reverse)
+        for started in spec.get("starts", ()):
+            flow.start(self.call_of(started), key=started["name"])
+        match spec.get("children", []):
+            case []:
+                pass
+            case [child]:
+                flow.run(self.call_of(child))
+            case children:
+                flow.run_all({child["name"]: self.call_of(child) for child in children})
+        if spec.get("does") == "sleep":
+            flow.sleep(10)
+        if spec.get("does") == "wait":
+            flow.wait_for(EVENT)
+        _fail_if_described(self.model.behaviour_of(name), flow)
+        return name
+
+    def _read_parents(self, ctx: Context) -> None:
+        """Read what the job's parents have left, and report anything that has been removed."""
+        if not self.model.is_sequential:
+            return
+        for parent in ctx.parents:
+            try:
+                if parent.id in self.model.batches:
+                    self.app.batches[parent.id].progress()
+                elif parent.outcome == "succeeded":
+                    _ = parent.result
+            except NotFound:
+                self.model.report(
+                    f"{self.model.name_of(ctx.job_id)} ran without its parent {self.model.name_of(parent.id)}"
+                )
+
+
+def _fail_if_described(does: str, ctx: Context) -> None:
+    if does == "fail" or (does == "fail once" and ctx.attempt == 1):
+        raise RuntimeError("failed on purpose")
+    if does == "reject":
+        raise Reject("rejected on purpose")

@@ -1,0 +1,41 @@
+"""Short sequences that once broke an invariant. Leaving the block also checks that every job ends."""
+
+from tests.combinations.calls import call
+from tests.combinations.sequences import Stage
+
+
+def test_job_of_a_tenant_takes_the_slot_that_a_merge_has_freed(stage: Stage):
+    with stage.players() as (play,):
+        play.enqueue(call("first", task="limited", unique="key1"))
+        play.enqueue(call("second", task="limited", unique="key1", rerun=True, fair_by="{customer}"))
+        play.work()
+
+        assert [job.info.result for job in play.model.known_jobs()] == ["second"]
+
+
+def test_harness_advances_a_line_whose_head_was_replaced(stage: Stage):
+    with stage.players() as (play,):
+        play.enqueue(call("head", unique="key1", order="line1"), call("next", order="line1"))
+        play.enqueue(call("replacement", unique="key1", on_conflict="replace"))
+        play.work()
+
+        assert play.model.unfinished() == []
+
+
+def test_harness_resolves_the_parents_of_a_new_head(stage: Stage):
+    with stage.players() as (play,):
+        play.enqueue(call("parent"))
+        play.cancel("parent")
+        play.enqueue(call("child", order="line1", after=["parent"]), tx="app")
+        play.work()
+
+        assert play.model.unfinished() == []
+
+
+def test_job_keeps_its_new_slot_when_a_merge_changes_its_limit_key(stage: Stage):
+    with stage.players() as (play,):
+        play.enqueue(call("first", task="limited", unique="key1"))
+        play.enqueue(call("merged", task="limited", customer="bob", unique="key1", rerun=True))
+        play.enqueue(call("other", task="limited", customer="bob"))
+
+        assert [job.info.state for job in play.model.known_jobs()] == ["ready", "waiting"]

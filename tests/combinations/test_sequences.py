@@ -1,0 +1,52 @@
+"""Random sequences keep all invariants, and use every feature. `make soak` runs many more of them."""
+
+from typing import get_args
+
+import pytest
+
+from relet.app.options import CallOptions, TaskOptions
+from relet.operations.bulk_changes import BulkKindName
+from tests.combinations.calls import OPTIONS
+from tests.combinations.generate import ALWAYS, BULK_VERBS, SOMETIMES
+from tests.combinations.player import STEPS
+from tests.combinations.sequences import Stage
+from tests.support.tiers import SCALE
+
+DECLARED_BY_TASKS = {"retry", "limits", "max_crashes"}
+LEFT_OUT = {
+    "searchable": "It changes only how a job is found.",
+    "executor": "The harness runs every job in the calling thread.",
+    "memory": "It needs a child process.",
+    "cpu": "It needs a child process.",
+    "breaker": "Breakers are applied by the consumer of a real worker, which the harness does not have.",
+}
+
+
+def test_every_option_takes_part():
+    """If this fails for a new option, add it to `calls.OPTIONS`, and add its promise to the model."""
+    assert CallOptions.__annotations__.keys() == {*OPTIONS, "tx"}
+    assert TaskOptions.__annotations__.keys() - OPTIONS.keys() == {*DECLARED_BY_TASKS, *LEFT_OUT}
+
+
+def test_every_step_and_bulk_action_can_be_drawn():
+    assert {*ALWAYS, *SOMETIMES} == set(STEPS)
+    assert set(get_args(BulkKindName)) == BULK_VERBS.keys()
+
+
+def test_sequences_on_sqlite(sqlite_stage: Stage):
+    for seed in range(20):
+        sqlite_stage.run(seed)
+
+    assert {*OPTIONS, "tx"} - (+sqlite_stage.effects).keys() == set()
+
+
+def test_sequences_on_postgres(postgres_stage: Stage):
+    for seed in range(3):
+        postgres_stage.run(seed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", range(100, 100 + 20 * SCALE, 10))
+def test_more_sequences(stage: Stage, first: int):
+    for seed in range(first, first + 10):
+        stage.run(seed)

@@ -1,0 +1,94 @@
+"""A test harness on a test bed, which can keep several jobs running and does the remaining maintenance of a worker."""
+
+from typing import NamedTuple
+from uuid import UUID
+
+from relet import App
+from relet.clock import ManualClock
+from relet.job.job import Claim
+from relet.job.outcome import Outcome
+from relet.job.settlement import SettleAnswer
+from relet.maintain.tasks import BATCH
+from relet.records import JobInfo
+from relet.runtime.clock import DAY
+from relet.store.port.page import FIRST_ID
+from relet.store.port.rows import JobFilter, JobRow
+from relet.testing.harness import Harness
+from relet.testing.manual_worker import ManualWorker
+from relet.work.runs.run import Run
+from tests.combinations.model import Violation
+from tests.store.beds import Bed
+
+
+class OpenRun(NamedTuple):
+    """A run whose function has returned, but whose outcome is not stored yet. The store shows its job as running."""
+
+    worker: ManualWorker
+    run: Run
+    outcome: Outcome
+
+    @property
+    def job_id(self) -> UUID:
+        return UUID(bytes=self.run.claim.job_id)
+
+    def settle(self) -> SettleAnswer:
+        return self.worker.settle(self.run, self.outcome)
+
+
+class SteppedHarness(Harness):
+    """A harness whose jobs are claimed, run and settled in separate steps."""
+
+    def __init__(self, app: App, bed: Bed, clock: ManualClock) -> None:
+        self._bed = bed
+        self._records: dict[JobRow, JobInfo] = {}
+        super().__init__(app, offers=("region=eu",), clock=clock)
+
+    def _new_store(self) -> str:
+        return self._bed.url
+
+    def _new_worker(self, lease_us: int) -> ManualWorker:
+        """Give the worker a lease that outlasts the sequence, so that only a crash ends it."""
+        return super()._new_worker(1_000 * DAY)
+
+    def _keep_alive(self) -> None:
+        pass
+
+    def list_jobs(self) -> list[JobInfo]:
+        """Return the same as `app.jobs.list()`, but build a record only for a job that has changed."""
+        rows = self._store.insights.jobs(JobFilter(limit=BATCH))
+        self._records = {row: self._records.get(row) or JobInfo.of(row) for row in rows}
+        return list(self._records.values())
+
+    def maintain(self) -> None:
+        self._run_maintenance()
+
+    def claim(self) -> Claim | None:
+        return self._worker.claim(list(self.app.tasks))
+
+    def run(self, claim: Claim) -> OpenRun:
+        return OpenRun(self._worker, *self._worker.run(claim))
+
+    def next_due(self) -> int | None:
+        return self._next_due()
+
+    def lose_worker(self) -> None:
+        """Requeue the jobs of the worker as after a crash, and start another worker."""
+        self._store.reclaim(self._worker.session_id, "its process was killed")
+        self._worker = self._new_worker(0)
+
+    def prune(self) -> None:
+        """Remove all that has ended and is not needed, as if the retention period were zero."""
+        self._store.prune(0, 0, BATCH)
+
+    def check_nothing_to_repair(self) -> None:
+        """Run the repair sweep over all jobs, batches and slots. Raises Violation if it repairs any."""
+        repaired = [
+            *self._store.verify_waiting(FIRST_ID, BATCH).repaired,
+            *self._store.verify_slots(FIRST_ID, BATCH).repaired,
+        ]
+        after: bytes | None = FIRST_ID
+        while after is not None:
+            batches, after = self._store.verify_batch(after)
+            repaired += batches
+        if repaired:
+            raise Violation(f"the repair sweep has repaired {UUID(bytes=repaired[0])}")

@@ -1,0 +1,159 @@
+"""Stored arguments with a parameter or field that the code does not have are recognized at any depth."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NotRequired, TypedDict, TypeVar
+
+import attrs
+import msgspec
+import pydantic
+import pytest
+
+from relet.errors import PayloadError
+from tests.job.test_exact_values import taking
+
+T = TypeVar("T")
+
+
+@dataclass
+class Data:
+    a: int
+    child: Data | None = None
+
+
+class Struct(msgspec.Struct, tag=True, rename={"a": "A"}):
+    a: int
+
+
+class OtherStruct(msgspec.Struct, tag=True):
+    new: int
+
+
+class Array(msgspec.Struct, array_like=True):
+    a: int
+
+
+class Pair(NamedTuple):
+    a: int
+
+
+@attrs.define
+class Attrs:
+    a: int
+
+    @cached_property
+    def double(self) -> int:
+        return 2 * self.a
+
+
+class Typed(TypedDict):
+    data: NotRequired[Data]
+
+
+@dataclass
+class Box(Generic[T]):
+    item: T
+
+
+class Cat(pydantic.BaseModel):
+    kind: Literal["cat"]
+
+
+class Dog(pydantic.BaseModel):
+    kind: Literal["dog"]
+    new: int = 0
+
+
+class Model(pydantic.BaseModel):
+    a: int = pydantic.Field(0, alias="A")
+    data: list[Data] = []
+    pet: Cat | Dog | None = None
+
+    @pydantic.computed_field
+    @property
+    def double(self) -> int:
+        return 2 * self.a
+
+
+class Closed(pydantic.BaseModel, extra="forbid"): ...
+
+
+class Open(pydantic.BaseModel, extra="allow"): ...
+
+
+class Ignoring(pydantic.BaseModel, extra="ignore"): ...
+
+
+class Migrating(pydantic.BaseModel):
+    name: str = ""
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def _rename(cls, given: dict[str, Any]) -> dict[str, Any]:
+        return {"name": given["title"]} if "title" in given else given
+
+
+@pytest.mark.parametrize(
+    ("hint", "stored", "path"),
+    [
+        (Data, {"a": 1, "new": 1}, ".new"),
+        (Data, {"renamed": 1}, ".renamed"),
+        (Data | None, {"a": 1, "child": {"a": 1, "child": {"a": 1, "new": None}}}, ".child.child.new"),
+        (Mapping[str, Sequence[Data]], {"k": [{"a": 1}, {"a": 1, "new": 1}]}, ".k[1].new"),
+        (tuple[int, Annotated[Data, "doc"]], [1, {"a": 1, "new": 1}], "[1].new"),
+        (Struct | OtherStruct, {"type": "Struct", "A": 1, "new": 1}, ".new"),
+        (Array, [1, 2], "[1]"),
+        (Pair, [1, 2], "[1]"),
+        (Attrs, {"a": 1, "new": 1}, ".new"),
+        (Typed, {"new": 1}, ".new"),
+        (Typed, {"data": {"a": 1, "new": 1}}, ".data.new"),
+        (Box[list[Data]], {"item": [{"a": 1, "new": 1}]}, ".item[0].new"),
+        (Model, {"A": 1, "new": 1}, ".new"),
+        (Model, {"data": [{"a": 1, "new": 1}]}, ".data[0].new"),
+        (Model, {"pet": {"kind": "cat", "new": 1}}, ".pet.new"),
+        (pydantic.RootModel[list[Data]], [{"a": 1, "new": 1}], "[0].new"),
+        (Closed, {"new": 1}, ".new"),
+        (Migrating, {"title": "a", "new": 1}, ".new"),
+    ],
+)
+def test_unknown_field_is_found_and_never_dropped(hint: Any, stored: Any, path: str) -> None:
+    codec = taking(hint)
+    text = json.dumps({"value": stored})
+    assert codec.unknown_argument(text) == f"value{path}"
+    with pytest.raises(PayloadError, match="has no such field"):
+        codec.decode_args(text)
+    with pytest.raises(PayloadError, match=r"has no such field\. Nothing was written"):
+        codec.encode_named({"value": stored})
+
+
+@pytest.mark.parametrize(
+    ("hint", "stored"),
+    [
+        (Struct | OtherStruct, {"type": "OtherStruct", "new": 1}),
+        (Attrs, {"a": 1, "double": 2}),
+        (Box[Any], {"item": {"new": 1}}),
+        (Model, {"A": 1, "double": 2, "pet": {"kind": "dog", "new": 1}}),
+        (Open, {"new": 1}),
+        (Ignoring, {"new": 1}),
+        (Migrating, {"title": "a"}),
+    ],
+)
+def test_key_that_the_class_handles_is_not_unknown(hint: Any, stored: Any) -> None:
+    codec = taking(hint)
+    assert codec.unknown_argument(json.dumps({"value": stored})) == ""
+    assert codec.decode_args(codec.encode_named({"value": stored}))
+
+
+def test_unknown_parameter_is_found_behind_an_invalid_argument() -> None:
+    assert taking(int).unknown_argument('{"value": "x", "new": 1}') == "new"
+    assert taking(int).unknown_argument('{"value": "x"}') == ""
+
+
+def test_result_key_is_unknown_only_if_the_code_that_returned_it_had_that_field() -> None:
+    codec = taking(Cat)
+    assert codec.unknown_result_field('{"kind":"cat","new":1}') == "new"
+    assert codec.unknown_result_field(codec.encode_result({"kind": "cat", "new": 1})) == ""

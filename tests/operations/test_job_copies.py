@@ -1,0 +1,193 @@
+"""What the copy of a job keeps, by every way of copying, and what the undo of a bulk action restores."""
+
+from collections.abc import Callable
+from uuid import UUID
+
+import pytest
+from msgspec.structs import fields
+
+from relet import App, Reject
+from relet.errors import Refused
+from relet.job.job import Options
+from relet.operations import bulk, bulk_changes, bulk_steps
+from relet.operations.job_copy import NOT_COPIED
+from relet.testing import Harness
+
+pytestmark = pytest.mark.usefixtures("t")
+
+WAYS: dict[str, Callable[[App, UUID], object]] = {
+    "again": lambda app, job_id: app.jobs.again(job_id),
+    "patched": lambda app, job_id: app.jobs.again(job_id, patch={"n": 2}),
+    "again_all": lambda app, _: app.jobs.again_all(task="export"),
+    "bulk again": lambda app, _: app.bulk.start("again", task="export"),
+    "undo": lambda app, _: app.bulk.undo(app.bulk.list()[0].id),
+}
+
+
+@pytest.fixture
+def app() -> App:
+    return App("sqlite:///:memory:")
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_copy_keeps_the_options_of_the_call(app: App, way: str):
+    @app.task(name="export")
+    def export(n: int) -> None: ...
+
+    job = export.options(order="a:7", fair_by="acme", tags={"k": "v"}, requires={"region": "eu"}, queue="q").enqueue(1)
+    app.bulk.start("cancel", task="export")
+
+    WAYS[way](app, job.id)
+
+    (copy,) = app.jobs.list(pending=True, tenant="acme")
+    assert (copy.order, copy.tags, copy.needs, copy.queue) == ("a:7", {"k": "v"}, ["region=eu"], "q")
+
+
+def test_options_that_a_copy_drops_are_reset_to_their_defaults():
+    assert {field.name: field.default for field in fields(Options) if field.name in NOT_COPIED} == NOT_COPIED
+
+
+def test_copy_with_new_arguments_gets_the_keys_of_those_arguments(app: App):
+    @app.task(name="sync", unique="sync:{shop}", fair_by="{shop}")
+    def sync(shop: str) -> None: ...
+
+    old = sync.enqueue("a")
+    copy = app.jobs.again(old.id, patch={"shop": "b"})
+
+    assert [job.id for job in app.jobs.list(tenant="b")] == [copy.id]
+    assert (sync.enqueue("a"), sync.enqueue("b")) == (old, copy)
+
+
+@pytest.mark.parametrize("verb", ["cancel", "snooze"])
+@pytest.mark.parametrize("declared", [True, False], ids=["task's expiry", "call's expiry"])
+@pytest.mark.parametrize(("age", "runs"), [("50s", 1), ("70s", 0)])
+def test_undo_restores_the_first_expiry(app: App, t: Harness, verb: str, declared: bool, age: str, runs: int):
+    sent: list[int] = []
+    send = app.task(name="send", expires="1m" if declared else None)(lambda: sent.append(1))
+    (send if declared else send.options(expires="1m")).enqueue()
+    action = (
+        app.bulk.start("cancel", task="send") if verb == "cancel" else app.bulk.start("snooze", due="1h", task="send")
+    )
+    t.advance(age)
+
+    assert app.bulk.undo(action.id).undone == 1
+    t.run_until_idle()
+
+    assert (len(sent), app.jobs.list(pending=True)) == (runs, [])
+
+
+def test_restored_job_that_had_started_does_not_expire(app: App, t: Harness):
+    runs: list[int] = []
+
+    @app.task(name="send", expires="1m")
+    def send() -> None:
+        runs.append(1)
+        if len(runs) == 1:
+            raise OSError("once")
+
+    send.enqueue()
+    t.run_until_idle()
+    action = app.bulk.start("cancel", task="send")
+    t.advance("1h")
+    app.bulk.undo(action.id)
+    t.run_until_idle()
+
+    assert len(runs) == 2
+
+
+@pytest.mark.parametrize(("overlap", "restored"), [("skip", 0), ("queue", 0), ("allow", 1)])
+def test_undo_restores_a_scheduled_run_only_if_runs_may_overlap(app: App, t: Harness, overlap: str, restored: int):
+    report = app.task(name="report")(lambda: None)
+    app.schedules.upsert("hourly", report.call(), every="1h", overlap=overlap)
+    assert t.fire() == ["hourly"]
+
+    action = app.bulk.undo(app.bulk.start("cancel", task="report").id)
+
+    assert (action.undone, action.kept) == (restored, 1 - restored)
+
+
+def test_undo_into_a_closed_queue_is_refused_and_works_later(app: App):
+    app.task(name="send")(lambda: None).enqueue()
+    action = app.bulk.start("cancel", task="send")
+    app.queues["default"].close()
+
+    with pytest.raises(Refused, match="relet queues resume default"):
+        app.bulk.undo(action.id)
+    app.queues["default"].resume()
+
+    assert app.bulk.undo(action.id).undone == 1
+
+
+def test_undo_that_meets_a_closed_queue_midway_stops_and_can_be_repeated(app: App, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(bulk, "BATCH_SIZE", 1)
+    for queue in ("open", "closed", "open"):
+        app.enqueue_by_name("send", {}, queue=queue)
+    action = app.bulk.start("cancel", task="send")
+    app.queues["closed"].close()
+
+    stopped = app.bulk.undo(action.id)
+    assert (stopped.state, stopped.undone, stopped.kept, stopped.undoable) == ("stopped", 1, 0, True)
+    assert "was closed" in app.bulk.jobs(action.id)[0].why
+    app.queues["closed"].resume()
+
+    assert (app.bulk.undo(action.id).undone, len(app.jobs.list(pending=True))) == (3, 3)
+
+
+@pytest.mark.parametrize("tie", ["order", "after"])
+def test_bulk_cancel_does_not_start_the_jobs_that_wait_for_a_cancelled_one(
+    app: App, t: Harness, tie: str, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(bulk_steps, "STEP_SIZE", 2)
+    book = app.task(name="book", order="account" if tie == "order" else None)(lambda: None)
+    last = book.options(delay="1h").enqueue()
+    for _ in range(6):
+        last = (book if tie == "order" else book.options(after=last, on_dep_failure="run")).enqueue()
+    request = bulk_changes.BulkRequest("cancel", bulk_changes.JobQuery(task="book"))
+    action_id = app.ids.job()
+    with app.shared.use() as store:
+        store.begin_bulk(action_id, bulk_steps._json(request), "ann")
+
+    for _ in range(20):
+        with app.shared.use() as store:
+            bulk_steps.step(store, action_id, app.ids)
+        assert t.run_until_idle() == 0
+
+    assert (app.bulk.list()[0].state, app.bulk.list()[0].done) == ("done", 7)
+
+
+@pytest.mark.parametrize("action", ["retry", "again", "prioritize"])
+def test_action_on_many_jobs_keeps_their_order(app: App, t: Harness, action: str):
+    seen: list[int] = []
+
+    @app.task(name="send")
+    def send(n: int) -> None:
+        seen.append(n)
+        if action == "retry":
+            raise Reject
+
+    app.enqueue_many(send.call(n) for n in range(4))
+    if action == "prioritize":
+        app.jobs.prioritize_all("high", task="send")
+    else:
+        t.run_until_idle()
+        seen.clear()
+        (app.jobs.retry_all if action == "retry" else app.jobs.again_all)(task="send")
+    t.run_until_idle()
+
+    assert seen == [0, 1, 2, 3]
+
+
+def test_undoing_a_bulk_resolve_keeps_a_dead_letter_that_has_run_again(app: App, t: Harness):
+    @app.task(name="send")
+    def send() -> None:
+        raise Reject
+
+    job = send.enqueue()
+    t.run_until_idle()
+    action = app.bulk.start("resolve", task="send")
+    app.dead.retry(job.id)
+    t.run_until_idle()
+    app.dead.resolve(job.id)
+
+    assert app.bulk.undo(action.id).kept == 1
+    assert app.dead.get(job.id).resolved

@@ -1,0 +1,95 @@
+"""Pruning and explicit deletions keep the same jobs and batches: those that an unfinished job still needs."""
+
+from collections.abc import Callable
+from contextlib import suppress
+
+import pytest
+
+from relet.clock import DAY
+from relet.errors import Refused
+from relet.job.ids import id_text
+from relet.job.job import After, NewBatch, Options, ParentEnd
+from relet.store.port.store import Store
+from tests.store.beds import Bed
+from tests.store.helpers import IDS, Worker, new, put, put_new
+
+Delete = Callable[[bytes], bool]
+
+
+@pytest.fixture(params=["prune", "delete"])
+def deletes(request: pytest.FixtureRequest, bed: Bed, store: Store) -> Delete:
+    """Provide a function that tries to delete a job in one of the two ways, and returns whether the job is gone."""
+
+    def delete(job_id: bytes) -> bool:
+        if request.param == "prune":
+            store.resolve_dead(job_id, True, "ann", "")
+            bed.advance(9 * DAY)
+            store.prune(DAY, DAY, 100)
+        else:
+            with suppress(Refused):
+                _ = store.delete_dead(job_id) or store.delete_job(job_id)
+        return store.insights.job(job_id) is None
+
+    return delete
+
+
+def worker_of(store: Store, task: str = "t") -> Worker:
+    return Worker(store, tasks=(task,), lease_us=100 * DAY)
+
+
+@pytest.mark.parametrize("state", ["waiting", "scheduled", "running", "dead"])
+def test_parent_stays_until_its_child_has_finished(store: Store, deletes: Delete, state: str):
+    parent, worker, child_worker = put_new(store), worker_of(store), worker_of(store, "child")
+    options = Options(gates=(("undeclared", "", 1),) if state == "waiting" else ())
+    delay_us = 99 * DAY if state == "scheduled" else 0
+    child = put_new(store, "child", after=(After(parent),), options=options, delay_us=delay_us)
+    worker.end(worker.take())
+    if state in ("running", "dead"):
+        claim = child_worker.take()
+        assert not deletes(parent)
+        child_worker.bury(claim) if state == "dead" else child_worker.fail(claim)
+
+    assert not deletes(parent)
+    store.delete_dead(child) if state == "dead" else store.cancel(child, "", "ann", 0)
+    assert deletes(parent)
+
+
+def test_dead_parent_stays_for_a_child_that_runs_after_any_outcome(store: Store, deletes: Delete):
+    parent, worker = put_new(store), worker_of(store)
+    put_new(store, after=(After(parent, ParentEnd.END),))
+    worker.bury(worker.take())
+
+    assert not deletes(parent)
+    worker.end(worker.take())
+    assert deletes(parent)
+
+
+def test_batch_and_its_jobs_stay_while_its_callback_is_dead(store: Store, deletes: Delete):
+    batch, worker = NewBatch(IDS.job()), worker_of(store)
+    member, callback = new(options=Options(batch=batch.id.hex())), new(after=(After(batch.id, ParentEnd.END),))
+    store.enqueue([member, callback], [batch])
+    worker.end(worker.take())
+    worker.bury(worker.take())
+
+    assert not deletes(member.id)
+    assert store.insights.members(batch.id) == [member.id]
+    store.delete_dead(callback.id)
+    assert deletes(member.id)
+
+
+def test_next_run_does_not_keep_the_previous_run(store: Store, deletes: Delete):
+    first, worker = put_new(store, unique="k"), worker_of(store)
+    claim = worker.take()
+    put(store, new(unique="k", rerun=True))
+    worker.end(claim)
+
+    assert deletes(first)
+
+
+def test_refusal_names_the_job_that_needs_the_parent(store: Store):
+    parent, worker = put_new(store), worker_of(store)
+    child = put_new(store, after=(After(parent),))
+    worker.end(worker.take())
+
+    with pytest.raises(Refused, match=f"still needed by job {id_text(child)}"):
+        store.delete_job(parent)

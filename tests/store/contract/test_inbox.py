@@ -1,0 +1,165 @@
+"""Test that the rows of the inbox become jobs or dead letters, once each."""
+
+import json
+from datetime import date
+
+import pytest
+
+from relet import App
+from relet.app.inbox import InboxJobs
+from relet.job.state import State
+from relet.runtime.clock import MINUTE, SECOND
+from relet.store.port.pending_work import PendingWork
+from relet.store.port.rows import DeadFilter, JobFilter
+from tests.store.beds import PostgresBed
+from tests.store.helpers import IDS, Worker
+
+app = App("sqlite:///:memory:")
+
+
+@app.task(name="ship", queue="shipping", priority=7, unique="order:{order}")
+def ship(order: int, day: date | None = None) -> None: ...
+
+
+@app.task(name="note")
+def note(n: int = 0) -> None: ...
+
+
+@app.task(name="book", order="account:{account}")
+def book(account: int, n: int) -> None: ...
+
+
+def insert(bed, task, *rows):
+    """Insert one row for each pair of arguments and options. Each is text, a value to encode as JSON, or None."""
+
+    def literal(value):
+        return "null" if value is None else f"'{value if isinstance(value, str) else json.dumps(value)}'"
+
+    values = ", ".join(f"('{task}', {literal(args)}, {literal(options)})" for args, options in rows)
+    bed.rows(f"insert into relet.inbox (task, args, options) values {values}")
+
+
+def process(store, *tasks, limit=100):
+    return store.process_inbox(InboxJobs({name: app.tasks[name] for name in tasks or app.tasks}, IDS), limit)
+
+
+def jobs(store, state=None):
+    return store.insights.jobs(JobFilter(state=state))[::-1]
+
+
+def is_pending(store, *tasks):
+    return PendingWork.INBOX in store.pending_work(SECOND, SECOND, None, tasks or list(app.tasks))
+
+
+def test_row_becomes_one_job_with_the_queue_priority_and_key_of_its_task(store, other, bed):
+    assert not is_pending(store)
+    insert(bed, "ship", ({"order": 1, "day": "2026-03-01"}, None), ({"order": 1}, None))
+    assert is_pending(store)
+
+    assert process(store).rows == 2
+
+    assert process(other).rows == 0
+    assert not is_pending(store)
+    (job,) = jobs(store)
+    assert (job.task, job.queue, job.priority, job.state) == ("ship", "shipping", 7, State.READY)
+    assert ship.codec.arguments(job.args) == {"order": 1, "day": date(2026, 3, 1)}
+
+
+def test_options_of_a_row_apply(store, bed):
+    insert(bed, "note", (None, {"queue": "later", "delay": "5m", "unique": "k", "rerun": 1}))
+
+    process(store)
+
+    (job,) = jobs(store)
+    assert (job.queue, job.state, job.run_at) == ("later", State.SCHEDULED, store.now() + 5 * MINUTE)
+
+
+def test_rows_of_unknown_tasks_wait_and_block_no_others(store, other, bed):
+    insert(bed, "ship", *[({"order": n}, None) for n in range(3)])
+    insert(bed, "note", (None, None))
+
+    assert process(store, "note", limit=2).rows == 1
+
+    assert not is_pending(store, "note")
+    assert [group[:3] for group in store.insights.inbox(10)] == [("ship", "", 3)]
+    assert process(other, "ship").rows == 3
+
+
+def test_rows_of_a_closed_queue_wait_in_order_and_block_no_others(store, bed):
+    store.close_queue("closed", "ann", "")
+    insert(bed, "note", *[({"n": n}, {"queue": "closed"}) for n in range(3)], ({"n": 9}, None))
+
+    assert [process(store, limit=2).rows for _ in range(3)] == [2, 2, 0]
+
+    assert not is_pending(store)
+    assert [group[:3] for group in store.insights.inbox(10)] == [("note", "closed", 3)]
+    store.resume_queue("closed")
+    assert is_pending(store)
+    insert(bed, "note", ({"n": 3}, {"queue": "closed"}))
+    assert [process(store, limit=2).rows for _ in range(3)] == [2, 2, 0]
+    assert [json.loads(job.args)["n"] for job in jobs(store)] == [9, 0, 1, 2, 3]
+
+
+def test_jobs_with_an_order_key_run_in_the_order_of_their_rows(store, bed):
+    insert(bed, "book", *[({"account": 1, "n": n}, None) for n in range(5)])
+    while process(store, limit=2).rows:
+        store.resolve_dependencies(10)
+
+    worker = Worker(store, tasks=("book",))
+    for n in range(5):
+        (job,) = jobs(store, State.READY)
+        assert json.loads(job.args)["n"] == n
+        worker.end(worker.take())
+
+
+INVALID = {
+    "not JSON": ("{order: 2}", None, "the column args: it is not valid JSON"),
+    "an array": ([2], None, "the column args must be a JSON object"),
+    "a wrong type": ({"order": "two"}, None, "at order"),
+    "a missing argument": ({}, None, "order"),
+    "an unknown option": ({"order": 2}, {"dealy": "1m"}, "Did you mean 'delay'?"),
+    "an invalid option": ({"order": 2}, {"delay": "soon"}, "soon"),
+    "an option of a wrong type": ({"order": 2}, {"tags": 5}, "tags"),
+    "a missing parent": ({"order": 2}, {"after": ["01900000-0000-7000-8000-000000000000"]}, "no job or batch"),
+    "a taken key": ({"order": 1}, {"on_conflict": "raise"}, "order:1"),
+}
+
+
+@pytest.mark.parametrize("kind", INVALID)
+def test_invalid_row_becomes_a_dead_letter_between_valid_rows(store, bed, kind):
+    args, options, error = INVALID[kind]
+    insert(bed, "ship", ({"order": 1}, None), (args, options), ({"order": 3}, None))
+
+    assert len(process(store).rejections) == 1
+
+    assert [json.loads(job.args)["order"] for job in jobs(store, State.READY)] == [1, 3]
+    (dead,) = store.insights.dead(DeadFilter())
+    assert (dead.task, dead.queue, dead.reason) == ("ship", "shipping", "rejected")
+    assert error in dead.error
+    assert store.insights.inbox(10) == []
+
+
+def test_dead_letter_keeps_the_row_and_can_be_retried(store, bed):
+    insert(bed, "book", ("{oops", None), ({"account": 1, "n": 2}, {"dealy": "1m"}))
+    process(store)
+    unreadable, misspelled = jobs(store, State.DEAD)
+    assert json.loads(unreadable.args) == {"unreadable_args": "{oops"}
+    assert '{"dealy": "1m"}' in store.insights.dead(DeadFilter())[0].stack
+
+    assert store.retry_dead(misspelled.id, None, "ann")
+
+    store.resolve_dependencies(10)
+    assert [job.id for job in jobs(store, State.READY)] == [misspelled.id]
+    assert [line.key for line in store.insights.lines(limit=5)] == ["account:1"]
+
+
+def test_blobs_and_invalid_text_on_sqlite(store, bed):
+    if isinstance(bed, PostgresBed):
+        pytest.skip("PostgreSQL checks text when it is inserted.")
+    rows = """('note', cast('{"n": 1}' as blob)), ('note', cast(x'7bff007d' as text)), (cast(x'ff' as text), null)"""
+    bed.rows(f"insert into relet.inbox (task, args) values {rows}")
+
+    process(store)
+
+    assert [job.state for job in jobs(store)] == [State.READY, State.DEAD]
+    assert [group.task for group in store.insights.inbox(10)] == ["\ufffd"]

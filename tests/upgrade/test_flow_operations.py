@@ -1,0 +1,54 @@
+"""Flows are skipped and retried from a step while workers of the previous release share the store."""
+
+from pathlib import Path
+
+import pytest
+
+from relet import App
+from tests.support.waiting import until
+from tests.upgrade.sources import sources_of
+from tests.upgrade.test_side_by_side import MixedDeployment, deployment
+
+__all__ = ["deployment"]
+
+pytestmark = pytest.mark.system  # The earlier release comes from git.
+
+FLOWS = """
+import relet
+from relet import App, Flow
+
+app = App()
+
+@app.task(name="export", retry=1)
+def export(flow: Flow) -> str:
+    flow.sleep("30d")
+    key = flow.step(lambda: relet.current().idempotency_key, name="link")
+    assert flow.wait_for("checked", str) == "good"
+    return key
+
+@app.task(name="ping")
+def ping() -> None: ...
+"""
+
+
+def test_old_worker_obeys_a_skip_and_leaves_a_reset_flow_to_new_workers(deployment: MixedDeployment, tmp_path: Path):
+    old = sources_of("2ea93a75", tmp_path) or pytest.skip("this clone has no history down to that release")
+    new = Path(__file__).parents[2] / "src"
+    (tmp_path / "shop.py").write_text(FLOWS)
+    assert deployment.start(new, "migrate", "-m", "relet", "migrate").wait(60) == 0
+    deployment.worker(old, "old")
+    with App(deployment.url) as app:
+        job = app.enqueue_by_name("export", {})
+        until(lambda: job.state == "scheduled")
+        app.emit("checked", "bad")
+        app.flows.skip(job.id, "sleep")
+        until(lambda: job.state == "dead")
+        old_key = app.flows.show(job.id).steps[1].result
+
+        app.dead.retry_from(job.id, "link")
+        app.enqueue_by_name("ping", {}).result(60)
+        assert job.state == "ready"
+        deployment.worker(new, "new")
+        until(lambda: job.state == "scheduled")
+        assert deployment.start(old, "emit", "-c", "from shop import app; app.emit('checked', 'good')").wait(60) == 0
+        assert job.result(60) != old_key

@@ -1,0 +1,235 @@
+"""Test `flow.each`, `flow.first`, `flow.again` and `share_events`."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from relet import App, AsyncFlow, Context, Flow, Job, Reject, Task
+from relet.clock import DAY
+from relet.job.requirements import CURRENT_FLOWS
+from relet.settings import Settings
+from relet.testing import Harness
+from relet.work.flows.check import check
+from tests.store.beds import Bed
+from tests.work.flows.conftest import BedHarness, one_engine
+from tests.work.flows.queries import row, steps
+
+pytestmark = pytest.mark.slow
+
+
+def log_of(job: Job[Any]) -> str:
+    return "\n".join(line.message for line in job.logs)
+
+
+@pytest.fixture(params=["plain", "async"])
+def chat(app: App, request: pytest.FixtureRequest) -> Task[[list[str]], list[str]]:
+    """A flow that collects messages, and starts a new round after every second one."""
+
+    def plain(flow: Flow, seen: list[str]) -> list[str]:
+        for turn, text in flow.each("message", str, idle="1h"):
+            seen = [*seen, turn.step(text.upper)]
+            if len(seen) % 2 == 0:
+                flow.again(seen)
+        return seen
+
+    async def concurrent(flow: AsyncFlow, seen: list[str]) -> list[str]:
+        async for turn, text in flow.each("message", str, idle="1h"):
+            seen = [*seen, await turn.step(text.upper)]
+            if len(seen) % 2 == 0:
+                await flow.again(seen)
+        return seen
+
+    return app.task(plain) if request.param == "plain" else app.task(concurrent)
+
+
+def test_mailbox_yields_each_valid_event_once_across_rounds_and_pruning(app: App, t: Harness, bed: Bed, chat: Any):
+    app.emit("message", "too early")
+    job = chat.enqueue([])
+    for value in ("a", 7, *"bcdefg"):
+        app.emit("message", value)
+    t.advance("1m")
+    t.run_at_most({chat: 3})
+    bed.open().prune_events(0, 100)
+    t.play("1m")
+    assert "relet flows emit message VALUE" in " ".join(app.why(job.id))
+    assert CURRENT_FLOWS in (row(app, job).needs or "")
+    assert app.emit("message", "h") == 1
+    t.play("2h")
+    assert job.result(0) == list("ABCDEFGH")
+    assert "The value of event 'message'" in log_of(job)
+    assert bed.rows("select distinct round from relet.step order by 1") == [(0,), (4,), (5,)]
+
+
+def test_mailbox_and_again_survive_a_crash_anywhere(t: Harness, chat: Any):
+    assert t.crash_everywhere(chat, ["A"], events={"message": "b"}) > 20
+
+
+@pytest.fixture
+def order(app: App) -> Task[[], list[Any]]:
+    @app.task
+    def order(flow: Flow) -> list[Any]:
+        winner = flow.first({"paid": int, "cancelled": bool}, timeout="7d")
+        if winner is None:
+            return []
+        flow.sleep("1h")
+        return [*winner, flow.wait_for("paid", int, timeout="1h")] if winner[0] == "cancelled" else [*winner]
+
+    return order
+
+
+def test_first_keeps_the_earliest_valid_event_and_frees_the_other_names(app: App, t: Harness, order: Any):
+    waiting = order.enqueue()
+    t.run_until_idle()
+    late = order.enqueue()
+    for event in (("paid", "invalid"), ("cancelled", True), ("paid", 5)):
+        app.emit(*event)
+    t.run_until_idle()
+    assert set(steps(app, waiting)) == {"cancelled", "sleep"}
+    silent = order.enqueue()
+    t.play("8d")
+    assert (waiting.result(0), late.result(0), silent.result(0)) == (["cancelled", True, 5], ["cancelled", True, 5], [])
+
+
+@pytest.mark.parametrize("events", [{"paid": 5, "cancelled": True}, {}], ids=["answered", "timeout"])
+def test_first_survives_a_crash_anywhere(t: Harness, order: Any, events: dict[str, object]):
+    assert t.crash_everywhere(order, events=events) > 10
+
+
+def test_next_round_receives_a_cancellation_but_not_the_last_payment(app: App, t: Harness, bed: Bed):
+    keys: list[str] = []
+
+    @app.task
+    def bill(ctx: Context) -> None:
+        keys.append(ctx.idempotency_key)
+
+    @app.task
+    def refund(_: None) -> None:
+        raise AssertionError
+
+    @app.task(unique="ann")
+    def subscription(flow: Flow, month: int) -> int:
+        if flow.first({"paid": bool, "cancelled": bool}) == ("cancelled", True):
+            return month
+        flow.step(bill.call(), undo=refund)
+        flow.sleep("1h")
+        return flow.again(month + 1)
+
+    job = subscription.enqueue(1)
+    app.emit("paid")
+    t.play("1d")
+    assert (len(keys), subscription.enqueue(1).id) == (1, job.id)
+    assert bed.rows("select 1 from relet.job where task like '%.undo'") == []
+    app.emit("paid")
+    t.run_until_idle()
+    app.emit("cancelled")
+    t.play("1d")
+    assert (job.result(0), len(set(keys))) == (3, 2)
+
+
+@one_engine
+def test_again_beside_an_unfinished_branch_cannot_be_caught(app: App, t: Harness):
+    @app.task(retry=1)
+    async def hasty(flow: AsyncFlow) -> str:
+        other = asyncio.create_task(flow.sleep("1d"))
+        try:
+            await flow.again()
+        except Exception:
+            return f"caught beside {other}"
+
+    job = hasty.enqueue()
+    t.run_until_idle()
+    assert "another asyncio task" in app.dead.get(job.id).error
+
+
+def test_child_flow_receives_earlier_events_only_if_they_are_shared(app: App, t: Harness):
+    @app.task
+    def child(flow: Flow) -> bool | None:
+        return flow.wait_for("approved", bool, timeout="1h")
+
+    @app.task
+    def parent(flow: Flow) -> list[bool | None]:
+        return [flow.run(child.call(), key=shared, share_events=bool(shared)) for shared in (0, 1)]
+
+    job = parent.enqueue()
+    app.emit("approved")
+    t.play("3h")
+    assert job.result(0) == [None, True]
+
+
+@one_engine
+def test_log_names_each_when_one_event_answers_a_second_wait(app: App, t: Harness):
+    @app.task
+    def loops(flow: Flow) -> None:
+        for turn in range(3):
+            flow.wait_for("message", key=turn)
+            flow.sleep("1m", key=turn)
+
+    job = loops.enqueue()
+    app.emit("message")
+    t.play("1h")
+    assert log_of(job).count("flow.each('message')") == 1
+
+
+def test_retry_of_an_undone_flow_does_not_receive_earlier_events(app: App, t: Harness):
+    @app.task
+    def nothing(_: None = None) -> None: ...
+
+    @app.task
+    def rejects(flow: Flow) -> None:
+        flow.step(nothing.call(), undo=nothing)
+        if flow.wait_for("refused", bool, timeout="1h"):
+            raise Reject("refused")
+
+    job = rejects.enqueue()
+    app.emit("refused")
+    t.run_until_idle()
+    app.dead.retry(job.id)
+    t.play("2h")
+    assert job.state == "succeeded"
+
+
+def test_dead_letter_keeps_no_events_once_it_is_marked_as_a_plain_task(app: App, t: Harness, bed: Bed):
+    @app.task(name="broken")
+    def broken() -> None:
+        raise Reject("broken")
+
+    broken.enqueue()
+    t.run_until_idle()
+    app.emit("signed")
+    t.advance("2d")
+    store = bed.open()
+    store.mark_plain_dead({"other"}, bytes(16), 10)
+    assert store.prune_events(DAY, 10) == 0
+    store.mark_plain_dead({"broken"}, bytes(16), 10)
+    assert store.prune_events(DAY, 10) == 1
+
+
+@one_engine
+def test_flows_check_accepts_unchanged_mailboxes_races_and_rounds(app: App, t: Harness, chat: Any, order: Any):
+    chat.enqueue([])
+    order.enqueue()
+    for event in (("message", "a"), ("message", "b"), ("message", "c"), ("cancelled", True)):
+        app.emit(*event)
+    order.enqueue()
+    t.run_until_idle()
+    results = list(check(app))
+    assert [(result.ok, result.unasked, result.goes_on) for result in results] == [(True, (), ())] * 3
+    assert [result.waits for result in results] == [("paid", "cancelled"), ("sleep",), ("message[2]",)]
+
+
+def test_again_encrypts_the_new_arguments(bed: Bed):
+    app = App(settings=Settings.load({"url": "sqlite:///:memory:", "keys": "k" * 43}))
+
+    @app.task
+    def collects(flow: Flow, secret: str) -> str:
+        for _, text in flow.each("message", str, idle="1h"):
+            flow.again(text)
+        return secret
+
+    with BedHarness(app, bed) as t:
+        job = collects.enqueue("first")
+        app.emit("message", "open sesame")
+        t.play("2h")
+        assert job.result(0) == "open sesame"
+        assert "sesame" not in str(bed.rows("select args from relet.job"))

@@ -1,0 +1,114 @@
+"""Test what happens to the loser of a race in an async flow, and to timeouts of the event loop."""
+
+import asyncio
+from collections.abc import Awaitable
+from contextlib import suppress
+from typing import Any
+from uuid import UUID
+
+import pytest
+
+from relet import App, AsyncFlow, Flow, Job
+from relet.job.ids import id_text
+from relet.testing import Harness
+from tests.work.flows.conftest import one_engine
+from tests.work.flows.queries import row, steps
+
+
+async def race(*calls: Awaitable[Any]) -> None:
+    _, losers = await asyncio.wait(map(asyncio.ensure_future, calls), return_when=asyncio.FIRST_COMPLETED)
+    for loser in losers:
+        loser.cancel()
+
+
+def child_of(app: App, job: Job[Any]) -> Job[Any]:
+    (child_id,) = (step.child_id for step in steps(app, job).values() if step.child_id is not None)
+    return app.job(UUID(bytes=child_id))
+
+
+def messages(job: Job[Any]) -> list[str]:
+    return [line.message for line in job.logs]
+
+
+@one_engine
+@pytest.mark.parametrize("has_other_branch", [False, True])
+def test_asyncio_timeout_that_cancels_a_step_fails_the_attempt_and_cannot_be_caught(
+    app: App, t: Harness, has_other_branch: bool
+):
+    continued = list[bool]()
+
+    async def hang() -> None:
+        await asyncio.Event().wait()
+
+    async def impatient(flow: AsyncFlow) -> None:
+        with suppress(Exception):
+            async with asyncio.timeout(0.01):  # The step never ends, so the timer always fires first.
+                await flow.step(hang)
+        continued.append(True)
+
+    @app.task(retry=1)
+    async def order(flow: AsyncFlow) -> None:
+        await (asyncio.gather(impatient(flow), flow.sleep("1d")) if has_other_branch else impatient(flow))
+
+    job = order.enqueue()
+    t.run_until_idle()
+    assert (job.state, continued) == ("dead", [])
+    assert "cancelled by something that is not recorded, such as asyncio.timeout" in str(row(app, job).error)
+
+
+@one_engine
+@pytest.mark.parametrize("waits_inside_timeout", [True, False])
+def test_flow_warns_only_if_it_leaves_its_worker_with_a_pending_timer(app: App, t: Harness, waits_inside_timeout: bool):
+    @app.task
+    async def order(flow: AsyncFlow) -> None:
+        async with asyncio.timeout(3600):
+            await (flow.wait_for("approved") if waits_inside_timeout else flow.now())
+        await flow.sleep("1d")
+
+    job = order.enqueue()
+    t.run_until_idle()
+    assert job.state == "scheduled"
+    assert sum("That timer will never fire" in message for message in messages(job)) == int(waits_inside_timeout)
+
+
+def test_cancelling_a_branch_cancels_its_unstarted_child_job(app: App, t: Harness):
+    shipped = list[str]()
+
+    @app.task
+    def ship() -> None:
+        shipped.append("parcel")
+
+    @app.task
+    async def order(flow: AsyncFlow) -> None:
+        await race(flow.run(ship.options(delay="1h").call()), flow.wait_for("withdrawn"))
+        await flow.sleep("1d")
+
+    job = order.enqueue()
+    t.run_until_idle()
+    child = child_of(app, job)
+    app.emit("withdrawn")
+    t.run_until_idle()
+    assert (job.state, child.state) == ("scheduled", "cancelled")
+
+    t.run_until_idle(skip_ahead=True)  # The replay after the sleep must not enqueue the child job again.
+    assert (job.state, shipped, messages(job)) == ("succeeded", [], [])
+
+
+def test_started_child_job_of_a_cancelled_branch_continues_and_is_named_in_the_log(app: App, t: Harness):
+    @app.task
+    def ship(flow: Flow) -> None:
+        flow.sleep("1h")
+
+    @app.task
+    async def order(flow: AsyncFlow) -> None:
+        await race(flow.run(ship.call()), flow.wait_for("withdrawn"))
+
+    job = order.enqueue()
+    t.run_until_idle()
+    child = child_of(app, job)
+    app.emit("withdrawn")
+    t.run_until_idle(skip_ahead=True)
+    assert (job.state, child.state) == ("succeeded", "succeeded")
+    (warning,) = messages(job)
+    assert "had already started when the flow cancelled their branches" in warning
+    assert id_text(child.id.bytes) in warning

@@ -1,0 +1,216 @@
+"""Test what a flow's own code reports and receives, given that this code runs again at each wake-up."""
+
+import asyncio
+import io
+import logging
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from threading import Lock
+from typing import Any
+
+import pytest
+
+import relet
+from relet import App, AsyncFlow, Context, Flow, Job
+from relet.logs.output import LineHandler
+from relet.store.connections.current import unless_replayed
+from relet.testing import Harness
+from tests.work.flows.conftest import one_engine
+
+
+def warnings_of(job: Job[Any]) -> list[str]:
+    return [line.message for line in job.logs if line.level == "warning"]
+
+
+@one_engine
+@pytest.mark.parametrize("past", [timedelta(hours=-1), -0.5])
+def test_negative_sleep_and_timeout_end_at_once(app: App, t: Harness, past: timedelta | float):
+    @app.task(retry=1)
+    def late(flow: Flow) -> object:
+        flow.sleep(past)
+        return [flow.wait_for("paid", timeout=past)]
+
+    job = late.enqueue()
+    t.run_until_idle()
+    assert job.result(0) == [None]
+
+
+def test_flow_keeps_its_latest_progress_while_it_waits(app: App, t: Harness):
+    @app.task
+    def upload(ctx: Context) -> None:
+        ctx.progress(80, "uploaded")
+
+    @app.task
+    def application(flow: Flow) -> None:
+        flow.progress(50, "waiting for documents")
+        flow.sleep("1h")
+        flow.sleep("1h", key="more")
+        flow.step(upload.call())
+        flow.sleep("1h", key="after")
+        flow.sleep("1h", key="last")
+
+    job, seen = application.enqueue(), list[object]()
+    for _ in range(5):
+        t.run_until_idle()
+        seen.append(job.progress and (job.progress.percent, job.progress.message))
+        t.advance("1h")
+    assert seen == [*[(50, "waiting for documents")] * 2, *[(80, "uploaded")] * 2, None]
+
+
+@one_engine
+def test_each_try_of_a_task_step_gets_a_copy_of_storable_arguments(app: App, t: Harness):
+    received, lock = list[list[str]](), Lock()
+
+    @app.task
+    def add_gift(items: list[str]) -> None:
+        items.append("gift")
+        received.append(items)
+        if len(received) == 1:
+            raise ValueError
+
+    @app.task
+    def is_shared(client: Any) -> bool:
+        return client is lock
+
+    @app.task
+    def order(flow: Flow) -> tuple[list[str], bool]:
+        items = ["book"]
+        flow.step(add_gift.call(items=items))
+        return items, flow.step(is_shared.call(lock))
+
+    job = order.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert (job.result(0), received) == ((["book"], True), [["book", "gift"]] * 2)
+
+
+@one_engine
+@pytest.mark.parametrize("in_thread", [False, True])
+def test_cost_that_a_closure_reports_counts_for_every_try(app: App, t: Harness, in_thread: bool):
+    tries: list[None] = []
+
+    @app.task
+    def summarise(flow: Flow) -> None:
+        def ask_model() -> None:
+            with ThreadPoolExecutor() as pool:
+                _ = pool.submit(flow.cost, "1") if in_thread else flow.cost("1")
+            tries.append(None)
+            if len(tries) < 3:
+                raise ValueError
+
+        flow.cost("10")
+        flow.step(ask_model)
+        flow.sleep("1h")
+
+    job = summarise.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert job.cost == {"USD": 13}
+
+
+@one_engine
+@pytest.mark.parametrize("method", ["wait_for", "step", "now"])
+def test_unawaited_call_as_a_condition_fails_the_flow(app: App, t: Harness, method: str):
+    paid: list[None] = []
+
+    @app.task(retry=1)
+    async def expense(flow: AsyncFlow) -> None:
+        calls = {"wait_for": lambda: flow.wait_for("approved"), "step": lambda: flow.step(list), "now": flow.now}
+        try:
+            if calls[method]():
+                paid.append(None)
+        except Exception:
+            paid.append(None)
+
+    job = expense.enqueue()
+    t.run_until_idle()
+    assert not paid
+    assert f"Write: await flow.{method}(…)" in app.dead.get(job.id).error
+
+
+@one_engine
+def test_log_handler_writes_each_line_of_a_flow_once(app: App, t: Harness):
+    stream, logger = io.StringIO(), logging.Logger("shop")  # noqa: LOG001  no other handler may see these lines
+    logger.addHandler(handler := LineHandler(stream, logging.Formatter(), unless_replayed))
+
+    @app.task
+    async def drip(flow: AsyncFlow) -> None:
+        logger.warning("begins")
+        for day in range(2):
+            await asyncio.gather(
+                flow.sleep("1d", key=day), flow.step(lambda: logger.warning("step"), name="m", key=day)
+            )
+            logger.warning("day %s", day)
+
+    drip.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    handler.close()
+    assert stream.getvalue().splitlines() == ["begins", "step", "day 0", "step", "day 1"]
+
+
+@one_engine
+@pytest.mark.parametrize("in_step", [False, True])
+def test_enqueue_between_steps_is_logged_once(app: App, t: Harness, in_step: bool):
+    mail = app.task(name="mail")(lambda: None)
+
+    def send() -> None:
+        mail.enqueue()
+        mail.enqueue()
+
+    @app.task
+    def onboard(flow: Flow) -> None:
+        _ = flow.step(send) if in_step else send()
+        for day in range(2):
+            flow.sleep("1d", key=day)
+
+    job = onboard.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert ["enqueues mail outside a step" in line for line in warnings_of(job)] == ([] if in_step else [True])
+
+
+@one_engine
+@pytest.mark.parametrize("method", ["step", "run"])
+@pytest.mark.parametrize("result", [None, 7])
+def test_undo_that_cannot_take_the_result_is_logged_once(app: App, t: Harness, method: str, result: int | None):
+    @app.task
+    def create() -> int | None:
+        return result
+
+    @app.task(name="delete")
+    def delete(user: int) -> None: ...
+
+    @app.task
+    def sign_up(flow: Flow) -> None:
+        getattr(flow, method)(create.call(), undo=delete)
+        flow.sleep("1d")
+
+    job = sign_up.enqueue()
+    t.run_until_idle(skip_ahead=True)
+    assert ["delete cannot take the result of create" in line for line in warnings_of(job)] == [True] * (not result)
+
+
+@one_engine
+@pytest.mark.parametrize(("steps", "own_key", "warnings"), [(1, False, 0), (3, False, 1), (3, True, 0)])
+def test_key_of_the_flow_in_two_steps_is_logged(app: App, t: Harness, steps: int, own_key: bool, warnings: int):
+    @app.task
+    def pays(flow: Flow) -> None:
+        def pay() -> list[str]:
+            return [(relet.current() if own_key else flow).idempotency_key for _ in range(2)]
+
+        for n in range(steps):
+            flow.step(pay, key=n)
+
+    job = pays.enqueue()
+    t.run_until_idle()
+    assert ["pay[0] and pay[1] both read" in line for line in warnings_of(job)] == [True] * warnings
+
+
+@one_engine
+def test_second_wait_for_an_event_points_to_each(app: App, t: Harness):
+    @app.task(retry=1)
+    def chat(flow: Flow) -> None:
+        while True:
+            flow.wait_for("message")
+
+    job = chat.enqueue()
+    app.emit("message")
+    t.run_until_idle()
+    assert "flow.each" in app.dead.get(job.id).error

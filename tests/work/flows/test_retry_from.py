@@ -1,0 +1,225 @@
+"""Test the retry of a dead flow from a chosen step."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+import relet
+from relet import App, AsyncFlow, Context, Flow, Job, Reject
+from relet.errors import NotFound, Refused
+from relet.job.requirements import CURRENT_FLOWS
+from relet.testing import Harness
+from tests.store.beds import Bed
+from tests.work.flows.conftest import postgres_in_ci
+from tests.work.flows.queries import row, steps, undo_job
+from tests.work.flows.shop import Shop
+
+
+class Export:
+    """A flow that pays, fetches a link, and downloads it. The first `expired` links of each job are rejected."""
+
+    def __init__(self, app: App) -> None:
+        self.expired = 1
+        self.keys: dict[str, list[str]] = {}
+        """The distinct idempotency keys that each step has received."""
+
+        @app.task(name="export")
+        def export(flow: Flow) -> str:
+            def download() -> str:
+                self.note_key("download")
+                if link <= self.expired:
+                    raise Reject("the link has expired")
+                return f"file {link}"
+
+            flow.step(lambda: self.note_key("pay"), name="pay")
+            link = flow.step(lambda: self.note_key("link"), name="link")
+            return flow.step(download)
+
+        self.flow = export
+
+    def note_key(self, step: str) -> int:
+        keys, key = self.keys.setdefault(step, []), relet.current().idempotency_key
+        if key not in keys:
+            keys.append(key)
+        return len(keys)
+
+    @property
+    def key_counts(self) -> dict[str, int]:
+        return {step: len(keys) for step, keys in self.keys.items()}
+
+
+def test_retry_repeats_later_steps_and_renews_only_the_keys_of_those_that_succeeded(app: App, t: Harness):
+    export = Export(app)
+    export.expired = 2
+    job = export.flow.enqueue()
+    for _ in range(2):
+        t.run_until_idle()
+        assert app.dead.retry_from(job.id, "link") == ["link", "download"]
+        assert list(steps(app, job)) == ["pay"]
+    t.run_until_idle()
+    assert (job.result(0), export.key_counts) == ("file 3", {"pay": 1, "link": 3, "download": 1})
+    assert CURRENT_FLOWS in row(app, job).needs
+
+
+def test_dry_run_lists_later_siblings_and_changes_nothing(app: App, t: Harness, bed: Bed):
+    @app.task(retry=1)
+    async def fans_out(flow: AsyncFlow) -> None:
+        await asyncio.gather(*(flow.step(list, name="part", key=n) for n in range(3)))
+        raise KeyError
+
+    job = fans_out.enqueue()
+    t.run_until_idle()
+    before = bed.rows("select * from relet.step")
+    assert app.dead.retry_from(job.id, "part[1]", dry_run=True) == ["part[1]", "part[2]"]
+    with pytest.raises(NotFound, match=r"more than one recorded step .* part\[0\]"):
+        app.dead.retry_from(job.id, "part")
+    assert (job.state, bed.rows("select * from relet.step")) == ("dead", before)
+
+
+def test_retry_is_refused_if_it_would_forget_an_effect_that_has_an_undo(app: App, t: Harness):
+    shop = Shop(app)
+    shop.breaks(ship=NameError())
+    job = shop.order.enqueue()
+    t.play("2d")
+    with pytest.raises(Refused, match=r"no longer be undone: charge\[postage\], book"):
+        app.dead.retry_from(job.id, "charge[postage]")
+    assert app.dead.retry_from(job.id, "sleep") == ["sleep", "ship"]
+    assert CURRENT_FLOWS in row(app, undo_job(app, job)).needs
+    with pytest.raises(NotFound, match="no dead letter"):
+        app.dead.retry_from(job.id, "sleep")
+    shop.breaks(ship=Reject())
+    t.play("2d")
+    assert shop.money == 0
+    with pytest.raises(Refused, match="only be retried from the beginning"):
+        app.dead.retry_from(job.id, "ship")
+
+
+def test_retry_is_refused_for_an_unfinished_child_and_for_a_held_child_flow(app: App, t: Harness):
+    shop = Shop(app)
+    shop.breaks(ship=NameError())
+
+    @app.task(retry=1)
+    async def parent(flow: AsyncFlow) -> None:
+        await asyncio.gather(flow.run(shop.order.call()), flow.run(shop.charge.options(delay="5d").call(1)))
+
+    job = parent.enqueue()
+    t.play("2d")
+    with pytest.raises(Refused, match="have not ended: charge"):
+        app.dead.retry_from(job.id, "order")
+    t.play("4d")
+    with pytest.raises(Refused, match="no longer be undone: order"):
+        app.dead.retry_from(job.id, "order")
+
+
+def test_reset_child_job_is_replaced_by_one_with_the_new_arguments(app: App, t: Harness):
+    links = ["old"]
+
+    @app.task
+    def download(link: str) -> str:
+        if link == "old":
+            raise Reject
+        return link
+
+    @app.task
+    def export(flow: Flow) -> str:
+        return flow.run(download.call(flow.step(lambda: links[-1], name="link")))
+
+    job = export.enqueue()
+    t.run_until_idle()
+    (old_child,) = app.dead.list(task=download)
+    links.append("new")
+    app.dead.retry_from(job.id, "link")
+    t.run_until_idle()
+    assert job.result(0) == "new"
+    with pytest.raises(Refused, match="retried from an earlier step"):
+        app.dead.retry(old_child.id)
+
+
+@pytest.mark.parametrize("races", [False, True])
+def test_reset_wait_hears_only_later_events_and_is_inactive_until_it_is_reached(app: App, t: Harness, races: bool):
+    @app.task(retry=1)
+    def asks(flow: Flow) -> str:
+        flow.sleep("1h")
+        answer = (flow.first({"other": str, "said": str}) or "  ")[1] if races else flow.wait_for("said", str)
+        if answer == "wrong":
+            raise KeyError
+        return answer
+
+    job = asks.enqueue()
+    app.emit("said", "wrong")
+    t.play("2h")
+    for event in ("said", "other"):
+        app.emit(event, "stale")
+    app.dead.retry_from(job.id, "sleep")
+    t.run_until_idle()
+    assert app.flows.emit("said", "fresh") == 0
+    t.play("2h")
+    assert job.result(0) == "fresh"
+
+
+def test_reset_mailbox_loses_no_message(app: App, t: Harness):
+    broken = [True]
+
+    @app.task(retry=1)
+    def chat(flow: Flow) -> list[str]:
+        texts: list[str] = []
+        for _, text in flow.each("message", str, idle="1h"):
+            texts.append(text)
+            if broken and text == "c":
+                raise KeyError
+        return texts
+
+    job = chat.enqueue()
+    for text in "abcd":
+        app.emit("message", text)
+    t.run_until_idle()
+    broken.clear()
+    assert app.dead.retry_from(job.id, "message[2]") == ["message[2]", "message[3]"]
+    t.play("2h")
+    assert job.result(0) == list("abcd")
+
+
+def test_undo_repeats_an_interrupted_step_under_the_key_of_its_generation(app: App, t: Harness):
+    keys: list[str] = []
+    has_undo: list[bool] = []
+
+    @app.task
+    def pay(ctx: Context) -> None:
+        keys.append(ctx.idempotency_key)
+
+    @app.task
+    def refund(paid: None) -> None: ...
+
+    @app.task(retry=1)
+    def order(flow: Flow) -> None:
+        flow.step(pay.call(), undo=refund if has_undo else None)
+        raise KeyError
+
+    job = order.enqueue()
+    t.run_until_idle()
+    has_undo.append(True)
+    app.dead.retry_from(job.id, "pay")
+    t.crash(order, at="pay")
+    job.cancel()
+    t.run_until_idle()
+    assert keys[0] != keys[1] == keys[2]
+
+
+@postgres_in_ci
+def test_flow_that_is_retried_from_a_step_survives_a_crash_everywhere(
+    app: App, t: Harness, monkeypatch: pytest.MonkeyPatch
+):
+    export, work = Export(app), t._work_with_faults
+
+    def work_and_retry(*hooks: Any) -> int:
+        runs = work(*hooks)
+        for letter in app.dead.list():
+            app.dead.retry_from(letter.id, "link")
+        return runs + work(*hooks)
+
+    def check(job: Job[str]) -> None:
+        assert job.state == "cancelled" or export.key_counts == {"pay": 1, "link": 2, "download": 1}
+
+    monkeypatch.setattr(t, "_work_with_faults", work_and_retry)
+    assert t.crash_everywhere(export.flow, reset=export.keys.clear, check=check) > 30

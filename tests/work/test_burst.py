@@ -1,0 +1,173 @@
+"""Test burst mode, in which a worker runs everything that is due and then ends by itself."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from threading import Event
+from typing import Any
+
+import pytest
+
+from relet import App, Flow, Limit, Retry, State, chain
+from relet.errors import StoreUnavailable, UsageError
+from relet.runtime.clock import MS, SECOND
+from relet.work.burst import Burst
+from tests.support.receiver import Receiver
+from tests.support.waiting import until
+
+
+@pytest.fixture
+def app(shared_url: str) -> Iterator[App]:
+    with App(shared_url) as made:
+        yield made
+
+
+def run_burst(app: App, patience_us: int = 45 * SECOND, **settings: Any) -> Burst:
+    burst = Burst(patience_us)
+    with app.worker(burst=burst, **settings) as worker:
+        assert worker.wait("50s")
+    return burst
+
+
+def nothing(n: int = 0) -> None: ...
+
+
+def test_burst_runs_the_jobs_that_its_jobs_make_due(app: App) -> None:
+    ran: list[object] = []
+
+    @app.task
+    def count_down(n: int) -> None:
+        ran.append(n)
+        if n:
+            count_down.options(queue=f"new-{n}", priority=7 * n).enqueue(n - 1)
+
+    @app.task
+    def note(what: str) -> None:
+        ran.append(what)
+
+    @app.task
+    def order(flow: Flow) -> None:
+        flow.run(note.call("child"))
+        flow.step(note.call("step"), name="after")
+
+    count_down.enqueue(3)
+    order.enqueue()
+    app.enqueue_many(chain(note.call("first"), note.call("second")))
+    assert run_burst(app).is_complete
+    assert sorted(map(str, ran)) == ["0", "1", "2", "3", "child", "first", "second", "step"]
+
+
+@pytest.mark.slow
+def test_burst_empties_more_queues_than_one_claim_can_scan(app: App) -> None:
+    task = app.task(nothing)
+    jobs = app.enqueue_many(task.options(queue=f"q{n}").call() for n in range(80))
+    for n in range(40):
+        app.enqueue_by_name("unknown", {}, queue=f"a{n}")
+    assert run_burst(app, slots=2).is_complete
+    assert {job.state for job in jobs} == {State.SUCCEEDED}
+
+
+@pytest.mark.slow
+def test_each_due_routine_runs_once_after_its_dependency(app: App) -> None:
+    ran: list[str] = []
+
+    @app.routine(name="fetch", every="1s")
+    def fetch() -> None:
+        ran.append("fetch")
+        until(lambda: app.routines["fetch"].status().next_due_at < datetime.now(UTC))
+
+    @app.routine(every="1h", depends_on=["fetch"])
+    def report() -> None:
+        ran.append("report")
+
+    @app.routine(continuous=True)
+    def endless() -> None:
+        ran.append("endless")
+
+    assert run_burst(app).is_complete
+    assert ran == ["fetch", "report"]
+
+
+def test_burst_leaves_later_paused_and_unknown_jobs(app: App) -> None:
+    task = app.task(nothing)
+
+    @app.task(retry=Retry(3, backoff="fixed", first="1h"))
+    def fail() -> None:
+        raise OSError("down")
+
+    app.queues["paused"].pause()
+    app.queue("hourly", rate="1/h")
+    hourly = app.enqueue_many(task.options(queue="hourly").call(n) for n in range(2))
+    later = [task.options(delay="1h").enqueue(), fail.enqueue()]
+    ready = [task.options(queue="paused").enqueue(), app.enqueue_by_name("unknown", {})]
+    assert run_burst(app).is_complete
+    assert [job.state for job in hourly] == [State.SUCCEEDED, State.READY]
+    assert [job.state for job in (*later, *ready)] == [State.SCHEDULED] * 2 + [State.READY] * 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["queue", "keyed"])
+def test_burst_waits_for_a_short_rate(app: App, kind: str) -> None:
+    if kind == "queue":
+        app.queue("default", rate="2/s")
+    task = app.task(limits=[Limit("api", rate="2/s")] if kind == "keyed" else [])(nothing)
+    jobs = app.enqueue_many(task.call(n) for n in range(5))
+    assert run_burst(app).is_complete
+    assert {job.state for job in jobs} == {State.SUCCEEDED}
+
+
+def test_burst_does_not_wait_for_the_job_of_another_worker(app: App) -> None:
+    started, release = Event(), Event()
+
+    @app.task
+    def block() -> None:
+        started.set()
+        release.wait(50)
+
+    held = block.enqueue()
+    with app.worker(slots=1, worker="other"):
+        assert started.wait(45)
+        assert run_burst(app).is_complete
+        assert held.state is State.RUNNING
+        release.set()
+
+
+@pytest.mark.slow
+def test_burst_gives_up_on_a_store_that_stays_unreachable(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    def unreachable() -> None:
+        raise StoreUnavailable("The database is down.")
+
+    monkeypatch.setattr(app, "open_store", unreachable)
+    burst = run_burst(app, 100 * MS)
+    assert (burst.store_failed, burst.is_complete) == (True, False)
+
+
+def test_standby_worker_cannot_run_a_burst(app: App) -> None:
+    with pytest.raises(UsageError, match="Remove the settings seat and tier"):
+        app.worker(burst=Burst(SECOND), seat="main")
+
+
+@pytest.mark.slow
+def test_burst_delivers_the_webhooks_of_its_jobs(app: App) -> None:
+    with Receiver() as receiver:
+        task = app.task(nothing).options(notify=receiver.url)
+        app.enqueue_many(task.call(n) for n in range(12))
+        assert run_burst(app, webhook_allow="127.0.0.0/8").is_complete
+        assert len(receiver.received) == 12
+
+
+def test_burst_runs_the_jobs_of_the_inbox_and_leaves_rows_of_unknown_tasks(app: App) -> None:
+    ran: list[int] = []
+
+    @app.task(name="note")
+    def note(n: int) -> None:
+        ran.append(n)
+
+    inbox = "relet.inbox" if app.url.startswith("postgres") else "relet_inbox"
+    with app.transaction() as db:
+        db.execute(f"""insert into {inbox} (task, args) values ('note', '{{"n": 7}}'), ('unknown', '{{}}')""")
+    assert run_burst(app).is_complete
+    assert ran == [7]
+    with app.transaction() as db:
+        assert list(db.execute(f"select task from {inbox}")) == [("unknown",)]
