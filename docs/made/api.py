@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, cast
 
 import relet
 from docs.made.markdown import cell, field_docs, page
-from relet import App, Batch, Call, Context, Flow, Job, Routine, Task
+from relet import App, Batch, Call, Context, Enqueue, Flow, Job, Routine, Task
 from relet.app.admin_api import AdminMixin
 from relet.app.dead import DeadConditions
 from relet.app.jobs import JobConditions
@@ -41,6 +41,7 @@ PUBLIC_OBJECTS = (
     PublicObject("call", Call, ""),
     PublicObject("job", Job, "Job", "enqueue"),
     PublicObject("ctx", Context, "Context"),
+    PublicObject("enqueue", Enqueue, "Enqueue"),
     PublicObject("ctx.lease", Lease, "Lease", "effects"),
     PublicObject("flow", Flow, "Flow", "flows"),
     PublicObject("batch", Batch, "Batches", "dependencies"),
@@ -103,6 +104,7 @@ INTERNAL = {
             "patience",
             "around",
             "mocked",
+            "default_cron_zone",
             "when_enqueued",
         ),
         *(
@@ -171,7 +173,7 @@ def api() -> str:
 
         JSON by type hints: text, numbers, booleans, None, lists, tuples, sets, dictionaries, dataclasses, `TypedDict`,
         `NamedTuple`, enums, `datetime`, `date`, `time`, `timedelta`, `UUID`, `Decimal`, `Path`, `bytes`; classes of msgspec,
-        attrs and pydantic; and unions that can be told apart in JSON. Without a hint, plain JSON values only.
+        attrs and pydantic; and unions that can be told apart in JSON. Without a hint, what `json.dumps` takes.
 
         - Integers fit 64 bits. Floats are finite. Text has no NUL and no lone surrogates. Datetimes have a time zone.
         - Nothing is nested deeper than 100 levels. Arguments, and a result, are 256 kB at most (`max_payload`).
