@@ -65,7 +65,7 @@ where s.name in (
       and d.paused_at is null and d.disabled_at is null
     union all
     select t.name from relet.schedule t
-    where t.next_at <= relet.now_us() and t.paused_at is null and t.disabled_by = 'relet'
+    where t.next_at <= (select relet.now_us()) and t.paused_at is null and t.disabled_by = 'relet'
     union all
     select p.name from relet.schedule p
     where p.pending_at is not null and p.paused_at is null and p.disabled_at is null)
