@@ -126,10 +126,21 @@ class Stepper:
                 for name in ("all", "run", "many", "each", "execute"):
                     if hasattr(tx, name):
                         setattr(tx, name, self._stepping(getattr(tx, name)))
+                if hasattr(tx, "together"):
+                    tx.together = partial(self._one_by_one, tx)
                 yield tx
                 self._step("commit")
 
         return transaction
+
+    def _one_by_one(self, tx: Any, statements: Sequence[Any]) -> list[Any]:
+        """Run the statements of one round trip separately, because other connections can also act between those."""
+        if len(statements) == 1 or not tx.is_autocommit:
+            return [tx.execute(*statement) for statement in statements]
+        with tx.connection.transaction():
+            results = [tx.execute(*statement) for statement in statements]
+            self._step("commit")
+            return results
 
     def _stepping(self, run: Callable[..., Any]) -> Callable[..., Any]:
         def stepped(statement: Any, *args: Any, **params: Any) -> Any:

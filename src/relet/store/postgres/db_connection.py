@@ -29,7 +29,7 @@ from relet.store.postgres.connection import (
 )
 from relet.store.postgres.failures import READ_ONLY, DeadlinePassed, is_connection_lost, translate
 from relet.store.postgres.reconnect import ReconnectingConnection
-from relet.store.postgres.wire import ENCODE, Prepared, StatementResult, Wire
+from relet.store.postgres.wire import ENCODE, Bound, Prepared, StatementResult, Wire
 
 if TYPE_CHECKING:
     from relet.store.db.cipher import Cipher
@@ -121,44 +121,19 @@ class PostgresTx:
         """The psycopg connection of this transaction."""
         return self.wire.connection
 
-    def execute_after(
-        self, name: str, params: Params, statement: Prepared, values: Sequence[bytes | None]
-    ) -> StatementResult:
-        """Run the statement called `name` and then `statement` in the same transaction, and return the result of the
-        second.
+    def bind(self, name: str, rows: Sequence[Params]) -> list[Bound]:
+        """Encode a named statement for `together`: once per row, or once for all rows if it takes arrays."""
+        statement = self._statements[name]
+        rows = self._encrypted(name, rows)
+        if rows and takes_arrays(statement.names):
+            rows = [encoded_columns(statement.names, rows)]
+        return [(statement, statement.values(row)) for row in rows]
 
-        In autocommit mode, both are sent in one round trip.
-        """
-        first = self._statements[name]
-        if self.is_autocommit:
-            return self.wire.execute_pair(first, first.values(params), statement, values)[1]
-        self.execute(first, first.values(params))
-        return self.execute(statement, values)
-
-    @contextmanager
-    def preceded_by(self, name: str, params: Params) -> Generator[list[Row]]:
-        """Run the named statement just before the single statement that the block executes, in the same transaction.
-
-        Yields a list that receives the named statement's rows once it has run.
-        """
-        first = self._statements[name]
-        execute = self.execute
-        rows = list[Row]()
-
-        def both(statement: Prepared, values: Sequence[bytes | None]) -> StatementResult:
-            if self.is_autocommit:
-                before, result = self.wire.execute_pair(first, first.values(params), statement, values)
-            else:
-                before = execute(first, first.values(params))
-                result = execute(statement, values)
-            rows.extend(self._decrypted(name, before.rows))
-            return result
-
-        self.execute = both
-        try:
-            yield rows
-        finally:
-            self.execute = execute
+    def together(self, statements: Sequence[Bound]) -> list[StatementResult]:
+        """Run statements in one round trip and one transaction, and return their results without decrypting them."""
+        if len(statements) == 1:
+            return [self.execute(*statements[0])]
+        return self.wire.execute_together(statements, autocommit=self.is_autocommit)
 
     def all(self, name: str, **params: object) -> list[Row]:
         statement = self._statements[name]

@@ -57,7 +57,6 @@ from relet.store.postgres.failures import AlreadyThere
 from relet.store.postgres.insights import PostgresInsights
 from relet.store.postgres.lease import read_idle_state, read_session_state, read_state_with_all_claims
 from relet.store.postgres.notifier import PostgresNotifier, SleepState
-from relet.store.postgres.returned_steps import fits_one_round_trip, run_turn_with_steps
 from relet.store.postgres.turn import (
     TurnRunner,
     TurnStatementResult,
@@ -67,6 +66,7 @@ from relet.store.postgres.turn import (
     settle_and_admit_next,
     settle_any,
 )
+from relet.store.postgres.turn_updates import fits_one_round_trip, run_turn_with_updates
 from relet.store.relational.store import RelationalStore
 
 _FAIR = int(Flag.FAIR)
@@ -257,9 +257,9 @@ class PostgresStore(RelationalStore):
     def _turn(
         self, session_id: bytes, settles: Sequence[Settle], updates: JobUpdates, request: ClaimRequest | None
     ) -> TurnResult:
-        if fits_one_round_trip(updates, request) and all_plain(settles):
+        if fits_one_round_trip(updates) and all_plain(settles):
             with self._db.single_write() as tx:
-                result, recorded = run_turn_with_steps(tx, self._schema, session_id, settles, updates, request)
+                result, recorded = run_turn_with_updates(tx, self._schema, session_id, settles, updates, request)
             return replace(self._complete_turn(session_id, settles, result), recorded=recorded)
         if not updates and all_plain(settles, ignoring=ADMISSION_FLAGS):
             # Claim last, so that the claim sees the jobs that the finished runs have just unblocked.

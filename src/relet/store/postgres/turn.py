@@ -29,7 +29,7 @@ from relet.store.metrics.run_stats import count_by_outcome, count_runs
 from relet.store.port.values import ClaimRequest, LimitedQueue, LimitPause, WhileWaiting
 from relet.store.postgres.arrays import ids, integers, once_or_each, texts
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx, prepare
-from relet.store.postgres.wire import Prepared
+from relet.store.postgres.wire import Bound, Prepared
 
 if TYPE_CHECKING:
     from relet.store.db.cipher import Cipher
@@ -76,6 +76,8 @@ class TurnStatementResult(msgspec.Struct, frozen=True):
     """
     limited: tuple[LimitedQueue, ...] = ()
     walk_us: int | None = None
+    first_rows: Sequence[Row] = ()
+    """The rows of the first statement in the round trip."""
 
 
 @cache
@@ -123,22 +125,26 @@ def all_plain(settles: Sequence[Settle], ignoring: int = 0) -> bool:
 
 
 def run_turn_statement(
-    tx: PostgresTx, schema: str, session_id: bytes, settles: Sequence[Settle], request: ClaimRequest | None
+    tx: PostgresTx,
+    schema: str,
+    session_id: bytes,
+    settles: Sequence[Settle],
+    request: ClaimRequest | None,
+    before: Sequence[Bound] = (),
 ) -> TurnStatementResult:
     """Write the outcomes of runs and claim new jobs with one statement.
 
-    The outcomes (`settles`) must satisfy `all_plain`.
+    The outcomes (`settles`) must satisfy `all_plain`. The statements `before` run first, in the same round trip.
     """
     if tx.cipher is not None:
         settles = tx.cipher.encrypt_results(settles)
         request = request and replace(request, offers=(*request.offers, *tx.cipher.offers))
-    quick = tx.is_autocommit and not settles and request is not None and not request.durable
+    quick = tx.is_autocommit and not (settles or before) and request is not None and not request.durable
     statement, params = compose_turn(schema, session_id, settles, request, quick=quick)
-    values = statement.values(params)
     if request is not None and request.limited:
-        rows = tx.execute_after("limit_claim", params, statement, values).rows
-    else:
-        rows = tx.execute(statement, values).rows
+        before = [*before, *tx.bind("limit_claim", [{"rule": rule_name(queue)} for queue in request.limited])]
+    results = tx.together([*before, (statement, statement.values(params))])
+    rows = results[-1].rows
     now, live, accepted, _, limits, left, walk_us, holds, kind, *_ = rows[0]
     accepted_ids = None if accepted is None else set(accepted)
     missing = (
@@ -147,11 +153,12 @@ def run_turn_statement(
         else [index for index, settle in enumerate(settles) if settle.job_id not in accepted_ids]
     )
     if request is None:
-        return TurnStatementResult(now, bool(live), (), missing)
+        return TurnStatementResult(now, bool(live), (), missing, first_rows=results[0].rows)
     claims = () if kind is None else _claims_from_rows(rows, now, request, tx.cipher)
     if holds is not None:
         claims = apply_holds(claims, starmap(CustomerHold, msgspec.json.decode(holds)))
-    return TurnStatementResult(now, bool(live), claims, missing, _limited_queues(limits, left, request), walk_us)
+    limited = _limited_queues(limits, left, request)
+    return TurnStatementResult(now, bool(live), claims, missing, limited, walk_us, results[0].rows)
 
 
 def compose_turn(

@@ -67,6 +67,10 @@ class Prepared(NamedTuple):
         return encoded
 
 
+Bound = tuple[Prepared, Sequence[bytes | None]]
+"""A statement with its encoded values."""
+
+
 class StatementResult(msgspec.Struct, frozen=True):
     """The rows that a statement returned, and the number of rows that it changed."""
 
@@ -138,17 +142,18 @@ class Wire:
             else self._run_autocommit(partial(self._send, statement, values))[-1]
         )
 
-    def execute_pair(
-        self, first: Prepared, first_values: Sequence[bytes | None], second: Prepared, values: Sequence[bytes | None]
-    ) -> list[StatementResult]:
-        """Run two statements as one transaction in one round trip, and return both results.
+    def execute_together(self, statements: Sequence[Bound], *, autocommit: bool) -> list[StatementResult]:
+        """Run statements in one round trip and return their results. With `autocommit`, they form one transaction.
 
-        The second statement sees everything that was committed before the first one acquired its locks.
+        Each statement sees everything that was committed before the earlier ones acquired their locks.
         """
-        for statement in (first, second):
+        for statement, _ in statements:
             if self._dedicated and statement.name not in self._prepared_names:
                 self._prepare(statement)
-        return self._run_autocommit(partial(self._send, first, first_values), partial(self._send, second, values))[-2:]
+        sends = [partial(self._send, statement, values) for statement, values in statements]
+        if autocommit:
+            return self._run_autocommit(*sends)[-len(sends) :]
+        return [self._result(answer) for answer in self._pipeline(deque([*sends, self._pg.pipeline_sync]))]
 
     def _run_autocommit(self, *sends: Callable[[], None]) -> list[StatementResult]:
         first = () if self._dedicated else self._setup_statements

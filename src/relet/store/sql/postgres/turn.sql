@@ -306,3 +306,14 @@ keys as (
 rung as (
     select relet.ring_freed(array_agg(g.queue)) as queues from gone g where g.counted is not null having count(*) > 0)
 select g.job_id, g.epoch, g.flags, (select r.queues from rung r) from gone g;
+
+-- name: run_log_add
+-- The version of the statement in `../settle.sql` that takes all log lines at once, as arrays.
+insert into relet.log_line (job_id, epoch, n, at, level, message, fields)
+select l.job_id, l.epoch, l.n, l.at, l.level, l.message, l.fields
+from unnest(:job_ids, :session_ids, :epoch_integers, :n_integers, :at_integers, :level_texts, :message_texts, :fields_texts)
+    as l(job_id, session_id, epoch, n, at, level, message, fields)
+cross join lateral (select 1 from relet.job j where j.id = l.job_id limit 1 for key share) j
+where (select r.session_id = l.session_id and r.epoch = l.epoch from relet.running r where r.job_id = l.job_id)
+   or (select f.session_id = l.session_id and f.epoch = l.epoch from relet.finished f where f.job_id = l.job_id)
+on conflict do nothing;

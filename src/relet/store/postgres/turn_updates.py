@@ -1,19 +1,19 @@
-"""Store finished flow steps in the same round trip as the statement that writes run outcomes and claims jobs."""
+"""Store log lines, progress and finished flow steps in the round trip that writes run outcomes and claims jobs."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from operator import attrgetter, itemgetter
 
-from msgspec.structs import replace
-
 from relet.job.settlement import Settle
+from relet.store.db.db_connection import Row
 from relet.store.flows.recording import FENCED, is_plain_success
 from relet.store.port.flows import Recorded, StepRecord
 from relet.store.port.values import ClaimRequest, JobUpdates
 from relet.store.postgres.arrays import ids, integers, texts
 from relet.store.postgres.db_connection import PostgresTx
 from relet.store.postgres.turn import TurnStatementResult, run_turn_statement
+from relet.store.postgres.wire import Bound
 
 _COLUMNS = {
     # The job id must be the first column: rows are sorted by it, so that jobs are locked in id order.
@@ -32,40 +32,63 @@ _COLUMNS = {
 _FIELDS = attrgetter(*(field for field, _ in _COLUMNS.values()))
 
 
-def fits_one_round_trip(updates: JobUpdates, request: ClaimRequest | None) -> bool:
-    """Return whether these job updates can be sent in the same round trip as the statement that claims jobs.
+def fits_one_round_trip(updates: JobUpdates) -> bool:
+    """Return whether these job updates can be written without waiting for the reply to any statement.
 
-    The updates must consist only of flow steps that have just succeeded, and the claim request must not need another
-    statement first.
+    That is true of log lines, progress, and flow steps that have just succeeded.
     """
-    if not updates.records or replace(updates, records=()) or (request is not None and request.limited):
+    if updates.usage or updates.pauses or updates.limit_pauses:
         return False
     return all(is_plain_success(record) and not (record.resets or record.undo_id) for record in updates.records)
 
 
-def run_turn_with_steps(
+def run_turn_with_updates(
     tx: PostgresTx,
     schema: str,
     session_id: bytes,
     settles: Sequence[Settle],
     updates: JobUpdates,
     request: ClaimRequest | None,
-) -> tuple[TurnStatementResult, list[Recorded]]:
-    """Store finished flow steps, write the outcomes of runs and claim new jobs, in one transaction.
+) -> tuple[TurnStatementResult, Sequence[Recorded]]:
+    """Store job updates, write the outcomes of runs and claim new jobs, in one transaction.
 
     Returns the result of the statement that writes outcomes and claims jobs, and the store's reply for each step, in
     order.
     """
-    with tx.preceded_by("step_returned", _params(tx, session_id, updates.records)) as rows:
-        result = run_turn_statement(tx, schema, session_id, settles, request)
-    (now, *_), *unusual = rows
+    # Both of these statements lock the session, which must precede any lock on its claims.
+    if updates.records:
+        first = tx.bind("step_returned", [_params(tx, session_id, updates.records)])
+    else:
+        first = tx.bind("session_lock_shared", [{"session_id": session_id}])
+    before = [*first, *bind_logs_and_progress(tx, session_id, settles, updates)]
+    result = run_turn_statement(tx, schema, session_id, settles, request, before)
+    return result, _step_replies(tx, updates.records, result.first_rows) if updates.records else ()
+
+
+def bind_logs_and_progress(
+    tx: PostgresTx, session_id: bytes, successes: Sequence[Settle], updates: JobUpdates
+) -> list[Bound]:
+    """Return the statements that write these log lines and progress reports.
+
+    The progress of the runs in `successes` is left out, because a job that has succeeded has none.
+    """
+    ended = {(settle.job_id, settle.epoch) for settle in successes}
+    progress = [report for report in updates.progress if (report.job_id, report.epoch) not in ended]
+    return [
+        *tx.bind("run_progress_set", [{**report._asdict(), "session_id": session_id} for report in progress]),
+        *tx.bind("run_log_add", [{**line._asdict(), "session_id": session_id} for line in updates.logs]),
+    ]
+
+
+def _step_replies(tx: PostgresTx, records: Sequence[StepRecord], rows: Sequence[Row]) -> list[Recorded]:
+    (now, *_), *unusual = rows if tx.cipher is None else tx.cipher.decrypt_rows("step_returned", list(rows))
     fenced = {(job_id, epoch) for _, job_id, epoch, is_valid, _ in unusual if not is_valid}
     cancels = {job_id: reason for _, job_id, _, _, reason in unusual}
-    return result, [
+    return [
         FENCED
         if fenced and (record.row.job_id, record.epoch) in fenced
         else Recorded(record.row, now, cancels.get(record.row.job_id))
-        for record in updates.records
+        for record in records
     ]
 
 
