@@ -133,6 +133,11 @@ class PostgresProxy:
         with self._lock:
             return list(self._kinds[direction])
 
+    def traffic(self) -> tuple[int, int]:
+        """Return the numbers of round trips and of completed statements since the start or `forget`."""
+        replies = self.kinds(BACKEND)
+        return replies.count(b"Z"), replies.count(b"C")
+
     def forget(self) -> None:
         """Forget the messages recorded so far."""
         with self._lock:

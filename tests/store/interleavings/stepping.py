@@ -118,11 +118,11 @@ class Stepper:
         """Call `happening` before the statement with the number `place`."""
         self._happenings[place] = happening
 
-    def _watched(self, begin: Callable[[], Any]) -> Callable[[], Any]:
+    def _watched(self, begin: Callable[..., Any]) -> Callable[..., Any]:
         @contextmanager
-        def transaction() -> Iterator[Any]:
+        def transaction(*args: Any) -> Iterator[Any]:
             self._step("begin")
-            with begin() as tx:
+            with begin(*args) as tx:
                 for name in ("all", "run", "many", "each", "execute"):
                     if hasattr(tx, name):
                         setattr(tx, name, self._stepping(getattr(tx, name)))

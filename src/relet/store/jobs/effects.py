@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack
 from typing import Any
 
 from relet.job.settlement import Settle, SettleAnswer
-from relet.store.db.db_connection import DbConnection
+from relet.store.db.db_connection import DbConnection, Tx
 from relet.store.jobs.turn import write_job_updates, write_settles
 from relet.store.metrics.costs import write_spend
 from relet.store.metrics.run_stats import count_runs
@@ -31,7 +31,10 @@ class RelationalEffects:
         self.take_over = db.take_over
         self._session_id = session_id
         self._stack = ExitStack()
-        self._tx = self._stack.enter_context(db.long_transaction())
+        self._tx = self._stack.enter_context(self._begin(db))
+
+    def _begin(self, db: DbConnection) -> AbstractContextManager[Tx]:
+        return db.long_transaction()
 
     @property
     def connection(self) -> Any:
@@ -46,14 +49,18 @@ class RelationalEffects:
         answer = SettleAnswer.FENCED
         try:
             with self._stack:
-                self._tx.all("session_lock_shared", session_id=self._session_id)
-                pauses = (*updates.limit_pauses, *(self._write_updates(settle, updates) if updates else ()))
-                (answer,) = write_settles(self._tx, self._session_id, [settle], pauses=pauses)
+                answer = self._write_outcome(settle, updates)
                 if answer is not SettleAnswer.ACCEPTED:
                     raise _RollBack
-                count_runs(self._tx, [settle], [answer])
         except _RollBack:
             pass
+        return answer
+
+    def _write_outcome(self, settle: Settle, updates: JobUpdates) -> SettleAnswer:
+        self._tx.all("session_lock_shared", session_id=self._session_id)
+        pauses = (*updates.limit_pauses, *(self._write_updates(settle, updates) if updates else ()))
+        (answer,) = write_settles(self._tx, self._session_id, [settle], pauses=pauses)
+        count_runs(self._tx, [settle], [answer])
         return answer
 
     def commit(self) -> None:

@@ -185,14 +185,14 @@ class PostgresDbConnection(ReconnectingConnection):
         self._open_tx_wire: Wire | None = None
 
     @contextmanager
-    def write(self) -> Generator[PostgresTx]:
-        """Open a write transaction.
+    def write(self, settings_sql: str = "") -> Generator[PostgresTx]:
+        """Open a write transaction, and run `settings_sql` in the round trip that begins it.
 
         Leaving the block waits for the synchronous standby, so that the caller never relies on data that a failover
         could lose. This also applies if the block only read data, or raised Refused or NotFound.
         """
         try:
-            with self._transaction(_BEGIN) as tx:
+            with self._transaction(_BEGIN, settings_sql) as tx:
                 yield tx
         except (Refused, NotFound):
             with self._transaction(_BEGIN):
@@ -205,8 +205,8 @@ class PostgresDbConnection(ReconnectingConnection):
         )
 
     @contextmanager
-    def long_transaction(self) -> Generator[PostgresTx]:
-        with self.write() as tx:
+    def long_transaction(self, settings_sql: str = "") -> Generator[PostgresTx]:
+        with self.write(settings_sql) as tx:
             outer, self._open_tx_wire = self._open_tx_wire, tx.wire
             try:
                 yield tx

@@ -6,20 +6,25 @@ it writes the outcome of the run, because other workers wait for the locks that 
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 
 import psycopg
-from psycopg.errors import InFailedSqlTransaction
+from psycopg.pq import TransactionStatus
 
 from relet.errors import StoreUnavailable, UsageError
 from relet.job.settlement import Settle, SettleAnswer
 from relet.runtime.clock import SECOND
+from relet.store.db.db_connection import DbConnection, Tx
 from relet.store.jobs.effects import RelationalEffects
+from relet.store.jobs.turn import fence_of
 from relet.store.port.store import Store
 from relet.store.port.values import JobUpdates
 from relet.store.postgres.connection import DEADLINE_US, USE_DEFAULT_SETTINGS, USE_RELET_SETTINGS
-from relet.store.postgres.db_connection import PostgresDbConnection
+from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx
 from relet.store.postgres.failures import TRANSACTION_TIMED_OUT
+from relet.store.postgres.turn import all_plain, run_turn_statement
+from relet.store.postgres.turn_updates import bind_logs_and_progress, fits_one_round_trip
+from relet.store.postgres.wire import APPLY_RELET_SETTINGS
 
 USER_STATEMENT_DEADLINE_US = 24 * 3600 * SECOND
 
@@ -31,20 +36,37 @@ class PostgresEffects(RelationalEffects):
 
     def __init__(self, db: PostgresDbConnection, session_id: bytes, store: Store) -> None:
         super().__init__(db, session_id, store)
-        try:
-            with db.translating_errors():
-                self.connection.execute(USE_DEFAULT_SETTINGS)
-        except BaseException:
-            self.roll_back()
-            raise
+        self._schema = db.address.schema
         self.connection.deadline_us = USER_STATEMENT_DEADLINE_US
 
+    def _begin(self, db: DbConnection) -> AbstractContextManager[Tx]:
+        assert isinstance(db, PostgresDbConnection)
+        return db.long_transaction(USE_DEFAULT_SETTINGS.decode())
+
     def settle(self, settle: Settle, updates: JobUpdates) -> SettleAnswer:
-        self._restore_relet_settings()
+        self._end_user_statements()
         return super().settle(settle, updates)
 
+    def _write_outcome(self, settle: Settle, updates: JobUpdates) -> SettleAnswer:
+        """Write a plain success and its log lines in one round trip, and anything else statement by statement."""
+        tx = self._tx
+        assert isinstance(tx, PostgresTx)
+        if updates.records or not (fits_one_round_trip(updates) and all_plain([settle])):
+            tx.execute(*APPLY_RELET_SETTINGS)
+            return super()._write_outcome(settle, updates)
+        before = [APPLY_RELET_SETTINGS]
+        if updates:  # Lock in the same order as the general statements do.
+            before += tx.bind("session_lock_shared", [{"session_id": self._session_id}])
+            before += tx.bind("settle_lock", [fence_of(self._session_id, settle)])
+            before += bind_logs_and_progress(tx, self._session_id, [settle], updates)
+        if run_turn_statement(tx, self._schema, self._session_id, [settle], None, before).missing:
+            return super()._write_outcome(settle, JobUpdates())
+        return SettleAnswer.ACCEPTED
+
     def commit(self) -> None:
-        self._restore_relet_settings()
+        self._end_user_statements()
+        with suppress(psycopg.OperationalError):
+            self.connection.execute(USE_RELET_SETTINGS)
         if self.connection.closed:
             self.roll_back()
             raise StoreUnavailable(
@@ -53,20 +75,16 @@ class PostgresEffects(RelationalEffects):
             )
         super().commit()
 
-    def _restore_relet_settings(self) -> None:
-        """Apply Relet's timeouts and planner settings again, after the user's last statement."""
+    def _end_user_statements(self) -> None:
+        """Restore Relet's deadline. Roll back and raise UsageError if one of the user's statements has failed."""
         self.connection.deadline_us = DEADLINE_US
-        try:
-            # Ignore a connection error here. The next statement fails too, and converts it into a StoreError.
-            with suppress(psycopg.OperationalError):
-                self.connection.execute(USE_RELET_SETTINGS)
-        except InFailedSqlTransaction as error:
+        if self.connection.info.transaction_status == TransactionStatus.INERROR:
             self.roll_back()
             raise UsageError(
                 "A statement in the transaction failed, and the function continued. PostgreSQL commits nothing after "
                 "a failed statement, so nothing was written. Let the error propagate out of the function, or run the "
                 "statement in its own block: with conn.transaction()."
-            ) from error
+            )
 
     def is_connection_loss(self, error: BaseException) -> bool:
         """Return whether the store caused this error by losing the connection.

@@ -71,6 +71,10 @@ Bound = tuple[Prepared, Sequence[bytes | None]]
 """A statement with its encoded values."""
 
 
+APPLY_RELET_SETTINGS: Bound = (Prepared(b"relet_apply_settings", _SET_LOCAL_SETTINGS, (), ()), ())
+"""The statement that applies Relet's timeouts and planner settings to the current transaction."""
+
+
 class StatementResult(msgspec.Struct, frozen=True):
     """The rows that a statement returned, and the number of rows that it changed."""
 
