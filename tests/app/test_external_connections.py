@@ -65,7 +65,9 @@ def test_cancelled_enqueue_writes_complete_job_or_nothing(kept_pg_url: str, monk
             for writes in count(1):
                 left = writes
                 with suppress(asyncio.CancelledError):
-                    assert (await ship.options(tx=db).aenqueue(1)).created
+                    jobs = await app.aenqueue_many([ship.call(1), ship.call(1)], tx=db)
+                    assert jobs[0].created
+                    assert writes > 1, "no attempt was cancelled"
                     break
                 await db.commit()
 
@@ -132,11 +134,42 @@ def test_enqueue_cancelled_by_anyio_does_not_leave_its_unique_key_reserved(
                 scopes.append(scope)
                 patch.setattr(asyncpg.Connection, "executemany", cancelled)
                 patch.setattr(asyncpg.Connection, "execute", late)
-                await ship.options(tx=db).aenqueue(1)
+                await app.aenqueue_many([ship.call(1), ship.call(2)], tx=db)
         await db.close()
         assert scope.cancelled_caught
 
     with app_with_task(kept_pg_url) as (app, ship):
         asyncio.run(main())
         assert ship.enqueue(1).created
+        assert work_off(app) == 1
+
+
+def test_database_error_in_single_enqueue_leaves_transaction_usable(migrated_pg_url: str) -> None:
+    with app_with_task(migrated_pg_url) as (app, ship), psycopg.connect(migrated_pg_url) as db:
+        db.execute("alter table relet.ready add constraint refuse check (queue <> 'refused')")
+        with pytest.raises(psycopg.errors.CheckViolation):
+            ship.options(tx=db, queue="refused").enqueue(1)
+        db.execute("alter table relet.ready drop constraint refuse")
+
+        assert ship.options(tx=db).enqueue(1).created, "the failed enqueue must not keep the unique key"
+        assert db.execute("show lock_timeout").fetchone() == ("0",)
+        db.commit()
+        assert work_off(app) == 1
+
+
+def test_cancelled_single_enqueue_leaves_transaction_usable(kept_pg_url: str) -> None:
+    async def main() -> None:
+        db = await asyncpg.connect(kept_pg_url)
+        async with db.transaction():
+            await ship.options(tx=db).aenqueue(2)
+            blocked = asyncio.create_task(ship.options(tx=db).aenqueue(1))
+            await asyncio.sleep(0)
+            blocked.cancel()
+            await asyncio.wait([blocked])
+            assert blocked.cancelled()
+        await db.close()
+
+    with app_with_task(kept_pg_url) as (app, ship), closing(psycopg.connect(kept_pg_url)) as other:
+        ship.options(tx=other).enqueue(1)
+        asyncio.run(main())
         assert work_off(app) == 1

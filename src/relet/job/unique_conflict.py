@@ -99,11 +99,21 @@ def choose_action(job: NewJob, holder: KeyHolder) -> ConflictAction:
         return ConflictAction.FOLLOW if awaited else ConflictAction.REPLACE
     if takes_arguments(job) or job.after or holder.may_be_skipped:
         return ConflictAction.FOLLOW if awaited else ConflictAction.MERGE
-    holder_options = holder.options
-    is_bounded = not (
-        holder_options.expires_us is holder_options.deadline_us is job.expires_us is job.deadline_us is None
-    )
-    return ConflictAction.MERGE if is_bounded and merge_call(job, holder)[1] != holder_options else ConflictAction.KEEP
+    extends = _is_bounded(job, holder.options) and merge_call(job, holder)[1] != holder.options
+    return ConflictAction.MERGE if extends else ConflictAction.KEEP
+
+
+def is_plain_duplicate(job: NewJob, holder_options: Options) -> bool:
+    """Return whether `choose_action` keeps a holder with these options, whatever its state and age.
+
+    The holder must not be being cancelled, and must not wait for a parent.
+    """
+    return job.on_conflict == "existing" and not (job.rerun or job.after or _is_bounded(job, holder_options))
+
+
+def _is_bounded(job: NewJob, holder_options: Options) -> bool:
+    """Return whether an expiry or a deadline applies to the holder."""
+    return not (holder_options.expires_us is holder_options.deadline_us is job.expires_us is job.deadline_us is None)
 
 
 def abandonment_reason(job: NewJob, holder: KeyHolder) -> str:

@@ -49,6 +49,8 @@ READERS = {
 ARGUMENTS = {
     "bigint": f"{-30 * DAY}",
     "integer": "7",
+    "boolean": "true",
+    "jsonb": """'[["api", "key", 1, 1]]'""",
     "text": "'default'",
     "uuid": "'00000000-0000-0000-0000-000000000000'",
     "regclass": "'relet.job'",

@@ -17,6 +17,12 @@ ROLL_BACK = "rollback to savepoint relet_enqueue"
 RELEASE = "release savepoint relet_enqueue"
 
 
+class AfterCommit(Protocol):
+    """Runs a statement on the caller's connection after its transaction has committed, and ignores any failure."""
+
+    def __call__(self, sql: str, params: Params, /) -> None: ...
+
+
 class ExternalConnection(Protocol):
     """An adapter for the caller's blocking connection. The library's errors pass through unchanged."""
 
@@ -33,6 +39,11 @@ class ExternalConnection(Protocol):
     @property
     def in_transaction(self) -> bool:
         """Whether a transaction is already open."""
+        ...
+
+    @property
+    def after_commit(self) -> AfterCommit | None:
+        """The way to run a statement after the commit, or None if the library does not report commits."""
         ...
 
     def require_transaction(self) -> None:

@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import cache
 from typing import Any, Generic, TypeVar
 
-from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor
+from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor, Error
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
 from relet.errors import UsageError
 from relet.store.db.db_connection import Params
 from relet.store.db.statements import rename
-from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, Engine
+from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, AfterCommit, Engine
 from relet.store.external_tx.identity import Endpoint, driver_endpoint
 
 C = TypeVar("C", bound=Connection[Any] | AsyncConnection[Any])
@@ -39,7 +39,7 @@ class _PsycopgAdapter(Generic[C]):
 
     @property
     def in_transaction(self) -> bool:
-        return self._connection.info.transaction_status != TransactionStatus.IDLE
+        return self._connection.pgconn.transaction_status != TransactionStatus.IDLE
 
     @property
     def _is_pipelined(self) -> bool:
@@ -58,13 +58,30 @@ class _PsycopgAdapter(Generic[C]):
 
 
 class PsycopgConnection(_PsycopgAdapter[Connection[Any]]):
-    """Adapts a blocking psycopg connection."""
+    """Adapts a blocking psycopg connection. `django` is the Django connection that wraps it, if there is one."""
+
+    def __init__(self, connection: Connection[Any], django: Any = None) -> None:
+        super().__init__(connection)
+        self._django = django
+
+    @property
+    def after_commit(self) -> AfterCommit | None:
+        # Django reports only the commit of an atomic() block that began in autocommit mode.
+        django = self._django
+        return self._on_commit if django is not None and django.in_atomic_block and django.commit_on_exit else None
+
+    def _on_commit(self, sql: str, params: Params) -> None:
+        def wake_workers() -> None:
+            with suppress(Error):
+                self.execute(sql, params)
+
+        self._django.on_commit(wake_workers)
 
     def execute(self, sql: str, params: Params) -> Iterable[Iterable[Any]]:
         with Cursor(self._connection, row_factory=tuple_row) as cursor:
             with self._connection.pipeline() if self._is_pipelined else nullcontext():
                 cursor.execute(_with_psycopg_placeholders(sql), params)
-            return cursor.fetchall() if cursor.description else []
+            return cursor.fetchall() if cursor.rownumber is not None else []
 
     def execute_each(self, sql: str, rows: Sequence[Params]) -> None:
         with Cursor(self._connection, row_factory=tuple_row) as cursor:
@@ -78,7 +95,7 @@ class PsycopgAsyncConnection(_PsycopgAdapter[AsyncConnection[Any]]):
         async with AsyncCursor(self._connection, row_factory=tuple_row) as cursor:
             async with self._connection.pipeline() if self._is_pipelined else nullcontext():
                 await cursor.execute(_with_psycopg_placeholders(sql), params)
-            return await cursor.fetchall() if cursor.description else []
+            return await cursor.fetchall() if cursor.rownumber is not None else []
 
     async def execute_each(self, sql: str, rows: Sequence[Params]) -> None:
         async with AsyncCursor(self._connection, row_factory=tuple_row) as cursor:

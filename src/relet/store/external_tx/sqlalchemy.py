@@ -7,18 +7,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import cache, partial
 from typing import Any
 
-from sqlalchemy import Connection, text
-from sqlalchemy.exc import UnboundExecutionError
+from sqlalchemy import Connection, event, text
+from sqlalchemy.exc import SQLAlchemyError, UnboundExecutionError
 from sqlalchemy.orm import Session, scoped_session
 
 from relet.errors import UsageError
 from relet.store.db.db_connection import Params
-from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, RELEASE, Engine
+from relet.store.external_tx.connection import NO_TRANSACTION_ADVICE, RELEASE, AfterCommit, Engine
 from relet.store.external_tx.identity import Endpoint, driver_endpoint
 
 _ENGINES: dict[str, Engine] = {"sqlite": "sqlite", "postgresql": "postgres"}
+_PENDING = "relet_after_commit"
+"""The key in `Session.info` of the statements that run after the session's commit."""
+_text = cache(text)
 
 
 def adapt(
@@ -34,12 +38,12 @@ def adapt(
     session = source() if isinstance(source, scoped_session) else source
     default = None
     with suppress(UnboundExecutionError):
-        default = SqlalchemyConnection(session.connection())
+        default = SqlalchemyConnection(session.connection(), session)
     binds = _binds_of(session)
     if default is not None and (not binds or (default.is_engine(engine) and is_store(default))):
         return default
     candidates = (
-        SqlalchemyConnection(session.connection(bind_arguments={"bind": bind}))
+        SqlalchemyConnection(session.connection(bind_arguments={"bind": bind}), session)
         for bind in binds
         if _ENGINES.get(bind.dialect.name) == engine
     )
@@ -59,11 +63,31 @@ def _binds_of(session: Session) -> list[Any]:
     return list(dict.fromkeys(binds.values()))
 
 
+def _run_after_commit(session: Session, connection: Connection, sql: str, params: Params) -> None:
+    if _PENDING not in session.info:
+        event.listen(session, "after_commit", _run_pending)
+    session.info.setdefault(_PENDING, []).append((connection, sql, params))
+
+
+def _run_pending(session: Session) -> None:
+    """Run the statements that waited for this commit, before the session returns its connections to the pool."""
+    if session.in_nested_transaction():  # SQLAlchemy also reports the release of a savepoint as a commit.
+        return
+    pending: list[tuple[Connection, str, Params]] = session.info.get(_PENDING, [])
+    while pending:
+        connection, sql, params = pending.pop()
+        # The connection is closed if its transaction was rolled back earlier.
+        if not (connection.closed or connection.in_transaction()):
+            with suppress(SQLAlchemyError), connection.begin():
+                connection.execute(_text(sql), dict(params))
+
+
 class SqlalchemyConnection:
     """Adapts a SQLAlchemy Connection, using its current transaction or beginning one."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, session: Session | None = None) -> None:
         self._connection = connection
+        self._session = session
         self._must_commit = False
         """Whether this adapter began the transaction in autocommit mode, and so must commit it itself."""
 
@@ -95,6 +119,14 @@ class SqlalchemyConnection:
         driver: Any = self._connection.connection.driver_connection
         return driver.in_transaction
 
+    @property
+    def after_commit(self) -> AfterCommit | None:
+        # Only a session reports commits, and one that was given a connection may be part of a larger transaction.
+        session = self._session
+        if session is None or session.twophase or self._connection in (session.bind, *_binds_of(session)):
+            return None
+        return partial(_run_after_commit, session, self._connection)
+
     def require_transaction(self) -> None:
         if self._connection.get_execution_options().get("isolation_level") == "AUTOCOMMIT":
             raise UsageError(
@@ -118,10 +150,10 @@ class SqlalchemyConnection:
         return level == "AUTOCOMMIT" or getattr(driver, "autocommit", None) is True
 
     def execute(self, sql: str, params: Params) -> Iterable[Iterable[Any]]:
-        result = self._connection.execute(text(sql), dict(params))
+        result = self._connection.execute(_text(sql), dict(params))
         if self._must_commit and sql == RELEASE:
             self._connection.exec_driver_sql("commit")
         return result.fetchall() if result.returns_rows else []
 
     def execute_each(self, sql: str, rows: Sequence[Params]) -> None:
-        self._connection.execute(text(sql), [dict(row) for row in rows])
+        self._connection.execute(_text(sql), [dict(row) for row in rows])

@@ -18,6 +18,7 @@ class SqliteConnection:
     """Adapts a sqlite3 or apsw connection, whose interfaces are nearly the same."""
 
     engine: Engine = "sqlite"
+    after_commit = None
     endpoint = Endpoint("", "", "", "")
 
     def __init__(self, connection: sqlite3.Connection | apsw.Connection) -> None:

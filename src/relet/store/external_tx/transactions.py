@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import suppress
+from functools import partial
 from threading import RLock
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakValueDictionary
@@ -20,13 +21,15 @@ from relet.store.external_tx.connection import (
     RELEASE,
     ROLL_BACK,
     SAVEPOINT,
+    AfterCommit,
     AsyncExternalConnection,
     ExternalConnection,
 )
 from relet.store.external_tx.dialect import Dialect, normalize_rows, postgres_dialect, sqlite_dialect
 from relet.store.external_tx.identity import IDENTITY_SQL
 from relet.store.external_tx.location import StoreLocation
-from relet.store.jobs.enqueue import EnqueueScript
+from relet.store.jobs.enqueue import EnqueueScript, starts_waiting
+from relet.store.jobs.single_enqueue import enqueue_single, single_job
 from relet.store.open import is_cluster, store_location
 from relet.store.port.values import Enqueued
 
@@ -64,6 +67,7 @@ SqlOrStep = str | SqlStep
 """One statement to run on the caller's connection: literal SQL, or a named statement with its parameters."""
 
 ExternalScript = Generator[SqlOrStep, list[Row], T]
+MakeScript = Callable[[AfterCommit | None], ExternalScript[T]]
 
 
 class Transactions:
@@ -77,20 +81,25 @@ class Transactions:
         self._open_store = open_store
         self._connection_locks: WeakValueDictionary[int, Any] = WeakValueDictionary()
         self._registry_lock = ProcessLock()
+        self._has_functions = False
+        """Whether the PostgreSQL schema is known to have `enqueue_single`. Callers may not have opened the store."""
 
     def enqueue(self, tx: Any, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
         """Write all jobs or none in the transaction of `tx`, so that they commit or roll back with it.
 
         Raises UsageError if `tx` is not a usable transaction on the store's database.
         """
-        return self.write(tx, lambda: self._script(jobs, batches))
+        return self._run(tx, partial(self._enqueue_steps, jobs, batches))
 
     def write(self, tx: Any, script: Callable[[], SqlScript[T]]) -> T:
         """Execute the SQL statements that the generator `script` yields in the transaction of `tx`, and return its
         result.
         """
-        kind, tx = _unwrapped(tx)
-        external = self._sqlalchemy_adapter(tx) if kind == "sqlalchemy" else _blocking_adapter(kind, tx)
+        return self._run(tx, lambda _after_commit: _in_savepoint(script()))
+
+    def _run(self, given: Any, script: MakeScript[T]) -> T:
+        kind, tx = _unwrapped(given)
+        external = self._sqlalchemy_adapter(tx) if kind == "sqlalchemy" else _blocking_adapter(kind, tx, given)
         if external is None:
             raise UsageError(
                 f"tx is an async connection ({_class_name(tx)}). From async code, use await "
@@ -101,16 +110,19 @@ class Transactions:
 
     async def aenqueue(self, tx: Any, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
         """Write all jobs or none in the transaction of `tx`, from async code. `tx` may be blocking or async."""
-        return await self.awrite(tx, lambda: self._script(jobs, batches))
+        return await self._arun(tx, partial(self._enqueue_steps, jobs, batches))
 
     async def awrite(self, tx: Any, script: Callable[[], SqlScript[T]]) -> T:
         """Execute the SQL statements that the generator `script` yields in the transaction of `tx`, from async code.
 
         `tx` may be blocking or async.
         """
+        return await self._arun(tx, lambda _after_commit: _in_savepoint(script()))
+
+    async def _arun(self, given: Any, script: MakeScript[T]) -> T:
         from asyncio import Lock
 
-        kind, tx = _unwrapped(tx)
+        kind, tx = _unwrapped(given)
         if kind == "sqlalchemy async":
 
             def write(sync_tx: Any) -> T:
@@ -120,7 +132,7 @@ class Transactions:
                 return await tx.run_sync(write)
         external = _async_adapter(kind, tx)
         if external is None:
-            return self.write(tx, script)
+            return self._run(given, script)
         async with self._connection_lock(tx, Lock):
             return await self._awrite(external, script)
 
@@ -134,12 +146,12 @@ class Transactions:
             lock: T = self._connection_locks.setdefault(id(tx), make())
             return lock
 
-    async def _awrite(self, external: AsyncExternalConnection, script: Callable[[], SqlScript[T]]) -> T:
+    async def _awrite(self, external: AsyncExternalConnection, script: MakeScript[T]) -> T:
+        from asyncio import to_thread, wait_for
+
         self._check_engine(external)
         external.require_transaction()
         if not self.location.identity.verdict(external.endpoint):
-            from asyncio import to_thread
-
             identity = await external.execute(IDENTITY_SQL, {})
             if not await to_thread(self.location.identity.compare, external.endpoint, identity):
                 raise self._other_database_error()
@@ -147,16 +159,21 @@ class Transactions:
         async def run(statement: SqlOrStep) -> list[Row]:
             if isinstance(statement, str):
                 work = external.execute(statement, {})
-                return normalize_rows(await (_await_despite_cancellation(work) if statement == ROLL_BACK else work))
+                if statement == ROLL_BACK:
+                    work = _await_despite_cancellation(wait_for(work, ROLLBACK_TIMEOUT_S))
+                return normalize_rows(await work)
             sql, rows = self._prepared(statement)
+            # This short statement has no savepoint, so cancelling it could abort the caller's transaction.
+            if statement.name == "enqueue_single":
+                return normalize_rows(await _await_despite_cancellation(external.execute(sql, rows[0])))
             if statement.fetch:
                 return [result_row for row in rows for result_row in normalize_rows(await external.execute(sql, row))]
             await external.execute_each(sql, rows)
             return []
 
-        return await _adrive(self._explain_missing_tables(_in_savepoint(script())), run)
+        return await _adrive(self._explain_missing_tables(script(None)), run)
 
-    def _write(self, external: ExternalConnection, kind: str, script: Callable[[], SqlScript[T]]) -> T:
+    def _write(self, external: ExternalConnection, kind: str, script: MakeScript[T]) -> T:
         self._check_engine(external)
         if external.engine == "sqlite":
             self._check_file(external, kind)
@@ -173,7 +190,7 @@ class Transactions:
             external.execute_each(sql, rows)
             return []
 
-        return _drive(self._explain_missing_tables(_in_savepoint(script())), run)
+        return _drive(self._explain_missing_tables(script(external.after_commit)), run)
 
     def _sqlalchemy_adapter(self, tx: Any) -> ExternalConnection:
         from relet.store.external_tx.sqlalchemy import adapt
@@ -212,8 +229,37 @@ class Transactions:
         """Return the store's URL without its password."""
         return self.location.url if self.location.engine == "sqlite" else store_location(self.location.url)
 
-    def _script(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> EnqueueScript:
-        return self._dialect.script(jobs if self._cipher is None else self._cipher.encrypt_jobs(jobs), batches)
+    def _enqueue_steps(
+        self, jobs: Sequence[NewJob], batches: Sequence[NewBatch], after_commit: AfterCommit | None
+    ) -> ExternalScript[list[Enqueued]]:
+        jobs = jobs if self._cipher is None else self._cipher.encrypt_jobs(jobs)
+        general = self._dialect.script(jobs, batches)
+        if self.location.engine == "sqlite":
+            return (yield from _in_savepoint(general))
+        # A missing function would abort the transaction. The general statements work, or name the missing tables.
+        if not self._has_functions:
+            ((self._has_functions,),) = yield SqlStep("enqueue_single_exists", [{"schema": self._schema}], fetch=True)
+        if self._has_functions and (job := single_job(jobs, batches)) is not None:
+            single = yield from enqueue_single(job, external=True, hold_notifications=after_commit is not None)
+            if single.answer is not None:
+                self._notify_later(after_commit, single.notifications)
+                return [single.answer]
+        if self._has_functions and after_commit is not None and not all(map(starts_waiting, jobs)):
+            general = self._holding_notifications(general, after_commit)
+        return (yield from _in_savepoint(general))
+
+    def _holding_notifications(self, script: EnqueueScript, after_commit: AfterCommit) -> EnqueueScript:
+        """Run the script so that its notifications do not make the caller's commit wait for other commits."""
+        ((is_held,),) = yield SqlStep("notifications_hold", [{}], fetch=True)
+        answers = yield from script
+        if is_held:
+            ((notifications,),) = yield SqlStep("notifications_take", [{}], fetch=True)
+            self._notify_later(after_commit, notifications)
+        return answers
+
+    def _notify_later(self, after_commit: AfterCommit | None, notifications: str | None) -> None:
+        if after_commit is not None and notifications is not None:
+            after_commit(self._dialect.texts["notifications_send"], {"notifications": f"[{notifications}]"})
 
     @cached_property
     def _cipher(self) -> Cipher | None:
@@ -230,11 +276,13 @@ class Transactions:
 
     @cached_property
     def _dialect(self) -> Dialect:
-        if self.location.engine == "sqlite":
-            return sqlite_dialect(self._clock)
+        return sqlite_dialect(self._clock) if self.location.engine == "sqlite" else postgres_dialect(self._schema)
+
+    @cached_property
+    def _schema(self) -> str:
         from relet.store.postgres.address import Address
 
-        return postgres_dialect(Address.parse(self.location.url).schema)
+        return Address.parse(self.location.url).schema
 
     def _check_engine(self, external: ExternalConnection | AsyncExternalConnection) -> None:
         if is_cluster(self.location.url):
@@ -347,18 +395,20 @@ async def _adrive(steps: ExternalScript[T], run: Callable[[SqlOrStep], Awaitable
 
 
 async def _await_despite_cancellation(work: Awaitable[T]) -> T:
-    """Await `work`, and delay any cancellation until it finishes or `ROLLBACK_TIMEOUT_S` passes.
+    """Await `work`, and delay any cancellation until it finishes, but by no more than `ROLLBACK_TIMEOUT_S`.
 
     A single shield is not enough, because anyio's cancel scopes cancel every await.
     """
     import asyncio
 
-    task = asyncio.ensure_future(asyncio.wait_for(work, ROLLBACK_TIMEOUT_S))
+    task = asyncio.ensure_future(work)
     cancelled = None
     while not task.done():
         try:
             await asyncio.wait([task])
         except asyncio.CancelledError as error:
+            if cancelled is None:
+                task.get_loop().call_later(ROLLBACK_TIMEOUT_S, task.cancel)
             cancelled = error
     if cancelled is not None:
         raise cancelled from (None if task.cancelled() else task.exception())
@@ -402,7 +452,8 @@ def _class_name(tx: object) -> str:
     return f"{type(tx).__module__}.{type(tx).__qualname__}"
 
 
-def _blocking_adapter(kind: str, tx: Any) -> ExternalConnection | None:
+def _blocking_adapter(kind: str, tx: Any, given: Any) -> ExternalConnection | None:
+    """Return the adapter for the driver's connection `tx`, which was unwrapped from the caller's object `given`."""
     if kind in ("sqlite3", "apsw"):
         from relet.store.external_tx.sqlite import SqliteConnection
 
@@ -410,7 +461,7 @@ def _blocking_adapter(kind: str, tx: Any) -> ExternalConnection | None:
     if kind == "psycopg":
         from relet.store.external_tx.psycopg import PsycopgConnection
 
-        return PsycopgConnection(tx)
+        return PsycopgConnection(tx, given if kind_of(given) == "django" else None)
     return None
 
 

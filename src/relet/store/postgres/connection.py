@@ -59,11 +59,11 @@ ISOLATION = {"default_transaction_isolation": "read committed"}
 At stricter levels, workers that claim jobs at the same time would get errors. Also, a statement that has waited for a
 lock would not see what the lock's holder committed.
 """
+RELET_SETTINGS = TIMEOUTS | PLANNER_SETTINGS | {"relet_wake.by_notice": "on"}
+"""All settings of Relet's transactions. The last one offers to send notifications after the commit."""
 USE_DEFAULT_SETTINGS = "; ".join(f"set local {name} to default" for name in (TIMEOUTS | PLANNER_SETTINGS)).encode()
 """SQL that restores the server's default timeouts and planner settings for the current transaction."""
-USE_RELET_SETTINGS = "; ".join(
-    f"set local {name} = '{value}'" for name, value in (TIMEOUTS | PLANNER_SETTINGS).items()
-).encode()
+USE_RELET_SETTINGS = "; ".join(f"set local {name} = '{value}'" for name, value in RELET_SETTINGS.items()).encode()
 """SQL that applies Relet's timeouts and planner settings to the current transaction."""
 _CLOCK = SystemClock()
 
@@ -99,12 +99,12 @@ class DeadlineConnection(psycopg.Connection[tuple[Any, ...]]):
 
     @contextmanager
     def extended_deadline(self, us: int) -> Generator[None]:
-        """Allow each statement in the block to take `us` microseconds. Used for maintenance and migrations."""
-        self.deadline_us = us
+        """Allow each statement in the block to take `us` microseconds."""
+        previous_us, self.deadline_us = self.deadline_us, us
         try:
             yield
         finally:
-            self.deadline_us = DEADLINE_US
+            self.deadline_us = previous_us
 
 
 class OpenedConnection(NamedTuple):
@@ -159,9 +159,7 @@ def probe(address: Address, wanted: Literal["any", "read-write"]) -> DeadlineCon
 def apply_session_settings(connection: DeadlineConnection) -> None:
     """Apply Relet's timeouts, planner settings and isolation level to a server session that no other client shares."""
     connection.execute(
-        "; ".join(
-            f"set {name} = '{value}'" for name, value in (TIMEOUTS | PLANNER_SETTINGS | ISOLATION).items()
-        ).encode()
+        "; ".join(f"set {name} = '{value}'" for name, value in (RELET_SETTINGS | ISOLATION).items()).encode()
     )
 
 

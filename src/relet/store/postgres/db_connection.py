@@ -52,7 +52,7 @@ _TYPES = {
     **dict.fromkeys(("by_at", "by_queue", "by_task", "by_model", "by_tenant", "by_kind"), "int8"),
     **dict.fromkeys(("round", "tries", "doubt", "pending", "result_no", "defect"), "int8"),
     **dict.fromkeys(COLUMNS, "int8"),
-    **dict.fromkeys(("event_mark", "event_tx"), "int8"),
+    **dict.fromkeys(("event_mark", "event_tx", "admit"), "int8"),
     "percent": "float8",
 }
 """The PostgreSQL type of each SQL parameter, by name. Omits text parameters and names whose suffix implies the type."""
@@ -161,6 +161,8 @@ class PostgresTx:
             results = (
                 [self.execute(statement, statement.values(encoded_columns(statement.names, rows)))] if rows else []
             )
+        elif len(rows) == 1:
+            results = [self.execute(statement, statement.values(rows[0]))]
         else:
             results = self.wire.each(statement, [statement.values(row) for row in rows])
         return self._decrypted(name, [row_out for result in results for row_out in result.rows])
@@ -318,6 +320,15 @@ class PostgresDbConnection(ReconnectingConnection):
         finally:
             connection.deadline_us = deadline_us
 
+    @contextmanager
+    def without_savepoint(self) -> Generator[PostgresTx]:
+        """Run a statement in the user's open transaction. It must bring its own settings, and catch its own errors."""
+        wire = self._open_tx_wire
+        assert wire is not None, "The caller has checked that a transaction is open."
+        _require_open_transaction(wire.connection)
+        with wire.connection.extended_deadline(DEADLINE_US), self.translating_errors():
+            yield PostgresTx(wire, self._statements, self.cipher)
+
     @staticmethod
     def _roll_back_savepoint(wire: Wire) -> None:
         if not wire.connection.closed:
@@ -336,6 +347,8 @@ class PostgresDbConnection(ReconnectingConnection):
             raise translate(error, self.url, committing=self.committing) from error
         finally:
             self.committing = False
+        if self.held_notifications:
+            self._send_held_notifications()
         if self.unreplicated:
             self.suspect_failover()
             raise Unconfirmed(
@@ -343,6 +356,21 @@ class PostgresDbConnection(ReconnectingConnection):
                 f"({self.unreplicated}). A failover may undo it. To have it confirmed, repeat the call when the "
                 "standby is back."
             )
+
+    def _send_held_notifications(self) -> None:
+        """Send the notifications that the server has handed back, once their transaction has ended.
+
+        A failure is not raised, because the jobs are committed and workers also poll.
+        """
+        wire = self.connected
+        if wire is None or wire.connection.pgconn.transaction_status != TransactionStatus.IDLE:
+            return
+        held, self.held_notifications = self.held_notifications, set()
+        statement = self._statements["notifications_send"]
+        try:
+            wire.execute_autocommit(statement, statement.values({"notifications": f"[{','.join(held)}]"}))
+        except psycopg.Error as error:
+            self._record_error(error)
 
     def _record_error(self, error: psycopg.Error) -> None:
         """Update the connection's state after an error: close it if it is lost, or mark its server as read-only."""

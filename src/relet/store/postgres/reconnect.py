@@ -25,6 +25,8 @@ POOLED_TIMELINE_CHECK_US = SECOND
 
 The check is needed because a pooler keeps the client's connection open during a failover.
 """
+HELD_NOTIFICATION = "RL001"
+"""The SQLSTATE of the notice in which the server hands a notification back to this client."""
 
 
 _CLOCK = SystemClock()
@@ -44,6 +46,8 @@ class ReconnectingConnection:
         """Set when a notification arrives, and cleared by `take_notified`."""
         self.listener = b""
         """The id of the worker session whose notifications this connection accepts."""
+        self.held_notifications: set[str] = set()
+        """The notifications that the SQL function `wake` has handed back, to be sent after the commit."""
         self.committing = False
         """Whether a commit may have been sent and not yet acknowledged."""
         self.unreplicated = ""
@@ -223,6 +227,8 @@ class ReconnectingConnection:
         class, but does not affect confirmed commits. When the server closes an idle connection, it sends a FATAL
         notice.
         """
+        if notice.sqlstate == HELD_NOTIFICATION and notice.message_primary:
+            self.held_notifications.add(notice.message_primary)
         self._is_terminating = self._is_terminating or notice.severity_nonlocalized == "FATAL"
         warning = notice.sqlstate in ("01000", "57P01") and notice.severity_nonlocalized == "WARNING"
         if self.committing and warning and notice.source_function != "quickdie":

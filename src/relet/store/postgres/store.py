@@ -20,10 +20,13 @@ from relet.job.settlement import Settle, SettleAnswer
 from relet.runtime.clock import SECOND
 from relet.store.db.contention import Reconnecting, retry_transient
 from relet.store.db.db_connection import Row, Tx, now_in
+from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import ADMISSION_FLAGS
 from relet.store.flows.recording import write_records
 from relet.store.jobs.insert_params import CHUNK, is_timed
+from relet.store.jobs.single_enqueue import enqueue_single, single_job
 from relet.store.jobs.turn import lock_claims, write_job_updates
+from relet.store.jobs.unique import needs_resolving
 from relet.store.metrics.costs import write_spend
 from relet.store.metrics.health import confirm_last_check
 from relet.store.metrics.run_stats import count_runs
@@ -170,6 +173,23 @@ class PostgresStore(RelationalStore):
     @property
     def insights(self) -> Insights:
         return cast("Insights", Reconnecting(PostgresInsights(self._db), self.real_clock))
+
+    def _enqueue_encrypted(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
+        job = single_job(jobs, batches)
+        external = self._db.in_long_transaction
+        # A job without flags needs only one plain statement, unless an error must leave a transaction usable.
+        answer = self._enqueue_single(job) if job is not None and (job.flags or external) else None
+        if answer is None:
+            return super()._enqueue_encrypted(jobs, batches)
+        if needs_resolving(answer) and not external:
+            self._resolve_after_commit(jobs)
+        return [answer]
+
+    @retry_transient
+    def _enqueue_single(self, job: NewJob) -> Enqueued | None:
+        external = self._db.in_long_transaction
+        with self._db.without_savepoint() if external else self._db.single_write() as tx:
+            return run_script(tx, enqueue_single(job, external=external)).answer
 
     @retry_transient
     def _commit_jobs(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:

@@ -24,7 +24,7 @@ from psycopg.types.string import ByteaBinaryLoader
 
 from relet.store.db.db_connection import Row
 from relet.store.port.values import WhileWaiting
-from relet.store.postgres.connection import PLANNER_SETTINGS, TIMEOUTS, USE_RELET_SETTINGS, DeadlineConnection
+from relet.store.postgres.connection import RELET_SETTINGS, USE_RELET_SETTINGS, DeadlineConnection
 
 Encode = Callable[[Any], bytes]
 
@@ -40,8 +40,7 @@ ENCODE: dict[str, Encode] = {
 """Encoders from Python values to PostgreSQL's binary format, by type. Arrays are already encoded (see `arrays`)."""
 
 _SET_LOCAL_SETTINGS = (
-    "select "
-    + ", ".join(f"set_config('{name}', '{value}', true)" for name, value in (TIMEOUTS | PLANNER_SETTINGS).items())
+    "select " + ", ".join(f"set_config('{name}', '{value}', true)" for name, value in RELET_SETTINGS.items())
 ).encode()
 
 _SET_ISOLATION = b"set transaction_isolation = 'read committed'"

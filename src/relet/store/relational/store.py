@@ -108,6 +108,9 @@ class RelationalStore(
         if not (jobs or batches):
             return []
         jobs = mark_parents(jobs if self._db.cipher is None else self._db.cipher.encrypt_jobs(jobs))
+        return self._enqueue_encrypted(jobs, batches)
+
+    def _enqueue_encrypted(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
         # The application's transaction may stay open for long, so avoid locks that would block other writers.
         if self._db.in_long_transaction:
             with self._db.write() as tx:

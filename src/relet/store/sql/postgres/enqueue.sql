@@ -71,6 +71,16 @@ now as (
     from fresh f)
 select c.name, c.closed_by, c.close_reason from closed c;
 
+-- name: enqueue_single
+-- Enqueue one job with a unique key or keyed limits, or in the caller's transaction. See `jobs/single_enqueue.py`.
+select * from relet.enqueue_single(:id, :task, :queue, :priority, :args, :options, :needs, :trace, :flags, :run_at, :delay_us,
+                                   :key, cast(:limits as jsonb), :head_start_us, :admit = 1, :hold = 1);
+
+-- name: enqueue_single_exists
+select exists (
+    select 1 from pg_proc p join pg_namespace n on n.oid = p.pronamespace
+    where p.proname = 'enqueue_single' and n.nspname = :schema and has_schema_privilege(n.oid, 'usage'));
+
 -- name: bulk_known
 -- Return the jobs that an earlier call with the same ids has already inserted.
 select j.id from unnest(:new_ids) as e(id) cross join lateral (select j.id from relet.job j where j.id = e.id limit 1) j;

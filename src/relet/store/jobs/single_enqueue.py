@@ -1,0 +1,71 @@
+"""Enqueue one job on PostgreSQL in one round trip, with the SQL function `enqueue_single`.
+
+The function handles the everyday cases, on Relet's connections and on the caller's. It declines all others without
+writing anything, and the caller then uses the general statements.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from relet.job.job import Flag, NewBatch, NewJob
+from relet.job.keyed_limits import PRIORITY_HEAD_START_US, in_lock_order
+from relet.job.limits import default_rule
+from relet.job.unique_conflict import is_plain_duplicate
+from relet.store.db.options import options_of
+from relet.store.db.script import SqlScript, SqlStep
+from relet.store.jobs.insert_params import job_params
+from relet.store.jobs.unique import NeedsResolving
+from relet.store.port.values import Enqueued
+
+_SUPPORTED_FLAGS = int(Flag.UNIQUE | Flag.GATED | Flag.NOTIFY)
+
+
+class SingleResult(NamedTuple):
+    """The result of trying to enqueue a job in one round trip."""
+
+    answer: Enqueued | None
+    """None if nothing was written, and the job needs the general statements."""
+    notifications: str | None = None
+    """The notifications that the caller must send after its commit, if any."""
+
+
+def single_job(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> NewJob | None:
+    """Return the only job of an enqueue if `enqueue_single` supports its options, and otherwise None."""
+    if len(jobs) != 1 or batches:
+        return None
+    job = jobs[0]
+    return None if job.after or job.options.flow is not None or int(job.flags) & ~_SUPPORTED_FLAGS else job
+
+
+def enqueue_single(job: NewJob, *, external: bool, hold_notifications: bool = False) -> SqlScript[SingleResult]:
+    """Yield the one statement that enqueues the job.
+
+    `external` means that the transaction may stay open for long, so keyed limits are checked only after its commit.
+    """
+    params = job_params(job) | {
+        "key": job.options.unique,
+        "limits": _encode_limits(job) if job.options.gates else None,
+        "head_start_us": job.priority * PRIORITY_HEAD_START_US,
+        "admit": int(not external),
+        "hold": int(hold_notifications),
+    }
+    ((outcome, holder, holder_options, notifications),) = yield SqlStep("enqueue_single", [params], fetch=True)
+    if outcome == "created":
+        return SingleResult(Enqueued(job.id, True), notifications)
+    if outcome == "unresolved":
+        return SingleResult(NeedsResolving(job.id, True))
+    if outcome == "duplicate" and is_plain_duplicate(job, options_of(holder_options)):
+        return SingleResult(Enqueued(holder, False))
+    return SingleResult(None)
+
+
+def _encode_limits(job: NewJob) -> str:
+    limits = [
+        (name, key, units, None if (rule := default_rule(name)) is None else rule.concurrency)
+        for name, key, units in in_lock_order(job.options.gates)
+    ]
+    return msgspec.json.encode(limits).decode()

@@ -1,0 +1,17 @@
+-- Notifications that a client sends after its commit. The function `relet.wake` decides which ones those are.
+
+-- name: notifications_hold
+-- Hold this transaction's notifications back if a worker is idle and other transactions notify too. Return whether
+-- they are held.
+select case when not exists (select 1 from relet.session s where s.asleep = 1 and s.ended_at is null) then false
+            when relet.others_notify() then relet.hold_notifications() else false end;
+
+-- name: notifications_take
+select relet.take_notifications();
+
+-- name: notifications_send
+-- Send notifications, given as a JSON list of the lists that `relet.wake` has handed back. This writes no row, so its
+-- commit waits for neither the disk nor a standby.
+select count(pg_notify(n ->> 0, n ->> 1))
+from jsonb_array_elements(cast(:notifications as jsonb)) l, jsonb_array_elements(l) n
+where (select relet.may_ring());
