@@ -106,6 +106,7 @@ INTERNAL = {
             "mocked",
             "default_cron_zone",
             "when_enqueued",
+            "write_jobs",
         ),
         *(
             "inbound_hooks",

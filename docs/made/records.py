@@ -52,6 +52,7 @@ WIDTH = 50
 COMMAND_OUTPUTS = (
     ("relet enqueue", "Enqueued"),
     ("relet enqueue --wait", "Job"),
+    ("relet enqueue --file", "EnqueuedFile"),
     ("relet run TASK", '{"result": any, "logs": [...], "progress": [...]}'),
     ("relet run --once", '{"completed": int, "failed": int}'),
     ("relet worker --burst", "BurstSummary"),

@@ -122,9 +122,16 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
 
     def write_job(self, job: NewJob) -> Job[Any]:
         """Enqueue a job that is already built. This implements `app.jobs.again`."""
+        return self.write_jobs([job])[0]
+
+    def write_jobs(self, jobs: Sequence[NewJob]) -> list[Job[Any]]:
+        """Enqueue jobs that are already built, in one transaction."""
         tx = self._resolve_transaction(None)
-        ((stored_id, created),) = self._write_jobs([job], tx)
-        return Job(self, stored_id, self.tasks.get(job.task), created, self._is_in_transaction(tx))
+        in_transaction = self._is_in_transaction(tx)
+        return [
+            Job(self, stored_id, self.tasks.get(job.task), created, in_transaction)
+            for job, (stored_id, created) in zip(jobs, self._write_jobs(jobs, tx), strict=True)
+        ]
 
     def try_out(self, call: Call[R]) -> Trial[R]:
         """Run one call immediately in this process, without a store. This implements `task.run_now`."""

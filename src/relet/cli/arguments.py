@@ -35,7 +35,7 @@ def read_arguments(words: Sequence[str], signature: Signature | None, stdin: Tex
     Positional values are accepted only if the task's `signature` is known.
     """
     if words == ["-"]:
-        return parse_arguments_object(stdin.buffer.read() if hasattr(stdin, "buffer") else stdin.read(), "stdin")
+        return _read_stdin(stdin)
     if len(words) == 1 and words[0].lstrip().startswith("{"):
         return parse_arguments_object(words[0], "the argument")
     arguments: dict[str, Any] = {}
@@ -53,6 +53,16 @@ def read_arguments(words: Sequence[str], signature: Signature | None, stdin: Tex
     for name, value in zip(_positional_names(unnamed, signature, arguments), unnamed, strict=True):
         _add_argument(arguments, name, parse_argument_text(value, name, signature))
     return arguments
+
+
+def _read_stdin(stdin: TextIO) -> dict[str, Any]:
+    text = stdin.buffer.read() if hasattr(stdin, "buffer") else stdin.read()
+    try:
+        return parse_arguments_object(text, "stdin")
+    except UsageError as error:
+        if len(text.strip().splitlines()) > 1:
+            raise UsageError(f"{error} For CSV or JSON Lines, use: relet enqueue TASK --file -") from None
+        raise
 
 
 def _add_argument(arguments: dict[str, Any], name: str, value: object) -> None:

@@ -1,9 +1,11 @@
-"""`relet enqueue`: enqueue one job, and optionally wait for its result."""
+"""`relet enqueue`: enqueue one job and optionally wait for its result, or enqueue the rows of a file."""
 
 from __future__ import annotations
 
 from argparse import Namespace
 from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
 
 from relet.cli.arguments import add_task_arguments, read_arguments
 from relet.cli.exits import CommandError, Exit
@@ -15,6 +17,7 @@ from relet.cli.target import resolve_settings
 from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout, UsageError
 from relet.job.suggest import find_task
 from relet.operations.jobs import enqueue, show
+from relet.records.formatting import plural
 from relet.records.output import compact, safe_text, to_output
 from relet.settings import Settings
 from relet.store.port.store import Store
@@ -53,6 +56,12 @@ def configure(parser: Parser) -> None:
     parser.add_argument("--by-name", action="store_true", help=BY_NAME_HELP)
     parser.add_argument("--wait", action="store_true", help="wait until the job finishes, and print its result")
     parser.add_argument("--timeout", metavar="DURATION", help="with --wait: exit with status 124 after this time")
+    file = parser.add_argument_group("many jobs from a file")
+    file.add_argument("--file", metavar="FILE", help="one job for each row of this CSV or JSON Lines file; - is stdin")
+    file.add_argument(
+        "--ignore", metavar="COLUMN", action="append", default=[], help="leave out this column; may be repeated"
+    )
+    file.add_argument("--start-line", metavar="N", type=int, default=0, help="skip the rows before this line")
 
 
 def add_queue_flags(parser: Parser) -> None:
@@ -84,18 +93,40 @@ def _configure_unique(parser: Parser) -> None:
 
 
 def run(host: CommandHost, args: Namespace, out: Output) -> None:
+    _check_file_flags(args)
     host.creates_store = True
     host.app, host.settings = find_optional_app(args, out)
     call = parse_task_call(host.app, args, out)
     options: dict[str, Any] = {"rerun": args.rerun or None, "tags": _parse_tags(args)}
     options["timeout"] = None  # --timeout limits --wait, not the job
     options["after"] = [_resolve_parent_id(host.store, text) for text in args.after] or None
+    if args.file is not None:
+        _enqueue_file(host, args, out, call | options)
+        return
     enqueued = host.perform_with_args(enqueue, by_name=host.app is None, **call, **options)
     if args.wait:
         _wait(host, enqueued.id, args, out)
         return
     out.record(enqueued, lambda: [str(enqueued.id)])
     out.info("enqueued" if enqueued.created else "no new job: this job already has the unique key")
+
+
+def _check_file_flags(args: Namespace) -> None:
+    if args.file is None and (args.ignore or args.start_line):
+        raise UsageError("--ignore and --start-line apply to a file. Name it with --file.")
+    if args.file is not None and args.wait:
+        raise UsageError("--wait waits for one job, so it cannot be used with --file. Follow the jobs with: relet top")
+
+
+def _enqueue_file(host: CommandHost, args: Namespace, out: Output, inputs: dict[str, Any]) -> None:
+    from relet.cli.enqueue_file import FileEnqueuer
+
+    # The file is one operation with the name and the input of a single enqueue, so it has one entry in the audit log.
+    operation: Any = replace(enqueue, run=FileEnqueuer(host, args, out).run)
+    result = host.perform_with_args(operation, by_name=host.app is None, **inputs)
+    out.record(result, lambda: [f"enqueued {plural(result.created, 'job')} of {result.task}"])
+    if duplicates := result.rows - result.created:
+        out.info(f"{plural(duplicates, 'row')} made no new job, because a job already has the unique key")
 
 
 def find_optional_app(args: Namespace, out: Output) -> tuple[App | None, Settings]:

@@ -119,17 +119,17 @@ class CommandHost(ExitStack):
 
     def enqueue_by_name(self, name: str, arguments: Mapping[str, Any], **given: Any) -> Job[Any]:
         """Enqueue a job through the App. Without an App, only the syntax of names and JSON is validated."""
-        app = self._producer()
+        app = self.producer()
         with app.shared.through(self.store):
             return app.enqueue_by_name(name, arguments, **given)
 
     def write_job(self, job: NewJob) -> Job[Any]:
         """Enqueue a job that is already built, such as the copy of a stored job."""
-        app = self._producer()
+        app = self.producer()
         with app.shared.through(self.store):
             return app.write_job(job)
 
-    def _producer(self) -> App:
+    def producer(self) -> App:
         """Return the user's App, or else an empty one, connected to the command's store."""
         from relet.app import App
 

@@ -226,6 +226,15 @@ class EnqueuedJob(Record, frozen=True):
     """False if a job with the same unique key already existed. In that case, `id` is the id of that job."""
 
 
+class EnqueuedFile(Record, frozen=True):
+    """The result of `relet enqueue --file`."""
+
+    task: str
+    rows: int
+    created: int
+    """The number of new jobs. Each other row had the unique key of an existing job."""
+
+
 class Change(Record, frozen=True):
     """The result of an action for one job or other object."""
 

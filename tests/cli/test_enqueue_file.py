@@ -1,0 +1,137 @@
+"""`relet enqueue --file` enqueues one job for each row of a CSV or JSON Lines file."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from relet import App
+from relet.cli import enqueue_file
+from tests.cli.conftest import Cli, CommandResult
+
+TASKS = """
+import signal
+from decimal import Decimal
+from relet import App
+
+app = App()
+
+
+@app.task(queue="billing")
+def bill(order_id: int, postcode: str | None, total: Decimal = Decimal(0), paid: bool = False) -> None: ...
+
+
+@app.around_enqueue
+def interrupt(enqueue):
+    if enqueue.jobs[0].queue == "interrupted":
+        signal.raise_signal(signal.SIGINT)
+    yield
+"""
+HEADER = "order_id,postcode,total,paid\n"
+PLAIN = HEADER + "1,12345,19.90,true\n2,,,\n"
+EXPECTED = [{"order_id": 1, "postcode": "12345", "total": "19.90", "paid": True}, {"order_id": 2, "postcode": None}]
+FIVE_ROWS = "order_id,postcode\n" + "".join(f"{number},\n" for number in range(5))
+
+pytestmark = pytest.mark.usefixtures("fresh_modules")
+
+
+class Project:
+    """A folder with the tasks, and the store into which the command enqueues."""
+
+    def __init__(self, cli: Cli, app: App) -> None:
+        self.cli = cli
+        self.app = app
+        Path("billing.py").write_text(TASKS)
+
+    def enqueue(self, content: str | bytes, *flags: str) -> CommandResult:
+        Path("rows").write_bytes(content.encode() if isinstance(content, str) else content)
+        return self.cli("enqueue", "bill", *flags, "--file", "rows", "-A", "billing", "--url", self.app.url)
+
+    def arguments(self) -> list[Any]:
+        return [job.args for job in self.app.jobs.list()][::-1]
+
+
+@pytest.fixture
+def project(cli: Cli, shared_url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Project]:
+    monkeypatch.setattr(enqueue_file, "ROWS_PER_TRANSACTION", 2)
+    with App(shared_url) as app:
+        yield Project(cli, app)
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        pytest.param(PLAIN, id="plain"),
+        pytest.param(PLAIN.replace(",", "\t").replace("\n", "\r\n").encode("utf-16"), id="unicode-text"),
+        pytest.param("Orders\n\nOrder ID;Postcode;TOTAL;Paid;\n001;12345;19,90;TRUE;\n;;;;\n2.0;;;;", id="spreadsheet"),
+        pytest.param(PLAIN.replace("\n2", f"\n{HEADER}2"), id="concatenated"),
+        pytest.param(
+            '{"order_id": 1, "postcode": "12345", "total": "19.90", "paid": true}\n\n{"order_id": 2, "postcode": null}',
+            id="json-lines",
+        ),
+    ],
+)
+def test_each_row_becomes_a_job_in_the_queue_of_its_task(project: Project, content: str | bytes) -> None:
+    assert project.enqueue(content, "--json").json == {"task": "billing.bill", "rows": 2, "created": 2}
+    assert project.arguments() == EXPECTED
+    assert {job.queue for job in project.app.jobs.list()} == {"billing"}
+
+
+def test_invalid_file_names_the_cause_and_enqueues_nothing(project: Project) -> None:
+    for content, message in (
+        (PLAIN + '3,"a\nb",,\nfour,,,\n', "line 6: the arguments of task 'billing.bill', at order_id"),
+        (PLAIN + "3,a,b,1,true\n", "line 4: it has 5 cells"),
+        (PLAIN + "3,a\n", "line 4: it has 2 cells"),
+        (PLAIN + '3,"a,,\n4,,,\n', "Line 4 is not valid CSV"),
+        (PLAIN + "1.000,,,\n", "thousands separator"),
+        ("order_id;postcode;total\n1;;1.234\n", "thousands separator"),
+        ("order_id,postcode,totl\n1,,5\n", "--ignore 'totl'"),
+        ("order_id,postcode,\n1,,5\n", "without a title"),
+        ("order_id,Order ID\n1,2\n", "two columns"),
+        ('{"order_id": 1, "postcode": null}\n{"order_id": 2', "line 2: each line must hold one JSON object"),
+        ("[{}]", "JSON array"),
+        (b"PK\x03\x04\0", "Save it as CSV"),
+        ("\n", "empty"),
+    ):
+        result = project.enqueue(content)
+        assert result.status == 2
+        assert message in result.err
+    assert "also given on the command line" in project.enqueue(PLAIN, "paid=true").err
+    assert project.arguments() == []
+
+
+def test_arguments_and_options_of_the_command_apply_to_every_row(project: Project) -> None:
+    flags = ("postcode=N1", "--ignore", "note", "--unique", "order:{order_id}", "--json")
+    assert project.enqueue("order_id,Note\n1,a\n1,b\n2,c\n", *flags).json["created"] == 2
+    assert project.arguments() == [{"order_id": 1, "postcode": "N1"}, {"order_id": 2, "postcode": "N1"}]
+    assert [(entry.act, entry.outcome) for entry in project.app.audit()] == [("jobs.enqueue", "done")]
+
+
+def test_interrupted_command_names_the_line_that_continues_it_without_duplicates(project: Project) -> None:
+    stopped = project.enqueue(FIVE_ROWS, "--queue", "interrupted")
+    assert stopped.status == 130
+    assert "after enqueueing 2 rows" in stopped.err
+    assert project.enqueue(FIVE_ROWS, *stopped.err.split()[-2:]).status == 0
+    assert [arguments["order_id"] for arguments in project.arguments()] == [0, 1, 2, 3, 4]
+
+
+def test_refused_write_reports_the_rows_that_were_enqueued_before_it(project: Project) -> None:
+    refused = project.enqueue(FIVE_ROWS + "0,\n", "--unique", "{order_id}", "--on-conflict", "raise")
+    assert refused.status == 4
+    assert "stopped before line 6, after enqueueing 4 rows" in refused.err
+    assert len(project.arguments()) == 4
+
+
+def test_progress_is_printed_while_checking_and_writing(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(enqueue_file, "PROGRESS_INTERVAL_US", 0)
+    assert "checked 4 rows\nenqueued 2 of 5 rows\n" in project.enqueue(FIVE_ROWS).err
+
+
+def test_rows_from_stdin_are_enqueued_without_the_code(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"sep=;\nid;code\n7;007\n")))
+    assert project.cli("enqueue", "--by-name", "other", "--file", "-", "--url", project.app.url).status == 0
+    assert project.arguments() == [{"id": 7, "code": "007"}]
