@@ -48,15 +48,27 @@ def use(target: Any, *calls: tuple[str, dict[str, Any]], **options: Any) -> list
 def test_viewer_has_read_only_tools_and_sees_no_secrets(app: App):
     job = app.enqueue_by_name("other", {"password": "hunter2"})
     named = {"id": str(job.id)}
-    tools, shown, cancel, unfit = use(
-        server(app), ("jobs_show", named), ("jobs_cancel", named), ("jobs_list", {"x": 1})
-    )
+    tools, shown, unfit = use(server(app), ("jobs_show", named), ("jobs_list", {"x": 1}))
     assert len(tools) == 10
     assert all(one.annotations.read_only_hint for one in tools.values())
     assert "password" in json.dumps(shown)
     assert "hunter2" not in json.dumps(shown)
-    assert "--role" in cancel
     assert "Accepted fields" in unfit
+
+
+def test_tool_that_is_not_offered_is_a_protocol_error_and_changes_nothing(app: App):
+    from mcp import Client
+    from mcp.shared.exceptions import MCPError
+
+    job = app.enqueue_by_name("other", {})
+
+    async def cancel() -> int:
+        async with Client(server(app)) as client:
+            with pytest.raises(MCPError, match="--role") as refused:
+                await client.call_tool("jobs_cancel", {"id": str(job.id)})
+        return refused.value.code
+
+    assert asyncio.run(cancel()) == -32602
     assert job.state == "ready"
 
 

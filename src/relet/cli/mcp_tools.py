@@ -15,6 +15,7 @@ import msgspec
 from mcp import types
 from mcp.server.lowlevel import Server
 from mcp.server.stdio import stdio_server
+from mcp.shared.exceptions import MCPError
 
 from relet.errors import NotFound, Refused, ReletError, UsageError
 from relet.job.redact import redact
@@ -131,7 +132,10 @@ class Tools:
 
 
 def create_server(tools: Tools) -> Server[Any]:
-    """Create an MCP server. Errors are returned as tool results, so that the model can read them."""
+    """Create an MCP server.
+
+    A tool's errors are returned as its result, so that the model can read them. An unknown tool is a protocol error.
+    """
     listed = [_describe_tool(name, operation) for name, operation in tools.by_name.items()]
 
     async def list_tools(_context: object, _params: object) -> types.ListToolsResult:
@@ -143,6 +147,8 @@ def create_server(tools: Tools) -> Server[Any]:
             failed = False
         except (ReletError, msgspec.ValidationError) as error:
             text = redact(str(error))
+            if params.name not in tools.by_name:
+                raise MCPError(types.INVALID_PARAMS, text) from None
             failed = True
         return types.CallToolResult(content=[types.TextContent(type="text", text=text)], is_error=failed)
 

@@ -182,9 +182,8 @@ def checked_job_count(count: int | None, name: str) -> int | None:
     if count is None:
         return None
     if not isinstance(count, int) or isinstance(count, bool) or not 1 <= count <= MAX_LIMIT:  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
-        raise UsageError(
-            f"{name}={shown(count)} is not a number of jobs from 1 to {MAX_LIMIT:,}. To stop a queue, pause it."
-        )
+        advice = "Write the number without quotes." if isinstance(count, str) else "To stop a queue, pause it."
+        raise UsageError(f"{name}={shown(count)} is not a number of jobs from 1 to {MAX_LIMIT:,}. {advice}")
     return count
 
 

@@ -50,6 +50,10 @@ def read_env_file(path: Path, before: Mapping[str, str] | None = None) -> dict[s
     return parse_env_file(text, path, {**os.environ, **(before or {})})
 
 
+variables = read_env_file
+"""The name of `read_env_file` in earlier releases."""
+
+
 def parse_env_file(text: str, path: Path, environment: Mapping[str, str]) -> dict[str, str]:
     """Return the variables that the text of an env file defines. `path` is only used in messages."""
     defined: dict[str, str] = {}

@@ -1,8 +1,15 @@
 """A SQLite database replicated on three nodes through a log in etcd."""
 
+import apsw
+
 from relet.errors import SettingsError
 from relet.runtime.platform.processes import refusal
 
-# Every use of a cluster URL imports this package first, so this one check covers all of them.
+# Every use of a cluster URL imports this package first, so these checks cover all of them.
 if _refusal := refusal("The cluster", "use a sqlite:/// or postgresql:// store"):
     raise SettingsError(_refusal)
+if tuple(map(int, apsw.apsw_version().split(".")[:2])) < (3, 55):
+    raise SettingsError(
+        f"A cluster needs apsw 3.55 or newer, because {apsw.apsw_version()} cannot replicate every change. "
+        "Upgrade it with: pip install 'relet[cluster]'"
+    )
