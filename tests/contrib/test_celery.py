@@ -102,3 +102,9 @@ def test_using_a_celery_method_or_option_raises_an_error_that_names_the_relet_eq
             charge.options(max_retries=3)
         with pytest.raises(TypeError, match="write delay="):
             charge.options(countdown=3)
+
+
+@pytest.mark.parametrize("option", ["retry_jitter", "retry_backoff_max", "retry_kwargs", "base", "track_started"])
+def test_common_option_of_a_celery_task_names_its_replacement(option: str) -> None:
+    with pytest.raises(TypeError, match="in Relet, write"):
+        App().task(**{option: True})

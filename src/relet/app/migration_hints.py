@@ -10,6 +10,7 @@ from typing import NoReturn
 
 _TASK_ADVICE = {
     "delay send": "{task}.enqueue(…)",
+    "delay_on_commit apply_async_on_commit": "{task}.enqueue(…), which joins an atomic() block on the same database",
     "apply_async send_with_options schedule": "{task}.options(delay=…, at=…, queue=…).enqueue(…)",
     "s": "{task}.partial(…) in a relet.chain, and otherwise {task}.call(…)",
     "si signature message": "{task}.call(…), for relet.chain, app.batch and app.enqueue_many",
@@ -55,10 +56,15 @@ _OPTION_ADVICE = (
     ("autoretry_for retry_when", "retry", "retry=Retry(5, on=(OSError,))"),
     ("dont_autoretry_for throws", "retry", "retry=Retry(5, give_up_on=(ValueError,))"),
     (
-        "retry_backoff default_retry_delay retry_delay min_backoff max_backoff",
+        "retry_backoff retry_backoff_max default_retry_delay retry_delay min_backoff max_backoff",
         "retry",
         "retry=Retry(5, first=…, cap=…)",
     ),
+    ("retry_jitter", "retry", "retry=Retry(5, jitter=False)"),
+    ("retry_kwargs", "retry", "retry=Retry(5, first=…), which counts the first attempt too"),
+    ("base on_failure on_success", "retry", "a hook: @app.around_run(task) or @app.on_dead"),
+    ("serializer", "retry", "nothing: arguments and results are always JSON"),
+    ("track_started", "retry", "nothing: job.state always shows that a job is running"),
     ("bind context", "retry", "a first parameter ctx: Context"),
     ("rate_limit", "limits", "limits=[Limit('name', rate='10/min')]"),
     ("acks_late reject_on_worker_lost", "retry", "nothing: the job of a dead worker always runs again"),

@@ -248,7 +248,7 @@ def check_option_names(function: str, known: type[Any], given: Mapping[str, obje
     """Raise TypeError if `given` has a key that the TypedDict `known` lacks, as Python does for an unknown keyword
     argument.
     """
-    for name in given.keys() - known.__annotations__.keys():
+    for name in sorted(given.keys() - known.__annotations__.keys()):
         closest = nearest(name, known.__annotations__)
         advice = f"; did you mean {closest!r}?" if closest else f"; it has {', '.join(known.__annotations__)}"
         if instead := advice_for_option(name, known.__annotations__):

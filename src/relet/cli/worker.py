@@ -27,7 +27,7 @@ from relet.runtime.clock import SECOND, SystemClock, pause
 from relet.runtime.events import tee
 from relet.runtime.version import __version__
 from relet.settings import Settings, table
-from relet.work.signals import WorkerLifecycle, enable_stack_dumps
+from relet.work.signals import WorkerLifecycle, enable_stack_dumps, refuse_late_monkey_patching
 
 if TYPE_CHECKING:
     from relet.app import App
@@ -118,6 +118,7 @@ def run(args: Namespace, out: Output) -> int:
     enable_stack_dumps()
     supervision = _connect_to_supervisor()
     found = find_app(Settings.load(flags))
+    refuse_late_monkey_patching()
     found.app.settings = found.app.settings.override(flags)
     _await_store(found.app, patience_us, out)
     burst = Burst(patience_us) if args.burst else None

@@ -444,11 +444,12 @@ def inline(app: App) -> Generator[Harness]:
     state and a result.
     """
     with Harness(app) as harness:
+        previous = app.when_enqueued
         app.when_enqueued = lambda: harness.run_until_idle(skip_ahead=True)
         try:
             yield harness
         finally:
-            app.when_enqueued = None
+            app.when_enqueued = previous
 
 
 def _all_requirements(app: App) -> tuple[str, ...]:

@@ -13,8 +13,10 @@ from threading import Thread, current_thread, main_thread
 from types import FrameType
 from typing import Any, Protocol
 
+from relet.errors import UsageError
 from relet.job.duration import MAX_US, Duration
 from relet.logs.output import print_at_once
+from relet.runtime.platform.greenlets import was_patched_too_late
 
 FOREVER = timedelta(microseconds=MAX_US)
 
@@ -149,6 +151,16 @@ class WorkerLifecycle:
             self._pending_actions.put(lambda: self._workers.remove(worker))
 
         Thread(target=wait, name="relet-wait", daemon=True).start()
+
+
+def refuse_late_monkey_patching() -> None:
+    """Raise UsageError if gevent patched this process too late for a worker to run jobs or to handle signals."""
+    if was_patched_too_late():
+        raise UsageError(
+            "gevent patched this process after Relet was imported, so a worker would hang. Nothing was started. "
+            "Call monkey.patch_all() only in the web server's entry point, or patch before Relet is imported: "
+            "python -m gevent.monkey --module relet worker"
+        )
 
 
 def enable_stack_dumps() -> None:

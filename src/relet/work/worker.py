@@ -53,6 +53,7 @@ from relet.work.runs.lifespans import Lifespans
 from relet.work.runs.run import RunStop
 from relet.work.runs.runner import Executors, Runner
 from relet.work.runs.stats import WorkerRunStats
+from relet.work.signals import refuse_late_monkey_patching
 from relet.work.status import NOT_STARTED, WorkerStatus, ailments
 from relet.work.system.host import cpu_us
 from relet.work.system.lease_process import LeaseProcess
@@ -140,6 +141,7 @@ class Worker(WorkerContextManager):
         store. Exceptions from `app.around_worker` hooks propagate.
         """
         refuse_while_importing()
+        refuse_late_monkey_patching()
         if self._started:
             raise UsageError("This worker has been started before. Create a new one with app.worker().")
         if self.settings.hold_lease_us and (message := refusal("hold_lease", "set it to 0 there")):

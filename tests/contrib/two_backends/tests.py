@@ -25,6 +25,16 @@ def finished(result):
     return result
 
 
+class InlineTests(TestCase):
+    def test_setting_runs_a_job_and_its_retries_at_the_enqueue(self):
+        with self.settings(RELET={"inline_tests": True}):
+            result = tasks.fail_without_policy.enqueue()
+        result.refresh()
+        assert result.attempts == 3
+        tasks.describe.enqueue()
+        assert jobs_of_test().assert_enqueued(tasks.describe).state == "ready"
+
+
 class Options(TestCase):
     def test_retry_option_of_the_backend_overrides_the_default_of_one_attempt(self):
         assert finished(tasks.fail_without_policy.enqueue()).attempts == 3

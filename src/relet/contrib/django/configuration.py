@@ -23,7 +23,7 @@ from relet.settings.table import BY_NAME
 from relet.store.external_tx.location import StoreLocation, libpq_keywords
 from relet.store.open import sqlite_file
 
-_DJANGO_ONLY_KEYS = ("database", "imports", "cron_tz")
+_DJANGO_ONLY_KEYS = ("database", "imports", "cron_tz", "inline_tests")
 _UTC_NAMES = ("UTC", "GMT", "UCT", "Universal", "Zulu")
 
 
@@ -63,6 +63,11 @@ def cron_zone() -> str | None:
     return _read_relet_setting().get("cron_tz", "UTC" if site_uses_utc else None)
 
 
+def inline_tests() -> bool:
+    """Return whether tests run each job as soon as it is enqueued. Raises SettingsError."""
+    return bool(_read_relet_setting().get("inline_tests"))
+
+
 def _read_relet_setting() -> dict[str, Any]:
     setting: object = getattr(settings, "RELET", {})
     if not isinstance(setting, Mapping):
@@ -73,7 +78,9 @@ def _read_relet_setting() -> dict[str, Any]:
     for key in configured.keys() - known:
         suggestion = nearest(key, known)
         advice = (
-            f"Did you mean {suggestion!r}?" if suggestion else "Use database, imports, cron_tz, or a Relet setting."
+            f"Did you mean {suggestion!r}?"
+            if suggestion
+            else f"Use {', '.join(_DJANGO_ONLY_KEYS)}, or a Relet setting."
         )
         raise SettingsError(f"settings.RELET has an unknown key {key!r}. {advice}")
     if configured.keys() >= {"url", "database"}:

@@ -5,6 +5,7 @@ There is one App per process, like `django.conf.settings`, whereas Django create
 
 from __future__ import annotations
 
+import os
 import warnings
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
@@ -20,6 +21,7 @@ from relet.contrib.django.checks import CRON_ZONE_HINT, check_cron_zones, check_
 from relet.errors import NotFound, ReletWarning, SettingsError, UsageError
 from relet.job.schedule import ScheduleKind
 from relet.logs import get_logger
+from relet.runtime.platform.greenlets import threads_are_greenlets
 from relet.settings import Settings
 from relet.store.port.values import Enqueued
 
@@ -79,6 +81,7 @@ class ProjectApp(App):
         return messages
 
     def worker(self, **given: Any) -> Worker:
+        self._refuse_async_tasks_under_gevent()
         worker = super().worker(**given)
         # The system checks may have been skipped, and they see neither --slots nor the modules of RELET["imports"].
         reported = set(self._reported)
@@ -86,6 +89,15 @@ class ProjectApp(App):
             if message.msg not in reported and not message.is_silenced():
                 get_logger("relet.django").warning("(%s) %s %s", message.id, message.msg, message.hint)
         return worker
+
+    def _refuse_async_tasks_under_gevent(self) -> None:
+        if not threads_are_greenlets() or os.environ.get("DJANGO_ALLOW_ASYNC_UNSAFE"):
+            return
+        if name := next((name for name, task in self.tasks.items() if task.is_async), None):
+            raise UsageError(
+                f"Under gevent, all tasks would share a thread with the event loop of the async task {name}, and "
+                "Django refuses queries in such a thread. Nothing was started. Run the worker without gevent."
+            )
 
     def _load_settings(self) -> Settings:
         settings, self.database = configuration.load()
@@ -99,11 +111,18 @@ class ProjectApp(App):
         with self._override_lock.here():
             if self.harness is None:
                 self.harness = ProjectHarness(self, self.task_of)
+                self.when_enqueued = self._run_inline_if_configured
                 at_end_of_test(self._end_test)
+
+    def _run_inline_if_configured(self) -> None:
+        # The setting is read at each enqueue, so that `override_settings` can change it within a test.
+        if self.harness is not None and configuration.inline_tests():
+            self.harness.run_until_idle(skip_ahead=True)
 
     def _end_test(self) -> None:
         harness, self.harness = self.harness, None
         if harness is not None:
+            self.when_enqueued = None
             harness.close()
             # A test that began with a read opened the app's shared connection on the test's store. Close it too.
             self.shared.close()

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from relet.errors import Contended, StoreError, UsageError
 from relet.runtime.clock import SECOND, Clock, SystemClock, jitter, pause
 from relet.runtime.events import ignore
+from relet.runtime.platform.greenlets import threads_are_greenlets
 from relet.store.connections.open_transactions import WRITE_LOCK_TIMEOUT_US, open_transactions
 from relet.store.db.db_connection import ENDED_EARLY, EnqueueGaveWay
 from relet.store.port.values import WhileWaiting
@@ -63,6 +64,7 @@ class SqliteDbConnection:
         self._real = SystemClock()
         """Measures lock waits, which take real time even if the store has a manual clock."""
         self._begin_read = "begin immediate" if shared_memory else "begin"
+        self._in_greenlets = threads_are_greenlets()
         self._pid = 0
         self._driver: Driver | None = None
         self._inherited_driver: Driver | None = None
@@ -265,7 +267,11 @@ class SqliteDbConnection:
         while True:
             self._transactions.begin(self)
             try:
-                driver.execute(begin)
+                if self._in_greenlets:
+                    # SQLite's own wait would also block the greenlet that holds the lock, whereas `pause` lets it run.
+                    driver.execute_without_waiting(begin)
+                else:
+                    driver.execute(begin)
                 if waited_until - began > LONG_WAIT_US:
                     self._delays = [*self._delays[-MAX_RECORDED_WAITS:], (began, waited_until)]
                 return

@@ -46,6 +46,15 @@ class Driver(ABC):
         """Run one statement and return all its rows."""
         return self._cursor.execute(sql, values).fetchall()
 
+    def execute_without_waiting(self, sql: str) -> None:
+        """Run one statement, and fail at once if another connection holds the lock."""
+        timeout_ms = self.execute("pragma busy_timeout")[0][0]
+        self.execute("pragma busy_timeout = 0")
+        try:
+            self.execute(sql)
+        finally:
+            self.execute(f"pragma busy_timeout = {timeout_ms}")
+
     def execute_each(self, sql: str, rows: Sequence[Sequence[Any]]) -> list[int]:
         """Run one statement once per row of values, and return the number of rows that each run changed."""
         execute = self._cursor.execute

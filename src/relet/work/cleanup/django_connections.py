@@ -12,17 +12,20 @@ from django.db import connections
 from relet.store.external_tx.django import close_connections, roll_back_uncommitted
 
 
-def close_stale_connections() -> None:
+def reset_connections() -> None:
     """Close this thread's connections that are broken or older than CONN_MAX_AGE, and enable a health check for the
     others.
 
-    A connection inside an `atomic()` block is not touched.
+    A connection of django-tenants returns to the public schema, so that a job never starts in the schema of the
+    previous job's customer. A connection inside an `atomic()` block is not touched.
     """
     for connection in cast("list[Any]", connections.all()):
         if not connection.in_atomic_block:
             roll_back_uncommitted(connection)
             connection.close_if_unusable_or_obsolete()
             connection.health_check_enabled = True
+            if hasattr(connection, "set_schema_to_public"):
+                connection.set_schema_to_public()
 
 
 @asynccontextmanager

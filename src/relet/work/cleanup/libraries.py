@@ -79,14 +79,14 @@ def step_session_cleanup() -> SessionTracker | nullcontext[None]:
 
 
 def clean_django_connections() -> Generator[None]:
-    """Close stale Django connections before and after a synchronous task runs."""
-    from relet.work.cleanup.django_connections import close_stale_connections
+    """Reset Django's connections before and after a synchronous task runs."""
+    from relet.work.cleanup.django_connections import reset_connections
 
-    close_stale_connections()
+    reset_connections()
     try:
         yield
     finally:
-        close_stale_connections()
+        reset_connections()
 
 
 async def clean_django_connections_async() -> AsyncGenerator[None]:

@@ -21,6 +21,7 @@ from weakref import getweakrefcount
 from relet.app.awaitables import PLAIN_RESULT_TYPES, await_result
 from relet.job.chain_input import may_have_input
 from relet.job.outcome import Outcome
+from relet.runtime.platform.greenlets import threads_are_greenlets
 from relet.store.connections.blocking_calls import run_in_own_thread
 from relet.store.connections.current import RUNNING
 from relet.work.runs.continuous import run_passes_on_loop
@@ -286,6 +287,8 @@ class PersistentLoop:
 
 def new_loop() -> asyncio.AbstractEventLoop:
     """Create an event loop, using uvloop if it is installed."""
+    if threads_are_greenlets():  # uvloop waits in C, where it would block all other greenlets.
+        return asyncio.new_event_loop()
     try:
         import uvloop  # pyright: ignore[reportMissingImports, reportMissingTypeStubs]  uvloop is not available on every platform
     except ImportError:
