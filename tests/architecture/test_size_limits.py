@@ -23,6 +23,7 @@ PACKAGES = (
     "app/wasm",
     "operations",
     "operations/doctor",
+    "operations/problems",
     "web/remote",
     "testing",
     "web",

@@ -70,7 +70,7 @@ def test_doctor_reports_open_breakers(cli: Cli, shop: SampleStore) -> None:
     assert "none is open" in cli("doctor").out
     shop.store.report_outcomes([BreakerReport("stripe", (-2,), (), "OSError: down")])
     said = cli("doctor").out
-    assert "breaker stripe is open, opened" in said
+    assert "breaker stripe is open: " in said
     assert "relet breakers show stripe" in said
 
 
@@ -87,7 +87,10 @@ def test_status_command_and_queue_listing_both_show_open_breakers(cli: Cli, shop
     status = cli("status", "--json").json
     assert conforms(status, Status)
     assert [row["name"] for row in status["breakers"]] == ["queue:default", "task:mail"]
-    assert not any("breaker" in problem["what"] for problem in status["problems"]), "they try again by themselves"
+    assert {problem["key"] for problem in status["problems"]} == {
+        "breaker_open:queue:default",
+        "breaker_open:task:mail",
+    }
     assert "task:mail" in cli("status").out
     listed = cli("queues", "ls")
     assert "breaker open" in listed.out

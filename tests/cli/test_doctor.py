@@ -18,10 +18,8 @@ from relet.operations.doctor import host
 from relet.operations.doctor.engine import check_clock, check_engine, check_postgres
 from relet.operations.doctor.examine import read_doctor_input
 from relet.operations.doctor.findings import DoctorInput
-from relet.operations.doctor.inbox import check_inbox
-from relet.operations.doctor.jobs import check_dead, check_limits, check_queues, check_stuck, check_workers
-from relet.operations.doctor.schedules import MAX_FINDINGS_PER_KIND, check_schedules
-from relet.operations.doctor.webhooks import check_webhooks
+from relet.operations.doctor.problems import check_problems, check_queue_limit_names
+from relet.operations.problems.find import MAX_PER_KIND
 from relet.records.output import to_output
 from relet.records.status import Finding
 from relet.settings import Settings
@@ -33,7 +31,12 @@ def doctor_input(shop: SampleStore, later: int = 0, **facts: Any) -> DoctorInput
     """Read the input for the doctor's checks from the store, with the current time moved `later` microseconds ahead."""
     found = read_doctor_input(shop.store, Settings.load({"url": shop.url}, env={}), SystemClock())
     health = {**found.health, **facts.pop("health", {})}
+    found = replace(found, snapshot=replace(found.snapshot, now=found.now + later))
     return replace(found, health=health, now=found.now + later, **{"skew_us": 0, "round_trip_us": 0, **facts})
+
+
+def findings_of(check: str, context: DoctorInput) -> list[Finding]:
+    return [finding for finding in check_problems(context) if finding.check == check]
 
 
 def levels(findings: Any) -> dict[str, str]:
@@ -83,12 +86,12 @@ def test_doctor_warns_about_jobs_and_dead_letters_that_have_waited_too_long(shop
     shop.run(queue="a")
     shop.add(queue="b")
     shop.die(queue="c")
-    assert levels(check_queues(doctor_input(shop))) == {"queues": "ok"}
-    assert levels(check_queues(doctor_input(shop, HOUR))) == {"queues": "warning"}
-    assert levels(check_stuck(doctor_input(shop))) == {"stuck jobs": "ok"}
-    assert levels(check_dead(doctor_input(shop))) == {"dead letters": "note"}
-    assert levels(check_dead(doctor_input(shop, 240 * HOUR))) == {"dead letters": "warning"}
-    assert levels(check_workers(doctor_input(shop))) == {"workers": "ok"}
+    assert levels(findings_of("queues", doctor_input(shop))) == {"queues": "ok"}
+    assert levels(findings_of("queues", doctor_input(shop, HOUR))) == {"queues": "warning"}
+    assert levels(findings_of("stuck jobs", doctor_input(shop))) == {"stuck jobs": "ok"}
+    assert levels(findings_of("dead letters", doctor_input(shop))) == {"dead letters": "note"}
+    assert levels(findings_of("dead letters", doctor_input(shop, 240 * HOUR))) == {"dead letters": "warning"}
+    assert levels(findings_of("workers", doctor_input(shop))) == {"workers": "ok"}
 
 
 @pytest.mark.parametrize(
@@ -174,7 +177,7 @@ def put(shop: SampleStore, name: str, **fields: Any) -> None:
 
 
 def found(shop: SampleStore, later: int = 0) -> list[tuple[str, str]]:
-    return [(finding.level, finding.found) for finding in check_schedules(doctor_input(shop, later))]
+    return [(finding.level, finding.found) for finding in findings_of("schedules", doctor_input(shop, later))]
 
 
 def test_doctor_reports_the_number_of_schedules_when_all_are_healthy(shop: SampleStore) -> None:
@@ -189,26 +192,26 @@ def test_overdue_schedule_and_schedule_without_worker_are_reported(shop: SampleS
     put(shop, "held", task="render")
     shop.store.pause_schedule("held", "ann", "")
     assert [level for level, _ in found(shop)] == ["bad"]
-    assert "schedule render: No live worker of queue gpu knows task render" in found(shop)[0][1]
+    assert "schedule render cannot run: No live worker of queue gpu knows task render" in found(shop)[0][1]
     late = {said: level for level, said in found(shop, 5 * 60 * SECOND)}
     assert late["schedule hourly was due 5m ago, and no worker has fired it"] == "bad"
     shop.store.end_session(shop.session, "test")
-    assert found(shop, 5 * 60 * SECOND) == [
-        ("note", "2 routines and schedules cannot fire: no worker is running"),
-    ]
+    assert found(shop, 5 * 60 * SECOND) == []
+    (cause,) = findings_of("workers", doctor_input(shop, 5 * 60 * SECOND))
+    assert cause.found.startswith("no worker is running; schedule hourly was due 5m ago")
 
 
 def test_doctor_lists_only_the_first_few_schedules_that_were_disabled_after_failures(shop: SampleStore) -> None:
-    for number in range(MAX_FINDINGS_PER_KIND + 2):
+    for number in range(MAX_PER_KIND + 2):
         put(shop, f"s{number:02}")
         shop.store.disable_schedule(f"s{number:02}", "relet", "its last 5 runs failed")
     put(shop, "by-ann")
     shop.store.disable_schedule("by-ann", "ann", "enough")
-    told = [*check_schedules(doctor_input(shop))]
-    assert len(told) == MAX_FINDINGS_PER_KIND + 1
+    told = [*findings_of("schedules", doctor_input(shop))]
+    assert len(told) == MAX_PER_KIND + 1
     assert (told[0].level, told[0].found) == ("warning", "schedule s00 is disabled: its last 5 runs failed")
-    assert told[0].next == "fix it; then relet schedules enable s00"
-    assert told[-1].found == "2 more are disabled by failures"
+    assert told[0].next == "relet schedules enable s00"
+    assert told[-1].found.startswith("2 more problems of the kind schedule_failing; schedule s10 is disabled")
 
 
 def test_doctor_reports_a_concurrency_limit_set_on_a_misspelled_queue_name(shop: SampleStore) -> None:
@@ -216,7 +219,7 @@ def test_doctor_reports_a_concurrency_limit_set_on_a_misspelled_queue_name(shop:
     shop.store.limit_queue("emial", rule_of(concurrency=3), "ann")
     shop.store.limit_queue("email", rule_of(concurrency=3), "ann")
     shop.store.limit_queue("render", rule_of(concurrency=3), "ann")
-    (told,) = check_limits(doctor_input(shop))
+    (told,) = check_queue_limit_names(doctor_input(shop))
     assert told.found == "queue emial is limited by ann, and no job is in it; email has jobs or workers"
 
 
@@ -226,7 +229,7 @@ def test_doctor_reports_jobs_waiting_for_a_shared_limit_that_is_paused_or_was_ne
         job = NewJob(shop.ids.job(), "mail", options=Options(gates=((name, "", 1),)))
         shop.store.pause_limit(name, None, None, "ann")
         shop.store.enqueue([job])
-    paused, unknown = check_limits(doctor_input(shop))
+    unknown, paused = findings_of("limits", doctor_input(shop))
     assert (paused.level, unknown.level) == ("warning", "bad")
     assert paused.found == "limit quiet is paused by ann, with no end time, and 1 job waits for it"
     assert paused.next == "relet limits resume quiet"
@@ -235,19 +238,21 @@ def test_doctor_reports_jobs_waiting_for_a_shared_limit_that_is_paused_or_was_ne
 
 def test_doctor_reports_disabled_webhooks_and_webhooks_that_no_worker_delivers(shop: SampleStore) -> None:
     def told() -> list[tuple[str, str]]:
-        return [(finding.level, finding.found) for finding in check_webhooks(doctor_input(shop))]
+        return [(finding.level, finding.found) for finding in findings_of("webhooks", doctor_input(shop))]
 
     assert told() == []
     for name in ("alerts", "gone"):
         shop.store.put_webhook(webhook_of(name, "https://example.com/hook", ["job.dead"]), secret_of(bytes(24)), "ann")
     shop.store.disable_webhook("gone", "relet", "its receiver answered 410")
     disabled = ("warning", "webhook gone is disabled: its receiver answered 410")
-    assert told() == [disabled, ("bad", "no worker sends messages to 1 webhook")]
+    assert told() == [disabled]
+    shop.add(queue="webhooks", task="webhooks:deliver")
+    assert told() == [("bad", "no worker sends webhooks (1 message waits)"), disabled]
     shop.open_session("other/webhooks", queues=("webhooks",))
     assert told() == [disabled]
     shop.store.delete_webhook("gone")
     assert told() == [("ok", "1 webhook: the latest messages were delivered")]
-    assert [finding.found for finding in check_workers(doctor_input(shop))] == ["1 worker with 4 slots"]
+    assert [finding.found for finding in findings_of("workers", doctor_input(shop))] == ["1 worker with 4 slots"]
 
 
 def test_doctor_reports_rows_that_wait_long_in_the_inbox(shop: SampleStore) -> None:
@@ -255,9 +260,9 @@ def test_doctor_reports_rows_that_wait_long_in_the_inbox(shop: SampleStore) -> N
     transaction = shop.store.begin()
     transaction.connection.execute("insert into relet_inbox (task) values ('mial')")
     transaction.commit()
-    assert list(check_inbox(doctor_input(shop))) == []
+    assert list(findings_of("inbox", doctor_input(shop))) == []
 
-    (finding,) = check_inbox(doctor_input(shop, later=120_000_000))
+    (finding,) = findings_of("inbox", doctor_input(shop, later=120_000_000))
 
     assert "no live worker knows this task" in finding.found
     assert "if you meant mail" in finding.next

@@ -150,8 +150,8 @@ def test_status_counts_schedules_and_reports_any_disabled_by_failures(cli: Cli, 
     found = cli("status", "--json").json
     assert conforms(found["schedules"], ScheduleCounts)
     assert found["schedules"] == {"total": 4, "disabled": 2, "paused": 1, "waiting": 0}
-    assert found["problems"] == [
-        {"what": "schedule a is disabled: its last run failed", "next": "relet schedules enable a"}
+    assert [(one["what"], one["next"]) for one in found["problems"] if one["kind"] == "schedule_failing"] == [
+        ("schedule a is disabled: its last run failed", "relet schedules enable a")
     ]
     assert "4 routines and schedules, 2 disabled, 1 paused" in cli("status").out
 

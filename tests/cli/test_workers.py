@@ -93,24 +93,23 @@ def test_status_lists_problems_with_commands_to_fix_them(cli: Cli, shop: SampleS
     assert told["the lease of worker gone has lapsed, which held 1 job"] == "relet recover"
 
 
-def test_status_does_not_report_a_paused_queue_as_a_problem_if_the_pause_has_an_end_time(
+def test_status_lists_a_paused_queue_only_as_information_if_the_pause_has_an_end_time(
     cli: Cli, shop: SampleStore
 ) -> None:
     shop.add(1, queue="reports")
     shop.store.pause_queue("reports", "ann", "", shop.store.now() + 600 * SECOND)
     status = cli("status")
-    assert "nothing needs attention" in status.out
+    assert "info      queue reports is paused" in status.out
     assert "by ann, resumes in" in status.out
     (told,) = [one for one in cli("doctor", "--json").json["findings"] if one["found"].startswith("queue reports")]
-    assert (told["level"], told["next"]) == ("note", "")
-    assert told["found"].startswith("queue reports is paused by ann until 20")
-    assert told["found"].endswith(", and 1 job waits")
+    assert (told["level"], told["next"]) == ("note", "relet queues resume reports")
+    assert told["found"].startswith("queue reports is paused by ann (1 job waits), and resumes in ")
     shop.store.pause_queue("reports", "ann", "", None)
-    assert "relet queues resume reports" in cli("status").out
+    assert "critical  queue reports is paused" in cli("status").out
 
 
 def test_status_reports_queue_without_worker(cli: Cli, shop: SampleStore) -> None:
-    shop.store.end_session(shop.session, "test")
+    shop.store.end_session(shop.session, "drained")
     shop.open_session("other", queues=("other",))
     shop.add(3, queue="email")
     told = {one["what"]: one["next"] for one in cli("status", "--json").json["problems"]}

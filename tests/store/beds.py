@@ -196,6 +196,7 @@ class PostgresBed(Bed):
             "crowd",
             "cause",
             "hold",
+            "inbox",
             "bulk_action",
             "bulk_item",
         )  # These extra tables are not part of a snapshot.

@@ -26,6 +26,7 @@ from relet.operations.doctor.examine import (
 )
 from relet.operations.doctor.findings import Findings, bad, note, ok
 from relet.operations.doctor.tasks import check_timeouts, check_waiting
+from relet.records.formatting import clock as format_time
 from relet.records.formatting import plural
 from relet.records.status import Finding
 from relet.runtime.clock import Clock, SystemClock
@@ -167,6 +168,7 @@ def _finding_lines(findings: Sequence[Finding], out: Output) -> Iterator[str]:
     for finding in findings:
         glyph, word, colour = _LEVEL_MARKS[finding.level]
         mark = out.style.paint(f"{glyph if out.style.glyphs else word:<{1 if out.style.glyphs else 7}}", colour)
-        yield f"{mark} {finding.check.ljust(check_width)}  {finding.found}"
+        since = out.style.dim(f" (since {format_time(finding.since)})") if finding.since else ""
+        yield f"{mark} {finding.check.ljust(check_width)}  {finding.found}{since}"
         if finding.next:
             yield f"{' ' * (check_width + (4 if out.style.glyphs else 10))}→ {finding.next}"

@@ -17,7 +17,7 @@ from relet.job.breaker import queue_breaker
 from relet.job.limits import weight_of
 from relet.job.names import queue_name
 from relet.operations import queues
-from relet.operations.doctor.problems import open_breakers
+from relet.operations.breakers import open_breakers
 from relet.operations.operation import Operation
 from relet.operations.partial_update import parse_partial_rule
 from relet.records.breakers import BreakerStatus

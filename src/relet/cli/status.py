@@ -11,9 +11,11 @@ from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.target import warn_about_sqlite_library
 from relet.operations import status
-from relet.records.formatting import plural, to_epoch_us
+from relet.records.formatting import ago, plural, to_epoch_us
 from relet.records.output import safe_text
 from relet.records.status import ScheduleCounts, Status
+
+_COLOURS = {"critical": "31", "warning": "33", "info": "2"}
 
 
 def configure(parser: Parser) -> None:
@@ -38,7 +40,11 @@ def lines(report: Status, out: Output) -> Iterator[str]:
     yield from out.table_below(report.breakers, breakers.columns(now))
     yield "" if report.problems else "nothing needs attention"
     for problem in report.problems:
-        yield f"{out.style.paint('!', '33')} {safe_text(problem.what)}: {out.style.bold(safe_text(problem.next))}"
+        severity = out.style.paint(f"{problem.severity:<8}", _COLOURS[problem.severity])
+        since = out.style.dim(f" (for {ago(min(problem.since, report.now), now)})") if problem.since else ""
+        yield f"{severity}  {problem.what}{since}"
+        yield from (f"{'':10}- {effect}" for effect in problem.effects)
+        yield f"{'':10}Next: {out.style.bold(safe_text(problem.next))}"
 
 
 def _schedule_summary(counts: ScheduleCounts) -> Iterator[str]:

@@ -11,6 +11,7 @@ from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.records.breakers import BreakerStatus
 from relet.records.record import Record
 from relet.store.port.rows import BreakerRow
+from relet.store.port.store import Store
 
 
 class BreakerList(Record, frozen=True):
@@ -87,3 +88,8 @@ def _change_breaker(call: Invocation, params: OneBreaker, change: Callable[[], o
         return change()
 
     return call.change_existing(lambda: show.run(call, params), store_and_change)
+
+
+def open_breakers(store: Store, now: int) -> list[BreakerStatus]:
+    """Return the circuit breakers that are open or half-open."""
+    return [BreakerStatus.of(row, now) for row in store.insights.breakers() if row.status.opened_at is not None]

@@ -13,8 +13,8 @@ from relet.operations.doctor.examine import check_host, check_store, run_checkli
 from relet.operations.doctor.health import health_of, uptimes
 from relet.operations.doctor.tasks import check_timeouts
 from relet.operations.operation import Input, Invocation, query
+from relet.operations.problems.snapshot import Snapshot
 from relet.records.health import Health, ScaleHint, Uptimes
-from relet.records.queues import CAP, QueueInfo
 from relet.records.status import Checkup, Finding
 
 
@@ -67,17 +67,17 @@ def doctor(call: Invocation, params: AskDoctor) -> Checkup:
     return summarize_findings(findings(call), settings)
 
 
-def findings(call: Invocation, queues: list[QueueInfo] | None = None, cap: int = CAP) -> list[Finding]:
+def findings(call: Invocation, snapshot: Snapshot | None = None) -> list[Finding]:
     """Run the `relet doctor` checks of this server, its tasks and its store.
 
-    Jobs are counted up to `cap`. To save a query, pass `queues` if you have just read them with the same `cap`.
+    To save queries, pass a `snapshot` if you have just read one.
     """
     settings = call.app.settings
     clock = call.app.clock
     return [
         *check_host(settings, clock),
         *check_timeouts(call.app.tasks),
-        *check_store(call.store, settings, clock, queues, cap),
+        *check_store(call.store, settings, clock, snapshot),
     ]
 
 

@@ -5,51 +5,39 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from msgspec.structs import replace
-
 from relet.job.moment import from_at
 from relet.job.state import State
 from relet.job.type_hints import schema_of
-from relet.operations.doctor.problems import open_breakers, problems
 from relet.operations.operation import Input, Invocation, query
-from relet.records.queues import CAP, QueueInfo
+from relet.operations.problems.find import describe_problem, find_problems
+from relet.operations.problems.snapshot import read_snapshot
+from relet.records.breakers import BreakerStatus
+from relet.records.queues import CAP
 from relet.records.record import Record
-from relet.records.remote import RemoteTasks
 from relet.records.status import ScheduleCounts, Status, TaskInfo, Who
-from relet.records.workers import WorkerInfo
 from relet.store.port.store import Store
 
 
 @query("status.show", "/status", shared=True)
 def show(call: Invocation, _params: Input) -> Status:
     """Show job counts by state, the queues, the workers, and problems that need attention."""
-    return read_status(call.store, declared=call.loaded_tasks)
+    return read_status(call.store, call.app.settings.url, call.loaded_tasks)
 
 
-def read_status(
-    store: Store, cap: int = CAP, declared: Mapping[str, Any] | None = None, counted: list[QueueInfo] | None = None
-) -> Status:
-    """Read the overall status with a few bounded queries, counting jobs up to `cap`.
-
-    To save a query, pass the queues as `counted` if you have just read them with the same `cap`. Do so only if you do
-    not need the result's `counts` by job state.
-    """
-    insights = store.insights
-    now = store.now()
-    counts = insights.counts(cap if counted is None else 0)
-    queues = [QueueInfo.of(row) for row in insights.queues(cap)] if counted is None else counted
-    schedules = insights.schedule_counts()
-    status = Status(
+def read_status(store: Store, url: str = "", declared: Mapping[str, Any] | None = None) -> Status:
+    """Read the overall status with a few bounded queries. With the store's `url`, its nodes are checked too."""
+    snapshot = read_snapshot(store, url, declared=declared)
+    counts = store.insights.counts(CAP)
+    return Status(
         url=store.url,
-        now=from_at(now),
+        now=from_at(snapshot.now),
         counts={state.value: counts.get(state, 0) for state in State},
-        queues=queues,
-        workers=[WorkerInfo.of(row) for row in insights.sessions()],
-        breakers=open_breakers(store, now),
-        schedules=ScheduleCounts(schedules.total, schedules.disabled, schedules.paused, schedules.waiting),
-        problems=[],
+        queues=snapshot.queues,
+        workers=snapshot.workers,
+        breakers=[BreakerStatus.of(row, snapshot.now) for row in snapshot.open_breakers],
+        schedules=ScheduleCounts(*store.insights.schedule_counts()),
+        problems=[describe_problem(problem) for problem in find_problems(snapshot)],
     )
-    return replace(status, problems=[*problems(store, status, schedules, RemoteTasks(insights, declared), cap)])
 
 
 @query("status.whoami", "/whoami")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any
 
+from relet.job.severity import Severity
 from relet.records.breakers import BreakerStatus
 from relet.records.output import RedactedText
 from relet.records.queues import QueueInfo
@@ -18,6 +19,17 @@ class ProblemInfo(Record, frozen=True):
     what: RedactedText
     next: str
     """The command or the advice that fixes the problem."""
+    key: str = ""
+    """The text that identifies the problem for as long as it lasts, such as "breaker_open:stripe"."""
+    kind: str = ""
+    """The kind of problem, such as "breaker_open"."""
+    severity: Severity = "warning"
+    since: datetime | None = None
+    """The time at which the problem began. None if the store has no record of it, as for a failed node."""
+    page: str = ""
+    """The dashboard page with the details, relative to the overview."""
+    effects: tuple[RedactedText, ...] = ()
+    """The other problems that this one causes. They are not listed separately."""
 
 
 class ScheduleCounts(Record, frozen=True):
@@ -45,6 +57,7 @@ class Status(Record, frozen=True):
     breakers: list[BreakerStatus]
     schedules: ScheduleCounts
     problems: list[ProblemInfo]
+    """The problems, the most serious first."""
 
 
 class Finding(Record, frozen=True):
@@ -56,6 +69,10 @@ class Finding(Record, frozen=True):
     found: RedactedText
     next: str
     """The suggested next step."""
+    problem: str = ""
+    """The key of the problem that `relet status` lists for this finding. Empty for a check of the setup."""
+    since: datetime | None = None
+    """The time at which that problem began."""
 
 
 class Checkup(Record, frozen=True):

@@ -552,12 +552,10 @@ def test_directly_enqueued_job_of_the_same_task_does_not_count_as_a_run_of_the_s
 
 
 def test_schedules_are_counted_by_state(store: Store, bed: Bed):
-    assert store.insights.schedule_counts() == (0, 0, 0, 0, ())
+    assert store.insights.schedule_counts() == (0, 0, 0, 0)
     declare(store, *(schedule(name, max_failures=1) for name in ("a", "b", "c")), schedule("d", depends_on=("a",)))
     store.pause_schedule("b", "ann", "")
     store.disable_schedule("c", "ann", "")
     fire(store)
     run(store, manual_worker(store), Ended.FAILURE)
-    broken = (("routine", "a", "its last run failed"),)
-    assert store.insights.schedule_counts() == (4, 2, 1, 1, broken)
-    assert store.insights.schedule_counts(0).broken == ()
+    assert store.insights.schedule_counts() == (4, 2, 1, 1)

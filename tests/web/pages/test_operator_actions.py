@@ -13,7 +13,7 @@ from starlette.testclient import TestClient
 
 from relet import App
 from relet.operations import bulk_actions
-from relet.web.pages import bulk, health, overview
+from relet.web.pages import bulk, problems
 from relet.web.pages.query_bar import hints
 from tests.app.work import work_off
 from tests.store.helpers import Worker
@@ -202,12 +202,11 @@ def test_overview_url_accepts_trailing_slash(open_site: TestClient):
 def test_waiting_jobs_are_shown_as_at_least_n_when_there_are_too_many_to_count(
     open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(overview, "CAP", 2)
-    monkeypatch.setattr(health, "CAP", 2)
+    monkeypatch.setattr(problems, "CAP", 2)
     for to in ("ann", "bob", "eve"):
         app.enqueue_by_name("mail.send", {"to": to})
     assert "(at least 2 jobs wait)" in open_site.get(BASE).text
-    assert open_site.get(f"{BASE}/health").text.count("(at least 2 jobs wait)") == 2
+    assert open_site.get(f"{BASE}/health").text.count("(at least 2 jobs wait)") == 1
 
 
 def test_argument_filter_matches_exact_value_of_any_type(app: App):

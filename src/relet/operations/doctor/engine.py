@@ -7,10 +7,9 @@ from __future__ import annotations
 from relet.errors import TablesMissing
 from relet.job.duration import format_us
 from relet.operations.doctor.findings import DoctorInput, Findings, bad, note, ok, warning
-from relet.records.cluster import ClusterHealth
+from relet.operations.problems.store import read_nodes
 from relet.records.status import Finding
 from relet.runtime.clock import SECOND
-from relet.store.node_status import has_several_nodes, query_nodes
 from relet.store.schema import SchemaState
 
 MAX_SKEW_US = SECOND
@@ -85,8 +84,6 @@ def check_engine(context: DoctorInput) -> Findings:
             "the database is read-only, or a standby",
             "connect to the primary, or wait for the failover to end",
         )
-    if health.get("obstacle"):
-        yield bad("node", f"node {health['node']} {health['obstacle']}", "relet cluster health")
     yield from _check_durability(context)
 
 
@@ -165,13 +162,10 @@ def check_nodes(context: DoctorInput) -> Findings:
 
     A single-node store is skipped.
     """
-    cluster = ClusterHealth.of(query_nodes(context.settings.url)) if has_several_nodes(context.settings.url) else None
-    if cluster is None or len(cluster.nodes) == 1:
+    if (cluster := read_nodes(context.snapshot)) is None:
         return
     if cluster.may_fail:
         yield ok("nodes", cluster.summary)
-    else:
-        yield (warning if cluster.is_healthy else bad)("nodes", cluster.summary, _SEE_NODES)
     yield from (warning("nodes", sentence, _SEE_NODES) for sentence in cluster.advice)
     clocks = sorted(
         (node.clock_offset_seconds, node.address) for node in cluster.nodes if node.clock_offset_seconds is not None

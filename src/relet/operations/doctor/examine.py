@@ -18,21 +18,10 @@ from relet.operations.doctor.engine import (
 from relet.operations.doctor.findings import DoctorInput, Findings, ok
 from relet.operations.doctor.flows import check_flows
 from relet.operations.doctor.host import check_disk, check_python, check_sqlite_library
-from relet.operations.doctor.inbox import check_inbox
-from relet.operations.doctor.jobs import (
-    check_breakers,
-    check_dead,
-    check_limits,
-    check_lines,
-    check_queues,
-    check_stuck,
-    check_workers,
-)
-from relet.operations.doctor.schedules import check_schedules
-from relet.operations.doctor.webhooks import check_webhooks
-from relet.records.queues import CAP, QueueInfo
+from relet.operations.doctor.problems import check_problems, check_queue_limit_names
+from relet.operations.problems.snapshot import Snapshot, read_snapshot
+from relet.records.queues import CAP
 from relet.records.status import Checkup, Finding
-from relet.records.workers import WorkerInfo
 from relet.runtime.clock import Clock
 from relet.settings import Settings
 from relet.store.port.store import Store
@@ -44,17 +33,9 @@ CHECKS: tuple[Callable[[DoctorInput], Findings], ...] = (
     check_alembic,
     check_clock,
     check_nodes,
-    check_workers,
-    check_queues,
-    check_breakers,
-    check_stuck,
-    check_dead,
+    check_queue_limit_names,
     check_flows,
-    check_schedules,
-    check_limits,
-    check_lines,
-    check_inbox,
-    check_webhooks,
+    check_problems,
 )
 
 
@@ -65,14 +46,12 @@ def check_host(settings: Settings, clock: Clock) -> Findings:
     yield from check_disk(settings, clock)
 
 
-def check_store(
-    store: Store, settings: Settings, clock: Clock, queues: list[QueueInfo] | None = None, cap: int = CAP
-) -> Findings:
+def check_store(store: Store, settings: Settings, clock: Clock, snapshot: Snapshot | None = None) -> Findings:
     """Run the checks of the store and its contents.
 
-    Jobs are counted up to `cap`. To save a query, pass `queues` if you have just read them with the same `cap`.
+    To save queries, pass a `snapshot` if you have just read one.
     """
-    context = read_doctor_input(store, settings, clock, queues, cap)
+    context = read_doctor_input(store, settings, clock, snapshot)
     yield ok("store", f"{store.url} answers within {format_us(context.round_trip_us)}")
     yield schema_finding(context.schema)  # Another process may have migrated the schema since this one started.
     for check in CHECKS:
@@ -100,9 +79,7 @@ def has_fixable_warning(findings: Sequence[Finding]) -> bool:
     return any(finding.level == "warning" and finding.check != ALEMBIC_CHECK for finding in findings)
 
 
-def read_doctor_input(
-    store: Store, settings: Settings, clock: Clock, queues: list[QueueInfo] | None = None, cap: int = CAP
-) -> DoctorInput:
+def read_doctor_input(store: Store, settings: Settings, clock: Clock, snapshot: Snapshot | None = None) -> DoctorInput:
     """Read the data that the checks share from the store."""
     sent = clock.now()
     began = clock.steady()
@@ -117,7 +94,5 @@ def read_doctor_input(
         now=now,
         skew_us=now - (sent + slack // 2),
         round_trip_us=slack,
-        queues=[QueueInfo.of(row) for row in insights.queues(cap)] if queues is None else queues,
-        workers=[WorkerInfo.of(row) for row in insights.sessions()],
-        cap=cap,
+        snapshot=snapshot or read_snapshot(store, settings.url, schedules=CAP),
     )

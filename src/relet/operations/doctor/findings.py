@@ -11,10 +11,9 @@ from typing import Any
 import msgspec
 
 from relet.job.textsafe import one_line
+from relet.operations.problems.snapshot import Snapshot
 from relet.records.output import safe_text
-from relet.records.queues import QueueInfo
 from relet.records.status import Finding
-from relet.records.workers import WorkerInfo
 from relet.settings import Settings
 from relet.store.port.insights import Insights
 from relet.store.port.store import Store
@@ -40,10 +39,7 @@ class DoctorInput(msgspec.Struct, frozen=True):
     """The store's clock minus this host's clock, estimated from one round trip."""
     round_trip_us: int
     """The duration of the query that measured `skew_us`, and therefore that value's margin of error."""
-    queues: list[QueueInfo]
-    workers: list[WorkerInfo]
-    cap: int
-    """The maximum up to which the jobs of each queue in `queues` were counted."""
+    snapshot: Snapshot
 
     @property
     def insights(self) -> Insights:

@@ -1,4 +1,4 @@
-"""Find flows that cannot finish without an operator's help."""
+"""Check the stored steps of flows, which is too slow for the list of problems."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from graphlib import CycleError, TopologicalSorter
 from relet.job.ids import id_text
 from relet.job.state import State
 from relet.job.steps import StepKind, StepRow, StepState
-from relet.job.why.flows import steps_to_undo
 from relet.operations.doctor.findings import DoctorInput, Findings, bad, ok, warning
 from relet.records.formatting import plural
 from relet.store.port.flows import FlowFilter, FlowRow
@@ -21,19 +20,20 @@ Flows = dict[FlowRow, list[StepRow]]
 
 
 def check_flows(context: DoctorInput) -> Findings:
-    """Check the newest active or dead flows for deadlocks, for steps whose undo is missing or has failed, and for
-    unknown tasks.
+    """Check the newest active or dead flows for tasks that they will need and no worker knows, and for deadlocks.
+
+    Only an earlier release can have stored a deadlock.
     """
     insights = context.insights
     flows = {
         flow: [row for row in insights.steps(flow.job_id) if row.round == flow.round]
         for flow in insights.flows(FlowFilter(limit=MAX_FLOWS_CHECKED))
     }
-    known = {task for worker in context.workers if worker.live for task in worker.tasks}
-    problems = [*_check_deadlock(flows), *_check_undos(flows), *(_check_unknown_tasks(flows, known) if known else ())]
+    known = {task for worker in context.snapshot.workers if worker.live for task in worker.tasks}
+    problems = [*_check_deadlock(flows), *(_check_unknown_tasks(flows, known) if known else ())]
     yield from problems
     if flows and not problems:
-        yield ok("flows", f"none of the newest {len(flows):,} is stuck")
+        yield ok("flows", f"none of the newest {len(flows):,} is deadlocked or needs an unknown task")
 
 
 def _check_unknown_tasks(flows: Flows, known: set[str]) -> Findings:
@@ -46,15 +46,6 @@ def _check_unknown_tasks(flows: Flows, known: set[str]) -> Findings:
     for task, count in missing.most_common(5):
         message = f"no live worker knows the task {task}, needed by {plural(count, 'flow')}"
         yield warning("flows", message, "declare it under this name again; before a deploy, run: relet flows check")
-
-
-def _check_undos(flows: Flows) -> Findings:
-    dead = [flow for flow, rows in flows.items() if flow.state is State.DEAD and steps_to_undo(rows)]
-    if held := [id_text(flow.job_id) for flow in dead if flow.undo_state is State.WAITING]:
-        message = f"{plural(len(held), 'dead flow')} neither finished nor undone"
-        yield warning("flows", message, f"relet dead retry {held[0]}, or: relet dead undo {held[0]}")
-    if failed := [id_text(flow.undo_id) for flow in dead if flow.undo_id and flow.undo_state is State.DEAD]:
-        yield bad("flows", f"the undo of {plural(len(failed), 'flow')} has failed", f"relet dead show {failed[0]}")
 
 
 def _check_deadlock(flows: Flows) -> Findings:

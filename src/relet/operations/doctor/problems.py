@@ -1,121 +1,90 @@
-"""Find the problems that the status overview lists, each with a suggested fix."""
+"""Turn the list of problems into findings, and confirm each area that has no problem."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from shlex import quote
-
 from relet.job.duration import format_us
-from relet.job.envelope import NEED
-from relet.job.health import STALE_TURNS
-from relet.job.ids import id_text
-from relet.job.requirements import satisfied
-from relet.records.breakers import BreakerStatus
+from relet.job.suggest import nearest
+from relet.operations.doctor.findings import DoctorInput, Findings, note, ok, warning
+from relet.operations.problems.find import describe_problem, find_problems
+from relet.operations.problems.kinds import Kind
+from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural, to_epoch_us
-from relet.records.queues import CAP, QueueInfo
-from relet.records.record import decode_string_list
-from relet.records.remote import RemoteTasks
-from relet.records.status import ProblemInfo, Status
-from relet.records.workers import WorkerInfo
-from relet.runtime.clock import SECOND
-from relet.store.port.insights import Insights
-from relet.store.port.rows import ScheduleCountsRow
-from relet.store.port.store import Store
+from relet.records.status import Finding
 
-HEAD_JOBS = 200
-MAX_QUEUES_CHECKED = 20
-"""The maximum number of queues that are checked for jobs that no worker can run.
-
-The queues with the longest wait are chosen, and only the first `HEAD_JOBS` jobs of each are checked.
-"""
-
-
-def open_breakers(store: Store, now: int) -> list[BreakerStatus]:
-    """Return the circuit breakers that are open or half-open."""
-    rows = store.insights.breakers()
-    return [BreakerStatus.of(row, now) for row in rows if row.status.opened_at is not None]
-
-
-def problems(
-    store: Store, status: Status, schedules: ScheduleCountsRow, remote: RemoteTasks, cap: int
-) -> Iterator[ProblemInfo]:
-    """Yield the problems that will not resolve without an operator. The job counts in `status` were capped at `cap`."""
-    if store.url.startswith("cluster:") and (facts := store.insights.health(cap=1))["obstacle"]:
-        yield ProblemInfo(f"node {facts['node']} {facts['obstacle']}", "relet cluster health")
-    yield from problems_of_queues(status.queues, status.workers, remote, cap)
-    yield from problems_of_ready_jobs(store.insights, status.queues, status.workers)
-    for worker in status.workers:
-        yield from _worker_problems(worker, to_epoch_us(status.now))
-    if dead := sum(queue.dead for queue in status.queues):
-        yield ProblemInfo(f"{_at_least(dead, cap)}{plural(dead, 'dead letter')} to review", "relet dead ls")
-    for breaker in status.breakers:
-        if breaker.probe_at is None:
-            message = f"breaker {breaker.name} was opened by {breaker.changed_by}, and stays open until it is closed"
-            yield ProblemInfo(message, f"relet breakers close {quote(breaker.name)}")
-    for kind, name, reason in schedules.broken:
-        yield ProblemInfo(f"{kind} {name} is disabled: {reason}", f"relet {kind}s enable {quote(name)}")
+_LEVELS = {"critical": "bad", "warning": "warning", "info": "note"}
+_KINDS_BY_CHECK = {
+    "node": (Kind.NODE_UNAVAILABLE,),
+    "nodes": (Kind.CLUSTER_DEGRADED,),
+    "workers": (Kind.NO_WORKER, Kind.WORKER_HUNG, Kind.WORKER_FAILING),
+    "leases": (Kind.WORKER_LOST,),
+    "seats": (Kind.SEAT_AT_RISK,),
+    "queues": (
+        Kind.QUEUE_UNSERVED,
+        Kind.QUEUE_PAUSED,
+        Kind.QUEUE_CLOSED,
+        Kind.QUEUE_FAILING,
+        Kind.KEY_MISSING,
+        Kind.NO_CAPABLE_WORKER,
+        Kind.BACKLOG,
+    ),
+    "breakers": (Kind.BREAKER_OPEN,),
+    "stuck jobs": (Kind.LONG_RUN, Kind.DEPENDENCY_DEAD),
+    "flows": (Kind.UNDO_FAILED, Kind.FLOW_HELD, Kind.FLOW_WAITING),
+    "schedules": (Kind.SCHEDULE_FAILING, Kind.SCHEDULE_OVERDUE, Kind.SCHEDULE_UNRUNNABLE),
+    "limits": (Kind.LIMIT_UNDECLARED, Kind.LIMIT_PAUSED),
+    "lines": (Kind.LINES_BLOCKED,),
+    "inbox": (Kind.INBOX_STALLED,),
+    "webhooks": (Kind.WEBHOOKS_UNSENT, Kind.WEBHOOK_FAILING),
+}
+"""The names of the checks that report each kind of problem. Any other kind has a check of its own name."""
 
 
-def problems_of_queues(
-    queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo], remote: RemoteTasks, cap: int = CAP
-) -> Iterator[ProblemInfo]:
-    """Yield the queues whose ready jobs cannot start without an operator, because they are paused indefinitely or have
-    no worker.
-    """
-    for queue in (queue for queue in queues if queue.ready):
-        name = queue.name
-        ready = queue.ready
-        waiting = "1 job waits" if ready == 1 else f"{_at_least(ready, cap)}{ready:,} jobs wait"
-        if queue.state == "paused" and queue.paused_until is None:
-            message = f"queue {name} is paused by {queue.paused_by} ({waiting})"
-            yield ProblemInfo(message, f"relet queues resume {quote(name)}")
-        elif not any(worker.serves(name) for worker in workers):
-            yield ProblemInfo(f"no worker is running for queue {name} ({waiting})", remote.remedy(name))
+def check_problems(context: DoctorInput) -> Findings:
+    """Report the areas without a problem, and then every problem, the most serious first."""
+    problems = find_problems(context.snapshot)
+    troubled = {_check_of(one.kind) for problem in problems for one in (problem, *problem.effects)}
+    yield from (finding for finding in _confirmations(context.snapshot) if finding.check not in troubled)
+    for problem in problems:
+        info = describe_problem(problem)
+        found = "; ".join((info.what, *info.effects))
+        yield Finding(_check_of(problem.kind), _LEVELS[info.severity], found, info.next, info.key, info.since)
 
 
-def problems_of_ready_jobs(
-    insights: Insights, queues: Sequence[QueueInfo], workers: Sequence[WorkerInfo]
-) -> Iterator[ProblemInfo]:
-    """Yield the ready jobs that no worker of their queue can run, for lack of their task, a capability or a key."""
-    waiting = sorted((queue.oldest_ready_at, queue.name, queue.ready) for queue in queues if queue.oldest_ready_at)
-    for _, queue, ready in waiting[:MAX_QUEUES_CHECKED]:
-        serving = [worker for worker in workers if worker.serves(queue)]
-        groups: dict[tuple[str, str | None], list[bytes]] = {}
-        for job_id, task, needs in insights.queue_head(queue, HEAD_JOBS) if serving else ():
-            groups.setdefault((task, needs), []).append(job_id)
-        for (task, needs), jobs in groups.items():
-            if lack := _what_workers_lack(
-                [worker for worker in serving if task in worker.tasks], decode_string_list(needs)
-            ):
-                count = f"{'at least ' if ready > HEAD_JOBS else ''}{plural(len(jobs), 'job')}"
-                message = f"{count} of {task} cannot start: no worker of queue {queue} {lack}"
-                yield ProblemInfo(message, f"relet why {id_text(jobs[0])}")
+def _check_of(kind: Kind) -> str:
+    return next((check for check, kinds in _KINDS_BY_CHECK.items() if kind in kinds), kind.replace("_", " "))
 
 
-def _what_workers_lack(with_task: Sequence[WorkerInfo], needs: Sequence[str]) -> str:
-    """Complete the sentence "no worker …" for a job with these requirements. Return "" if a worker can run it."""
-    if not with_task:
-        return "has this task"
-    if any(satisfied(needs, {*worker.offers}) for worker in with_task):
-        return ""
-    missing = [need for need in needs if not any(need in worker.offers for worker in with_task)]
-    if key := next((need.removeprefix(NEED) for need in missing if need.startswith(NEED)), None):
-        return f"has the encryption key {key} in RELET_KEYS"
-    return f"offers {', '.join(missing or needs)}"
-
-
-def _at_least(count: int, cap: int) -> str:
-    return "at least " if count >= cap else ""
-
-
-def _worker_problems(worker: WorkerInfo, now: int) -> Iterator[ProblemInfo]:
-    name = worker.name
-    if worker.state == "lapsed":
-        held = f", which held {plural(worker.held, 'job')}" if worker.held else ""
-        yield ProblemInfo(what=f"the lease of worker {name} has lapsed{held}", next="relet recover")
-    silent = now - to_epoch_us(worker.turned_at) if worker.turned_at else 0
-    if worker.state == "live" and silent > STALE_TURNS * worker.lease_seconds * SECOND:
-        yield ProblemInfo(
-            what=f"worker {name} is alive but has not polled for jobs for {format_us(silent)}",
-            next=f"relet workers stop {name}",
+def _confirmations(snapshot: Snapshot) -> Findings:
+    """Yield the finding that each area gets if it has no problem."""
+    if workers := snapshot.claiming:
+        yield ok(
+            "workers", f"{plural(len(workers), 'worker')} with {plural(sum(one.slots for one in workers), 'slot')}"
         )
+    else:
+        yield note("workers", "no worker is running", "relet worker")
+    for seat, holder in sorted({(worker.seat, worker.seat_holder) for worker in snapshot.workers if worker.seat}):
+        spares = [worker.name for worker in snapshot.workers if worker.seat == seat and worker.state == "standby"]
+        yield ok("seats", f"{holder} has the seat {seat}; {', '.join(spares)} would take over")
+    waits = [snapshot.now - to_epoch_us(queue.oldest_ready_at) for queue in snapshot.queues if queue.oldest_ready_at]
+    yield ok(
+        "queues", f"the oldest ready job has waited for {format_us(max(0, *waits))}" if waits else "no job is waiting"
+    )
+    yield ok("breakers", "none is open")
+    yield ok("stuck jobs", "none")
+    yield ok("dead letters", "none open")
+    if workers and snapshot.facts.schedules:
+        count = plural(len(snapshot.facts.schedules), "routine or schedule", "routines and schedules")
+        yield ok("schedules", f"{count}: on time, and with workers that can run them")
+    if workers and (active := sum(row.active for row in snapshot.store.insights.webhooks())):
+        yield ok("webhooks", f"{plural(active, 'webhook')}: the latest messages were delivered")
+
+
+def check_queue_limit_names(context: DoctorInput) -> Findings:
+    """Report a limit on an unused queue if a queue with a similar name is in use, because that is probably a typo."""
+    queues = context.snapshot.queues
+    named = {name for worker in context.snapshot.workers for name in worker.queues} - {"*"}
+    used = {queue.name for queue in queues if queue.ready or queue.running or queue.scheduled or queue.dead} | named
+    for queue in queues:
+        if queue.limit and queue.name not in used and (similar := nearest(queue.name, used)):
+            message = f"queue {queue.name} is limited by {queue.limited_by}, and no job is in it; {similar} has jobs or workers"
+            yield warning("limits", message, f"if {similar} was meant: relet queues limit {similar} …")

@@ -64,8 +64,10 @@ def _argument_error(task: Any, args: str) -> str:
 
 
 def check_timeouts(tasks: Mapping[str, Any]) -> Findings:
-    """Report tasks without a timeout, whose runs could occupy a worker slot forever."""
-    without_timeout = sorted(name for name, task in tasks.items() if task.spec.timeout_us is None)
+    """Report the user's tasks without a timeout, whose runs could occupy a worker slot forever."""
+    without_timeout = sorted(
+        name for name, task in tasks.items() if task.spec.timeout_us is None and task.spec.flow != "undo"
+    )
     if without_timeout:
         names = ", ".join(without_timeout[:MAX_LISTED]) + (
             f" and {len(without_timeout) - MAX_LISTED} more" if len(without_timeout) > MAX_LISTED else ""

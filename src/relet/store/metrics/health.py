@@ -77,7 +77,7 @@ def _evaluate_queues(rules: Rules, tx: Tx, selection: Selection) -> list[HealthC
     update_outages(tx, check)
     _record_check_gap(tx, check)
     record_check(tx, check)
-    before = _read_all_health(tx)
+    before = read_all_health(tx)
     recent = read_health_tallies(tx, now, rules.window_us)
     queues = selection.take(_queue_states(rules, before, recent, pauses), "queue")
     evaluated = {f"{QUEUE}{queue}": state for queue, state in queues}
@@ -110,7 +110,7 @@ class HealthReading(StoreMethods):
         with self._db.read() as tx:
             now, looked_at, _ = begin_check(tx)
             sessions = session_rows(tx, 0)
-            rows = _read_all_health(tx)
+            rows = read_all_health(tx)
             recent = read_health_tallies(tx, now, rules.window_us)
             ever = by_queue(read_totals(tx, None))
             counts = {row.name: (row.ready, row.running) for row in all_queues(tx, cap)}
@@ -210,7 +210,7 @@ def _write_health(
     return HealthChange(subject, now, state.healthy, because) if has_switched else None
 
 
-def _read_all_health(tx: Tx) -> dict[str, HealthRow]:
+def read_all_health(tx: Tx) -> dict[str, HealthRow]:
     return {subject: _health_row(*row) for subject, *row in tx.all("health_all")}
 
 

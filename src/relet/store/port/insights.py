@@ -15,6 +15,7 @@ from relet.store.port.inbox import InboxInsights
 from relet.store.port.metrics import MetricsInsights
 from relet.store.port.order import OrderInsights
 from relet.store.port.page import SearchResult
+from relet.store.port.problems import ProblemInsights
 from relet.store.port.rows import (
     AttemptRow,
     BreakerRow,
@@ -41,7 +42,16 @@ if TYPE_CHECKING:
     from relet.job.why.schedule import ScheduleSituation
 
 
-class Insights(FlowInsights, OrderInsights, AdminInsights, MetricsInsights, WebhookInsights, InboxInsights, Protocol):
+class Insights(
+    FlowInsights,
+    OrderInsights,
+    AdminInsights,
+    MetricsInsights,
+    WebhookInsights,
+    InboxInsights,
+    ProblemInsights,
+    Protocol,
+):
     """Read-only queries for inspecting the store. They are bounded, use keyset pagination, and never block a worker."""
 
     def time_limit(self, us: int) -> AbstractContextManager[None]:
@@ -222,8 +232,8 @@ class Insights(FlowInsights, OrderInsights, AdminInsights, MetricsInsights, Webh
         """Return the schedule with this name, or None."""
         ...
 
-    def schedule_counts(self, broken: int = 10) -> ScheduleCountsRow:
-        """Count the schedules by status, and list up to `broken` schedules that were disabled because of failures."""
+    def schedule_counts(self) -> ScheduleCountsRow:
+        """Count the schedules by status."""
         ...
 
     def firings(self, schedule: str, before: int | None = None, limit: int = 50) -> list[FiringRow]:

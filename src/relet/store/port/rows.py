@@ -345,8 +345,6 @@ class ScheduleCountsRow(NamedTuple):
     """The number of schedules that are paused and not disabled."""
     waiting: int
     """The number of schedules that are due but wait for schedules that they depend on."""
-    broken: tuple[tuple[str, str, str], ...]
-    """A sample of the schedules that were disabled because of failures, as (kind, name, reason)."""
 
 
 class FiringRow(msgspec.Struct, frozen=True):

@@ -23,6 +23,7 @@ from relet.store.metrics.run_stats import RunStatsReading
 from relet.store.metrics.workers import session_row, session_rows
 from relet.store.port.rows import SessionRow
 from relet.store.relational.admin import AdminReading
+from relet.store.relational.problems import ProblemReading
 from relet.store.relational.webhooks import WebhookReading
 from relet.store.schedules.reading import ScheduleReading
 
@@ -50,6 +51,7 @@ class RelationalInsights(
     BudgetReading,
     WebhookReading,
     InboxReading,
+    ProblemReading,
 ):
     """The SQL implementation of `relet.store.port.insights.Insights`, which documents each method."""
 

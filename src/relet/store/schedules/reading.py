@@ -30,12 +30,8 @@ class ScheduleReading(StoreMethods):
         with self._db.read() as tx:
             return read_schedule(tx, schedule)
 
-    def schedule_counts(self, broken: int = 10) -> ScheduleCountsRow:
-        with self._db.read() as tx:
-            total, disabled, paused, waiting = map(int, tx.all("schedule_counts")[0])
-            rows = tx.all("schedule_broken", limit=broken) if disabled else ()
-        listed = tuple((kind, name, reason or "") for kind, name, reason in rows)
-        return ScheduleCountsRow(total, disabled, paused, waiting, listed)
+    def schedule_counts(self) -> ScheduleCountsRow:
+        return ScheduleCountsRow(*map(int, self._read_rows("schedule_counts")[0]))
 
     def firings(self, schedule: str, before: int | None = None, limit: int = 50) -> list[FiringRow]:
         older = LATEST_AT if before is None else before

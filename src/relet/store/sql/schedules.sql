@@ -43,11 +43,6 @@ select count(*), count(s.disabled_at), count(case when s.disabled_at is null the
        count(case when s.disabled_at is null and s.paused_at is null then s.pending_at end)
 from relet.schedule s;
 
--- name: schedule_broken
--- Return the schedules that Relet has disabled after repeated failures.
-select s.kind, s.name, s.disable_reason from relet.schedule s where s.disabled_by = 'relet' order by s.name
-limit :limit;
-
 -- name: schedule_lock
 -- Lock a schedule, so that no other transaction fires, changes or deletes it.
 select s.name from relet.schedule s where s.name = :schedule

@@ -7,11 +7,8 @@ from __future__ import annotations
 
 from relet.operations.doctor.health import health_of
 from relet.operations.health import findings
-from relet.operations.status import read_status
-from relet.records.queues import QueueInfo
-from relet.web.filters import CAP
 from relet.web.pages.page import Page, PageData, PageRequest
-from relet.web.pages.problems import find_problems
+from relet.web.pages.problems import load_problems, load_snapshot
 from relet.web.pages.queues import slots_for
 
 LEVELS = {"bad": "dead", "warning": "retrying", "note": "waiting", "ok": "succeeded"}
@@ -20,18 +17,16 @@ LEVELS = {"bad": "dead", "warning": "retrying", "note": "waiting", "ok": "succee
 
 def load_page(request: PageRequest) -> PageData:
     """Run all health checks and return the page's data."""
-    # Count the jobs once here, and reuse the counts for the rest of the page.
-    queues = [QueueInfo.of(row) for row in request.call.store.insights.queues(CAP)]
-    all_findings = findings(request.call, queues, CAP) if request.may("health.doctor") else []
-    worst_first = [finding for level in LEVELS for finding in all_findings if finding.level == level]
-    status = read_status(request.call.store, CAP, request.call.loaded_tasks, queues)
+    snapshot = request.cached(load_snapshot)
+    queues = snapshot.queues
+    all_findings = findings(request.call, snapshot) if request.may("health.doctor") else []
+    setup_findings = [finding for finding in all_findings if not finding.problem]
+    worst_first = [finding for level in LEVELS for finding in setup_findings if finding.level == level]
     health = health_of(request.call.store, request.call.app.settings.health_rules, cap=0)
     return {
         "health": health,
-        "problems": find_problems(request, status, health),
-        "unserved": {
-            queue.name for queue in status.queues if queue.ready and not slots_for(status.workers, queue.name)
-        },
+        "problems": load_problems(request),
+        "unserved": {queue.name for queue in queues if queue.ready and not slots_for(snapshot.workers, queue.name)},
         "paused": {queue.name for queue in queues if queue.state == "paused"},
         "uptime": request.read("health.uptime"),
         "findings": worst_first,

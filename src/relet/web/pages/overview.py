@@ -5,26 +5,23 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from decimal import Decimal
+from typing import NamedTuple
 
 from relet.job.costs import is_money, money_text
 from relet.job.run_stats import RunCounters
 from relet.job.webhook import QUEUE as WEBHOOK_QUEUE
-from relet.operations.doctor.health import health_of
-from relet.operations.status import read_status
 from relet.records.costs import Cost
 from relet.records.formatting import ago, plural, to_epoch_us
 from relet.records.queues import QueueInfo
-from relet.records.status import Status
 from relet.records.workers import WorkerInfo
 from relet.runtime.clock import HOUR
 from relet.store.port.store import Store
-from relet.web.filters import CAP
 from relet.web.filters import count as capped
 from relet.web.pages.activity import recent_activity
 from relet.web.pages.charts import spark
 from relet.web.pages.leases import lease_bars, leased_jobs
 from relet.web.pages.page import Page, PageData, PageRequest
-from relet.web.pages.problems import find_problems
+from relet.web.pages.problems import load_problems, load_queues
 from relet.web.pages.queues import queue_table
 from relet.web.pages.ranges import range_of
 from relet.web.pages.stats import (
@@ -40,18 +37,20 @@ from relet.web.pages.stats import (
 MAX_LEASES = 8
 
 
-def load_status(request: PageRequest) -> Status:
-    """Load the status of queues and workers, and their problems.
+class Workload(NamedTuple):
+    """The queues and workers, which several panels show."""
 
-    The job counts of each queue are read once and reused.
-    """
-    queues = [QueueInfo.of(row) for row in request.call.store.insights.queues(CAP)]
-    return read_status(request.call.store, CAP, request.call.loaded_tasks, queues)
+    queues: list[QueueInfo]
+    workers: list[WorkerInfo]
 
 
-def _counts(status: Status) -> dict[str, int]:
+def _load_workload(request: PageRequest) -> Workload:
+    return Workload(request.cached(load_queues), request.cached(load_workers))
+
+
+def _counts(workload: Workload) -> dict[str, int]:
     states = ("ready", "running", "scheduled", "waiting", "dead")
-    return {state: sum(getattr(queue, state) for queue in status.queues) for state in states}
+    return {state: sum(getattr(queue, state) for queue in workload.queues) for state in states}
 
 
 def load_workers(request: PageRequest) -> list[WorkerInfo]:
@@ -65,17 +64,16 @@ def load_minutes(request: PageRequest) -> list[RunCounters]:
 
 
 def _load_health(request: PageRequest) -> PageData:
-    current = request.cached(load_status)
-    rules = request.call.app.settings.health_rules
-    # `cap=0` skips counting jobs, because `load_status` has already counted them.
-    health = health_of(request.call.store, rules, cap=0)
-    return {"problems": find_problems(request, current, health), "summary": summary_sentence(current), "health": health}
+    workload = _load_workload(request)
+    return {
+        "problems": load_problems(request),
+        "summary": summary_sentence(workload),
+        "has_workers": bool(workload.workers),
+    }
 
 
 def _load_kpis(request: PageRequest) -> PageData:
-    return {
-        "kpis": kpis(request.call.store, request.cached(load_status), request.cached(load_minutes), _cost_kpi(request))
-    }
+    return {"kpis": kpis(request.call.store, _load_workload(request), request.cached(load_minutes), _cost_kpi(request))}
 
 
 def _load_charts(request: PageRequest) -> PageData:
@@ -98,13 +96,13 @@ def _load_feed(request: PageRequest) -> PageData:
 
 
 def _load_queues(request: PageRequest) -> PageData:
-    return queue_table(request, request.cached(load_status).queues, request.cached(load_workers))
+    return queue_table(request, request.cached(load_queues), request.cached(load_workers))
 
 
-def summary_sentence(status: Status) -> str:
+def summary_sentence(workload: Workload) -> str:
     """Summarize the workers and their load in one sentence."""
-    live = _live_workers(status)
-    counts = _counts(status)
+    live = _live_workers(workload)
+    counts = _counts(workload)
     slots = sum(worker.slots for worker in live)
     if not live:
         return "No worker is running."
@@ -113,17 +111,17 @@ def summary_sentence(status: Status) -> str:
     return f"{plural(len(live), 'worker')}: {counts['running']:,} of {plural(slots, 'slot')} in use."
 
 
-def _live_workers(status: Status) -> list[WorkerInfo]:
+def _live_workers(workload: Workload) -> list[WorkerInfo]:
     """Return the live workers that run users' jobs, without the webhook senders that run beside them."""
-    return [worker for worker in status.workers if worker.state == "live" and worker.queues != (WEBHOOK_QUEUE,)]
+    return [worker for worker in workload.workers if worker.state == "live" and worker.queues != (WEBHOOK_QUEUE,)]
 
 
-def kpis(store: Store, status: Status, minutes: Sequence[RunCounters], spent: Kpi | None = None) -> list[Kpi]:
+def kpis(store: Store, workload: Workload, minutes: Sequence[RunCounters], spent: Kpi | None = None) -> list[Kpi]:
     """Return the metric cards, which show current counts and trends over the last hour."""
-    counts = _counts(status)
-    now = to_epoch_us(status.now)
-    slots = sum(worker.slots for worker in _live_workers(status))
-    oldest = min((queue.oldest_ready_at for queue in status.queues if queue.oldest_ready_at), default=None)
+    counts = _counts(workload)
+    now = store.now()
+    slots = sum(worker.slots for worker in _live_workers(workload))
+    oldest = min((queue.oldest_ready_at for queue in workload.queues if queue.oldest_ready_at), default=None)
     ready_note = f"oldest {ago(oldest, now)}" if oldest else "none waiting"
     dead = counts["dead"]
     trends = queue_depth_sparklines(store, now)

@@ -1,0 +1,32 @@
+"""Detect messages that do not reach their receivers."""
+
+from __future__ import annotations
+
+from shlex import quote
+
+from relet.job.webhook import QUEUE
+from relet.operations.problems.kinds import Kind, Problem, Problems
+from relet.operations.problems.snapshot import Snapshot
+from relet.records.formatting import plural, to_epoch_us
+
+
+def webhook_problems(snapshot: Snapshot) -> Problems:
+    """Report webhooks that are failing or were disabled automatically, and messages that no worker sends."""
+    for row in snapshot.store.insights.webhooks():
+        name = row.definition.name
+        if not row.active and row.disabled_by == "relet":
+            what = f"webhook {name} is disabled: {row.disable_reason}"
+            advice = f"fix the receiver; then relet webhooks enable {quote(name)}"
+            yield Problem(Kind.WEBHOOK_FAILING, name, "warning", what, advice, row.disabled_at, "/webhooks")
+        elif row.active and row.failures:
+            what = f"webhook {name} is failing: {row.error}"
+            advice = f"relet webhooks deliveries {quote(name)}"
+            yield Problem(Kind.WEBHOOK_FAILING, name, "warning", what, advice, row.failing_since, "/webhooks")
+    # A worker starts its sender with the first message, so a missing sender matters only while messages wait.
+    queue = next((queue for queue in snapshot.queues if queue.name == QUEUE), None)
+    has_sender = any(worker.live and QUEUE in worker.queues for worker in snapshot.workers)
+    if queue and queue.oldest_ready_at and not has_sender:
+        what = f"no worker sends webhooks ({plural(queue.ready, 'message waits', 'messages wait')})"
+        advice = "pip install 'relet[web]' where a worker runs; webhook_slots must not be 0"
+        since_at = to_epoch_us(queue.oldest_ready_at)
+        yield Problem(Kind.WEBHOOKS_UNSENT, "", "critical", what, advice, since_at, "/webhooks", (Kind.NO_WORKER,))

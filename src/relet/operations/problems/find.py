@@ -1,0 +1,107 @@
+"""Run all detectors, and arrange their problems in one list."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from relet.job.moment import from_at_or_none
+from relet.job.severity import RANKS
+from relet.job.textsafe import one_line
+from relet.operations.problems import deliveries, inbox, jobs, queues, schedules, store, workers
+from relet.operations.problems.kinds import Kind, Problem, Problems
+from relet.operations.problems.snapshot import Snapshot
+from relet.records.formatting import plural
+from relet.records.output import safe_text
+from relet.records.status import ProblemInfo
+
+DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
+    workers.no_worker,
+    workers.lost_workers,
+    workers.hung_workers,
+    workers.failing_workers,
+    workers.seats_at_risk,
+    queues.stalled_queues,
+    queues.closed_queues,
+    queues.failing_queues,
+    queues.open_breakers,
+    jobs.stuck_flows,
+    jobs.dead_dependencies,
+    jobs.blocked_lines,
+    jobs.blocking_limits,
+    jobs.held_customers,
+    jobs.long_runs,
+    jobs.dead_letters,
+    schedules.schedule_problems,
+    inbox.stalled_inbox,
+    deliveries.webhook_problems,
+    store.node_problems,
+)
+
+MAX_PER_KIND = 10
+"""The number of problems of one kind that are listed singly. The others share one entry."""
+MAX_EFFECTS = 5
+_POSITIONS = {kind: position for position, kind in enumerate(Kind)}
+
+
+def find_problems(snapshot: Snapshot) -> list[Problem]:
+    """Return all problems, the most serious first. A problem that another one explains is among that one's effects."""
+    found = sorted((problem for detect in DETECTORS for problem in detect(snapshot)), key=_urgency)
+    by_key: dict[str, Problem] = {}
+    for problem in found:
+        by_key.setdefault(problem.key, problem)
+    effects: dict[str, list[Problem]] = {}
+    for problem in by_key.values():
+        cause = _root_cause(problem, by_key)
+        effects.setdefault(cause.key, []).extend(() if cause is problem else (problem,))
+    causes = sorted((_with_effects(by_key[key], some) for key, some in effects.items()), key=_urgency)
+    return _limit_each_kind(causes)
+
+
+def describe_problem(problem: Problem) -> ProblemInfo:
+    """Convert a problem to its public record, in which secrets are redacted and each text is one line."""
+    effects = [safe_text(effect.what) for effect in problem.effects[:MAX_EFFECTS]]
+    if len(problem.effects) > MAX_EFFECTS:
+        effects.append(f"and {len(problem.effects) - MAX_EFFECTS:,} more")
+    return ProblemInfo(
+        what=safe_text(problem.what),
+        next=one_line(problem.next),
+        key=problem.key,
+        kind=problem.kind.value,
+        severity=problem.severity,
+        since=from_at_or_none(problem.since_at),
+        page=problem.page,
+        effects=tuple(effects),
+    )
+
+
+def _urgency(problem: Problem) -> tuple[int, int, int, str]:
+    return RANKS[problem.severity], _POSITIONS[problem.kind], problem.since_at or 0, problem.subject
+
+
+def _root_cause(problem: Problem, by_key: Mapping[str, Problem]) -> Problem:
+    cause = next((by_key[key] for key in problem.causes if key in by_key), None)
+    return problem if cause is None else _root_cause(cause, by_key)
+
+
+def _with_effects(cause: Problem, effects: Sequence[Problem]) -> Problem:
+    """Attach effects to their cause, which becomes as serious as the worst of them."""
+    return replace(cause, effects=tuple(effects), severity=min((cause, *effects), key=_urgency).severity)
+
+
+def _limit_each_kind(problems: Iterable[Problem]) -> list[Problem]:
+    """Replace the problems of each kind beyond `MAX_PER_KIND` by one entry, in the place of the first of them."""
+    by_kind: dict[Kind, list[Problem]] = {}
+    for problem in problems:
+        by_kind.setdefault(problem.kind, []).append(problem)
+    listed = [problem for some in by_kind.values() for problem in some[: MAX_PER_KIND + 1]]
+    return [_entry_for(problem, by_kind[problem.kind][MAX_PER_KIND:]) for problem in sorted(listed, key=_urgency)]
+
+
+def _entry_for(problem: Problem, overflow: Sequence[Problem]) -> Problem:
+    if len(overflow) < 2 or problem is not overflow[0]:
+        return problem
+    what = f"{plural(len(overflow), 'more problem')} of the kind {problem.kind}"
+    effects = (*overflow, *(effect for other in overflow for effect in other.effects))
+    return replace(problem, subject="*", what=what, fix=None, effects=effects)

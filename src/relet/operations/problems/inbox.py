@@ -1,0 +1,39 @@
+"""Detect rows that have waited in the inbox for long without becoming jobs."""
+
+from __future__ import annotations
+
+from relet.job.suggest import nearest
+from relet.job.textsafe import shown
+from relet.operations.problems.kinds import Kind, Problem, Problems
+from relet.operations.problems.snapshot import Snapshot
+from relet.runtime.clock import MINUTE
+from relet.store.port.inbox import InboxGroup
+
+MAX_WAIT_US = MINUTE
+
+
+def stalled_inbox(snapshot: Snapshot) -> Problems:
+    """Report the tasks whose rows have waited in the inbox for over a minute, and the probable cause."""
+    for group in snapshot.store.insights.inbox(snapshot.cap):
+        if snapshot.now - group.oldest_at > MAX_WAIT_US:
+            cause, advice = _explain_wait(group, snapshot)
+            task = shown(group.task)
+            what = f"{snapshot.count(group.rows, 'row')} of task {task} stuck in the inbox: {cause}"
+            causes = (Kind.NO_WORKER, Kind.QUEUE_CLOSED.key(group.closed_queue))
+            yield Problem(Kind.INBOX_STALLED, task, "warning", what, advice, group.oldest_at, "/workers", causes)
+
+
+def _explain_wait(group: InboxGroup, snapshot: Snapshot) -> tuple[str, str]:
+    """Return why the rows are not enqueued, and what to do about it."""
+    if any(queue.name == group.closed_queue and queue.closed_at for queue in snapshot.queues):
+        return f"queue {group.closed_queue} is drained or full", f"relet queues resume {group.closed_queue}"
+    known = {task for worker in snapshot.workers if worker.live for task in worker.tasks}
+    if group.task in known:
+        return (
+            "the workers are behind, cannot write the jobs, or run a version of Relet without the inbox",
+            "look for maintenance errors in the workers' logs, and upgrade old workers",
+        )
+    closest = next((task for task in sorted(known) if task.endswith(f".{group.task}")), None)
+    if closest := closest or nearest(group.task, known):
+        return "no live worker knows this task", f"if you meant {closest}, correct the column task of these rows"
+    return "no live worker knows this task", "start a worker that declares it, or delete these rows"

@@ -1,0 +1,87 @@
+"""The kinds of problems, and the form in which a detector reports one."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from enum import StrEnum, auto
+from urllib.parse import quote
+
+import msgspec
+
+from relet.job.severity import Severity
+
+
+class Kind(StrEnum):
+    """A kind of problem. Problems of equal severity are listed in this order.
+
+    The values appear in JSON, in metrics and in the keys of alerts, so they must not be renamed.
+    """
+
+    NODE_UNAVAILABLE = auto()
+    CLUSTER_DEGRADED = auto()
+    NO_WORKER = auto()
+    UNDO_FAILED = auto()
+    QUEUE_UNSERVED = auto()
+    QUEUE_PAUSED = auto()
+    KEY_MISSING = auto()
+    NO_CAPABLE_WORKER = auto()
+    LIMIT_UNDECLARED = auto()
+    SCHEDULE_FAILING = auto()
+    SCHEDULE_OVERDUE = auto()
+    SCHEDULE_UNRUNNABLE = auto()
+    BREAKER_OPEN = auto()
+    LINES_BLOCKED = auto()
+    FLOW_HELD = auto()
+    DEPENDENCY_DEAD = auto()
+    QUEUE_FAILING = auto()
+    QUEUE_CLOSED = auto()
+    BACKLOG = auto()
+    LIMIT_PAUSED = auto()
+    WORKER_LOST = auto()
+    WORKER_HUNG = auto()
+    WORKER_FAILING = auto()
+    SEAT_AT_RISK = auto()
+    LONG_RUN = auto()
+    INBOX_STALLED = auto()
+    WEBHOOKS_UNSENT = auto()
+    WEBHOOK_FAILING = auto()
+    DEAD_LETTERS = auto()
+    CUSTOMER_HELD = auto()
+    FLOW_WAITING = auto()
+
+    def key(self, subject: str = "") -> str:
+        """Return the key of the problem of this kind about `subject`."""
+        return f"{self}:{subject}" if subject else self.value
+
+
+class Problem(msgspec.Struct, frozen=True):
+    """One problem, as a detector reports it."""
+
+    kind: Kind
+    subject: str
+    """The name of the affected queue, task or other thing. It must not change while the problem lasts."""
+    severity: Severity
+    what: str
+    next: str
+    since_at: int | None
+    page: str
+    """The dashboard page with the details, relative to the overview."""
+    causes: tuple[str, ...] = ()
+    """The keys of the problems that would explain this one. It is listed under the first of them that exists."""
+    fix: tuple[str, dict[str, str]] | None = None
+    """The name and input of the operation that ends the problem, which the dashboard offers as a button."""
+    effects: tuple[Problem, ...] = ()
+    """The problems that are listed under this one. Detectors leave it empty."""
+
+    @property
+    def key(self) -> str:
+        """The text that identifies this problem for as long as it lasts."""
+        return self.kind.key(self.subject)
+
+
+Problems = Iterator[Problem]
+
+
+def page_of(section: str, name: str) -> str:
+    """Return the path of the dashboard page about one queue, worker or other named thing."""
+    return f"/{section}/{quote(name, safe='')}"

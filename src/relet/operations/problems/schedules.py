@@ -1,0 +1,97 @@
+"""Detect routines and schedules that fail, are overdue, or cannot run."""
+
+from __future__ import annotations
+
+from shlex import quote
+
+from msgspec.structs import replace
+
+from relet.errors import UsageError
+from relet.job.duration import format_us
+from relet.job.severity import Severity
+from relet.job.why.schedule import capable_workers, explain_no_capable_worker
+from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
+from relet.operations.problems.snapshot import Snapshot
+from relet.records.formatting import plural
+from relet.runtime.clock import DAY, MINUTE
+from relet.store.port.rows import ScheduleRow
+
+OVERDUE_US = MINUTE
+"""Every worker checks for due schedules each second, so a schedule that is this late is not being checked at all."""
+LONG_WAIT_US = DAY
+"""How long a due schedule may wait for the schedules that it depends on."""
+
+
+def schedule_problems(snapshot: Snapshot) -> Problems:
+    """Report the problems of each routine and schedule that no operator has paused or disabled."""
+    for row in snapshot.facts.schedules:
+        if row.disabled_at is not None or row.failures:
+            yield _failing(row)
+        if row.disabled_at is None:
+            yield from _unrunnable(row, snapshot)
+            yield from _overdue(row, snapshot.now)
+
+
+def _failing(row: ScheduleRow) -> Problem:
+    error = f" ({row.error.strip().partition(chr(10))[0]})" if row.error else ""
+    if row.disabled_at is None:
+        runs = "run" if row.failures == 1 else plural(row.failures, "run")
+        what = f"has failed in its last {runs}{error}"
+        return _problem(Kind.SCHEDULE_FAILING, "warning", row, what, _command(row, "show"), row.failure_at)
+    advice = f"{'fix it; then wait for its next trial run, or ' if row.recovers else ''}{_command(row, 'enable')}"
+    what = f"is disabled: {row.disable_reason}{error}"
+    problem = _problem(Kind.SCHEDULE_FAILING, "warning", row, what, advice, row.disabled_at)
+    return replace(problem, fix=(f"{row.definition.kind}s.enable", {"name": row.definition.name}))
+
+
+def _unrunnable(row: ScheduleRow, snapshot: Snapshot) -> Problems:
+    kind = Kind.SCHEDULE_UNRUNNABLE
+    schedule = row.definition
+    if row.unreadable:
+        what = "was written by a newer version of Relet"
+        yield _problem(kind, "warning", row, what, "install that version on all hosts", row.changed_at)
+    elif snapshot.claiming and not capable_workers(schedule, snapshot.claiming):
+        what = f"cannot run: {explain_no_capable_worker(schedule, snapshot.claiming)}"
+        advice = f"relet worker -q {quote(schedule.queue)}; or {_command(row, 'disable')}"
+        causes = (
+            Kind.QUEUE_UNSERVED.key(schedule.queue),
+            Kind.NO_CAPABLE_WORKER.key(f"{schedule.queue}/{schedule.task}"),
+        )
+        yield _problem(kind, "critical", row, what, advice, row.ended_at or row.changed_at, *causes)
+    elif schedule.rule is not None:
+        try:
+            schedule.rule.next_after(snapshot.now)
+        except UsageError as error:
+            what = f"has due times that cannot be calculated on this host: {error}"
+            advice = "install time zone data (tzdata) on the hosts of your workers"
+            yield _problem(kind, "warning", row, what, advice, row.changed_at)
+
+
+def _overdue(row: ScheduleRow, now: int) -> Problems:
+    name = row.definition.name
+    advice = f"relet why {quote(name)}"
+    pending_at = row.progress.pending_at
+    if row.due_at is not None and now - row.due_at > OVERDUE_US:
+        what = f"was due {format_us(now - row.due_at)} ago, and no worker has fired it"
+        causes = Kind.NO_WORKER, Kind.SCHEDULE_UNRUNNABLE.key(name)
+        yield _problem(Kind.SCHEDULE_OVERDUE, "critical", row, what, advice, row.due_at, *causes)
+    elif pending_at is not None and now - (waits_since := row.fired_at or row.changed_at) > LONG_WAIT_US:
+        others = row.definition.depends_on
+        # `pending_at` may move on with each due time, so a frequent schedule is judged by the due times that it missed.
+        if others and (row.progress.missed or now - pending_at > LONG_WAIT_US):
+            what = f"has not run for {format_us(now - waits_since)}, because it waits for {', '.join(others)}"
+            causes = map(Kind.SCHEDULE_FAILING.key, others)
+            yield _problem(Kind.SCHEDULE_OVERDUE, "warning", row, what, advice, waits_since, *causes)
+
+
+def _problem(
+    kind: Kind, severity: Severity, row: ScheduleRow, what: str, advice: str, since_at: int | None, *causes: str
+) -> Problem:
+    """Build a problem whose text is the schedule's name followed by `what`."""
+    noun = row.definition.kind
+    name = row.definition.name
+    return Problem(kind, name, severity, f"{noun} {name} {what}", advice, since_at, page_of(f"{noun}s", name), causes)
+
+
+def _command(row: ScheduleRow, subcommand: str) -> str:
+    return f"relet {row.definition.kind}s {subcommand} {quote(row.definition.name)}"

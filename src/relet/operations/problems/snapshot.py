@@ -1,0 +1,91 @@
+"""The state of the store that the detectors of problems share, read once."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from relet.job.run_conditions import LiveWorker
+from relet.records.formatting import plural
+from relet.records.queues import CAP, QueueInfo
+from relet.records.record import decode_string_list
+from relet.records.remote import RemoteTasks
+from relet.records.workers import WorkerInfo
+from relet.runtime.clock import MINUTE
+from relet.store.port.problems import ProblemFacts
+from relet.store.port.rows import BreakerRow, SessionRow
+from relet.store.port.store import Store
+
+LOST_WORKER_US = 15 * MINUTE
+"""How long a worker's death stays on the list of problems."""
+MAX_SCHEDULES = 200
+
+
+class Snapshot(msgspec.Struct, frozen=True):
+    """The input of every detector."""
+
+    store: Store
+    now: int
+    cap: int
+    """The maximum up to which jobs were counted."""
+    queues: list[QueueInfo]
+    workers: list[WorkerInfo]
+    """The workers that have not ended."""
+    ended_workers: list[WorkerInfo]
+    """The workers that ended within `LOST_WORKER_US`."""
+    claiming: list[LiveWorker]
+    """The workers that claim users' jobs now."""
+    open_breakers: list[BreakerRow]
+    facts: ProblemFacts
+    remote: RemoteTasks
+    url: str
+    """The store's URL with its credentials, for querying its nodes. If it is empty, they are not queried."""
+    names_customers: bool = False
+    """Whether problems may name customers. Not everyone who may read the status may see them."""
+
+    def count(self, count: int, noun: str, nouns: str = "") -> str:
+        """Format a count that may have reached the cap, for example "at least 10,000 jobs"."""
+        return f"{'at least ' if count >= self.cap else ''}{plural(count, noun, nouns)}"
+
+    def jobs_wait(self, count: int) -> str:
+        """Format a number of waiting jobs, for example "3 jobs wait"."""
+        return self.count(count, "job waits", "jobs wait")
+
+
+def read_snapshot(
+    store: Store,
+    url: str = "",
+    cap: int = CAP,
+    *,
+    declared: Mapping[str, Any] | None = None,
+    queues: list[QueueInfo] | None = None,
+    schedules: int = MAX_SCHEDULES,
+) -> Snapshot:
+    """Read the store's state with a few bounded queries.
+
+    `declared` holds the app's tasks, if they are loaded. To save a query, pass `queues` if you have just read them.
+    """
+    insights = store.insights
+    sessions = [(row, WorkerInfo.of(row)) for row in insights.sessions(LOST_WORKER_US)]
+    return Snapshot(
+        store=store,
+        now=store.now(),
+        cap=cap,
+        queues=[QueueInfo.of(row) for row in insights.queues(cap)] if queues is None else queues,
+        workers=[worker for _, worker in sessions if worker.ended_at is None],
+        ended_workers=[worker for row, worker in sessions if worker.ended_at and not row.sends_only],
+        claiming=[
+            _live_worker(row, worker) for row, worker in sessions if worker.state == "live" and not row.sends_only
+        ],
+        open_breakers=[row for row in insights.breakers() if row.status.opened_at is not None],
+        facts=insights.problem_facts(cap, schedules),
+        remote=RemoteTasks(insights, declared),
+        url=url,
+    )
+
+
+def _live_worker(row: SessionRow, worker: WorkerInfo) -> LiveWorker:
+    offers = frozenset(decode_string_list(row.offers))  # `WorkerInfo` leaves out the offer that Relet adds for flows.
+    return LiveWorker(worker.name, frozenset(worker.queues), frozenset(worker.tasks), offers, worker.slots, worker.held)

@@ -1,0 +1,39 @@
+"""Detect problems of the store itself, such as failed nodes."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+from relet.operations.problems.kinds import Kind, Problem, Problems
+from relet.operations.problems.snapshot import Snapshot
+from relet.records.cluster import ClusterHealth
+from relet.runtime.clock import SECOND
+from relet.store.node_status import has_several_nodes, query_nodes
+
+NODE_QUERY_INTERVAL_US = 10 * SECOND
+_ADVICE = "relet cluster health"
+
+
+def node_problems(snapshot: Snapshot) -> Problems:
+    """Report that this node refuses writes, and that the store would not survive the failure of another node."""
+    store = snapshot.store
+    if store.url.startswith("cluster:") and (facts := store.insights.health(cap=1))["obstacle"]:
+        what = f"node {facts['node']} {facts['obstacle']}"
+        yield Problem(Kind.NODE_UNAVAILABLE, str(facts["node"]), "critical", what, _ADVICE, None, "/nodes")
+    elif (cluster := read_nodes(snapshot)) and (not cluster.may_fail or cluster.node_count < len(cluster.nodes)):
+        severity = "warning" if cluster.is_healthy else "critical"
+        yield Problem(Kind.CLUSTER_DEGRADED, "", severity, cluster.summary, _ADVICE, None, "/nodes")
+
+
+def read_nodes(snapshot: Snapshot) -> ClusterHealth | None:
+    """Return the recent health of the store's nodes, or None if the store has only one."""
+    if not has_several_nodes(snapshot.url):
+        return None
+    cluster = _query_once_per_interval(snapshot.url, snapshot.now // NODE_QUERY_INTERVAL_US)
+    return cluster if len(cluster.nodes) > 1 else None
+
+
+@lru_cache(maxsize=1)
+def _query_once_per_interval(url: str, _interval: int) -> ClusterHealth:
+    """Query the nodes. The result is cached, because an open overview would otherwise connect to each every second."""
+    return ClusterHealth.of(query_nodes(url))

@@ -1,0 +1,108 @@
+"""Detect workers that are missing, lost, hung or failing."""
+
+from __future__ import annotations
+
+from shlex import quote
+
+from relet.job import webhook
+from relet.job.duration import format_us
+from relet.job.health import STALE_TURNS
+from relet.job.uptime import CLEAN_EXITS
+from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
+from relet.operations.problems.snapshot import Snapshot
+from relet.records.formatting import plural, to_epoch_us
+from relet.records.workers import WorkerInfo
+from relet.runtime.clock import SECOND
+
+RECOVERY_LEASES = 2
+"""After a worker's lease expires, another worker is expected to requeue its jobs within this many lease durations."""
+
+
+def no_worker(snapshot: Snapshot) -> Problems:
+    """Report that no worker is running, unless the store is new and has no work. Stalled work makes this critical."""
+    seen_at = snapshot.facts.worker_seen_at
+    waiting = [queue for queue in snapshot.queues if queue.ready]
+    has_work = waiting or snapshot.facts.schedules or any(queue.scheduled for queue in snapshot.queues)
+    if snapshot.claiming or (seen_at is None and not has_work):
+        return
+    remedy = snapshot.remote.remedy(waiting[0].name) if len(waiting) == 1 else "relet worker"
+    ready_at = min((to_epoch_us(queue.oldest_ready_at) for queue in waiting if queue.oldest_ready_at), default=None)
+    yield Problem(Kind.NO_WORKER, "", "warning", "no worker is running", remedy, seen_at or ready_at, "/workers")
+
+
+def lost_workers(snapshot: Snapshot) -> Problems:
+    """Report workers whose lease has lapsed, and workers that died recently."""
+    for worker in snapshot.workers:
+        if worker.state == "lapsed" and worker.queues != (webhook.QUEUE,):
+            yield _lapsed(worker, snapshot.now)
+    deaths: dict[str, list[WorkerInfo]] = {}
+    for worker in snapshot.ended_workers:
+        if worker.end_cause not in CLEAN_EXITS:
+            deaths.setdefault(worker.name, []).append(worker)
+    for name, sessions in deaths.items():
+        sessions.sort(key=lambda worker: worker.renewed_at)
+        times = f" {len(sessions)} times" if len(sessions) > 1 else ""
+        what = f"worker {name} died{times}: {sessions[-1].end_cause}"
+        advice = f"look for the cause in the logs of host {sessions[-1].host}; its jobs were taken back"
+        since_at = to_epoch_us(sessions[0].renewed_at)
+        yield Problem(Kind.WORKER_LOST, name, "warning", what, advice, since_at, "/workers", (Kind.NO_WORKER,))
+
+
+def _lapsed(worker: WorkerInfo, now: int) -> Problem:
+    seen_at = to_epoch_us(worker.renewed_at)
+    overdue = now - seen_at > (1 + RECOVERY_LEASES) * worker.lease_seconds * SECOND
+    held = f", which held {plural(worker.held, 'job')}" if worker.held else ""
+    return Problem(
+        Kind.WORKER_LOST,
+        worker.name,
+        "critical" if overdue and worker.held else "warning",
+        f"the lease of worker {worker.name} has lapsed{held}",
+        "relet recover",
+        seen_at,
+        "/workers",
+        causes=(Kind.NO_WORKER,),
+        fix=("leases.recover", {}),
+    )
+
+
+def hung_workers(snapshot: Snapshot) -> Problems:
+    """Report workers that renew their lease but no longer poll for jobs."""
+    for worker in snapshot.workers:
+        polled_at = to_epoch_us(worker.turned_at) if worker.turned_at else snapshot.now
+        silent_us = to_epoch_us(worker.renewed_at) - polled_at  # A worker reports its last poll only when it renews.
+        if worker.state == "live" and silent_us > STALE_TURNS * worker.lease_seconds * SECOND:
+            name = worker.name
+            what = f"worker {name} is alive but has not polled for jobs for {format_us(silent_us)}"
+            advice = f"relet workers stop {quote(name)}"
+            yield Problem(Kind.WORKER_HUNG, name, "warning", what, advice, polled_at, page_of("workers", name))
+
+
+def failing_workers(snapshot: Snapshot) -> Problems:
+    """Report workers with too many failed runs. A failing queue of theirs is taken to be the cause."""
+    queues = [name.removeprefix("queue:") for name in snapshot.facts.failing if name.startswith("queue:")]
+    for worker in snapshot.claiming:
+        if health := snapshot.facts.failing.get(f"worker:{worker.name}"):
+            what = f"worker {worker.name} is not healthy: {health.standing.because}"
+            causes = tuple(Kind.QUEUE_FAILING.key(queue) for queue in queues if worker.serves(queue))
+            page = page_of("workers", worker.name)
+            yield Problem(
+                Kind.WORKER_FAILING, worker.name, "warning", what, "relet health", health.since_at, page, causes
+            )
+
+
+def seats_at_risk(snapshot: Snapshot) -> Problems:
+    """Report groups of standby workers that have no active worker, or no spare that could take over."""
+    for seat in {worker.seat for worker in snapshot.workers if worker.seat}:
+        group = [worker for worker in snapshot.workers if worker.seat == seat]
+        if not (holder := group[0].seat_holder):
+            what = f"no worker has the seat {seat}: none of them starts jobs"
+            advice = "relet workers ls"
+        elif not any(worker.state == "standby" for worker in group):
+            what = f"{holder} has the seat {seat}, and no worker is on standby"
+            advice = f"relet worker --seat {quote(seat)}"
+        else:
+            continue
+        group += [worker for worker in snapshot.ended_workers if worker.seat == seat]
+        changed_at = to_epoch_us(max(worker.ended_at or worker.started_at for worker in group))
+        causes = tuple(Kind.WORKER_LOST.key(worker.name) for worker in group)
+        yield Problem(Kind.SEAT_AT_RISK, seat, "warning", what, advice, changed_at, "/workers", causes)

@@ -1,0 +1,57 @@
+"""The queries that exist only for the list of problems, which `relet.operations.problems` builds."""
+
+from __future__ import annotations
+
+from enum import StrEnum, auto
+from typing import NamedTuple, Protocol
+
+from relet.store.port.metrics import HealthRow
+from relet.store.port.rows import ScheduleRow
+
+MAX_STUCK_JOBS = 1_000
+"""The number of stuck jobs that are read for each reason."""
+
+
+class StuckReason(StrEnum):
+    """A reason why a job makes no progress. Each has a SQL statement, whose name is `stuck_` and the value."""
+
+    FAILED_UNDO = auto()
+    HELD_FLOW = auto()
+    DEAD_PARENT = auto()
+    UNDECLARED_LIMIT = auto()
+    PAUSED_LIMIT = auto()
+    EVENT_WAIT = auto()
+
+
+class StuckJobs(NamedTuple):
+    """The jobs of one task, or at one limit, that are stuck for the same reason."""
+
+    name: str
+    """The name of the task or the limit."""
+    jobs: int
+    oldest_id: bytes
+    since_at: int
+
+
+class ProblemFacts(NamedTuple):
+    """The signs of trouble that no other query returns cheaply."""
+
+    worker_seen_at: int | None
+    """The time of the last sign of life from any worker, or None if no worker has ever run."""
+    oldest_dead_at: int | None
+    stuck: dict[StuckReason, list[StuckJobs]]
+    failing: dict[str, HealthRow]
+    """The queues and workers with too many failed runs, by `queue:NAME` or `worker:NAME`."""
+    schedules: list[ScheduleRow]
+    """The schedules that no operator has stopped, without their unfinished runs."""
+
+
+class ProblemInsights(Protocol):
+    """The read-only queries for the list of problems."""
+
+    def problem_facts(self, cap: int, schedules: int) -> ProblemFacts:
+        """Read the facts, looking at up to `cap` candidates for each `StuckReason`.
+
+        Up to `schedules` schedules are returned: first the failing ones, and then the ones that are due soonest.
+        """
+        ...

@@ -1,0 +1,33 @@
+"""Read the facts for the list of problems. `relet.store.port.problems` documents them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from relet.store.db.contention import StoreMethods
+from relet.store.db.db_connection import Row
+from relet.store.metrics.health import read_all_health
+from relet.store.port.metrics import ALL
+from relet.store.port.problems import MAX_STUCK_JOBS, ProblemFacts, StuckJobs, StuckReason
+from relet.store.schedules.reading import read_schedule_rows
+
+
+class ProblemReading(StoreMethods):
+    """The SQL implementation of `relet.store.port.problems.ProblemInsights`."""
+
+    def problem_facts(self, cap: int, schedules: int) -> ProblemFacts:
+        with self._db.read() as tx:
+            worker_seen_at, oldest_dead_at = tx.all("problem_times")[0]
+            stuck = {
+                reason: _by_name(tx.all(f"stuck_{reason}", cap=cap, limit=MAX_STUCK_JOBS)) for reason in StuckReason
+            }
+            failing = {name: row for name, row in read_all_health(tx).items() if row.standing.failing and name != ALL}
+            names = [name for (name,) in tx.all("problem_schedules", limit=schedules)]
+            return ProblemFacts(worker_seen_at, oldest_dead_at, stuck, failing, read_schedule_rows(tx, names))
+
+
+def _by_name(rows: Iterable[Row]) -> list[StuckJobs]:
+    groups: dict[str, list[tuple[int, bytes]]] = {}
+    for name, job_id, since_at in rows:
+        groups.setdefault(name, []).append((since_at, job_id))
+    return [StuckJobs(name, len(jobs), min(jobs)[1], min(jobs)[0]) for name, jobs in groups.items()]

@@ -1,0 +1,336 @@
+"""A small shop, and a way to cause and then repair each kind of problem in it."""
+
+from collections.abc import Callable
+from typing import Any
+
+from relet import App, Flow, Reject
+from relet.clock import DAY, HOUR, MINUTE, SECOND, Ids, ManualClock
+from relet.job.breaker import BreakerRule
+from relet.job.envelope import NEED
+from relet.job.health import HealthTally, Rules
+from relet.job.job import NewJob, Options
+from relet.job.run_stats import COLUMNS
+from relet.operations.problems.kinds import Kind
+from relet.records.status import ProblemInfo
+from relet.settings import Settings
+from relet.store.port.limits import BreakerReport
+from relet.store.port.metrics import PendingStats
+from relet.store.port.values import SessionInfo, SessionStats
+from relet.testing.manual_worker import ManualWorker
+from tests.store.beds import Bed, SqliteBed
+
+LEASE_US = 100 * DAY
+
+
+class Shop:
+    """An app with one worker, which runs jobs only when the test calls `run`."""
+
+    def __init__(self, bed: Bed, **settings: Any) -> None:
+        self.bed = bed
+        self.store = bed.open()
+        self.clock = bed.clock if isinstance(bed, SqliteBed) else ManualClock(self.store.now())
+        self.ids = Ids(self.clock)
+        given = {"url": bed.url, "webhook_allow": "127.0.0.0/8", **settings}
+        self.app = App(settings=Settings.load(given, env={}), clock=self.clock)
+        self.broken = {"refund", "bug", "post"}
+        self._declare_tasks()
+        self.worker = ManualWorker(bed.open, self.ids.session(), self.app.tasks, self.clock, LEASE_US, ())
+
+    def _declare_tasks(self) -> None:
+        @self.app.task(name="work")
+        def work() -> None: ...
+
+        @self.app.task(name="post", queue="ledger", retry=1)
+        def post() -> None:
+            assert "post" not in self.broken
+
+        @self.app.task(name="refund", retry=1)
+        def refund(payment: None) -> None:
+            assert "refund" not in self.broken
+
+        @self.app.task(name="order", queue="orders", retry=1)
+        def order(flow: Flow, ending: str) -> None:
+            flow.step(work.call(), undo=refund)
+            if ending == "reject":
+                raise Reject("out of stock")
+            if ending == "wait":
+                flow.wait_for("approved", timeout=None)
+            assert ending not in self.broken
+
+    def close(self) -> None:
+        self.worker.close()
+        self.app.close()
+
+    def advance(self, us: int) -> None:
+        self.bed.advance(us)
+        if not isinstance(self.bed, SqliteBed):
+            self.clock.advance(us)
+
+    def run(self, *tasks: str) -> None:
+        while claim := self.worker.claim(tasks):
+            self.worker.settle(*self.worker.run(claim))
+
+    def add(self, task: str = "work", queue: str = "default", **fields: Any) -> Callable[[], object]:
+        """Enqueue a job, and return a function that cancels it."""
+        job_id = self.ids.job()
+        self.store.enqueue([NewJob(job_id, task, queue, **fields)])
+        return self.app.job(job_id.hex()).cancel
+
+    def start_worker(self, name: str, *queues: str, lease_us: int = LEASE_US, **fields: Any) -> bytes:
+        session = self.ids.session()
+        self.store.open_session(
+            SessionInfo(session, name, "host-1", 7, queues, tuple(self.app.tasks), **fields), lease_us
+        )
+        return session
+
+    def stop_worker(self, session: bytes | None = None) -> None:
+        self.store.end_session(session or self.worker.session_id, "drained")
+
+    def repair(self, fault: str, task: str) -> None:
+        """Remove a fault from the code, and run the task's dead letters again."""
+        self.broken.discard(fault)
+        self.app.dead.retry_all(task=task)
+        self.run(task)
+
+    def problems(self) -> list[ProblemInfo]:
+        return self.app.status().problems
+
+
+Repair = Callable[[], object]
+Incident = Callable[[Shop], Repair]
+INCIDENTS: dict[Incident, Kind] = {}
+"""Each incident causes a problem of its kind, and returns the function that ends it."""
+
+
+def causes(kind: Kind) -> Callable[[Incident], Incident]:
+    def register(incident: Incident) -> Incident:
+        INCIDENTS[incident] = kind
+        return incident
+
+    return register
+
+
+@causes(Kind.NO_WORKER)
+def last_worker_stops(shop: Shop) -> Repair:
+    shop.stop_worker()
+    return lambda: shop.start_worker("new")
+
+
+@causes(Kind.WORKER_LOST)
+def lease_lapses(shop: Shop) -> Repair:
+    shop.start_worker("worker-2", lease_us=SECOND)
+    shop.advance(2 * SECOND)
+    return lambda: (shop.store.reclaim_expired(), shop.advance(16 * MINUTE))
+
+
+@causes(Kind.WORKER_LOST)
+def worker_is_killed(shop: Shop) -> Repair:
+    shop.store.end_session(shop.start_worker("worker-3"), "killed by SIGKILL")
+    return lambda: shop.advance(16 * MINUTE)
+
+
+@causes(Kind.WORKER_HUNG)
+def worker_hangs(shop: Shop) -> Repair:
+    session = shop.start_worker("hung", lease_us=MINUTE)
+    shop.store.renew(session, MINUTE, SessionStats(turned_at=shop.store.now() - HOUR))
+    return lambda: shop.stop_worker(session)
+
+
+@causes(Kind.WORKER_FAILING)
+def worker_fails(shop: Shop) -> Repair:
+    shop.store.evaluate_worker_health("test", HealthTally(0, 9), Rules())
+    return lambda: shop.store.evaluate_worker_health("test", HealthTally(9, 0), Rules())
+
+
+@causes(Kind.SEAT_AT_RISK)
+def seat_has_no_spare(shop: Shop) -> Repair:
+    shop.store.take_seat("mail", shop.start_worker("blue", seat="mail"))
+    return lambda: shop.start_worker("green", seat="mail")
+
+
+@causes(Kind.QUEUE_UNSERVED)
+def queue_has_no_worker(shop: Shop) -> Repair:
+    shop.stop_worker()
+    shop.start_worker("mailer", "mail")
+    return shop.add(queue="reports")
+
+
+@causes(Kind.QUEUE_PAUSED)
+def queue_is_paused(shop: Shop) -> Repair:
+    cancel = shop.add(queue="mail")
+    shop.store.pause_queue("mail", "ann", "", None)
+    return lambda: (cancel(), shop.app.queues["mail"].resume())
+
+
+@causes(Kind.QUEUE_CLOSED)
+def queue_is_full(shop: Shop) -> Repair:
+    shop.store.close_open_queue("uploads", "max_backlog", "9 jobs are waiting")
+    return shop.app.queues["uploads"].resume
+
+
+@causes(Kind.QUEUE_FAILING)
+def queue_fails(shop: Shop) -> Repair:
+    shop.store.add_run_stats(PendingStats({("sms", "work"): [9 * (name == "failed") for name in COLUMNS]}, {}))
+    shop.store.evaluate_health(Rules())
+    return lambda: (shop.advance(HOUR), shop.store.evaluate_health(Rules()))
+
+
+@causes(Kind.BACKLOG)
+def backlog_grows_old(shop: Shop) -> Repair:
+    cancel = shop.add(queue="imports")
+    shop.advance(8 * MINUTE)
+    return cancel
+
+
+@causes(Kind.KEY_MISSING)
+def key_is_missing(shop: Shop) -> Repair:
+    return shop.add(queue="payroll", needs=(f"{NEED}8d315d8a",))
+
+
+@causes(Kind.NO_CAPABLE_WORKER)
+def gpu_is_missing(shop: Shop) -> Repair:
+    return shop.add(queue="ai", needs=("gpu=a100",))
+
+
+@causes(Kind.NO_CAPABLE_WORKER)
+def task_is_unknown(shop: Shop) -> Repair:
+    return shop.add("renamed")
+
+
+@causes(Kind.BREAKER_OPEN)
+def breaker_opens(shop: Shop, name: str = "stripe", error: str = "TimeoutError: no answer") -> Repair:
+    shop.store.declare_breakers({name: BreakerRule(2)}, "test")
+    shop.store.report_outcomes([BreakerReport(name, (-2,), (), error)])
+    return shop.app.breakers[name].close
+
+
+@causes(Kind.UNDO_FAILED)
+def undo_fails(shop: Shop) -> Repair:
+    shop.app.tasks["order"].enqueue("reject")
+    shop.run("order", "order.undo")
+    return lambda: shop.repair("refund", "order.undo")
+
+
+@causes(Kind.FLOW_HELD)
+def flow_has_a_bug(shop: Shop) -> Repair:
+    job = shop.app.tasks["order"].enqueue("bug")
+    shop.run("order")
+    return lambda: (shop.broken.discard("bug"), shop.app.dead.retry(job.id), shop.run("order"))
+
+
+@causes(Kind.FLOW_WAITING)
+def event_never_comes(shop: Shop) -> Repair:
+    job = shop.app.tasks["order"].enqueue("wait")
+    shop.run("order")
+    shop.advance(8 * DAY)
+    return job.cancel
+
+
+@causes(Kind.LINES_BLOCKED)
+def line_is_blocked(shop: Shop) -> Repair:
+    for _ in range(3):
+        shop.app.tasks["post"].options(order="account:7").enqueue()
+    shop.run("post")
+    return lambda: shop.repair("post", "post")
+
+
+@causes(Kind.DEPENDENCY_DEAD)
+def parent_dies(shop: Shop) -> Repair:
+    shop.app.tasks["work"].options(after=[shop.app.tasks["post"].enqueue()], on_dep_failure="hold").enqueue()
+    shop.run("post")
+    return lambda: shop.repair("post", "post")
+
+
+@causes(Kind.DEPENDENCY_DEAD)
+def batch_fails(shop: Shop) -> Repair:
+    with shop.app.batch(on_success=shop.app.tasks["work"].options(on_dep_failure="hold").call()) as batch:
+        batch.add(shop.app.tasks["post"].call())
+    shop.run("post")
+    return lambda: shop.repair("post", "post")
+
+
+@causes(Kind.DEAD_LETTERS)
+def job_dies(shop: Shop) -> Repair:
+    shop.app.tasks["post"].enqueue()
+    shop.run("post")
+    return lambda: shop.repair("post", "post")
+
+
+@causes(Kind.LIMIT_UNDECLARED)
+def limit_is_undeclared(shop: Shop) -> Repair:
+    return shop.add(options=Options(gates=(("crm", "", 1),)))
+
+
+@causes(Kind.LIMIT_PAUSED)
+def limit_is_paused(shop: Shop, key: str | None = None) -> Repair:
+    shop.app.limits["bank"].set(concurrency=1)
+    shop.app.limits["bank"].pause(key)
+    shop.add(options=Options(gates=(("bank", "acme", 1),)))
+    return lambda: shop.app.limits["bank"].resume(key)
+
+
+@causes(Kind.LIMIT_PAUSED)
+def key_of_limit_is_paused(shop: Shop) -> Repair:
+    return limit_is_paused(shop, "acme")
+
+
+@causes(Kind.CUSTOMER_HELD)
+def customer_is_paused(shop: Shop) -> Repair:
+    shop.app.customers.hold("globex")
+    return lambda: shop.app.customers.resume("globex")
+
+
+@causes(Kind.LONG_RUN)
+def job_runs_for_hours(shop: Shop) -> Repair:
+    shop.add()
+    claim = shop.worker.claim(["work"])
+    assert claim
+    shop.advance(2 * HOUR)
+    return lambda: shop.worker.settle(*shop.worker.run(claim))
+
+
+@causes(Kind.SCHEDULE_FAILING)
+def backup_is_disabled(shop: Shop) -> Repair:
+    shop.app.schedules.upsert_by_name("nightly-backup", "work", {}, cron="0 3 29 2 *")
+    shop.store.disable_schedule("nightly-backup", "relet", "its last 5 runs failed")
+    return shop.app.schedules["nightly-backup"].enable
+
+
+@causes(Kind.SCHEDULE_FAILING)
+def scheduled_run_fails(shop: Shop) -> Repair:
+    shop.app.schedules.upsert_by_name("closing", "post", {}, cron="0 3 29 2 *")
+    shop.app.schedules["closing"].trigger()
+    shop.run("post")
+    return lambda: shop.repair("post", "post")
+
+
+@causes(Kind.SCHEDULE_OVERDUE)
+def schedule_is_not_fired(shop: Shop) -> Repair:
+    shop.app.schedules.upsert_by_name("report", "work", {}, every="1m")
+    shop.advance(3 * MINUTE)
+    return shop.app.schedules["report"].pause
+
+
+@causes(Kind.SCHEDULE_UNRUNNABLE)
+def scheduled_task_is_unknown(shop: Shop) -> Repair:
+    shop.app.schedules.upsert_by_name("render", "renamed", {}, every="1h")
+    return shop.app.schedules["render"].pause
+
+
+@causes(Kind.INBOX_STALLED)
+def inbox_row_is_misspelled(shop: Shop) -> Repair:
+    shop.bed.rows(f"insert into relet.inbox (task, created_at) values ('wrok', {shop.store.now() - HOUR})")
+    return lambda: shop.bed.rows("delete from relet.inbox")
+
+
+@causes(Kind.WEBHOOKS_UNSENT)
+def no_worker_sends_webhooks(shop: Shop) -> Repair:
+    shop.add("webhooks:deliver", "webhooks")
+    return lambda: shop.start_worker("test/webhooks", "webhooks")
+
+
+@causes(Kind.WEBHOOK_FAILING)
+def webhook_is_disabled(shop: Shop) -> Repair:
+    shop.app.webhooks.add("https://hooks.invalid/in", ["job.dead"], name="crm")
+    shop.store.disable_webhook("crm", "relet", "answered 410")
+    return shop.app.webhooks["crm"].delete

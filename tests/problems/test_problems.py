@@ -1,0 +1,119 @@
+"""Every way in which work can get stuck is on the list of problems."""
+
+import pytest
+
+from relet.clock import MINUTE
+from relet.job.envelope import NEED
+from relet.job.requirements import CURRENT_FLOWS
+from relet.job.why.jobs import JobSituation
+from relet.operations.doctor.tasks import check_timeouts
+from relet.operations.problems.find import MAX_PER_KIND
+from relet.operations.problems.kinds import Kind
+from tests.problems import incidents
+from tests.problems.incidents import INCIDENTS, Incident, Shop
+
+TESTED_WITH_A_CLUSTER = {Kind.NODE_UNAVAILABLE, Kind.CLUSTER_DEGRADED}
+
+OBSTACLES = {
+    "task": incidents.task_is_unknown,
+    "queue": incidents.queue_has_no_worker,
+    "needs": incidents.gpu_is_missing,
+    "workers": incidents.last_worker_stops,
+    "lease": incidents.lease_lapses,
+    "cancel_asked": incidents.job_runs_for_hours,
+    "paused": incidents.queue_is_paused,
+    "closed": incidents.queue_is_full,
+    "breakers": incidents.breaker_opens,
+    "snoozed_by": incidents.customer_is_paused,
+    "dependencies": incidents.parent_dies,
+    "line": incidents.limit_is_paused,
+    "order": incidents.line_is_blocked,
+    "flow_waits": incidents.event_never_comes,
+    "dead_reason": incidents.job_dies,
+} | dict.fromkeys(("limit", "ahead", "share"), incidents.backlog_grows_old)
+"""The facts with which `relet why` explains that a job does not run, each with the incident that covers it."""
+END_BY_THEMSELVES = {"run_at", "expires_at", "deadline_at", "attempt", "max_attempts", "suspicions"}
+DESCRIPTIONS = {"job_id", "state", "now", "ready_at", "worker", "ended_at", "error", "last_ended", "resolved", "fire"}
+DESCRIPTIONS |= {"ahead_capped", "dependencies_left", "dependencies_total", "remote"}
+
+
+def test_everything_that_can_hold_a_job_back_has_an_incident():
+    """A feature that holds jobs back adds a fact for `relet why`. It then needs a problem and an incident too."""
+    assert set(JobSituation.__struct_fields__) == OBSTACLES.keys() | END_BY_THEMSELVES | DESCRIPTIONS
+    assert set(Kind) == set(INCIDENTS.values()) | TESTED_WITH_A_CLUSTER
+
+
+@pytest.mark.parametrize("incident", INCIDENTS)
+def test_incident_is_listed_until_it_is_repaired(shop: Shop, incident: Incident):
+    began = shop.app.status()
+    assert began.problems == []
+
+    repair = incident(shop)
+
+    problem, *others = shop.problems()
+    assert problem.kind == INCIDENTS[incident]
+    assert {other.kind for other in others} <= {Kind.DEAD_LETTERS}
+    assert problem.next
+    assert problem.since is not None
+    assert problem.since <= shop.app.status().now
+
+    repair()
+
+    assert {left.kind for left in shop.problems()} <= {Kind.DEAD_LETTERS} - {problem.kind}
+
+
+def test_problems_with_one_cause_are_listed_as_one_with_the_worst_severity(shop: Shop):
+    shop.stop_worker()
+    assert [problem.severity for problem in shop.problems()] == ["warning"]
+    shop.add(queue="mail")
+    shop.add(queue="sms")
+    incidents.worker_is_killed(shop)
+    incidents.schedule_is_not_fired(shop)
+
+    (problem,) = shop.problems()
+
+    assert (problem.key, problem.severity, len(problem.effects)) == ("no_worker", "critical", 4)
+
+
+def test_backlog_behind_an_open_breaker_is_listed_under_the_breaker(shop: Shop):
+    incidents.breaker_opens(shop, "task:work")
+    shop.add()
+    shop.advance(8 * MINUTE)
+
+    (problem,) = shop.problems()
+
+    assert problem.key == "breaker_open:task:work"
+    assert problem.effects == ("1 job waits in queue default, the oldest for 8m",)
+
+
+def test_many_problems_of_one_kind_do_not_bury_the_others(shop: Shop):
+    for number in range(MAX_PER_KIND + 7):
+        incidents.breaker_opens(shop, f"api-{number:02}")
+    incidents.line_is_blocked(shop)
+
+    rest, line, _ = shop.problems()[MAX_PER_KIND:]
+
+    assert (rest.what, rest.effects[-1]) == ("7 more problems of the kind breaker_open", "and 2 more")
+    assert line.kind == Kind.LINES_BLOCKED
+
+
+def test_only_the_missing_requirement_is_named(shop: Shop):
+    offers = (f"{NEED}8d315d8a", CURRENT_FLOWS)
+    shop.start_worker("with-key", offers=offers)
+    shop.add(needs=offers)
+    assert shop.problems() == []
+    shop.add(needs=(*offers, "gpu=a100"))
+
+    (problem,) = shop.problems()
+
+    assert problem.what == "1 job of work cannot start: no worker of queue default offers gpu=a100"
+
+
+def test_status_does_not_name_a_paused_customer(shop: Shop):
+    incidents.customer_is_paused(shop)
+    assert "globex" not in repr(shop.problems())
+
+
+def test_doctor_asks_for_no_timeout_on_the_undo_task_of_a_flow(shop: Shop):
+    (finding,) = check_timeouts(shop.app.tasks)
+    assert finding.found == "4 tasks have no timeout: order, post, refund, work"
