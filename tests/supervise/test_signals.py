@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 
 from relet.supervise import orphans, strays
@@ -135,8 +136,12 @@ def test_supervisor_keeps_running_when_its_state_directory_is_replaced_by_a_file
         for number in range(1, 4):  # each signal makes the supervisor check its directory once
             up.signal(signal.SIGUSR2)
             until(lambda number=number: up.said.count("slot.stands") == number)
+        # The supervisor must not recreate its directory between these two changes.
+        up.signal(signal.SIGSTOP)
+        until(lambda: psutil.Process(up.popen.pid).status() == psutil.STATUS_STOPPED)
         up.place.folder.unlink()
         (up.place.folder / "control").mkdir(parents=True)
+        up.signal(signal.SIGCONT)
         up.signal(signal.SIGUSR2)
         until((up.place.folder / "lock").exists)
         (up.place.folder / "control").rmdir()
