@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -58,6 +59,11 @@ select max(n) from free)"""
 
 def load(engine: str) -> dict[str, str]:
     """Return the SQL text of all statements for an engine ("sqlite" or "postgres"), by name, before any adaptation."""
+    return dict(_read_statements(engine))
+
+
+@cache
+def _read_statements(engine: str) -> Mapping[str, str]:
     root = folder("sql")
     texts = [*_sql_texts(root), *_sql_texts(root.joinpath(engine))]
     statements = rotation_statements() | backup_statements()
@@ -65,7 +71,7 @@ def load(engine: str) -> dict[str, str]:
         statements.update(parse(text))
     for block in SHARED_BLOCKS:
         block_text = statements.pop(block)
-        statements = {name: _expand(sql, block, block_text) for name, sql in statements.items()}
+        statements |= {name: _expand(sql, block, block_text) for name, sql in statements.items() if block in sql}
     return statements
 
 

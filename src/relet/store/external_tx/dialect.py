@@ -11,7 +11,7 @@ from relet.job.job import NewBatch, NewJob
 from relet.runtime.clock import Clock
 from relet.store.db.db_connection import Params, Row
 from relet.store.db.script import SqlScript, SqlStep
-from relet.store.db.statements import for_postgres, for_sqlite, load, parameters, rename
+from relet.store.db.statements import LazyStatements, for_postgres, for_sqlite, load, parameters, rename
 from relet.store.dependencies import order_keys
 from relet.store.jobs.enqueue import EnqueueScript, check_queues_open, enqueue_script, queue_closed_error, write_batches
 from relet.store.jobs.insert_params import CHUNK, Arrays, group_by_flags, is_timed
@@ -52,7 +52,7 @@ def sqlite_dialect(clock: Clock) -> Dialect:
     def bind(params: Params) -> Params:
         return {**params, "now_us": clock.now(), "steady_us": clock.steady(), "boot": clock.boot()}
 
-    return Dialect({name: for_sqlite(text) for name, text in load("sqlite").items()}, bind, enqueue_script)
+    return Dialect(LazyStatements(load("sqlite"), lambda _name, text: for_sqlite(text)), bind, enqueue_script)
 
 
 def postgres_dialect(schema: str) -> Dialect:
