@@ -11,6 +11,8 @@ from math import inf
 from typing import Any, Concatenate, ParamSpec
 from uuid import UUID
 
+from psycopg.errors import DeadlockDetected
+
 from relet import Job, State
 from relet.app.task import Call
 from relet.errors import Contended, NotFound, Refused, UsageError
@@ -42,7 +44,8 @@ def step(method: Callable[Concatenate["Player", P], object]) -> Callable[Concate
             model.effects[method.__name__] += 1
         except (Refused, NotFound, UsageError) as error:
             player.refusal = error
-        except Contended:
+        except (Contended, DeadlockDetected):
+            # Transactions that take several unique keys can deadlock. The server then rolls one of them back.
             if model.is_sequential:
                 raise
         player.observe()

@@ -1,5 +1,6 @@
 """End a sequence: remove every cause that can keep a job from running, and expect every job to end."""
 
+from relet import State
 from relet.runtime.clock import MINUTE
 from tests.combinations.calls import CUSTOMERS, FLOWS, QUEUES
 from tests.combinations.model import KnownJob, Violation
@@ -7,7 +8,7 @@ from tests.combinations.player import Player
 
 PATIENCE_US = 10 * MINUTE
 """No step makes a job wait as long as this."""
-MAX_ROUNDS = 300
+MAX_ROUNDS = 150
 
 
 def recover(play: Player) -> None:
@@ -30,7 +31,7 @@ def recover(play: Player) -> None:
         if any(job.spec.get("does") == "wait" for job in model.unfinished()):
             play.emit()
         play.work()
-        if not (_retry_dead_jobs(play, retried) or _wait(play) or _give_up_a_flow(play)):
+        if not (_retry_dead_jobs(play, retried) or _give_up_a_flow(play) or _wait(play)):
             break
     for job in model.known_jobs():
         if job.is_unfinished or (job.is_dead and not _involves_a_flow(job)):
@@ -77,7 +78,17 @@ def _give_up_a_flow(play: Player) -> bool:
         if _involves_a_flow(play.model.jobs[line.head.id]):
             play.skip_line(line.key)
             return True
+    for job in play.model.unfinished():
+        if job.info.state is State.WAITING and job.spec and _is_held_by_a_dead_flow(play, job):
+            play.cancel(job.name)
+            return True
     return False
+
+
+def _is_held_by_a_dead_flow(play: Player, job: KnownJob) -> bool:
+    dead = [other for other in play.model.known_jobs() if other.is_dead and _involves_a_flow(other)]
+    explanation = " ".join(play.app.why(job.info.id)) if dead else ""
+    return any(f"relet dead retry {other.info.id}; or cancel this one" in explanation for other in dead)
 
 
 def _involves_a_flow(job: KnownJob) -> bool:

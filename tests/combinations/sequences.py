@@ -1,6 +1,7 @@
 """Run, replay and shorten sequences."""
 
 import re
+import time
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -28,6 +29,8 @@ from tests.support.sqlite import BEGINNING
 
 LENGTH = 20
 THREADS = 3
+SHORTENING_SECONDS = 8
+"""The processor time after which a failing sequence is reported without further shortening."""
 
 
 class _PostgresClock(ManualClock):
@@ -51,7 +54,7 @@ class Stage:
         self._place = place
         self._tasks = [Tasks(App("sqlite:///:memory:")) for _ in range(THREADS)]
         self.effects: Counter[str] = Counter()
-        """How often each step and each option was accepted, in all sequences."""
+        """How often each step and each option was accepted in all sequences, and how the jobs of each task ended."""
 
     @contextmanager
     def players(self, threads: int = 1) -> Generator[list[Player]]:
@@ -74,6 +77,7 @@ class Stage:
             recover(players[0])
             check_invariants(bed)
             self.effects += model.effects
+            self.effects.update(f"{job.info.task} {job.info.state}" for job in model.jobs.values())
 
     def _empty_store(self) -> tuple[Bed, ManualClock]:
         if isinstance(self._place, PostgresBed):
@@ -119,8 +123,11 @@ class Stage:
 
     def _shorten(self, steps: list[Step], kind: str) -> list[Step]:
         """Remove steps, calls and options for as long as the sequence fails in the same way."""
+        give_up_at = time.process_time() + SHORTENING_SECONDS
 
         def fails(candidate: list[Step]) -> bool:
+            if time.process_time() > give_up_at:
+                return False
             error = self._failure_of(candidate)
             return error is not None and _kind_of(error) == kind
 

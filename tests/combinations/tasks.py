@@ -30,8 +30,12 @@ class Tasks:
         def flow(flow: Flow, name: str, customer: str) -> str:
             return self._run_flow(flow, name)
 
+        def prepare(name: str) -> str:
+            return name
+
         def reverse(name: str) -> None: ...
 
+        self._prepare = app.task(name="prepare")(prepare)
         self._reverse = app.task(name="reverse")(reverse)
         for name, function, limits in (
             ("plain", job, []),
@@ -69,11 +73,7 @@ class Tasks:
         self._read_parents(flow)
         spec = self.model.calls[name]
         self.model.note_calls_of_flow(spec)
-
-        def prepare() -> str:
-            return name
-
-        flow.step(prepare, undo=self._reverse)
+        flow.step(self._prepare.call(name), undo=self._reverse)
         for started in spec.get("starts", ()):
             flow.start(self.call_of(started), key=started["name"])
         match spec.get("children", []):

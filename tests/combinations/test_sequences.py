@@ -6,7 +6,7 @@ import pytest
 
 from relet.app.options import CallOptions, TaskOptions
 from relet.operations.bulk_changes import BulkKindName
-from tests.combinations.calls import OPTIONS
+from tests.combinations.calls import OPTIONS, TASKS
 from tests.combinations.generate import ALWAYS, BULK_VERBS, SOMETIMES
 from tests.combinations.player import STEPS
 from tests.combinations.sequences import Stage
@@ -38,6 +38,7 @@ def test_sequences_on_sqlite(sqlite_stage: Stage):
         sqlite_stage.run(seed)
 
     assert {*OPTIONS, "tx"} - (+sqlite_stage.effects).keys() == set()
+    assert {f"{task} succeeded" for task in TASKS} - sqlite_stage.effects.keys() == set()
 
 
 def test_sequences_on_postgres(postgres_stage: Stage):
@@ -50,3 +51,9 @@ def test_sequences_on_postgres(postgres_stage: Stage):
 def test_more_sequences(stage: Stage, first: int):
     for seed in range(first, first + 10):
         stage.run(seed)
+
+
+@pytest.mark.slow
+def test_sequences_from_several_threads(postgres_stage: Stage):
+    for seed in range(3 * SCALE):
+        postgres_stage.run_in_threads(seed)
