@@ -62,7 +62,8 @@ def _has_reason_for_cancellation(model: Model, job: KnownJob) -> bool:
         parent_id = UUID(error.split()[3])
         parent = model.jobs.get(parent_id)
         has_failed = parent is None or parent.was_dead or parent.info.state is State.CANCELLED
-        return has_failed and (job.spec.get("on_dep_failure") != "run" or parent is None or job.may_be_merged)
+        needs_success = job.spec.get("on_dep_failure") != "run" or job.name in model.callbacks
+        return has_failed and (needs_success or parent is None or job.may_be_merged)
     return job.is_nested  # A flow that is undone cancels its child jobs.
 
 

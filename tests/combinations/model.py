@@ -73,6 +73,8 @@ class Model:
         """The id for each name of a job, batch or bulk action. A call that met its unique key names the existing job."""
         self.jobs: dict[UUID, KnownJob] = {}
         self.batches: dict[UUID, list[UUID]] = {}
+        self.callbacks: set[str] = set()
+        """The names of the calls that are callbacks of batches."""
         self.pauses: dict[tuple[str, str], float] = {}
         """The end of each pause, by kind ("queue", "customer", "throttle" or "limit") and name."""
         self.queue_limits: set[str] = set()

@@ -105,6 +105,7 @@ class Player:
             batch.add_many(calls[: len(specs)])
             batch.enqueue(tx=connection)
         self.model.ids[name] = batch.id
+        self.model.callbacks.update(spec["name"] for spec in callbacks.values())
         self.model.batches[batch.id] = [job.id for job in batch.jobs if job.created]
         self._note_calls_without_handles(callbacks.values())
         self._note_enqueued(specs, batch.jobs)

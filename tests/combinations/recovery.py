@@ -27,16 +27,30 @@ def recover(play: Player) -> None:
         if ("limit", limit) in model.pauses or not model.is_sequential:
             play.resume_limit(limit)
     retried: set[str] = set()
+    answered: set[tuple[str, int]] = set()
     for _ in range(MAX_ROUNDS):
-        if any(job.spec.get("does") == "wait" for job in model.unfinished()):
-            play.emit()
         play.work()
-        if not (_retry_dead_jobs(play, retried) or _give_up_a_flow(play) or _wait(play)):
+        if not (
+            _answer_waiting_flows(play, answered)
+            or _retry_dead_jobs(play, retried)
+            or _give_up_a_flow(play)
+            or _wait(play)
+        ):
             break
     for job in model.known_jobs():
         if job.is_unfinished or (job.is_dead and not _involves_a_flow(job)):
             reasons = {str(job): play.app.why(job.info.id) for job in model.known_jobs() if job.is_unfinished}
             raise Violation(f"{job} never succeeds: {job.info.error or ''} {reasons}")
+
+
+def _answer_waiting_flows(play: Player, answered: set[tuple[str, int]]) -> bool:
+    """Emit the event if a flow has begun to wait for it. Each wait gets one event, so that a lost event is noticed."""
+    waits = {(job.name, job.info.epoch) for job in play.model.unfinished() if "for event" in (job.info.error or "")}
+    if waits <= answered:
+        return False
+    answered |= waits
+    play.emit()
+    return True
 
 
 def _retry_dead_jobs(play: Player, retried: set[str]) -> bool:

@@ -39,3 +39,14 @@ def test_job_keeps_its_new_slot_when_a_merge_changes_its_limit_key(stage: Stage)
         play.enqueue(call("other", task="limited", customer="bob"))
 
         assert [job.info.state for job in play.model.known_jobs()] == ["ready", "waiting"]
+
+
+def test_flows_that_need_each_others_unique_key_do_not_wait_forever(stage: Stage):
+    with stage.players() as (play,):
+        play.enqueue(
+            call("first", task="flow", unique="key1", children=[call("child1", task="flow", unique="key2")]),
+            call("second", task="flow", unique="key2", children=[call("child2", task="flow", unique="key1")]),
+        )
+        play.work()
+
+        assert sum("neither would finish" in (job.info.error or "") for job in play.model.known_jobs()) == 1

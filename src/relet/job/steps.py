@@ -5,8 +5,10 @@ There is one row for each step, sleep, wait and child job, identified by name an
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from enum import StrEnum
+from uuid import UUID
 
 import msgspec
 
@@ -164,3 +166,14 @@ def checked_name(name: object, what: str) -> str:
     if len(name.encode()) > NAME_BYTES:
         raise UsageError(f"{what} is longer than {NAME_BYTES:,} bytes: {shown(name)}. Use an id or a hash instead.")
     return name
+
+
+def key_wait_reason(key: str, holder: UUID) -> str:
+    """Return the error text of a step that cannot enqueue its child job, because another job holds the unique key."""
+    return f"unique key {key!r} is held by job {holder}"
+
+
+def awaited_key_holder(error: str) -> bytes | None:
+    """Return the id of the job in a text from `key_wait_reason`, or None for any other text."""
+    match = re.search(r" is held by job ([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})$", error)
+    return UUID(match[1]).bytes if match else None

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from graphlib import CycleError, TopologicalSorter
 
 from relet.job.ids import id_text
 from relet.job.state import State
-from relet.job.steps import StepKind, StepRow, StepState
+from relet.job.steps import StepKind, StepRow, StepState, awaited_key_holder
 from relet.operations.doctor.findings import DoctorInput, Findings, bad, ok, warning
 from relet.records.formatting import plural
 from relet.store.port.flows import FlowFilter, FlowRow
 
 MAX_FLOWS_CHECKED = 500
-_ID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 Flows = dict[FlowRow, list[StepRow]]
 
@@ -70,4 +68,5 @@ def _awaited_jobs(row: StepRow) -> list[str]:
     """
     if row.kind is not StepKind.RUN or row.state is not StepState.OPEN:
         return []
-    return [id_text(row.child_id)] if row.child_id else _ID.findall(row.error)
+    awaited = row.child_id or awaited_key_holder(row.error)
+    return [id_text(awaited)] if awaited else []

@@ -7,6 +7,7 @@ These are all the ways to wait:
 - A job with an order key waits for the jobs ahead of it in its line.
 - A batch waits for its members.
 - A flow waits for its child jobs.
+- A flow waits for the job that holds the unique key of a child job, and checks for a cycle whenever it tries again.
 
 A new job cannot close a cycle, because nothing waits for it yet, and `relet.job.dependencies` checks the jobs of one
 call against each other. Every change that makes an existing job wait for something more must call this module first.
@@ -19,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from relet.job.job import Options
+from relet.job.steps import awaited_key_holder
 from relet.store.db.db_connection import Row
 from relet.store.db.script import SqlScript, SqlStep
 
@@ -88,6 +90,7 @@ class _Search:
 
     def _awaited_by(self, waiters: Collection[bytes]) -> SqlScript[set[bytes]]:
         awaited: set[bytes] = {node for (node,) in (yield from _fetch("waits_directly", waiters))}
+        awaited |= yield from _awaited_key_holders(waiters)
         for job_id, key, place in (yield from _fetch("waits_position", waiters)):
             if key is not None:
                 awaited |= yield from self._ahead_of_position(key, place)
@@ -123,6 +126,13 @@ class _Search:
         if self._unplaced is None:
             self._unplaced = {row[0]: row[1] for row in (yield SqlStep("waits_unplaced", [{}], fetch=True))}
         return self._unplaced
+
+
+def _awaited_key_holders(flows: Collection[bytes]) -> SqlScript[set[bytes]]:
+    """Return the jobs that still hold a unique key that one of these flows needs for a child job."""
+    reasons = yield from _fetch("waits_refused_children", flows)
+    holders = {holder for (reason,) in reasons if (holder := awaited_key_holder(reason))}
+    return {job_id for job_id, *_ in (yield from _fetch("unique_key_of", holders))}
 
 
 def _without_parents_of(job_id: bytes, nodes: set[bytes]) -> SqlScript[set[bytes]]:

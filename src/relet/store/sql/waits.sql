@@ -11,6 +11,10 @@ where m.batch_id = :job_id and (select f.job_id from relet.finished f where f.jo
 union all
 select s.child_id from relet.step s where s.job_id = :job_id and s.state = 'open' and coalesce(s.child_id, s.job_id) <> s.job_id;
 
+-- name: waits_refused_children
+-- Return the reasons why this flow could not enqueue child jobs with unique keys. Each names the job that had the key.
+select s.error from relet.step s where s.job_id = :job_id and s.state = 'open' and s.error_kind = 'UniqueConflict' and s.kind = 'run';
+
 -- name: waits_position
 -- Return the order key and position of a job that waits in a line. Both are null if the job is in `waits_unplaced`.
 select w.job_id, w.order_key, w.order_place from relet.waiting w where w.job_id = :job_id and w.told = 2;

@@ -17,7 +17,7 @@ from relet.app.new_jobs import build_jobs
 from relet.app.task import Call
 from relet.errors import Refused, UniqueConflict, UsageError
 from relet.job.job import NewBatch, NewJob
-from relet.job.steps import StepKind, StepRow, StepState
+from relet.job.steps import StepKind, StepRow, StepState, key_wait_reason
 from relet.job.textsafe import storable
 from relet.runtime.clock import SECOND
 from relet.store.port.flows import StepRecord, WriteMode
@@ -79,7 +79,7 @@ async def _until_admitted(flow: Recorder, rows: Sequence[StepRow], write: Callab
         try:
             return await write()
         except Refused as error:
-            conflict = isinstance(error, UniqueConflict) and f"unique key {error.key!r} is held by job {error.holder}"
+            conflict = isinstance(error, UniqueConflict) and key_wait_reason(error.key, error.holder)
             reason = storable(conflict or str(error))
             refused = replace(first, tries=first.tries + 1, error_kind=type(error).__name__, error=reason)
         first = await flow.save(refused, min(MAX_RETRY_DELAY_US, SECOND << min(first.tries, 10)))
