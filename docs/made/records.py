@@ -79,6 +79,13 @@ COMMAND_OUTPUTS = (
     ("relet schedules ls, upsert, enable, disable, pause, resume, delete", '{"schedules": [Schedule]}'),
     ("relet routines show", '{"routine": Routine, "history": [Firing]}'),
     ("relet schedules show", '{"schedule": Schedule, "history": [Firing]}'),
+    (
+        "relet move",
+        (
+            '{"source": str, "target": str, "dry_run": bool, "jobs": {str: int}, "settings": {str: int}, '
+            '"replaced": {str: int}, "application_tables": [str], "obstacles": [str]}'
+        ),
+    ),
     ("relet keys ls, rotate", "KeyReport"),
     ("relet lines ls", '{"lines": [LineInfo]}'),
     ("relet lines show", '{"line": LineInfo, "jobs": [Job]}'),

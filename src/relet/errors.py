@@ -10,6 +10,7 @@
     │   └── UniqueConflict               another job holds the unique key
     ├── StoreError                       the database failed
     │   ├── StoreUnavailable             it could not be reached; nothing was written
+    │   │   └── StoreMoved               `relet move` has closed it; the message names the other store
     │   ├── StoreFull                    its disk is full; nothing was written
     │   ├── Contended                    it was busy (deadlock, lock timeout), so retry; nothing was written
     │   ├── OutcomeUnknown               the answer to a write was lost: it may or may not have happened
@@ -97,6 +98,13 @@ class StoreError(ReletError):
 
 class StoreUnavailable(StoreError):
     """The database could not be reached, or is read-only. Nothing was written; retry when it is back."""
+
+
+class StoreMoved(StoreUnavailable):
+    """`relet move` has closed this store. Nothing was written.
+
+    The message names the store that replaces it, or the store whose jobs it is still receiving.
+    """
 
 
 class StoreFull(StoreError):

@@ -73,7 +73,10 @@ def _add_node_subcommands(subcommands: Subcommands) -> None:
         help="three addresses, each HOST or HOST:PORT (8710; the next two ports are also used)",
     )
     init.add_argument(
-        "--from", dest="source", metavar="FILE", help="start from a backup, a SQLite store or a node's replica"
+        "--from",
+        dest="source",
+        metavar="FILE",
+        help="start from a backup, a node's replica, or a SQLite store, which is then closed",
     )
     init.add_argument("--file", metavar="PATH", help=f"the configuration file to write ({FILE} beside the settings)")
     init.add_argument("--folder", metavar="PATH", help=f"where nodes keep their data ({TABLE} beside that file)")
@@ -104,7 +107,9 @@ def _add_node_subcommands(subcommands: Subcommands) -> None:
 
 def run_init(args: Namespace, out: Output) -> None:
     from relet.store.cluster import config, members
+    from relet.store.move.new_cluster import first_node, is_working_store
 
+    source = Path(args.source) if args.source else None
     file = Path(args.file) if args.file else project_dir(Path.cwd()) / FILE
     sqlite_store = sqlite_file(Settings.load().url)
     old = config.read(file) if file.exists() else None
@@ -113,14 +118,15 @@ def run_init(args: Namespace, out: Output) -> None:
     if old is not None and not args.yes:
         _refuse_replacing(old, args)
     out.info(f"creating the first replica{f' from {args.source}' if args.source else ''}, and starting the log")
-    with _reporting_write_errors():
-        folder = members.create_first_node(cluster, Path(args.source) if args.source else None)
+    with _reporting_write_errors(), first_node(cluster, source) as folder:
         if old is not None:
             old_file = shutil.copy(file, folder.path / f"previous-{FILE}")
             out.info(f"the data of the old cluster stays where it is, and its file is now {old_file}")
         cluster.write()
     facts = {"file": str(cluster.file), "id": cluster.config.id, "node": folder.number, "folder": str(folder.path)}
     out.record(facts, lambda: out.key_values(facts.items()))
+    if source is not None and is_working_store(source):
+        out.info(f"{source} is closed now: programs that still use it get an error that names the cluster")
     if sqlite_store is not None and sqlite_store.exists() and not args.source:
         out.info(
             f"warning: the jobs in {sqlite_store} are not in the cluster; to include them, repeat this with --from {sqlite_store}"

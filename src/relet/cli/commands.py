@@ -59,6 +59,7 @@ COMMANDS: tuple[CommandEntry, ...] = (
     CommandEntry("audit", "access:configure_audit", "show the audit log: who did what, and why"),
     CommandEntry("cluster", "cluster", "set up, run and check a store that is replicated on three machines"),
     CommandEntry("migrate", "migrate", "upgrade the store's schema to this version"),
+    CommandEntry("move", "move", "move everything to another store: SQLite, PostgreSQL or a cluster"),
     CommandEntry("keys", "keys", "create an encryption key, list the keys in use, and rotate them"),
     CommandEntry("backup", "backup", "copy the store into a folder while workers keep running"),
     CommandEntry("doctor", "doctor", "check the store, the host and the jobs, and suggest fixes"),
@@ -74,7 +75,7 @@ GROUPS: tuple[tuple[str, tuple[str, ...]], ...] = (
     ("bulk actions and reports", ("bulk", "customers", "tasks", "views")),
     ("schedules, queues and limits", ("routines", "schedules", "queues", "workers", "limits", "breakers")),
     ("costs, webhooks and access", ("costs", "budgets", "webhooks", "tokens", "audit")),
-    ("administration", ("migrate", "backup", "keys", "cluster", "completion", "version")),
+    ("administration", ("migrate", "move", "backup", "keys", "cluster", "completion", "version")),
 )
 """The groups in which `relet --help` lists the commands. Each command is in exactly one group."""
 

@@ -20,6 +20,7 @@ from sqlalchemy import Connection, MetaData, inspect, text
 
 from relet.errors import UsageError
 from relet.store.db.migrate import newest
+from relet.store.db.moved import MOVE_TABLE
 from relet.store.db.statements import for_postgres, for_sqlite, load
 from relet.store.db.tables import SQLITE_PREFIX, VERSION_TABLE, table_names
 
@@ -69,7 +70,7 @@ def _is_forbidden_store(connection: Connection, schema: str) -> bool:
 def _is_relet_table_on_sqlite(connection: Connection, name: str) -> bool:
     if not name.startswith(SQLITE_PREFIX):
         return False
-    if name.removeprefix(SQLITE_PREFIX) in table_names("sqlite"):
+    if name.removeprefix(SQLITE_PREFIX) in {*table_names("sqlite"), MOVE_TABLE}:
         return True
     if not inspect(connection).has_table(SQLITE_PREFIX + VERSION_TABLE):
         return False
@@ -87,7 +88,7 @@ def _is_relet_table_on_postgres(connection: Connection, name: str, schema: str |
     if row is None:
         return False
     store_schema, root_table, can_read_version = row
-    if root_table in table_names("postgres"):
+    if root_table in {*table_names("postgres"), MOVE_TABLE}:
         return True
     version_query = for_postgres(statements["health_schema"], store_schema)
     may_be_newer = not can_read_version or _is_newer_store(connection, "postgres", version_query)

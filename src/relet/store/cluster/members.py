@@ -56,8 +56,12 @@ def plan(file: Path, addresses: Sequence[str], folder: str, node: int | None = N
     return Cluster(file.absolute(), config, first)
 
 
-def create_first_node(cluster: Cluster, source: Path | None = None) -> NodeFolder:
+def create_first_node(
+    cluster: Cluster, source: Path | None = None, prepare: Callable[[Path], None] | None = None
+) -> NodeFolder:
     """Set up this machine as the first node of a new cluster, with the database `source` or an empty one.
+
+    `prepare` may change the copy of `source` before it becomes the first replica.
 
     The caller writes `cluster.toml` afterwards. On UsageError or StoreError, the node's folder is removed again.
     """
@@ -65,7 +69,7 @@ def create_first_node(cluster: Cluster, source: Path | None = None) -> NodeFolde
     folder = cluster.folder(cluster.local_node())
     try:
         folder.create()
-        _create_first_replica(folder, cluster.config.id, source)
+        _create_first_replica(folder, cluster.config.id, source, prepare)
         issue_certificate(cluster, folder)
         _register_first_member(cluster, folder, EtcdProcess(program, cluster, folder, {}, new=True))
     except BaseException:
@@ -74,11 +78,15 @@ def create_first_node(cluster: Cluster, source: Path | None = None) -> NodeFolde
     return folder
 
 
-def _create_first_replica(folder: NodeFolder, log_id: str, source: Path | None) -> None:
+def _create_first_replica(
+    folder: NodeFolder, log_id: str, source: Path | None, prepare: Callable[[Path], None] | None
+) -> None:
     part = folder.path / "first.part"
     part.touch()
     if source is not None:
         _copy_source_database(source, part)
+    if prepare is not None:
+        prepare(part)
     with closing(
         SqliteDbConnection(str(source or part), lambda _: connect(part), SystemClock(), shared_memory=False)
     ) as db:

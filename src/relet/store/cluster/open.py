@@ -19,7 +19,7 @@ from relet.store.cluster.writer import Writer
 from relet.store.db.migrate import check
 from relet.store.sqlite.driver import Driver
 from relet.store.sqlite.file_identity import WatchedFile
-from relet.store.sqlite.migrate import version
+from relet.store.sqlite.migrate import intact_version
 
 
 class _WatchedReplica(WatchedFile):
@@ -34,7 +34,7 @@ def open_cluster(url: str, clock: Clock, folder: Path | None = None) -> ClusterS
     db = open_connection(cluster, node, clock, url)
     try:
         with db.read() as tx:
-            check("sqlite", *version(tx.driver), url)
+            check("sqlite", *intact_version(tx.driver.execute, url), url)
     except BaseException:
         db.close()
         raise

@@ -15,6 +15,7 @@ from relet.runtime.clock import Clock
 from relet.runtime.forksafe import ProcessLock, cached_property
 from relet.store.connections.proxies import without_proxies
 from relet.store.db.db_connection import Params, Row
+from relet.store.db.moved import moved_error
 from relet.store.db.script import SqlScript, SqlStep
 from relet.store.db.tables import missing_table_error
 from relet.store.external_tx.connection import (
@@ -215,10 +216,12 @@ class Transactions:
         )
 
     def _explain_missing_tables(self, steps: ExternalScript[T]) -> ExternalScript[T]:
-        """Raise TablesMissing instead of the driver's error about one of Relet's tables. Other errors pass through."""
+        """Raise TablesMissing or StoreMoved instead of the driver's error about Relet's tables. Others pass through."""
         try:
             return (yield from steps)
         except Exception as error:
+            if moved := moved_error(error):
+                raise moved from error
             url = self._shown_url()
             missing = missing_table_error(self.location.engine, url, error, schema_checked=False)
             if missing is None:

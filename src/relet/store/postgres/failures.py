@@ -14,6 +14,7 @@ from relet.errors import (
     Unstorable,
 )
 from relet.store.db.db_connection import Deadlocked
+from relet.store.db.moved import moved_error
 from relet.store.db.tables import missing_table_error
 
 CONNECTION_LOST = ("08", "57P")
@@ -89,6 +90,8 @@ def is_connection_lost(error: psycopg.Error) -> bool:
 
 def translate(error: psycopg.Error, shown: str, *, committing: bool) -> StoreError:
     """Convert a psycopg error into a StoreError. `committing` is True if a commit may already have been sent."""
+    if moved := moved_error(error):
+        return moved
     state = error.sqlstate or ""
     kind = _ERRORS_BY_SQLSTATE.get(state) or _error_class_by_prefix(state)
     if kind is SchemaMismatch and (missing := missing_table_error("postgres", shown, error)):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from relet.errors import Contended
 from relet.runtime.clock import SECOND, SystemClock, jitter, pause
 from relet.store.db.migrate import Report, check, pending
+from relet.store.db.moved import MOVE_TABLE, READ_REFUSAL, raise_if_closed
 from relet.store.db.statements import for_postgres
 from relet.store.db.tables import VERSION_TABLE, Inventory, checked_version
 from relet.store.postgres.connection import DeadlineConnection
@@ -27,7 +28,7 @@ _TABLE = """create table if not exists relet.schema_version (
 def version(db: PostgresDbConnection) -> tuple[int, int]:
     """Return the schema version, and the oldest version that code must support in order to write to the schema.
 
-    Returns (0, 0) if the store has not been created. Raises TablesMissing.
+    Returns (0, 0) if the store has not been created. Raises TablesMissing or StoreMoved.
     """
     with db.single_read() as tx:
         return _intact_version(db, tx)
@@ -40,6 +41,8 @@ def _intact_version(db: PostgresDbConnection, tx: PostgresTx) -> tuple[int, int]
 def _read_inventory(tx: PostgresTx, schema: str) -> Inventory:
     objects = tx.all("catalog_objects", schema=schema)
     tables = frozenset(name for name, kind in objects if kind == "table")
+    if MOVE_TABLE in tables:
+        raise_if_closed(tx.connection.execute(for_postgres(READ_REFUSAL, schema).encode()).fetchall())
     # Detect Relet's schema by its functions, because the application may have its own table called "job".
     was_created = any(kind == "function" for _, kind in objects)
     if VERSION_TABLE not in tables:

@@ -14,6 +14,7 @@ from relet.runtime.events import ignore
 from relet.runtime.platform.greenlets import threads_are_greenlets
 from relet.store.connections.open_transactions import WRITE_LOCK_TIMEOUT_US, open_transactions
 from relet.store.db.db_connection import ENDED_EARLY, EnqueueGaveWay
+from relet.store.db.moved import moved_error
 from relet.store.port.values import WhileWaiting
 from relet.store.sqlite.driver import ERRORS, Driver, is_busy, is_constraint_violation, translate
 from relet.store.sqlite.file_identity import WatchedFile
@@ -217,11 +218,9 @@ class SqliteDbConnection:
 
     def _translate_error(self, error: Exception, *, committing: bool) -> StoreError:
         """Convert a driver error that occurred in a transaction into a StoreError."""
-        return (
-            ConstraintViolated(str(error))
-            if is_constraint_violation(error)
-            else translate(error, self.url, committing=committing)
-        )
+        if is_constraint_violation(error):
+            return moved_error(error) or ConstraintViolated(str(error))
+        return translate(error, self.url, committing=committing)
 
     def _switch_to_new_file(self, watched_file: WatchedFile) -> None:
         """Close the connection to a file that was replaced or deleted, and prepare to open the file at the same path.

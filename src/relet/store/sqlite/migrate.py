@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 
 from relet.store.db.db_connection import Row
 from relet.store.db.migrate import Report, check, newest, pending
+from relet.store.db.moved import MOVE_TABLE, READ_REFUSAL, raise_if_closed
 from relet.store.db.statements import for_sqlite
 from relet.store.db.tables import (
     SQLITE_PREFIX,
@@ -37,7 +38,8 @@ def version(driver: Driver) -> tuple[int, int]:
 def intact_version(execute: Callable[[str], list[Row]], url: str) -> tuple[int, int]:
     """Return the file's schema version, and the oldest schema version whose Relet release may still write to the file.
 
-    `execute` runs one query. Raises TablesMissing if any of Relet's tables have been dropped.
+    `execute` runs one query. Raises TablesMissing if any of Relet's tables have been dropped, and StoreMoved if a
+    move has closed the store.
     """
     return checked_version("sqlite", url, lambda: _read_inventory(execute))
 
@@ -46,6 +48,8 @@ def _read_inventory(execute: Callable[[str], list[Row]]) -> Inventory:
     known = statements()
     objects = [(name.removeprefix(SQLITE_PREFIX), kind) for name, kind in execute(known["catalog_objects"].sql)]
     tables = frozenset(name for name, kind in objects if kind == "table")
+    if MOVE_TABLE in tables:
+        raise_if_closed(execute(for_sqlite(READ_REFUSAL)))
     created_by_steps = (table_names("sqlite") | view_names("sqlite")) - {VERSION_TABLE}
     was_created = any(name in created_by_steps for name, _ in objects)
     if VERSION_TABLE not in tables:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import warnings
 from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager
@@ -9,6 +10,7 @@ from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 from relet.errors import ReletWarning, SettingsError, StoreUnavailable
+from relet.runtime import cluster_file
 from relet.runtime.clock import MS, SECOND, Clock, SystemClock, pause
 from relet.runtime.platform.host import file_system
 from relet.store.sqlite.db_connection import SqliteDbConnection
@@ -84,6 +86,7 @@ def open_sqlite(url: str, clock: Clock, folder: Path | None = None) -> SqliteSto
         migrate(db)
         return SqliteStore(db, lambda: channel_name(None, options.get("name")))
     file = Path(path).absolute()
+    _warn_about_new_file_beside_cluster(file)
     db = SqliteDbConnection(
         url, opener, clock, shared_memory=False, watched_file=WatchedFile(file, url), location=str(file.resolve())
     )
@@ -97,6 +100,25 @@ def open_sqlite(url: str, clock: Clock, folder: Path | None = None) -> SqliteSto
 
     db.on_file_replaced = initialize_new_file
     return store
+
+
+def file_connection(url: str, file: Path) -> SqliteDbConnection:
+    """Return a connection with durable commits. It creates the file at its first use, but does not migrate it."""
+    return SqliteDbConnection(url, _file_opener(str(file), {}, url), SystemClock(), shared_memory=False)
+
+
+def _warn_about_new_file_beside_cluster(file: Path) -> None:
+    """Warn if a store is about to be created in or below the folder of a `cluster.toml`."""
+    if os.path.lexists(file):
+        return
+    if config := next(filter(cluster_file.is_ours, (folder / cluster_file.FILE for folder in file.parents)), None):
+        warnings.warn(
+            f"Relet is creating the local store {file}, although {config} sets up a cluster. The cluster's workers "
+            "will not see the jobs in this file. To use the cluster, remove the SQLite URL from App(...), --url or "
+            "RELET_URL.",
+            ReletWarning,
+            stacklevel=3,
+        )
 
 
 def _refuse_old_sqlite(url: str) -> None:

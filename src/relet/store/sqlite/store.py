@@ -147,9 +147,7 @@ class SqliteStore(RelationalStore):
         return SqliteInsights(self._db)
 
     def _sync_triggers(self, tx: Tx) -> None:
-        active = any(row[7] for row in tx.all("webhook_rows", webhook=""))
-        for name in _WEBHOOK_SOURCES:
-            tx.all(f"trigger_{'create' if active else 'drop'}_{name}")
+        sync_webhook_triggers(tx)
 
     def turn(
         self,
@@ -265,3 +263,10 @@ def _mark_succeeded(
 def _cancel_reason(tx: SqliteTx, job_id: bytes) -> str | None:
     rows = tx.all("control_reason", job_id=job_id)
     return rows[0][0] if rows else None
+
+
+def sync_webhook_triggers(tx: Tx) -> None:
+    """Create the triggers that record events if any webhook is active, and drop them otherwise."""
+    active = any(row[7] for row in tx.all("webhook_rows", webhook=""))
+    for name in _WEBHOOK_SOURCES:
+        tx.all(f"trigger_{'create' if active else 'drop'}_{name}")

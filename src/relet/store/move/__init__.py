@@ -1,0 +1,1 @@
+"""Move a store to another database. Start with `DESIGN.md` and `protocol.py`."""

@@ -1,0 +1,214 @@
+"""Copy rows from a closed source to the target in pages of bounded size, and verify them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from hashlib import blake2b
+from operator import methodcaller
+from typing import Literal, NamedTuple
+
+import msgspec
+
+from relet.errors import StoreError
+from relet.runtime.clock import DAY, MS
+from relet.store.db.db_connection import Row
+from relet.store.move.database import Database, Table, Transaction
+from relet.store.move.needed import NeededIds
+from relet.store.move.record import LOWEST_ID
+from relet.store.move.tables import COPIED, DETAILS, JOBS, OWNER_COLUMNS, ROW_FILTERS
+
+PAGE_ROWS = 2_000
+PAGE_BYTES = 1_000_000
+"""The size of one transaction, unless a single row is larger. It is well below the limit of a cluster."""
+PARTITIONED_DAYS = 31
+"""The number of past days that get partitions on PostgreSQL. Older jobs go to the default partition."""
+
+_JOB_SIZES = """select j.id, length(j.args) + coalesce(length(j.options), 0) + coalesce(
+        (select coalesce(length(f.result), 0) + coalesce(length(f.error), 0) from relet.finished f where f.job_id = j.id), 0)
+    from relet.job j where j.id < :below order by j.id desc limit :limit"""
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Progress(NamedTuple):
+    """A report that a move has reached a stage, or has advanced in it. History counts jobs, and the others rows."""
+
+    stage: Literal["reserved", "closed", "copying", "verifying", "verified", "switched", "opened", "history", "left"]
+    done: int = 0
+    total: int = 0
+
+
+Report = Callable[[Progress], None]
+
+
+class _Checksum(msgspec.Struct):
+    """The number of some rows, and a hash of them that does not depend on their order."""
+
+    rows: int = 0
+    total: int = 0
+
+    def add(self, rows: Sequence[Row]) -> None:
+        self.rows += len(rows)
+        self.total += sum(int.from_bytes(blake2b(_encode(row), digest_size=16).digest()) for row in rows)
+
+
+class Copier:
+    """Copies the columns that both stores have. The other columns are caches, which may stay null."""
+
+    def __init__(self, source: Database, target: Database, needed: NeededIds, report: Report) -> None:
+        self._source = source
+        self._target = target
+        self._needed = needed
+        self._report = report
+        self._tables: dict[str, Table] = {}
+        with source.read() as source_tx, target.read() as target_tx:
+            present = source_tx.table_names()
+            self._filled = [name for name in COPIED if name in present and source_tx.has_rows(name)]
+            for name in (*self._filled, *JOBS):
+                columns = source_tx.layout(name).types.keys() & target_tx.layout(name).types.keys()
+                self._tables[name] = Table(name, tuple(sorted(columns)))
+
+    def copy_unfinished_work(self) -> None:
+        """Fill the empty target with everything except the history, and verify it. Raises StoreError."""
+        checksums = {name: _Checksum() for name in COPIED}
+        done = 0
+        with self._source.read() as source:
+            self._target.write(methodcaller("create_partitions", _recent_days_with_jobs(source)))
+            for name in self._filled:
+                for page in _pages(self._needed_rows(source, self._tables[name])):
+                    self._target.write(methodcaller("put", self._tables[name], page))
+                    checksums[name].add(page)
+                    done += len(page)
+                    self._report(Progress("copying", done))
+            self._target.write(methodcaller("finish_filling", source.counters()))
+        self._verify(checksums, done)
+
+    def _needed_rows(self, source: Transaction, table: Table) -> Iterator[Row]:
+        if table.name in OWNER_COLUMNS:
+            for ids in self._needed.pages():
+                yield from source.scan_ids(table, OWNER_COLUMNS[table.name], ids)
+        else:
+            yield from source.scan(table, _row_filter(table.name))
+
+    def _verify(self, expected: Mapping[str, _Checksum], total: int) -> None:
+        """Read the whole target after the last commit, which also reveals what triggers have added or changed."""
+        done = 0
+        with self._target.read() as target:
+            for name, checksum in expected.items():
+                found = _Checksum()
+                if name in self._filled:
+                    for page in _pages(target.scan(self._tables[name], _row_filter(name))):
+                        found.add(page)
+                        done += len(page)
+                        self._report(Progress("verifying", done, total))
+                else:
+                    found.rows = target.count(name, _row_filter(name))
+                if found != checksum:
+                    raise _mismatch(name)
+
+    def copy_history(self) -> None:
+        """Copy the remaining history, newest first. The target may be in use. Raises StoreError."""
+        record = self._target.record
+        assert record is not None, "The target is reserved before anything is copied."
+        if record.history_below == LOWEST_ID:
+            return
+        with self._source.read() as source:
+            total = source.count("job")
+            done = source.count("job", "id >= :low", low=record.history_below)
+        job_count = PAGE_ROWS
+        while (below := record.history_below) != LOWEST_ID:
+            with self._source.read() as source:
+                # Measuring a job reads it, so measure few more jobs than the previous page could hold.
+                low, job_count = _next_range(source, below, min(2 * job_count, PAGE_ROWS))
+                for name in filter(DETAILS.__contains__, self._filled):
+                    for page in _pages(self._history_rows(source, name, low, below)):
+                        self._target.write(partial(self._put_history, {name: page}))
+                jobs = {name: list(self._history_rows(source, name, low, below)) for name in JOBS}
+            # A job appears in one commit with its state row, after all its details.
+            record = msgspec.structs.replace(record, history_below=low)
+            self._target.advance(record, partial(self._put_history, jobs))
+            done += job_count
+            self._report(Progress("history", done, total))
+
+    def _history_rows(self, source: Transaction, name: str, low: bytes, below: bytes) -> Iterator[Row]:
+        table = self._tables[name]
+        owner = OWNER_COLUMNS[name]
+        rows = source.scan(table, f"{owner} >= :low and {owner} < :below", low=low, below=below)
+        return self._needed.without(rows, table.columns.index(owner))
+
+    def _put_history(self, pages: Mapping[str, Sequence[Row]], target: Transaction) -> None:
+        """Write rows and verify them before the commit, because retention may delete them right after it."""
+        for name, page in pages.items():
+            table = self._tables[name]
+            owner = table.columns.index(OWNER_COLUMNS[name])
+            # If a job has been enqueued again under its old id since the switch, the new job must stay intact.
+            taken = set(target.scan_ids(Table("job", ("id",)), "id", [row[owner] for row in page]))
+            if rows := [row for row in page if (row[owner],) not in taken]:
+                target.put(table, rows)
+                if set(target.read_back(table, rows)) != set(rows):
+                    raise _mismatch(name)
+
+
+def clear(target: Database) -> None:
+    """Delete the rows of a reserved target, for example those of an interrupted copy."""
+    while True:
+        with target.read() as tx:
+            filled = [name for name in COPIED if tx.has_rows(name, _row_filter(name))]
+        if not filled:
+            return
+        for name in filled:
+            target.write(methodcaller("delete_some", name, _row_filter(name)))
+
+
+def _row_filter(table: str) -> str:
+    return ROW_FILTERS.get(table, "true")
+
+
+def _pages(rows: Iterable[Row]) -> Iterator[list[Row]]:
+    page: list[Row] = []
+    page_bytes = 0
+    for row in rows:
+        row_bytes = len(_encode(row))
+        if page and (len(page) == PAGE_ROWS or page_bytes + row_bytes > PAGE_BYTES):
+            yield page
+            page = []
+            page_bytes = 0
+        page.append(row)
+        page_bytes += row_bytes
+    if page:
+        yield page
+
+
+def _next_range(source: Transaction, below: bytes, limit: int) -> tuple[bytes, int]:
+    """Return the lowest id and the number of the next jobs that fit into one page. The last range has no jobs."""
+    low = LOWEST_ID
+    job_count = 0
+    page_bytes = 0
+    for job_id, size in source.execute(_JOB_SIZES, below=below, limit=limit):
+        page_bytes += size
+        if job_count and page_bytes > PAGE_BYTES:
+            break
+        low = job_id
+        job_count += 1
+    return low, job_count
+
+
+def _recent_days_with_jobs(source: Transaction) -> list[int]:
+    today = source.execute("select relet.now_us()")[0][0] // DAY * DAY
+    return [
+        day
+        for day in range(today - PARTITIONED_DAYS * DAY, today + DAY, DAY)
+        if source.has_rows("job", "id >= :low and id < :below", low=_first_id(day), below=_first_id(day + DAY))
+    ]
+
+
+def _first_id(at: int) -> bytes:
+    return (at // MS).to_bytes(6) + bytes(10)
+
+
+def _mismatch(table: str) -> StoreError:
+    return StoreError(
+        f"The copy of the table {table} differs from the source. The source is intact. Check whether the target has "
+        "triggers of your own on Relet's tables."
+    )

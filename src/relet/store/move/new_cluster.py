@@ -1,0 +1,82 @@
+"""Create a cluster from a SQLite store, and close that store as a move does.
+
+The whole file becomes the first replica, so the application's own tables come along. Writing `cluster.toml` is what
+opens the new store, because no node can start without it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import apsw
+
+from relet.errors import Refused
+from relet.store.cluster import config, members
+from relet.store.cluster.config import Cluster
+from relet.store.cluster.folder import NodeFolder
+from relet.store.cluster.replica import connect
+from relet.store.move.cluster import cluster_url
+from relet.store.move.protocol import close_source
+from relet.store.move.record import MoveRecord, Phase
+from relet.store.move.sqlite import SqliteDatabase
+from relet.store.sqlite.open import REPLICA_APPLICATION_ID
+
+
+def is_working_store(file: Path) -> bool:
+    """Return whether the file has been used as a store. A backup has no write-ahead log until Relet opens it."""
+    try:
+        with closing(connect(file.absolute())) as driver:
+            driver.execute("select count(*) from relet_schema_version")
+            is_replica = driver.execute("pragma application_id") == [(REPLICA_APPLICATION_ID,)]
+            return not is_replica and driver.execute("pragma journal_mode") == [("wal",)]
+    except apsw.BusyError:
+        return True
+    except apsw.Error:
+        return False  # Copying the file reports the error.
+
+
+@contextmanager
+def first_node(cluster: Cluster, file: Path | None) -> Generator[NodeFolder]:
+    """Set up the first node of a new cluster from `file`. The block must write `cluster.toml`.
+
+    A working store is closed, and is reopened after an error. A backup or a replica is not changed, so that it can be
+    restored again. After a kill, the call can be repeated. Raises Refused, UsageError or StoreError.
+    """
+    if file is None or not is_working_store(file):
+        yield members.create_first_node(cluster, file)
+        return
+    with closing(SqliteDatabase(file)) as source:
+        source.load()
+        if source.record is None:
+            source.migrate()
+        elif not _is_interrupted_init(source.record, cluster):
+            raise Refused(
+                f"{file} is part of a move, together with {source.record.other_url}, so its jobs may be out of date. "
+                "Nothing was changed. To create a cluster again, use --from with a backup or with a node's copy.db."
+            )
+        with source.read() as tx:
+            record = MoveRecord(Phase.LEAVING, cluster.config.id, tx.origin(), cluster_url(cluster))
+        close_source(source, record)
+        try:
+            folder = members.create_first_node(cluster, file, _remove_fence)
+            source.advance(record.in_phase(Phase.SWITCHED))
+            yield folder
+        finally:
+            source.advance(record.in_phase(Phase.LEFT) if _was_created(record, cluster) else None)
+
+
+def _is_interrupted_init(record: MoveRecord, cluster: Cluster) -> bool:
+    is_unfinished = record.phase in (Phase.LEAVING, Phase.SWITCHED) and not record.copy_id
+    return is_unfinished and record.other_url == cluster_url(cluster) and not _was_created(record, cluster)
+
+
+def _was_created(record: MoveRecord, cluster: Cluster) -> bool:
+    return cluster.file.exists() and config.read(cluster.file).config.id == record.move_id
+
+
+def _remove_fence(file: Path) -> None:
+    with closing(SqliteDatabase(file)) as copy:
+        copy.load()
+        copy.advance(None)

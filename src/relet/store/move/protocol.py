@@ -1,0 +1,286 @@
+"""The steps of a move, in an order that never lets both stores take work. `DESIGN.md` explains it."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import closing, contextmanager
+
+import msgspec
+from msgspec.structs import replace
+
+from relet.errors import NotFound, Refused, StoreError, UsageError
+from relet.runtime.clock import Ids
+from relet.store.move import checks
+from relet.store.move.checks import refuse
+from relet.store.move.copier import Copier, Progress, Report, clear
+from relet.store.move.database import Database, Transaction
+from relet.store.move.needed import NeededIds
+from relet.store.move.record import TARGET_PHASES, MoveRecord, Phase
+from relet.store.move.sqlite import SqliteDatabase
+from relet.store.move.tables import UNFINISHED
+from relet.store.open import is_cluster, is_postgres, require_psycopg, sqlite_file
+
+_SETTINGS = {
+    "schedule": "schedules",
+    "limit_rule": "limits",
+    "budget": "budgets",
+    "webhook": "webhooks",
+    "token": "tokens",
+}
+_SAME_STORE = "The source and the target are the same store. Nothing was changed. Give two different URLs."
+
+
+class Plan(msgspec.Struct, frozen=True):
+    """What a move will do."""
+
+    jobs: dict[str, int]
+    """The source's jobs by state."""
+    settings: dict[str, int]
+    """The number of the source's schedules, limits, budgets, webhooks and tokens."""
+    replaced: dict[str, int]
+    """What the target holds now, and will lose."""
+    application_tables: list[str]
+    """The other tables in the source's database, which stay there."""
+    obstacles: list[str]
+    """The reasons why the move cannot start yet."""
+
+
+def open_database(url: str) -> Database:
+    """Return one side of a move, without connecting yet. Raises UsageError."""
+    if is_postgres(url):
+        require_psycopg()
+        from relet.store.move.postgres import PostgresDatabase
+
+        return PostgresDatabase(url)
+    if is_cluster(url):
+        from relet.store.cluster.config import locate
+        from relet.store.move.cluster import ClusterDatabase
+
+        return ClusterDatabase(locate(url))
+    if file := sqlite_file(url):
+        return SqliteDatabase(file)
+    raise UsageError(
+        "A move needs two store URLs, and cannot use an in-memory store. Nothing was changed. Write each as "
+        "sqlite:///jobs.db, postgresql://user@host/database or cluster:///cluster.toml."
+    )
+
+
+@contextmanager
+def open_move(source_url: str, target_url: str) -> Generator[Move]:
+    """Yield the move between two stores, which may have begun earlier. Raises UsageError."""
+    with closing(open_database(source_url)) as source, closing(open_database(target_url)) as target:
+        if source.url == target.url:
+            raise UsageError(_SAME_STORE)
+        yield Move(source, target)
+
+
+def close_source(source: Database, record: MoveRecord) -> None:
+    """Fence the source, so that it never changes again. Raises Refused if it has workers."""
+
+    def finish(tx: Transaction) -> None:
+        refuse(checks.running_workers(source.url, tx))
+        tx.make_portable()
+
+    source.advance(record, finish)
+
+
+class Move:
+    """A move from one store to another. Its methods raise NotFound, Refused or StoreError."""
+
+    def __init__(self, source: Database, target: Database) -> None:
+        self.source = source
+        self.target = target
+        self._origin = ""
+
+    @property
+    def has_switched(self) -> bool:
+        """Whether the target is responsible for the jobs, so that the move cannot be rolled back."""
+        return self.source.record is not None and self.source.record.phase in (Phase.SWITCHED, Phase.LEFT)
+
+    def _load_source(self) -> None:
+        """Read the source's record. Read the target's first, so that a copy never seems abandoned when it is not."""
+        source = self.source
+        source.load()
+        if not source.version:
+            raise NotFound(f"There is no store at {source.url}. Nothing was changed. Check the first URL.")
+        if source.record and source.record.phase in TARGET_PHASES:
+            raise Refused(
+                f"Store {source.url} is the target of an unfinished move. Nothing was changed. Finish that move "
+                f"first: relet move {source.record.other_url} {source.url}"
+            )
+        if source.record:
+            self._origin = source.record.origin
+            return
+        refuse(checks.schema_too_old(source))
+        with source.read() as tx:
+            self._origin = tx.origin()
+
+    def _load(self) -> None:
+        self.target.load()
+        self._load_source()
+        record = self.source.record
+        if record is None or self._target_is_ours():
+            return
+        if record.phase is Phase.LEAVING:
+            raise Refused(
+                f"Store {self.source.url} is being moved to {record.other_url}, and this target does not hold that "
+                "copy. Nothing was changed. Repeat the original command, or undo it with --rollback."
+            )
+        if record.phase is Phase.SWITCHED or record.other_url != self.target.url or not self._target_has_store():
+            raise Refused(
+                f"Store {self.source.url} has already moved to {record.other_url}, and its jobs may have run there. "
+                "Nothing was changed. Use that store, or restore a backup of it."
+            )
+
+    def _target_is_ours(self) -> bool:
+        """Return whether the target was reserved for this source and, after the switch, has the chosen copy."""
+        record = self.target.record
+        if record is None or record.phase not in TARGET_PHASES:
+            return False
+        if self.source.record and self.has_switched:
+            return record.copy_id == self.source.record.copy_id
+        return record.origin == self._origin and record.phase is not Phase.OPEN
+
+    def _target_has_store(self) -> bool:
+        if not self.target.version or self.target.record:
+            return False
+        with self.target.read() as tx:
+            return tx.origin() == self._origin
+
+    def plan(self, *, count_history: bool = False) -> Plan:
+        """Describe the move without changing anything. Counting the finished jobs takes long in a large store."""
+        self._load()
+        obstacles = [] if self.has_switched else self._obstacles()
+        with self.source.read() as tx:
+            jobs = {state: tx.count(state) for state in ((*UNFINISHED, "finished") if count_history else UNFINISHED)}
+            settings = _count(tx, _SETTINGS)
+            application_tables = tx.application_tables()
+        replaced = {}
+        if self.target.version and self.source.record is None:
+            with self.target.read() as tx:
+                replaced = _count(tx, _SETTINGS | ({"job": "outdated jobs"} if self.target.record else {}))
+        return Plan(jobs, settings, replaced, application_tables, obstacles)
+
+    def _obstacles(self) -> list[str]:
+        source = self.source
+        target = self.target
+        found = [checks.schema_too_old(source), checks.schema_too_new(source), checks.schema_too_new(target)]
+        with source.read() as tx:
+            found.append(checks.running_workers(source.url, tx))
+        found.append(checks.target_taken(target, self._origin))
+        if target.version and target.record is None:
+            with target.read() as tx:
+                found.append(checks.target_in_use(target.url, tx))
+        return list(filter(None, found))
+
+    def run(self, report: Report, *, wait_for_history: bool = False) -> None:
+        """Start the move, or continue it. With `wait_for_history`, the switch comes after the history."""
+        self._load()
+        if not self.has_switched and not self._has_verified_copy():
+            refuse("\n".join(self._obstacles()))
+            self._close_both(report)
+        if _record_of(self.source).phase is not Phase.LEFT:
+            with closing(NeededIds()) as needed:
+                with self.source.read() as tx:
+                    needed.collect(tx)
+                    # A bulk action would overlook the finished jobs that have not arrived yet.
+                    wait_for_history |= tx.has_rows("bulk_action", "ended_at is null")
+                self._transfer(Copier(self.source, self.target, needed, report), report, wait_for_history)
+        if self._target_is_ours():
+            self.target.advance(None)
+
+    def _has_verified_copy(self) -> bool:
+        leaving = self.source.record
+        copy = self.target.record
+        return bool(leaving and copy and copy.phase is Phase.VERIFIED and copy.move_id == leaving.move_id)
+
+    def _close_both(self, report: Report) -> None:
+        """Reserve and empty the target, and only then close the source, to keep the pause short."""
+        source = self.source
+        target = self.target
+        move_id = source.record.move_id if source.record else _new_id()
+        filling = MoveRecord(Phase.FILLING, move_id, self._origin, source.url, _new_id())
+        if target.record is None:
+            target.migrate()
+            target.advance(filling, lambda tx: refuse(checks.target_in_use(target.url, tx)))
+        else:
+            target.advance(filling)
+        with source.read() as tx:
+            is_same_store = tx.record() == filling
+        if is_same_store:
+            target.advance(None)
+            raise UsageError(_SAME_STORE)
+        clear(target)
+        report(Progress("reserved"))
+        if source.record is None:
+            close_source(source, MoveRecord(Phase.LEAVING, move_id, self._origin, target.url))
+        report(Progress("closed"))
+
+    def _transfer(self, copier: Copier, report: Report, wait_for_history: bool) -> None:
+        source = self.source
+        target = self.target
+        if _record_of(target).phase is Phase.FILLING:
+            copier.copy_unfinished_work()
+            target.advance(_record_of(target).in_phase(Phase.VERIFIED))
+            report(Progress("verified"))
+        if not self.has_switched:
+            if wait_for_history:
+                copier.copy_history()
+            source.advance(replace(_record_of(source), phase=Phase.SWITCHED, copy_id=_record_of(target).copy_id))
+            report(Progress("switched"))
+        target.advance(_record_of(target).in_phase(Phase.OPEN))
+        report(Progress("opened"))
+        copier.copy_history()
+        source.advance(_record_of(source).in_phase(Phase.LEFT))
+        report(Progress("left"))
+
+    def roll_back(self, *, dry_run: bool = False) -> str:
+        """Reopen the source, and empty the target. Return the reason if the target could not be emptied.
+
+        The target stays closed and names the source, so that a program with the new URL cannot leave jobs in it.
+        """
+        target_problem = ""
+        try:
+            self.target.load()
+        except StoreError as error:
+            target_problem = str(error)
+        self._load_source()
+        if self.has_switched:
+            new_url = _record_of(self.source).other_url
+            raise Refused(
+                f"The move cannot be rolled back, because {new_url} may have taken work. Nothing was changed. Let the "
+                f"move finish, and then move back: relet move {new_url} {self.source.url}"
+            )
+        if self.source.record is None and not self._target_is_ours():
+            raise Refused(target_problem or f"No move of {self.source.url} is in progress. Nothing was changed.")
+        if dry_run:
+            return target_problem
+        if self.source.record:
+            self.source.advance(None)
+        try:
+            self._abandon_copy()
+        except (StoreError, Refused) as error:
+            target_problem = str(error)
+        return target_problem
+
+    def _abandon_copy(self) -> None:
+        if self._target_is_ours():
+            abandoned = replace(_record_of(self.target), phase=Phase.FILLING, copy_id=_new_id())
+            self.target.advance(abandoned)
+            clear(self.target)
+            self.target.advance(abandoned.in_phase(Phase.LEFT))
+
+
+def _record_of(database: Database) -> MoveRecord:
+    assert database.record is not None, "Both stores have a record once the move has begun."
+    return database.record
+
+
+def _new_id() -> str:
+    return Ids().session().hex()
+
+
+def _count(tx: Transaction, labels: dict[str, str]) -> dict[str, int]:
+    """Return the number of rows by label, for those of the tables that have rows."""
+    present = tx.table_names()
+    return {label: rows for table, label in labels.items() if table in present and (rows := tx.count(table))}

@@ -1,0 +1,86 @@
+"""`relet move` as a user sees it, and the warnings about stores that no worker reads."""
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from relet import App
+from relet.cli.exits import Exit
+from relet.errors import ReletWarning
+from tests.cli.conftest import Cli
+from tests.move.conftest import NewStore, enqueue, move_until, with_jobs
+from tests.move.office import dump, run_sql
+
+NEW = "sqlite:///new.db"
+
+
+@pytest.fixture
+def source(new_store: NewStore) -> str:
+    url = with_jobs(new_store("sqlite"))
+    run_sql(url, "create table orders (id integer primary key)")
+    return url
+
+
+def test_dry_run_shows_the_plan_and_changes_nothing(cli: Cli, source: str):
+    plan = cli("move", source, NEW, "--dry-run", "--json").json
+    assert (plan["jobs"]["ready"], plan["jobs"]["finished"], plan["application_tables"]) == (1, 1, ["orders"])
+    assert "requires confirmation" in cli("move", source, NEW, "--no-input").err
+    assert not Path("new.db").exists()
+    with_jobs(source)
+
+
+def test_move_creates_the_target_and_leaves_the_applications_tables_alone(cli: Cli, source: str):
+    target = "sqlite:///ann's relet.db"
+    moved = cli("move", source, target, "--yes")
+    assert (moved.status, "orders" in moved.out, "the new store is open" in moved.err) == (Exit.OK, True, True)
+    assert dump(target) == dump(source)
+    assert not run_sql(target, "select 1 from sqlite_master where name = 'orders' or name like 'relet%move%'")
+    run_sql(source, "insert into orders values (1)")
+    run_sql(source, "alter table orders rename to purchases")
+    assert "ann's relet.db replaces it" in cli("status", "--url", source).err
+
+
+def test_rollback_reopens_the_source_unless_it_is_a_dry_run(cli: Cli, source: str):
+    move_until("copying", source, NEW)
+    assert cli("move", source, NEW, "--rollback", "--dry-run").status == Exit.OK
+    assert cli("jobs", "ls", "--url", source).status == Exit.UNREACHABLE
+    assert cli("move", source, NEW, "--rollback").status == Exit.OK
+    assert cli("jobs", "ls", "--url", source).status == Exit.OK
+
+
+def test_wrong_stores_are_refused_before_anything_is_closed(cli: Cli, source: str, new_store: NewStore):
+    used, newer, older = with_jobs(new_store("sqlite")), new_store("sqlite"), new_store("sqlite")
+    run_sql(newer, "insert into relet.schema_version values (9999, 9, 0)")
+    run_sql(older, "delete from relet.schema_version where version > 21")
+    for arguments, cause in (
+        ((source, source), "same store"),
+        ((source, "new.db"), "sqlite:///jobs.db"),
+        ((source, "sqlite:///:memory:"), "in-memory"),
+        ((source, "sqlite:///missing/new.db"), "does not exist"),
+        (("sqlite:///missing.db", NEW), "no store"),
+        ((source, used), "already has jobs"),
+        ((newer, NEW), "newer Relet"),
+        ((older, NEW), "relet migrate"),
+        ((source, NEW, "--rollback"), "No move"),
+    ):
+        refused = cli("move", *arguments, "--yes")
+        assert (refused.status != Exit.OK, cause in refused.err) == (True, True), refused.err
+    with_jobs(source)
+    with_jobs(used)
+
+
+@pytest.mark.slow
+def test_secrets_of_the_url_are_neither_printed_nor_stored(cli: Cli, source: str, new_store: NewStore):
+    url = new_store("postgres")
+    moved = cli("move", source, f"{url}{'&' if '?' in url else '?'}sslpassword=hunter2", "--yes")
+    stored = run_sql(source, "select sql from sqlite_master union all select record from relet.store_move")
+    assert moved.status == Exit.OK
+    assert "hunter2" not in f"{moved}{stored}"
+
+
+@pytest.mark.parametrize("content", ["", "[relet-cluster]"])
+def test_creating_a_local_store_beside_a_cluster_file_warns(tmp_path: Path, content: str):
+    (tmp_path / "cluster.toml").write_text(content)
+    with closing(App(f"sqlite:///{tmp_path}/jobs.db")) as app, pytest.warns(ReletWarning, match="sets up a cluster"):
+        enqueue(app)

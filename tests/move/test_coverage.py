@@ -1,0 +1,54 @@
+"""These tests fail when the schema gains state that `relet move` would not carry over. See `store/move/DESIGN.md`."""
+
+from contextlib import closing
+
+from relet.store.db.tables import table_names
+from relet.store.move.postgres import DERIVED_SEQUENCES, SUSPENDED_TRIGGERS
+from relet.store.move.protocol import open_database
+from relet.store.move.tables import COPIED, COUNTERS, NOT_COPIED, OWNER_COLUMNS
+from tests.move.conftest import NewStore
+from tests.move.office import CACHED_COLUMNS, run_sql
+
+COMPATIBLE_TYPES = {
+    "BLOB": {"uuid"},
+    "TEXT": {"text"},
+    "ANY": {"text"},
+    "INTEGER": {"smallint", "integer", "bigint"},
+    "REAL": {"double precision"},
+}
+
+
+def test_every_table_is_listed_once_in_store_move_tables():
+    default_partitions = {"job_other", "finished_other"}
+    ours = (table_names("sqlite") | table_names("postgres")) - default_partitions
+    assert sorted([*COPIED, *NOT_COPIED]) == sorted(ours)
+
+
+def test_every_column_has_a_counterpart_and_every_table_a_key(new_store: NewStore, migrated_pg_url: str):
+    with (
+        closing(open_database(new_store("sqlite"))) as file,
+        closing(open_database(migrated_pg_url)) as server,
+        file.read() as file_tx,
+        server.read() as server_tx,
+    ):
+        for table in COPIED:
+            sqlite, postgres = file_tx.layout(table), server_tx.layout(table)
+            assert {(table, name) for name in sqlite.types.keys() ^ postgres.types.keys()} <= CACHED_COLUMNS
+            assert all(postgres.types[name] in COMPATIBLE_TYPES[kind] for name, kind in sqlite.types.items()), table
+            assert postgres.key, table
+            assert sqlite.key[0] == OWNER_COLUMNS.get(table, sqlite.key[0])
+
+
+def test_every_sequence_and_counter_is_set(new_store: NewStore, migrated_pg_url: str):
+    sequences = run_sql(migrated_pg_url, "select sequencename from pg_sequences where schemaname = 'relet'")
+    assert {name for (name,) in sequences} == {*DERIVED_SEQUENCES, *(f"{name}_seq" for name in COUNTERS)}
+    assert {name for (name,) in run_sql(new_store("sqlite"), "select name from relet.counter")} == set(COUNTERS)
+
+
+def test_every_insert_trigger_is_suspended_or_leaves_copied_rows_alone(new_store: NewStore, migrated_pg_url: str):
+    harmless = {"ready_ring", "limit_changed", "tell", "tell_new", "order_arrived"}
+    triggers = run_sql(migrated_pg_url, "select tgname from pg_trigger where tgtype & 4 <> 0")
+    assert {name for (name,) in triggers} - harmless == set(SUSPENDED_TRIGGERS.values())
+    on_insert = "select name from sqlite_master where type = 'trigger' and sql like '% insert on %'"
+    harmless = {"relet_share_begins", "relet_ready_numbered", "relet_event_numbered"}
+    assert {name for (name,) in run_sql(new_store("sqlite"), on_insert)} <= harmless

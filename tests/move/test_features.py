@@ -1,0 +1,113 @@
+"""Every feature goes on in the new store where it was."""
+
+from contextlib import closing
+
+import pytest
+
+from relet import App
+from relet.errors import NotFound
+from relet.runtime.clock import DAY, MS, SystemClock
+from relet.store.move.copier import PAGE_BYTES, Progress
+from relet.store.move.protocol import open_move
+from tests.cli.conftest import Cli
+from tests.move.conftest import NewStore, enqueue, move, move_until
+from tests.move.office import Office, dump, run_sql
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+def add_finished_job(url: str, job_id: bytes, args: str = "{}") -> None:
+    job = "insert into relet.job (id, task, queue, priority, args, created_at) values (:id, 'old', 'default', 0, :args, 1)"
+    run_sql(url, job, id=job_id, args=args)
+    finished = (
+        "insert into relet.finished (job_id, outcome, epoch, attempt, finished_at) values (:id, 'succeeded', 1, 0, 1)"
+    )
+    run_sql(url, finished, id=job_id)
+
+
+def test_expected_runs_are_those_without_a_move(office: Office, new_store: NewStore):
+    url = new_store("sqlite")
+    office.begin(url)
+    office.finish(url)
+
+
+@pytest.mark.parametrize("engines", [("sqlite", "postgres"), ("postgres", "sqlite")], ids="-".join)
+def test_unfinished_work_runs_before_the_history_arrives(office: Office, new_store: NewStore, engines: tuple[str, str]):
+    source, target = map(new_store, engines)
+    office.begin(source)
+    move_until("opened", source, target)
+    office.finish(target)
+    with office.app(target) as app:
+        with pytest.raises(NotFound):
+            app.job(office.ids["history"]).result("1s")
+        move(source, target)
+        assert app.job(office.ids["history"]).result("1s") == 0
+    assert dump(target)["outbox"] == [], "the history must not cause webhook events"
+
+
+def test_ready_jobs_with_equal_positions_keep_their_order_in_sqlite(new_store: NewStore):
+    source, target = new_store("postgres"), new_store("sqlite")
+    with closing(App(source)) as app:
+        ids = [enqueue(app).id.bytes for _ in range(4)]
+    for job_id, position in zip(ids, (7, 7, 8, 20), strict=True):
+        run_sql(source, "update relet.ready set seq = :position where job_id = :id", position=position, id=job_id)
+    move(source, target)
+    assert run_sql(target, "select job_id, seq from relet.ready order by seq") == list(
+        zip(ids, (7, 8, 9, 20), strict=True)
+    )
+
+
+def test_inbox_rows_with_blobs_and_invalid_text_reach_postgres(new_store: NewStore):
+    source, target = new_store("sqlite"), new_store("postgres")
+    for args in (b'{"a": 1}', b'"\xff\0"', 7):
+        run_sql(source, "insert into relet.inbox (task, args) values ('mail', :args)", args=args)
+    move(source, target)
+    run_sql(target, "insert into relet.inbox (task, args) values ('mail', 'new')")
+    stored = [args for (args,) in run_sql(target, "select args from relet.inbox order by id")]
+    assert stored == ['{"a": 1}', r'"\xff\x00"', "7", "new"]
+
+
+def test_recent_history_gets_partitions_in_a_named_schema(new_store: NewStore, pg_url: str):
+    source = new_store("sqlite")
+    target = f"{pg_url}{'&' if '?' in pg_url else '?'}schema=shop"
+    recent, ancient = (((SystemClock().now() - days * DAY) // MS).to_bytes(6) + bytes(10) for days in (5, 400))
+    add_finished_job(source, recent)
+    add_finished_job(source, ancient)
+    move(source, target)
+    assert dump(target) == dump(source)
+    assert run_sql(target, "select id from relet.job_other") == [(ancient,)]
+
+
+def test_history_is_paged_by_bytes_and_resumes_behind_the_last_page(new_store: NewStore):
+    source, target = new_store("sqlite"), new_store("sqlite")
+    for number in range(1, 6):
+        add_finished_job(source, number.to_bytes(16), "x" * (PAGE_BYTES * 2 // 5))
+    move_until("history", source, target)
+    assert run_sql(target, "select id from relet.job order by id") == [((4).to_bytes(16),), ((5).to_bytes(16),)]
+    reports: list[Progress] = []
+    with open_move(source, target) as resumed:
+        resumed.run(reports.append)
+    assert {report.done for report in reports if report.stage == "history"} == {4, 5}
+    assert dump(target) == dump(source)
+
+
+def test_job_of_a_dead_worker_is_recovered_in_the_target(new_store: NewStore, cli: Cli):
+    source, target = new_store("sqlite"), new_store("postgres")
+    with closing(App(source)) as app:
+        job_id = enqueue(app).id
+        app.task(name="other")(lambda: None)
+        with app.worker(queues=["other"]):
+            until(lambda: run_sql(source, "select 1 from relet.session"))
+    run_sql(source, "update relet.session set ended_at = null, lease_until = 0")
+    run_sql(
+        source,
+        """insert into relet.running
+               (job_id, session_id, epoch, queue, rank, flags, attempt, crashes, suspicions, releases, claimed_at)
+           select job_id, s.id, 1, queue, rank, 0, 0, 0, 0, 0, ready_at from relet.ready, relet.session s""",
+    )
+    run_sql(source, "delete from relet.ready")
+    move(source, target)
+    assert "1 job returned" in cli("recover", "--url", target).err
+    with closing(App(target)) as app:
+        assert app.job(job_id).state == "ready"

@@ -1,0 +1,204 @@
+"""At most one store takes work, wherever a move is interrupted, and whatever else happens meanwhile."""
+
+import sqlite3
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from relet import App
+from relet.errors import Refused, StoreError, StoreMoved, UsageError
+from relet.store.move.copier import Progress
+from relet.store.move.protocol import open_move
+from relet.store.open import open_store, store_location
+from tests.move.conftest import POSTGRES, NewStore, move, move_until, with_jobs
+from tests.move.office import dump, run_sql
+from tests.support.waiting import until
+
+BEFORE_SWITCH = ("reserved", "closed", "copying", "verifying", "verified")
+AFTER_SWITCH = ("switched", "opened", "history", "left")
+
+
+def is_open(url: str) -> bool:
+    try:
+        open_store(url).close()
+    except StoreMoved:
+        with pytest.raises(StoreMoved):
+            run_sql(url, "insert into relet.inbox (task) values ('mail')")
+        return False
+    run_sql(url, "update relet.origin set name = name")
+    return True
+
+
+def roll_back(source: str, target: str) -> str:
+    with open_move(source, target) as opened:
+        return opened.roll_back()
+
+
+@pytest.fixture
+def source(new_store: NewStore) -> str:
+    return with_jobs(new_store("sqlite"))
+
+
+@pytest.fixture
+def target(new_store: NewStore) -> str:
+    return new_store("sqlite")
+
+
+@pytest.mark.parametrize("engine", ["sqlite", POSTGRES])
+def test_move_continues_after_an_interruption_at_each_stage(new_store: NewStore, engine: str):
+    source, target = with_jobs(new_store(engine)), new_store(engine)
+    before = dump(source)
+    for stage in (*BEFORE_SWITCH, *AFTER_SWITCH):
+        move_until(stage, source, target)
+        assert (is_open(source), is_open(target)) == (stage == "reserved", stage in AFTER_SWITCH[1:]), stage
+        if stage in AFTER_SWITCH:
+            with pytest.raises(Refused, match="cannot be rolled back"):
+                roll_back(source, target)
+    move(source, target)
+    move(source, target)
+    assert dump(target) == before
+
+
+@pytest.mark.parametrize("engine", ["sqlite", POSTGRES])
+def test_rollback_reopens_the_source_at_each_stage_before_the_switch(new_store: NewStore, engine: str):
+    source, target = with_jobs(new_store(engine)), new_store(engine)
+    for stage in ("reserved", "copying", "verified"):
+        move_until(stage, source, target)
+        assert roll_back(source, target) == ""
+        assert not is_open(target)
+        assert not any(dump(target).values())
+        before = dump(with_jobs(source))
+    move(source, target)
+    assert dump(target) == before
+
+
+def test_rollback_needs_no_target_and_its_outdated_copy_is_never_opened(source: str, target: str, tmp_path: Path):
+    move_until("verified", source, target)
+    assert roll_back(source, f"postgresql:///gone?host={tmp_path}")
+    before = dump(with_jobs(source))
+    move(source, target)
+    assert dump(target) == before
+
+
+def test_waiting_for_history_keeps_the_target_closed_and_the_rollback_possible(source: str, target: str):
+    move_until("history", source, target, wait_for_history=True)
+    assert not is_open(target)
+    roll_back(source, target)
+    move_until("opened", source, target, wait_for_history=True)
+    assert dump(target) == dump(source)
+
+
+@pytest.mark.parametrize("stage", ["copying", "verified"])
+@pytest.mark.parametrize("other", [move, roll_back])
+def test_move_stops_when_another_command_overtakes_it(
+    source: str, target: str, stage: str, other: Callable[..., object]
+):
+    before = dump(source)
+
+    def overtake(progress: Progress) -> None:
+        if progress.stage == stage:
+            other(source, target)
+
+    with open_move(source, target) as first, pytest.raises(Refused, match="Another relet move"):
+        first.run(overtake)
+    assert (is_open(source), is_open(target)) == (other is roll_back, other is move)
+    assert dump(target if other is move else source) == before
+
+
+def test_store_cannot_move_to_two_targets(source: str, target: str, new_store: NewStore):
+    second = new_store("sqlite")
+    for stage in ("closed", "switched", "left"):
+        move_until(stage, source, target)
+        with pytest.raises(Refused, match=f"moved to {target}"):
+            move(source, second)
+
+
+def test_target_of_an_unfinished_move_joins_no_other_move(source: str, target: str, new_store: NewStore):
+    other = new_store("sqlite")
+    for stage in ("switched", "opened"):
+        move_until(stage, source, target)
+        for pair in ((other, target), (target, other), (other, source), (target, source)):
+            with pytest.raises(Refused):
+                move(*pair)
+
+
+def test_moving_back_replaces_the_outdated_jobs(source: str, target: str):
+    move(source, target)
+    with closing(App(target)) as app:
+        app.job(next(iter(app.jobs.list(state="ready"))).id).cancel()
+    move(target, source)
+    assert (is_open(source), is_open(target)) == (True, False)
+    assert dump(source) == dump(target)
+
+
+@pytest.mark.parametrize(("table", "is_switched"), [("ready", False), ("finished", True)])
+def test_copy_that_differs_is_detected(source: str, target: str, table: str, is_switched: bool):
+    run_sql(target, f"create trigger spoil after insert on relet.{table} begin update relet.{table} set epoch = 9; end")
+    with pytest.raises(StoreError, match=f"table {table} differs"):
+        move(source, target)
+    assert is_open(target) is is_switched
+    run_sql(target, "drop trigger spoil")
+    move(source, target)
+    assert dump(target) == dump(source)
+
+
+def test_worker_that_starts_after_the_checks_stops_the_move(source: str, target: str):
+    with closing(App(source)) as app, ExitStack() as workers, open_move(source, target) as opened:
+        app.task(name="other")(lambda: None)
+
+        def start_worker(_: Progress) -> None:
+            workers.enter_context(app.worker(queues=["other"]))
+            until(lambda: run_sql(source, "select 1 from relet.session"))
+
+        with pytest.raises(Refused, match="Workers are running"):
+            opened.run(start_worker)
+        assert is_open(source)
+
+
+@pytest.mark.parametrize("engine", ["sqlite", POSTGRES])
+def test_connected_producer_is_refused_with_the_new_url(new_store: NewStore, target: str, engine: str):
+    source = new_store(engine)
+    own = sqlite3.connect(store_location(source)) if engine == "sqlite" else psycopg.connect(source)
+    with closing(own), closing(App(source)) as app:
+        mail = app.task(name="mail")(lambda: None)
+        job = mail.options(unique="once").enqueue()
+        move(source, target)
+        if engine == "sqlite":
+            own.execute("begin")
+        for call in (
+            mail.enqueue,
+            mail.options(unique="once").enqueue,
+            job.cancel,
+            lambda: app.emit("paid"),
+            mail.options(tx=own).enqueue,
+        ):
+            with pytest.raises(StoreMoved, match=target):
+                call()
+
+
+@pytest.mark.slow
+def test_move_waits_for_a_producers_open_transaction(new_store: NewStore, target: str):
+    source = new_store("postgres")
+    waiting = (
+        "select 1 from pg_locks join pg_database on oid = database where not granted and datname = current_database()"
+    )
+    with closing(App(source)) as app, ThreadPoolExecutor() as threads:
+        mail = app.task(name="mail")(lambda: None)
+        with psycopg.connect(source) as own:
+            mail.options(tx=own).enqueue()
+            moving = threads.submit(move, source, target)
+            until(lambda: own.execute(waiting).fetchall())
+        moving.result()
+    assert len(dump(target)["ready"]) == 1
+
+
+@pytest.mark.slow
+def test_two_urls_of_one_store_are_refused(new_store: NewStore):
+    url = new_store("postgres")
+    with pytest.raises(UsageError, match="same store"):
+        move(url, f"{url}{'&' if '?' in url else '?'}application_name=other")
+    assert is_open(url)

@@ -1,0 +1,65 @@
+"""The fence stops the producers and workers of released versions, which know nothing about moves."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.move.conftest import NewStore, move
+from tests.move.office import dump
+from tests.support.waiting import until
+from tests.upgrade.sources import sources_of
+
+pytestmark = pytest.mark.system  # The releases come from git.
+
+PROGRAM = """
+import relet
+
+app = relet.App()
+
+@app.task(name="mail")
+def mail() -> None: ...
+
+if __name__ == "__main__":
+    mail.options(unique="once").enqueue()
+    print(relet.__file__, flush=True)
+    input()
+    for call in (mail.enqueue, mail.options(unique="once").enqueue, app.queues["default"].pause):
+        try:
+            print("accepted", call())
+        except relet.errors.StoreError as error:
+            print(error)
+        app.close()
+"""
+
+
+@pytest.fixture(scope="module", params=["f7ab320", "2ea93a75"])
+def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    found = sources_of(request.param, tmp_path_factory.mktemp("release"))
+    return found or pytest.skip("this clone has no history down to that release: git fetch --unshallow")
+
+
+@pytest.mark.parametrize("engine", ["sqlite", "postgres"])
+def test_released_code_is_refused_with_the_new_url(release: Path, engine: str, new_store: NewStore, tmp_path: Path):
+    source, target = new_store(engine), new_store("sqlite")
+    (tmp_path / "shop.py").write_text(PROGRAM)
+    env = {**os.environ, "PYTHONPATH": str(release), "RELET_URL": source, "RELET_LOCK_DIR": str(tmp_path / "locks")}
+    with subprocess.Popen(
+        [sys.executable, "shop.py"], cwd=tmp_path, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as producer:
+        assert producer.stdout is not None
+        assert producer.stdout.readline().startswith(str(release))
+        move(source, target)
+        answers = producer.communicate("\n")[0].splitlines()
+    assert [f"{target} replaces it" in answer for answer in answers] == [True] * 3, answers
+
+    log = tmp_path / "worker.log"
+    command = [sys.executable, "-m", "relet", "worker", "-A", "shop:app"]
+    with log.open("w") as output, subprocess.Popen(command, cwd=tmp_path, env=env, stderr=output) as worker:
+        try:
+            until(lambda: target in log.read_text())
+        finally:
+            worker.kill()
+    assert dump(source) == dump(target)
