@@ -45,6 +45,10 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "store.mismatch": (logging.ERROR, "cannot use the store: {error}"),
     "store.refused": (logging.WARNING, "the store refused a request: {error}"),
     "worker.defect": (logging.ERROR, "internal error in Relet; the worker continues, please report it: {error}"),
+    "worker.not_preloaded": (
+        logging.INFO,
+        "each job with a cpu limit imports {task_module} again, which is slower, because that import {reason}",
+    ),
     "queue.full": (
         logging.ERROR,
         "queue {queue} is closed because {most} jobs are waiting; new jobs are refused until the backlog shrinks",

@@ -188,10 +188,7 @@ def has_children() -> bool:
 
 
 def _children(pid: int) -> set[int]:
-    """Return the pids of a process's children.
-
-    This duplicates `guard.children`, which cannot be imported because the guard imports this module.
-    """
+    """Return the pids of a process's children."""
     pids: set[int] = set()
     with suppress(OSError):
         for thread in Path(f"/proc/{pid}/task").iterdir():

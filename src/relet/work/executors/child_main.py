@@ -78,7 +78,7 @@ class ChildJobServer:
     It also gives each run its clock, lease status and transactions (the `RunHost` protocol).
     """
 
-    def __init__(self, worker_socket: socket, main: MainModule) -> None:
+    def __init__(self, worker_socket: socket, main: MainModule, relay: RelayHandler) -> None:
         self.worker = ""
         self._socket = worker_socket
         self._main = main
@@ -101,7 +101,8 @@ class ChildJobServer:
         self._effect_connections = EffectConnections(lambda: open_store(self._url, folder=folder, keys=self._keys))
         self._libraries = RunLibraries()
         self._lifespans: Lifespans | None = None
-        self._relay = RelayHandler(self._send)
+        self._relay = relay
+        relay.send = self._send
         self._progress: JobProgress | None = None
         self._progress_at = FAR_PAST
 
@@ -355,4 +356,4 @@ def serve_jobs(fd: int, main_module: str, main_file: str) -> None:
     """
     print_at_once()
     with socket(fileno=fd) as worker_socket:
-        ChildJobServer(worker_socket, MainModule(main_module, main_file)).serve()
+        ChildJobServer(worker_socket, MainModule(main_module, main_file), RelayHandler()).serve()

@@ -8,7 +8,7 @@ import json
 import select
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from socket import SHUT_WR, socket, socketpair
@@ -46,9 +46,10 @@ class ChildProcess:
     """One child process as the worker sees it: its sockets, its current run and its deadlines."""
 
     def __init__(
-        self, process: subprocess.Popen[bytes], child_socket: socket, guard_socket: socket, bounds: ChildBounds
+        self, process: subprocess.Popen[bytes] | None, child_socket: socket, guard_socket: socket, bounds: ChildBounds
     ) -> None:
         self.process = process
+        """The guard process, or None if a fork server has started it and will reap it."""
         self.child_socket = child_socket
         self.guard_socket = guard_socket
         self.bounds = bounds
@@ -62,6 +63,7 @@ class ChildProcess:
         self.kill_reason = ""
         """The reason why the worker killed the child, if the run itself did not cause that."""
         self.killed = False
+        self.closed = False
         self.socket_closed = False
         self._frames = FrameDecoder()
         self._unsent = bytearray()
@@ -140,45 +142,56 @@ class ChildProcess:
         self._flush()
 
     def close(self) -> None:
-        """After the child has exited, close both sockets and reap the guard process that supervised it."""
+        """Close both sockets and reap the guard process, which first kills the child if that is still running."""
+        self.closed = True
         self.child_socket.close()
         self.guard_socket.close()
-        with suppress(subprocess.TimeoutExpired):
-            self.process.wait(1)
+        if self.process is not None:
+            with suppress(subprocess.TimeoutExpired):
+                self.process.wait(1)
 
 
-def spawn(bounds: ChildBounds, folder: Path | None) -> ChildProcess:
-    """Start a child process under a supervising guard process, in `folder` if that still exists.
+def spawn(bounds: ChildBounds, folder: Path | None, entry: str = "") -> ChildProcess:
+    """Start a new interpreter under a supervising guard process, in `folder` if that still exists.
 
-    Raises OSError if the process cannot be started.
+    The child runs jobs, unless `entry` names another function. Raises OSError if the process cannot be started.
     """
-    child_socket, child_end = socketpair()
-    guard_socket, guard_end = socketpair()
-    fds = (child_end.fileno(), guard_end.fileno())
-    try:
-        process = subprocess.Popen(
+
+    def start_guard(fds: tuple[int, int]) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(
             [sys.executable, "-P", str(GUARD), *map(str, fds)],
             pass_fds=fds,
             stdin=subprocess.DEVNULL,
             cwd=folder if folder is not None and folder.is_dir() else None,
             start_new_session=True,
         )
-    except OSError:
-        child_socket.close()
-        guard_socket.close()
-        raise
-    finally:
-        child_end.close()
-        guard_end.close()
-    child = ChildProcess(process, child_socket, guard_socket, bounds)
-    child.send_raw(_hello())
+
+    child = connect(bounds, start_guard)
+    child.send_raw(_hello(entry))
     return child
 
 
-def _hello() -> bytes:
+def connect(
+    bounds: ChildBounds, start_guard: Callable[[tuple[int, int]], subprocess.Popen[bytes] | None]
+) -> ChildProcess:
+    """Create the sockets to a new child and its guard, and pass their far ends to `start_guard`. Raises OSError."""
+    child_socket, child_end = socketpair()
+    guard_socket, guard_end = socketpair()
+    with child_end, guard_end:
+        try:
+            process = start_guard((child_end.fileno(), guard_end.fileno()))
+        except OSError:
+            child_socket.close()
+            guard_socket.close()
+            raise
+    return ChildProcess(process, child_socket, guard_socket, bounds)
+
+
+def _hello(entry: str) -> bytes:
     """Return the first message to a child: the import path, arguments and main module that it needs before importing
     anything.
     """
     main = current_main_module()
-    body = json.dumps({"path": sys.path, "argv": sys.argv, "main_module": main.module, "main_file": main.file}).encode()
+    hello = {"path": sys.path, "argv": sys.argv, "main_module": main.module, "main_file": main.file, "entry": entry}
+    body = json.dumps(hello).encode()
     return len(body).to_bytes(4, "big") + body

@@ -135,6 +135,23 @@ to_child: msgspec.json.Decoder[ToChild] = msgspec.json.Decoder(ToChild)
 from_child: msgspec.json.Decoder[FromChild] = msgspec.json.Decoder(FromChild)
 
 
+class Preload(msgspec.Struct):
+    """Worker to fork server: import this task. If `module` is empty, import only Relet."""
+
+    module: str
+    qualname: str
+    task: str
+    url: str
+    log_level: int
+
+
+class Preloaded(msgspec.Struct):
+    """Fork server to worker: the import has finished."""
+
+    hazard: str
+    """The reason why the module is not safe to fork, or "" if the server is ready."""
+
+
 def update_message(note: JobUpdate) -> UpdateMessage:
     """Wrap a job update in a message to the worker."""
     match note:

@@ -1,6 +1,6 @@
 """The guard: a small supervising process between a worker and one child process.
 
-It runs as a script and imports nothing from Relet. It forks the child before the application is imported, and waits.
+It runs as a script that imports nothing from Relet, or as a fork of a fork server. It forks the child, and waits.
 When the worker dies or requests it, the guard kills the child and all its descendants. That includes processes that
 left the child's process group, because the guard adopts orphans (as a subreaper on Linux). When the child exits, the
 guard kills any remaining descendants and reports the exit status.
@@ -20,11 +20,14 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from pkgutil import resolve_name
 
 PR_SET_PDEATHSIG = 1
 PR_SET_CHILD_SUBREAPER = 36
 TERM = b"T"
 KILL = b"K"
+RUN_JOBS = "relet.work.executors.child_main:serve_jobs"
+"""The default entry point of a child."""
 ROUNDS = 20
 POLL_MS = 50
 TRACKER_WAIT_MS = 1000
@@ -32,8 +35,8 @@ TRACKER_WAIT_MS = 1000
 CAN_WAIT = hasattr(os, "pidfd_open") and hasattr(os, "waitid")
 
 
-def main(child_fd: int, guard_fd: int) -> None:
-    """Fork the child and supervise it. This function always exits the process instead of returning."""
+def main(child_fd: int, guard_fd: int, run_child: Callable[[int], None]) -> None:
+    """Fork a child that calls `run_child`, and supervise it. This function exits the process instead of returning."""
     prctl(PR_SET_CHILD_SUBREAPER, 1)
     guard = os.getpid()
     child = os.fork()
@@ -45,7 +48,7 @@ def main(child_fd: int, guard_fd: int) -> None:
         prctl(PR_SET_CHILD_SUBREAPER, 1)
         prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() == guard:
-            serve(child_fd)
+            run_child(child_fd)
         sys.exit()
     os.close(child_fd)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
@@ -56,14 +59,16 @@ def main(child_fd: int, guard_fd: int) -> None:
 
 
 def serve(child_fd: int) -> None:
-    """In the child process, adopt the worker's import path and then run jobs."""
-    size = int.from_bytes(read_exactly(child_fd, 4), "big")
-    hello = json.loads(read_exactly(child_fd, size))
+    """In the child process, adopt the worker's import path and call the entry point that the worker names."""
+    hello = json.loads(read_frame(child_fd))
     sys.path[:] = hello["path"]
     sys.argv[:] = hello["argv"]
-    from relet.work.executors.child_main import serve_jobs
+    resolve_name(hello.get("entry") or RUN_JOBS)(child_fd, hello["main_module"], hello["main_file"])
 
-    serve_jobs(child_fd, hello["main_module"], hello["main_file"])
+
+def read_frame(fd: int) -> bytes:
+    """Read one length-prefixed message, and no byte beyond it."""
+    return read_exactly(fd, int.from_bytes(read_exactly(fd, 4), "big"))
 
 
 def read_exactly(fd: int, count: int) -> bytes:
@@ -213,4 +218,4 @@ def prctl(option: int, value: int) -> None:
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), int(sys.argv[2]))
+    main(int(sys.argv[1]), int(sys.argv[2]), serve)

@@ -23,9 +23,10 @@ class RelayHandler(logging.Handler):
     It is not installed if the task's module has set up a root handler of its own.
     """
 
-    def __init__(self, send: Callable[[Logged], None]) -> None:
+    def __init__(self) -> None:
         super().__init__()
-        self._send = send
+        self.send: Callable[[Logged], None] = lambda _line: None
+        """Sends a record to the worker. Records are dropped until the child has set this."""
         self._fallback: logging.Handler | None = None
 
     def attach(self, level: int) -> None:
@@ -50,7 +51,7 @@ class RelayHandler(logging.Handler):
 
     def _send_quietly(self, line: Logged) -> None:
         with suppress(Exception):
-            self._send(line)
+            self.send(line)
 
 
 def _to_message(record: logging.LogRecord) -> Logged:

@@ -31,12 +31,14 @@ from relet.work.executors.child_protocol import (
     Leave,
     Logged,
     Pass,
+    Preload,
     Progressed,
     Receipt,
     UpdateMessage,
     Waits,
     from_child,
 )
+from relet.work.executors.fork_servers import ForkServers
 from relet.work.executors.log_relay import relay
 from relet.work.runs.run import Run
 from relet.work.system.fork_safety import at_fork, redirect_to_null
@@ -82,6 +84,7 @@ class ProcessPool:
         self._closing = False
         self._folder = working_folder()
         """The directory in which the program was started. A task may have changed the working directory since."""
+        self._fork_servers = ForkServers(self._folder, clock, emit)
         at_fork(in_child=self._after_fork)
 
     def _after_fork(self) -> None:
@@ -89,7 +92,7 @@ class ProcessPool:
 
         A child is killed when the worker's end of its socket closes. A copy left open in the fork would prevent that.
         """
-        redirect_to_null(self._processes)
+        redirect_to_null([*self._processes, *self._fork_servers.descriptors()])
 
     # ── from any thread ───────────────────────────────────────────────────────────────────────────────────────────
     def start(self, runs: Sequence[Run]) -> None:
@@ -152,6 +155,7 @@ class ProcessPool:
                 self._step(wake)
             except Exception as error:  # noqa: BLE001  an error with one child must not affect the others
                 self._emit("worker.defect", error=describe(error), stack=stack_of(error))
+        self._fork_servers.close()
         self._wake = None
         wake.close()
 
@@ -160,7 +164,7 @@ class ProcessPool:
         poll.register(wake.fileno(), select.POLLIN)
         for fd, child in self._processes.items():
             poll.register(fd, child.events(fd))
-        ready = [] if self._posted else poll.poll(1000 if self._processes else None)
+        ready = [] if self._posted else poll.poll(1000 if self._processes or self._fork_servers else None)
         wake.clear()
         while self._posted:
             self._posted.popleft()()
@@ -168,6 +172,7 @@ class ProcessPool:
             if (child := self._processes.get(fd)) is not None:
                 self._read_from(child, fd)
         self._check_deadlines(self._clock.steady())
+        self._fork_servers.maintain()
 
     def _read_from(self, child: ChildProcess, fd: int) -> None:
         if fd == child.guard_socket.fileno():
@@ -215,10 +220,9 @@ class ProcessPool:
             self._runner.end(run, outcome or _not_importable(run))
             return
         try:
-            child = self._child_for(run)
+            child = self._child_for(run, location)
         except OSError as error:
-            message = f"its process could not be started: {describe(error)}"
-            self._runner.end(run, Outcome(Ended.SNOOZE, error=message, delay_us=SPAWN_RETRY_US, started=False))
+            self._runner.end(run, _not_started(describe(error)))
             return
         child.run = run
         run.handle = child
@@ -234,7 +238,7 @@ class ProcessPool:
         run.on_graceful_stop = lambda: self._post(lambda: self._send_graceful_stop(run))
         self._send_graceful_stop(run)
 
-    def _child_for(self, run: Run) -> ChildProcess:
+    def _child_for(self, run: Run, location: tuple[str, str]) -> ChildProcess:
         """Return an idle child process with the resource limits that this run needs, or start a new one.
 
         A job that is suspected of crashing workers always gets a process to itself.
@@ -246,7 +250,11 @@ class ProcessPool:
             if child.idle_since is not None and child.bounds == bounds and bounds.reusable:
                 child.idle_since = None
                 return child
-        child = spawn(bounds, self._folder)
+        forked = None
+        if bounds.cpu_us is not None:
+            preload = Preload(*location, run.claim.task, self._url, root_logger.getEffectiveLevel())
+            forked = self._fork_servers.fork(preload, bounds)
+        child = forked or spawn(bounds, self._folder)
         self._processes[child.child_socket.fileno()] = self._processes[child.guard_socket.fileno()] = child
         return child
 
@@ -305,6 +313,8 @@ class ProcessPool:
             self._runner.end(run, Outcome(run.stop.ended, error=run.stop.reason))
         elif child.timed_out:
             self._runner.end(run, Outcome(Ended.FAILURE, error=child.kill_reason))
+        elif child.process is None and status is None and not run.begun:
+            self._runner.end(run, _not_started("the fork failed"))
         else:
             ended = Ended.CRASH if child.bounds.solo else Ended.CHILD_DIED
             self._runner.end(run, Outcome(ended, error=child.kill_reason or cause_of_death(status)))
@@ -333,6 +343,11 @@ def cause_of_death(status: int | None) -> str:
         name = "unknown"
     hint = {9: "; out of memory?", 24: "; out of CPU time"}.get(-status, "")
     return f"its process was killed by signal {-status} ({name}{hint})"
+
+
+def _not_started(reason: str) -> Outcome:
+    error = f"its process could not be started: {reason}"
+    return Outcome(Ended.SNOOZE, error=error, delay_us=SPAWN_RETRY_US, started=False)
 
 
 def _not_importable(run: Run) -> Outcome:

@@ -1,0 +1,115 @@
+"""The main loop of a fork server: a process that imports a task's module once, and then forks a child for each job.
+
+The server runs no job and has no threads. Each request from the worker carries the two sockets of a new child. The
+server forks a guard for them, and the guard forks the child, exactly as it does in a new interpreter.
+"""
+
+from __future__ import annotations
+
+import atexit
+import gc
+import os
+import signal
+import threading
+from contextlib import suppress
+from functools import partial
+from io import IOBase
+from socket import recv_fds, socket
+from typing import Any, NoReturn, cast
+
+import msgspec
+
+from relet.job.textsafe import describe
+from relet.logs.output import print_at_once
+from relet.work.executors import guard
+from relet.work.executors.child_main import ChildJobServer
+from relet.work.executors.child_protocol import Preload, Preloaded
+from relet.work.executors.fork_hazards import process_resources
+from relet.work.executors.log_relay import RelayHandler
+from relet.work.system.fork_safety import flush_output
+from relet.work.system.framing import frame
+from relet.work.system.task_lookup import MainModule, find_task
+
+
+def serve_forks(fd: int, main_module: str, main_file: str) -> None:
+    """Import the module that the worker names, and fork children until the worker closes the socket.
+
+    If the imported module is not safe to fork, report the reason and return.
+    """
+    print_at_once()
+    main = MainModule(main_module, main_file)
+    preload = msgspec.json.decode(guard.read_frame(fd), type=Preload)
+    # The module must find logging set up as in any child. The worker has already logged the lines of its own import.
+    relay = RelayHandler()
+    relay.attach(preload.log_level)
+    hazard = _import_task(main, preload) if preload.module else ""
+    flush_output()
+    with socket(fileno=fd) as worker_socket:
+        worker_socket.sendall(frame(Preloaded(hazard)))
+        if not hazard:
+            _fork_on_request(worker_socket, main, relay)
+
+
+def _import_task(main: MainModule, preload: Preload) -> str:
+    """Import the task's module. Return the reason why this process must not be forked now, or "" if it may be."""
+    try:
+        before = process_resources()
+        find_task(main, preload.module, preload.qualname, preload.task).keep_at(preload.url)
+        after = process_resources()
+    except BaseException as error:  # noqa: BLE001  an import of the user's module may raise anything
+        return f"fails with {describe(error)}"
+    return next((hazard for hazard in before if before[hazard] != after[hazard]), "")
+
+
+def _fork_on_request(worker_socket: socket, main: MainModule, relay: RelayHandler) -> None:
+    # The server's exit would end all its children, so it ignores signals that are sent to a whole service.
+    handlers = {
+        number: signal.signal(number, signal.SIG_IGN) for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+    }
+    handlers[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, lambda *_: guard.reap())
+    gc.freeze()  # A collection in a child would otherwise write to every object, and so copy all memory pages.
+    while fds := recv_fds(worker_socket, 1, 2)[1]:
+        child_fd, guard_fd = fds
+        if _try_fork() == 0:
+            try:
+                worker_socket.close()
+                os.setsid()
+                for number, handler in handlers.items():
+                    signal.signal(number, handler)
+                guard.main(child_fd, guard_fd, partial(_run_child, main, relay))
+            finally:
+                os._exit(1)
+        os.close(child_fd)
+        os.close(guard_fd)
+
+
+def _try_fork() -> int | None:
+    """Fork, or return None if that fails. The worker then sees the child's sockets close, and postpones the job."""
+    try:
+        return os.fork()
+    except OSError:
+        return None
+
+
+def _run_child(main: MainModule, relay: RelayHandler, fd: int) -> NoReturn:
+    with socket(fileno=fd) as worker_socket:
+        ChildJobServer(worker_socket, main, relay).serve()
+    _exit_without_teardown()
+
+
+def _exit_without_teardown() -> NoReturn:
+    """Wait for threads, call `atexit` handlers, flush open files, and exit.
+
+    A normal exit would also free every object of every module, which takes longer than all the rest of a short job.
+    Python has no public functions for the first two steps, so this calls the ones that `multiprocessing` calls.
+    """
+    cast("Any", threading)._shutdown()
+    cast("Any", atexit)._run_exitfuncs()
+    gc.collect()
+    objects = gc.get_objects()  # These are only the objects that were created since the server froze its own.
+    file_types = {kind for kind in set(map(type, objects)) if hasattr(kind, "flush") and issubclass(kind, IOBase)}
+    for file in (value for value in objects if type(value) in file_types):
+        with suppress(Exception):
+            file.flush()
+    flush_output()
+    os._exit(0)

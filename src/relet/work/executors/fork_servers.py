@@ -1,0 +1,123 @@
+"""The worker's handles on its fork servers (`fork_server_main.py`).
+
+A child with a CPU time limit runs only one job, and a new interpreter for each would cost far more than a short job.
+Such children are therefore forked from a server that has imported the task's module. No job waits for a server: until
+one is ready, children start as new interpreters. If a module is not safe to fork, its children come from a server that
+has imported only Relet.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from socket import send_fds
+
+import msgspec
+from msgspec.structs import replace
+
+from relet.runtime.clock import SECOND, Clock
+from relet.runtime.events import Emitter
+from relet.work.executors.child_process import ChildBounds, ChildProcess, connect, spawn
+from relet.work.executors.child_protocol import Preload, Preloaded
+from relet.work.system.framing import frame
+
+ENTRY_POINT = "relet.work.executors.fork_server_main:serve_forks"
+IDLE_US = 300 * SECOND
+"""How long a fork server is kept without children. This also ends a server whose import hangs."""
+
+
+class ForkServer:
+    """One fork server. It runs under a guard like any child, so it and its descendants end with the worker."""
+
+    def __init__(self, preload: Preload, folder: Path | None, now: int) -> None:
+        self.process = spawn(ChildBounds(None, None, solo=False), folder, ENTRY_POINT)
+        self.process.send_raw(frame(preload))
+        self.hazard = ""
+        """The reason why the server's module is not safe to fork, once the server has reported one."""
+        self._ready = False
+        self._inherited = _inherited_state()
+        self._children: list[ChildProcess] = []
+        self._used_at = now
+
+    def poll(self) -> None:
+        """Read the server's report on its import, if that has arrived."""
+        try:
+            for body in self.process.receive():
+                self.hazard = msgspec.json.decode(body, type=Preloaded).hazard
+                self._ready = not self.hazard
+        except ValueError:
+            self.hazard = "writes to the worker's socket"
+        if self.process.socket_closed and not self._ready:
+            self.hazard = self.hazard or "ends the process"
+
+    def fork(self, bounds: ChildBounds) -> ChildProcess | None:
+        """Request a child. Return None if the server is not ready or is outdated. Raises OSError if it has exited."""
+        if not self._ready or self._inherited != _inherited_state():
+            return None
+        self._children.append(connect(bounds, self._send_sockets))
+        return self._children[-1]
+
+    def _send_sockets(self, fds: tuple[int, int]) -> None:
+        send_fds(self.process.child_socket, [b"F"], fds)
+
+    def is_obsolete(self, now: int) -> bool:
+        """Return whether the server has no children, and has either died or been idle for too long."""
+        if self._children:
+            self._used_at = now
+            self._children = [child for child in self._children if not child.closed]
+        has_died = self._ready and self.process.socket_closed
+        return not self._children and (has_died or now - self._used_at > IDLE_US)
+
+
+def _inherited_state() -> object:
+    """Return the state of the worker that a new interpreter would inherit now."""
+    return dict(os.environb), list(sys.path)
+
+
+class ForkServers:
+    """The fork servers of one process pool, by the module that each has imported. Only the pool's thread uses them."""
+
+    def __init__(self, folder: Path | None, clock: Clock, emit: Emitter) -> None:
+        self._folder = folder
+        self._clock = clock
+        self._emit = emit
+        self._servers: dict[str, ForkServer] = {}
+        self._unsafe_modules: set[str] = set()
+
+    def __len__(self) -> int:
+        return len(self._servers)
+
+    def fork(self, preload: Preload, bounds: ChildBounds) -> ChildProcess | None:
+        """Return a forked child for a task, or None if no server can provide one now. Start the server if needed."""
+        self.maintain()
+        if preload.module in self._unsafe_modules or sys.platform != "linux":
+            preload = replace(preload, module="")
+        with suppress(OSError):
+            if preload.module not in self._servers:
+                self._servers[preload.module] = ForkServer(preload, self._folder, self._clock.steady())
+            return self._servers[preload.module].fork(bounds)
+        return None
+
+    def maintain(self) -> None:
+        """Read the servers' reports, and end the servers that are no longer needed."""
+        for module, server in list(self._servers.items()):
+            server.poll()
+            if module and server.hazard and module not in self._unsafe_modules:
+                self._unsafe_modules.add(module)
+                self._emit("worker.not_preloaded", task_module=module, reason=server.hazard)
+            if server.is_obsolete(self._clock.steady()):
+                self._servers.pop(module).process.close()
+
+    def descriptors(self) -> Iterator[int]:
+        """Yield the worker's ends of the sockets to the servers and their guards."""
+        for server in self._servers.values():
+            yield server.process.child_socket.fileno()
+            yield server.process.guard_socket.fileno()
+
+    def close(self) -> None:
+        """End all servers, together with any children that they still have."""
+        while self._servers:
+            self._servers.popitem()[1].process.close()
