@@ -454,7 +454,7 @@ def hold_jobs(rig: Rig, customer: str, count: int, rate: str = "") -> list[bytes
     rig.store.put_hold("tenant", customer, rate, None, "ann", "")
     job_ids = put(rig.store, *news(count))
     for job_id in job_ids:
-        rig.store.park(job_id, hold_name("tenant", customer))
+        rig.store.park([job_id], hold_name("tenant", customer))
     return job_ids
 
 

@@ -226,8 +226,8 @@ def test_job_backup_that_lacks_columns_added_in_a_later_version_can_be_restored(
     work_off(app)
     (job,) = app.jobs.list()
     with app.shared.use() as store:
-        backup = json.loads(store.back_up(job.id.bytes))
+        backup = json.loads(store.back_up([job.id.bytes])[job.id.bytes])
         backup["finished"] = [row[:9] for row in backup["finished"]]
         store.delete_job(job.id.bytes)
-        assert store.restore(job.id.bytes, json.dumps(backup))
+        assert store.restore({job.id.bytes: json.dumps(backup)})
     assert app.jobs.list() == [job]

@@ -215,8 +215,10 @@ def _require_restorable(store: Store, action_id: bytes, *, enqueues: bool) -> No
     """
     queues: set[str] = set()
     available = (None, *(store.encryption.key_ids if store.encryption else ()))
-    for item in store.insights.bulk_items(action_id, "done", bulk.BATCH_SIZE):
-        job = store.insights.job(item.job_id)
+    items = store.insights.bulk_items(action_id, "done", bulk.BATCH_SIZE)
+    rows = store.insights.jobs_by_id([item.job_id for item in items])
+    for item in items:
+        job = rows.get(item.job_id)
         if (key_id := key_of(job.args if job else backup_of(item))) not in available:
             raise Refused(
                 f"The jobs cannot be restored here: key {key_id} is not in RELET_KEYS. Nothing was changed. "

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import groupby
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -18,7 +21,7 @@ from relet.operations.job_copy import copy_of, restored_copy_of
 from relet.operations.matching import PENDING_STATES, JobQuery
 from relet.runtime.clock import Ids
 from relet.store.db.options import options_of
-from relet.store.port.admin import DeadLetterFacts
+from relet.store.port.admin import DeadLetterFacts, JobTies
 from relet.store.port.dependencies import EdgeRow
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
@@ -30,6 +33,9 @@ MAX_TRANSACTION_CHARS = 2_000_000
 
 A cluster accepts at most 8 MB per transaction.
 """
+BACKUPS_PER_READ = 25
+"""The number of jobs whose backups are read at once. A backup includes the job's log, so its size is not known before."""
+_RAN_AGAIN = "it has run again since it was selected"
 
 
 class BulkRequest(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -63,15 +69,11 @@ class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     priority: int
     run_at: int | None
     copy_id: bytes
-    """The id to use if the bulk action, or its undo, enqueues a copy of this job.
-
-    It is chosen in advance so that repeating the work after a failure cannot create a second copy.
-    """
+    """The id of the copy of this job, if the bulk action or its undo enqueues one."""
     provisional: bool = False
     """Whether `copy_id` is a placeholder, to be replaced with a fresh id when the job is copied.
 
-    This is true for jobs with an order key. Their copies need ids that sort in execution order, which ids chosen in
-    advance do not.
+    This is false only after the copy was made, and in actions that an older version has started.
     """
     letter: DeadLetterFacts | None = None
     """The job's dead letter, saved when the action retries the job so that an undo can restore it."""
@@ -103,6 +105,8 @@ class BulkRun(NamedTuple):
 
     The undo then stops, and leaves these jobs for the next undo.
     """
+    deferred: set[bytes]
+    """The jobs that did not fit into their transaction. The next step of the action handles them."""
 
     @property
     def reason(self) -> str:
@@ -118,14 +122,27 @@ BulkChange = Callable[[BulkRun, Jobs], list[str]]
 """A function that changes jobs. For each job it returns the reason why it was not changed, or "" if it was."""
 
 
-def _for_each_job(change: Callable[[BulkRun, JobRow, JobSnapshot], str]) -> BulkChange:
-    def try_one(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
-        try:
-            return change(run, row, snapshot)
-        except (Refused, NotFound, UsageError) as error:
-            return str(error)
+def _ids(jobs: Jobs) -> list[bytes]:
+    return [row.id for row, _ in jobs]
 
-    return lambda run, jobs: [try_one(run, row, snapshot) for row, snapshot in jobs]
+
+def _try_change(change: Callable[[], str]) -> str:
+    """Change one job on its own. Return the reason why it was not changed, or "" if it was."""
+    try:
+        return change()
+    except (Refused, NotFound, UsageError) as error:
+        return str(error)
+
+
+def _unless_run_again(change: BulkChange) -> BulkChange:
+    """Restrict a change to the jobs that no worker has claimed since they were selected."""
+
+    def restricted(run: BulkRun, jobs: Jobs) -> list[str]:
+        unchanged = [(row, snapshot) for row, snapshot in jobs if row.epoch == snapshot.epoch]
+        refusals = dict(zip(_ids(unchanged), change(run, unchanged), strict=True))
+        return [refusals.get(row.id, _RAN_AGAIN) for row, _ in jobs]
+
+    return restricted
 
 
 def _refusal_unless(state: State | None, *allowed: State) -> str:
@@ -133,8 +150,8 @@ def _refusal_unless(state: State | None, *allowed: State) -> str:
 
 
 def _cancel(run: BulkRun, jobs: Jobs) -> list[str]:
-    prior_states = run.store.cancel_many([row.id for row, _ in jobs], run.reason, run.by, run.request.grace_us)
-    current = run.store.insights.bulk_jobs(run.id, "pending", jobs[0][0].id, jobs[-1][0].id)
+    prior_states = run.store.cancel_many(_ids(jobs), run.reason, run.by, run.request.grace_us)
+    current = run.store.insights.jobs_by_id(_ids(jobs))
 
     def why_not(job_id: bytes) -> str:
         """Return "" if this bulk action cancelled the job, or else the reason why it did not.
@@ -157,38 +174,89 @@ def _undo_cancel(run: BulkRun, jobs: Jobs) -> list[str]:
     """
     now = run.store.now()
 
-    def restore(_run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
-        if run.blocked:  # Restoring later jobs first would change the order of jobs that have an order key.
-            return run.blocked.setdefault(row.id, next(iter(run.blocked.values())))
-        if why := _why_not_restorable(run, row):
-            return why
+    def build(row: JobRow, snapshot: JobSnapshot, ties: JobTies) -> NewJob | str:
+        why = _why_not_restorable(run, row, ties)
+        return why or restored_copy_of(row, _copy_id(run, row, snapshot), snapshot.run_at, now)
+
+    return _copy_jobs(run, jobs, build, is_undo=True)
+
+
+def _run_again(run: BulkRun, jobs: Jobs) -> list[str]:
+    def build(row: JobRow, snapshot: JobSnapshot, ties: JobTies) -> NewJob | str:
+        why = _refusal_unless(row.state, *FINISHED) or _why_not_independent(run, row, ties)
+        return why or copy_of(row, _copy_id(run, row, snapshot))
+
+    return _copy_jobs(run, jobs, build, is_undo=False)
+
+
+def _copy_jobs(
+    run: BulkRun, jobs: Jobs, build: Callable[[JobRow, JobSnapshot, JobTies], NewJob | str], *, is_undo: bool
+) -> list[str]:
+    """Enqueue a copy of each job, in order. `build` returns the copy, or the reason why the job gets none.
+
+    An undo stops at the first job that is refused, because restoring later jobs first would change the order of jobs
+    that have an order key.
+    """
+    ties = run.store.insights.job_ties(_ids(jobs))
+    copies: dict[bytes, NewJob] = {}
+    refusals: dict[bytes, str] = {}
+    for row, snapshot in jobs:
         try:
-            return _enqueue_copy(run, restored_copy_of(row, _copy_id(run, row, snapshot), snapshot.run_at, now))
+            built = build(row, snapshot, ties[row.id])
+        except (Refused, NotFound, UsageError) as error:
+            built = str(error)
+            if is_undo and isinstance(error, Refused):
+                refusals |= _enqueue_copies(run, copies, is_undo=True)
+                copies.clear()
+                run.blocked[row.id] = built
+        if isinstance(built, str):
+            refusals[row.id] = built
+        else:
+            copies[row.id] = built
+    refusals |= _enqueue_copies(run, copies, is_undo=is_undo)
+    return [refusals.get(row.id, "") for row, _ in jobs]
+
+
+def _enqueue_copies(run: BulkRun, copies: Mapping[bytes, NewJob], *, is_undo: bool) -> dict[bytes, str]:
+    """Enqueue copies, given by the ids of their originals. Return the reasons for the ones that were not enqueued.
+
+    Copies are written together, unless they have a unique key or the store refuses one of them.
+    """
+
+    def enqueue_one(job_id: bytes) -> str:
+        if run.blocked:
+            return run.blocked.setdefault(job_id, next(iter(run.blocked.values())))
+        try:
+            return _enqueue_copy(run, copies[job_id])
         except Refused as error:
-            return run.blocked.setdefault(row.id, str(error))
+            return run.blocked.setdefault(job_id, str(error)) if is_undo else str(error)
 
-    return _for_each_job(restore)(run, jobs)
+    refusals: dict[bytes, str] = {}
+    for has_unique_key, group in groupby(copies, lambda job_id: copies[job_id].options.unique is not None):
+        job_ids = list(group)
+        if not has_unique_key and not run.blocked:
+            with suppress(Refused, NotFound, UsageError):
+                run.store.enqueue([copies[job_id] for job_id in job_ids])
+                continue
+        refusals |= {job_id: _try_change(partial(enqueue_one, job_id)) for job_id in job_ids}
+    return refusals
 
 
-def _why_not_restorable(run: BulkRun, row: JobRow) -> str:
+def _why_not_restorable(run: BulkRun, row: JobRow, ties: JobTies) -> str:
     """Return why a copy cannot take the place of this job, or "" if it can."""
-    if row.epoch and run.store.insights.steps(row.id):
+    if row.epoch and ties.is_flow and run.store.insights.steps(row.id):
         return "it is a flow that had started, and a copy would repeat its steps"
     if (fire := options_of(row.options).fire) is not None:
         schedule = run.store.insights.schedule(fire.schedule)
         if fire.cause == KEPT_UP or (schedule is not None and schedule.definition.overlap != "allow"):
             return f"it is a run of {fire.schedule}, and a copy could run at the same time as that schedule's next run"
-    return _refusal_unless(row.state, State.CANCELLED) or _why_not_independent(run, row)
+    return _refusal_unless(row.state, State.CANCELLED) or _why_not_independent(run, row, ties)
 
 
-def _run_again(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
-    why = _refusal_unless(row.state, *FINISHED) or _why_not_independent(run, row)
-    return why or _enqueue_copy(run, copy_of(row, _copy_id(run, row, snapshot)))
-
-
-def _why_not_independent(run: BulkRun, row: JobRow) -> str:
+def _why_not_independent(run: BulkRun, row: JobRow, ties: JobTies) -> str:
     """Return how the job is tied to other jobs, which its copy would not be. Return "" if it is not."""
-    if not all(_is_unique_key_predecessor(run, row, edge) for edge in run.store.insights.parents(row.id)):
+    parents = run.store.insights.parents(row.id) if ties.has_parents else ()
+    if not all(_is_unique_key_predecessor(run, row, edge) for edge in parents):
         return "it depends on other jobs, which a copy would not wait for"
     if options_of(row.options).flow is not None:
         return "it is part of a flow, which would not wait for a copy"
@@ -196,7 +264,7 @@ def _why_not_independent(run: BulkRun, row: JobRow) -> str:
 
 
 def _copy_id(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> bytes:
-    # Copies of jobs with an order key need fresh, increasing ids, because later bulk actions sort them by id.
+    # Copies need fresh, increasing ids, because limits, tenant shares and later bulk actions sort jobs by id.
     # The ids that were assigned when the jobs were selected are in the wrong order (newest job first).
     if snapshot.provisional:
         snapshot = run.undo_data[row.id] = replace(snapshot, copy_id=run.ids.job(), provisional=False)
@@ -247,49 +315,59 @@ def _cancel_copies(run: BulkRun, jobs: Jobs) -> list[str]:
     ]
 
 
-def _snooze(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
-    run.undo_data[row.id] = replace(snapshot, time_limits=options_of(row.options).time_limits)
-    return _refusal_unless(run.store.snooze(row.id, run.request.run_at), *PENDING_STATES)
+def _refusals_unless_pending(jobs: Jobs, states: Mapping[bytes, State | None]) -> list[str]:
+    return [_refusal_unless(states[row.id], *PENDING_STATES) for row, _ in jobs]
 
 
-def _undo_snooze(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
+def _flows(run: BulkRun, jobs: Jobs) -> set[bytes]:
+    return {job_id for job_id, ties in run.store.insights.job_ties(_ids(jobs)).items() if ties.is_flow}
+
+
+def _snooze(run: BulkRun, jobs: Jobs) -> list[str]:
+    for row, snapshot in jobs:
+        run.undo_data[row.id] = replace(snapshot, time_limits=options_of(row.options).time_limits)
+    return _refusals_unless_pending(jobs, run.store.snooze_many(dict.fromkeys(_ids(jobs), run.request.run_at)))
+
+
+def _undo_snooze(run: BulkRun, jobs: Jobs) -> list[str]:
     """Undo a snooze by restoring the job's previous due time, expiry and deadline.
 
     A flow is made due now instead, because the event that it was waiting for may have arrived in the meantime. If not,
     the flow resumes waiting by itself.
     """
-    run_at = None if run.store.insights.steps(row.id) else snapshot.run_at
-    return _refusal_unless(run.store.snooze(row.id, run_at, snapshot.time_limits), *PENDING_STATES)
+    flows = {job_id for job_id in _flows(run, jobs) if run.store.insights.steps(job_id)}
+    due = {row.id: None if row.id in flows else snapshot.run_at for row, snapshot in jobs}
+    limits = {row.id: snapshot.time_limits for row, snapshot in jobs if snapshot.time_limits is not None}
+    return _refusals_unless_pending(jobs, run.store.snooze_many(due, limits))
 
 
-def _prioritize(run: BulkRun, row: JobRow, _snapshot: JobSnapshot) -> str:
-    return _refusal_unless(run.store.prioritize(row.id, run.request.priority), *PENDING_STATES)
+def _prioritize(run: BulkRun, jobs: Jobs) -> list[str]:
+    return _refusals_unless_pending(jobs, run.store.prioritize_many(dict.fromkeys(_ids(jobs), run.request.priority)))
 
 
-def _undo_prioritize(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
-    return _refusal_unless(run.store.prioritize(row.id, snapshot.priority), *PENDING_STATES)
+def _undo_prioritize(run: BulkRun, jobs: Jobs) -> list[str]:
+    priorities = {row.id: snapshot.priority for row, snapshot in jobs}
+    return _refusals_unless_pending(jobs, run.store.prioritize_many(priorities))
 
 
+@_unless_run_again
 def _retry(run: BulkRun, jobs: Jobs) -> list[str]:
+    letters = run.store.insights.dead_letters(_ids(jobs))
     for row, snapshot in jobs:
-        if dead := run.store.insights.dead_letter(row.id):
+        if dead := letters.get(row.id):
             run.undo_data[row.id] = replace(
                 snapshot, letter=DeadLetterFacts(*(getattr(dead, name) for name in DeadLetterFacts._fields))
             )
-    retried = frozenset(
-        run.store.retry_many_dead([row.id for row, snapshot in jobs if row.epoch == snapshot.epoch], run.by)
-    )
+    retried = frozenset(run.store.retry_many_dead(_ids(jobs), run.by))
 
-    def retry_one(_run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
-        if row.epoch != snapshot.epoch:
-            return "it has run again since it was selected"
-        return "" if row.id in retried or run.store.retry_dead(row.id, None, run.by) else "it is not dead"
+    def retry_one(job_id: bytes) -> str:
+        return "" if run.store.retry_dead(job_id, None, run.by) else "it is not dead"
 
-    return _for_each_job(retry_one)(run, jobs)
+    return ["" if row.id in retried else _try_change(partial(retry_one, row.id)) for row, _ in jobs]
 
 
 def _undo_retry(run: BulkRun, jobs: Jobs) -> list[str]:
-    flows = {row.id for row, _ in jobs if run.store.insights.flow(row.id)}
+    flows = _flows(run, jobs)
     dead_again = run.store.undo_retries(
         [(row.id, snapshot.letter) for row, snapshot in jobs if snapshot.letter and row.id not in flows]
     )
@@ -302,56 +380,81 @@ def _undo_retry(run: BulkRun, jobs: Jobs) -> list[str]:
     return ["" if row.id in dead_again else why_not(row) for row, _ in jobs]
 
 
-def _resolve(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
-    if row.epoch != snapshot.epoch:
-        return "it has run again since it was selected"
-    letter = run.store.insights.dead_letter(row.id)
-    note = run.request.note or (letter and letter.notes) or ""
-    return "" if run.store.resolve_dead(row.id, True, run.by, note) else "it is not dead"
+@_unless_run_again
+def _resolve(run: BulkRun, jobs: Jobs) -> list[str]:
+    letters = run.store.insights.dead_letters(_ids(jobs))
+    notes = {job_id: run.request.note or letter.notes or "" for job_id, letter in letters.items()}
+    return _set_resolved(run, jobs, notes, resolved=True)
 
 
-def _reopen(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
-    if row.epoch != snapshot.epoch:
-        return "it has run again since it was selected"
-    return "" if run.store.resolve_dead(row.id, False, run.by, "") else "it is not dead"
+@_unless_run_again
+def _reopen(run: BulkRun, jobs: Jobs) -> list[str]:
+    return _set_resolved(run, jobs, dict.fromkeys(_ids(jobs), ""), resolved=False)
 
 
-def _delete(run: BulkRun, row: JobRow, snapshot: JobSnapshot) -> str:
-    if row.epoch != snapshot.epoch:
-        return "it has run again since it was selected"
-    backup = "" if run.store.insights.flow(row.id) else run.store.back_up(row.id)
-    if len(backup) > MAX_TRANSACTION_CHARS:
-        return "it is too large for a backup; delete it on its own"
-    if row.state is State.DEAD:
-        why = "" if run.store.delete_dead(row.id) else "it is not dead"
-    else:
-        why = _refusal_unless(run.store.delete_job(row.id), *FINISHED)
-    if backup and not why:
-        run.undo_data[row.id] = Backup(backup)
-    return why
+def _set_resolved(run: BulkRun, jobs: Jobs, notes: Mapping[bytes, str], *, resolved: bool) -> list[str]:
+    # The store compares the claim numbers again under its lock, because the jobs were read before this transaction.
+    epochs = {row.id: snapshot.epoch for row, snapshot in jobs}
+    changed = set(run.store.resolve_many_dead(notes, resolved, run.by, epochs))
+    return ["" if row.id in changed else _RAN_AGAIN if row.state is State.DEAD else "it is not dead" for row, _ in jobs]
 
 
-def _undo_delete_without_backup(_run: BulkRun, _row: JobRow, _snapshot: JobSnapshot) -> str:
-    """Refuse to undo a deletion that has no backup. Deletions with a backup are undone by `restore_deleted`."""
-    return "another job has its id"
+@_unless_run_again
+def _delete(run: BulkRun, jobs: Jobs) -> list[str]:
+    flows = _flows(run, jobs)  # Flows are deleted without a backup.
+    backups = _back_up(run, [row.id for row, _ in jobs if row.id not in flows])
+    rows = [row for row, _ in jobs if row.id in flows or row.id in backups]
+    deleted = set[bytes]()
+    if dead := [row.id for row in rows if row.state is State.DEAD]:
+        deleted.update(run.store.delete_many_dead(dead))
+    if finished := [row.id for row in rows if row.state is not State.DEAD]:
+        deleted.update(run.store.delete_many_finished(finished))
+
+    def delete_one(row: JobRow) -> str:
+        if row.state is State.DEAD:
+            return "" if run.store.delete_dead(row.id) else "it is not dead"
+        return _refusal_unless(run.store.delete_job(row.id), *FINISHED)
+
+    refusals = {row.id: "" if row.id in deleted else _try_change(partial(delete_one, row)) for row in rows}
+    run.undo_data.update({job_id: Backup(backup) for job_id, backup in backups.items() if not refusals[job_id]})
+    return [refusals.get(row.id, "it is too large for a backup; delete it on its own") for row, _ in jobs]
 
 
-def restore_deleted(run: BulkRun, job_id: bytes, backup: str) -> str:
-    """Restore a deleted job from its backup. Return the reason if that failed, or "" on success."""
-    if key_id := key_of(backup):
-        return f"key {key_id} is not in RELET_KEYS"
-    if not run.store.restore(job_id, backup):
-        return "another job has its id"
-    run.undo_data[job_id] = Backup("")
-    return ""
+def _back_up(run: BulkRun, job_ids: Sequence[bytes]) -> dict[bytes, str]:
+    """Return as many backups as fit into one transaction, and defer the later jobs. Omit backups that never fit."""
+    backups: dict[bytes, str] = {}
+    size = 0
+    for start in range(0, len(job_ids), BACKUPS_PER_READ):
+        for job_id, backup in run.store.back_up(job_ids[start : start + BACKUPS_PER_READ]).items():
+            if len(backup) > MAX_TRANSACTION_CHARS:
+                continue
+            size += len(backup)
+            if size > MAX_TRANSACTION_CHARS:
+                run.deferred.update(job_ids[job_ids.index(job_id) :])
+                return backups
+            backups[job_id] = backup
+    return backups
+
+
+def _undo_delete_without_backup(_run: BulkRun, jobs: Jobs) -> list[str]:
+    """Refuse to undo deletions that have no backup. Deletions with a backup are undone by `restore_deleted`."""
+    return ["another job has its id"] * len(jobs)
+
+
+def restore_deleted(run: BulkRun, backups: Mapping[bytes, str]) -> dict[bytes, str]:
+    """Restore deleted jobs from their backups. Return for each the reason why that failed, or "" on success."""
+    unreadable = {job_id: f"key {key} is not in RELET_KEYS" for job_id in backups if (key := key_of(backups[job_id]))}
+    restored = run.store.restore({job_id: backups[job_id] for job_id in backups if job_id not in unreadable})
+    run.undo_data.update(dict.fromkeys(restored, Backup("")))
+    return dict.fromkeys(backups, "another job has its id") | unreadable | dict.fromkeys(restored, "")
 
 
 def _hold(run: BulkRun, jobs: Jobs) -> list[str]:
     hold = next((candidate for candidate in run.store.insights.holds() if candidate.name == run.request.hold), None)
     if hold is None:
         return ["the customer was resumed"] * len(jobs)
-    parked = (hold.blocks_job(row.args, row.options) and run.store.park(row.id, hold.name) for row, _ in jobs)
-    return ["" if done else "it was not about to start" for done in parked]
+    parked = set(run.store.park([row.id for row, _ in jobs if hold.blocks_job(row.args, row.options)], hold.name))
+    return ["" if row.id in parked else "it was not about to start" for row, _ in jobs]
 
 
 class BulkKind(NamedTuple):
@@ -371,50 +474,19 @@ class BulkKind(NamedTuple):
     undo: BulkChange | None = None
     resolved: bool | None = None
     """The default filter for dead letters: True selects resolved ones, and False unresolved ones."""
-    one_per_transaction: bool = False
-    """Whether each job must be changed in its own transaction.
-
-    Changing several jobs at once would lock the rows of limits and order keys in a different order than workers do,
-    which risks deadlocks.
-    """
 
 
 _DEAD = (State.DEAD,)
 BULK_KINDS: Mapping[str, BulkKind] = {
     "cancel": BulkKind("cancelled", "jobs.cancel-matching", (*PENDING_STATES, State.RUNNING), _cancel, _undo_cancel),
-    "snooze": BulkKind(
-        "rescheduled",
-        "jobs.snooze-matching",
-        PENDING_STATES,
-        _for_each_job(_snooze),
-        _for_each_job(_undo_snooze),
-        one_per_transaction=True,
-    ),
-    "prioritize": BulkKind(
-        "reprioritized",
-        "jobs.prioritize-matching",
-        PENDING_STATES,
-        _for_each_job(_prioritize),
-        _for_each_job(_undo_prioritize),
-        one_per_transaction=True,
-    ),
+    "snooze": BulkKind("rescheduled", "jobs.snooze-matching", PENDING_STATES, _snooze, _undo_snooze),
+    "prioritize": BulkKind("reprioritized", "jobs.prioritize-matching", PENDING_STATES, _prioritize, _undo_prioritize),
     "retry": BulkKind("retried", "dead.retry-matching", _DEAD, _retry, _undo_retry, resolved=False),
-    "resolve": BulkKind(
-        "resolved", "dead.resolve-matching", _DEAD, _for_each_job(_resolve), _for_each_job(_reopen), resolved=False
-    ),
-    "reopen": BulkKind(
-        "reopened", "dead.resolve-matching", _DEAD, _for_each_job(_reopen), _for_each_job(_resolve), resolved=True
-    ),
-    "again": BulkKind("enqueued again", "jobs.run-again-matching", FINISHED, _for_each_job(_run_again), _cancel_copies),
-    "delete": BulkKind(
-        "deleted",
-        "jobs.delete-matching",
-        FINISHED,
-        _for_each_job(_delete),
-        _for_each_job(_undo_delete_without_backup),
-        one_per_transaction=True,
-    ),
-    "hold": BulkKind("put on hold", "customers.hold", (State.WAITING, State.READY), _hold, one_per_transaction=True),
+    "resolve": BulkKind("resolved", "dead.resolve-matching", _DEAD, _resolve, _reopen, resolved=False),
+    "reopen": BulkKind("reopened", "dead.resolve-matching", _DEAD, _reopen, _resolve, resolved=True),
+    "again": BulkKind("enqueued again", "jobs.run-again-matching", FINISHED, _run_again, _cancel_copies),
+    "delete": BulkKind("deleted", "jobs.delete-matching", FINISHED, _delete, _undo_delete_without_backup),
+    "hold": BulkKind("put on hold", "customers.hold", (State.WAITING, State.READY), _hold),
 }
 _DELETE_DEAD = BULK_KINDS["delete"]._replace(scope="dead.delete-matching", states=_DEAD)
 

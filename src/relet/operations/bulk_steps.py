@@ -40,7 +40,6 @@ from relet.operations.matching import build_matcher
 from relet.operations.selection import is_undo
 from relet.runtime.clock import SECOND, Ids, SystemClock
 from relet.store.db.contention import retry_after_disconnect
-from relet.store.db.options import options_of
 from relet.store.port.admin import BulkItem, BulkRow
 from relet.store.port.isolation import Selection, is_item_error
 from relet.store.port.page import MAX_PAGE_SIZE
@@ -91,9 +90,7 @@ def select(
     job_filter = matcher.store_filter
     states = [state for state in kind.states if job_filter.state in (None, state)]
     if request.ids is not None:
-        return [
-            row for row in map(store.insights.job, request.ids) if row and _applies_to(store, request, row, states)
-        ], None
+        return _select_by_id(store, request, request.ids, states), None
     if not states or (request.verb in _RESOLUTION_KINDS and job_filter.resolved not in (None, kind.resolved)):
         return [], None
     states *= 2 if twice and len(states) > 1 and not states[0].ended else 1
@@ -113,14 +110,15 @@ def select(
     return rows, SelectionCursor(cursor.state + 1) if cursor.state + 1 < len(states) else None
 
 
-def _applies_to(store: Store, request: BulkRequest, row: JobRow, states: Sequence[State]) -> bool:
-    """Return whether the action applies to a job that was selected by id.
+def _select_by_id(store: Store, request: BulkRequest, job_ids: list[bytes], states: Sequence[State]) -> list[JobRow]:
+    """Return the jobs with these ids to which the action applies.
 
     A dead letter that is already resolved is not selected for resolving, because an undo would then reopen it.
     """
     kind = kind_of(request)
-    letter = store.insights.dead_letter(row.id) if request.verb in _RESOLUTION_KINDS else None
-    return row.state in states and (letter is None or letter.resolved == kind.resolved)
+    letters = store.insights.dead_letters(job_ids) if request.verb in _RESOLUTION_KINDS else {}
+    rows = [row for row in store.insights.jobs_by_id(job_ids).values() if row.state in states]
+    return [row for row in rows if row.id not in letters or letters[row.id].resolved == kind.resolved]
 
 
 def step(store: Store, action_id: bytes, ids: Ids) -> bool:
@@ -151,7 +149,12 @@ def _leased_step(store: Store, row: BulkRow, token: bytes, ids: Ids) -> bool:
     """
     if row.state == "selecting":
         jobs, cursor = _select_next_jobs(store, request_of(row), row)
-        items = [_pending_item(store, job, copy_id) for job, copy_id in zip(jobs, ids.jobs(len(jobs)), strict=True)]
+        ties = store.insights.job_ties([job.id for job in jobs if job.state is State.SCHEDULED])
+        held = {job_id for job_id in ties if ties[job_id].is_held}
+        items = [
+            _pending_item(job, copy_id, held=job.id in held)
+            for job, copy_id in zip(jobs, ids.jobs(len(jobs)), strict=True)
+        ]
         position = SelectionCursor() if cursor is None and request_of(row).verb == "cancel" else cursor
         store.settle_bulk(row._replace(position=_json(position)), token, items, "selecting" if cursor else "running")
         return True
@@ -178,7 +181,7 @@ def _change_step(store: Store, row: BulkRow, token: bytes, ids: Ids, selection: 
     """
     with _visibility(store, decrypts=True):
         return _change_next_jobs(
-            BulkRun(store, row.id, request_of(row), row.created_by, ids, {}, {}), row, token, selection
+            BulkRun(store, row.id, request_of(row), row.created_by, ids, {}, {}, set()), row, token, selection
         )
 
 
@@ -232,15 +235,13 @@ def _visibility(store: Store, *, decrypts: bool) -> Generator[None]:
         keys.concealing = before
 
 
-def _pending_item(store: Store, job: JobRow, copy_id: bytes) -> BulkItem:
+def _pending_item(job: JobRow, copy_id: bytes, *, held: bool) -> BulkItem:
     """Build the entry that adds a job to a bulk action, with a snapshot of the job for a later undo.
 
     The snapshot omits a due time that comes only from a customer's pause or throttle. Otherwise an undo would postpone
     the job again.
     """
-    held = job.state is State.SCHEDULED and store.insights.is_held(job.id)
-    ordered = options_of(job.options).order is not None
-    snapshot = JobSnapshot(job.epoch, job.priority, None if held else job.run_at, copy_id, provisional=ordered)
+    snapshot = JobSnapshot(job.epoch, job.priority, None if held else job.run_at, copy_id, provisional=True)
     return BulkItem(job.id, "pending", _json(snapshot))
 
 
@@ -252,7 +253,7 @@ def _change_next_jobs(run: BulkRun, row: BulkRow, token: bytes, selection: Selec
     assert change is not None, "only an action that supports undo can be in the state 'undoing'"
     candidates = _next_waiting_items(store, row, selection.read_limit) or _next_items(store, row, selection.read_limit)
     items = sorted(selection.take(candidates, "job"))
-    for jobs in _batches(store, row.id, items, one_per_transaction=kind.one_per_transaction):
+    for jobs in _batches(store, items):
         with store.fence_bulk(row, token) as record:
             if record is None:
                 return len(items)
@@ -288,20 +289,15 @@ def _next_items(store: Store, row: BulkRow, limit: int) -> list[BulkItem]:
     return items
 
 
-def _batches(
-    store: Store, action_id: bytes, items: Sequence[BulkItem], *, one_per_transaction: bool
-) -> Iterator[JobBatch]:
+def _batches(store: Store, items: Sequence[BulkItem]) -> Iterator[JobBatch]:
     """Yield the entries of a bulk action paired with their jobs, in groups that each fit into one transaction."""
-    if one_per_transaction or not items:
-        yield from ([(store.insights.job(item.job_id), item)] for item in items)
-        return
-    rows = store.insights.bulk_jobs(action_id, items[0].outcome, items[0].job_id, items[-1].job_id)
+    rows = store.insights.jobs_by_id([item.job_id for item in items])
     batch = JobBatch()
     size = 0
     for item in items:
         row = rows.get(item.job_id)
         batch.append((row, item))
-        size += len(row.args) if row else 0
+        size += len(item.was) + (len(row.args) if row else 0)
         if size > MAX_TRANSACTION_CHARS or item is items[-1]:
             yield batch
             batch = JobBatch()
@@ -313,11 +309,12 @@ def _apply_change(
 ) -> Iterator[BulkItem]:
     jobs = [(row, snapshot_of(item)) for row, item in batch if row and not backup_of(item)]
     refusals = dict(zip((row.id for row, _ in jobs), change(run, jobs) if jobs else (), strict=True))
+    if backups := {item.job_id: backup for _, item in batch if (backup := backup_of(item))}:
+        refusals |= restore_deleted(run, backups)
     for _, item in batch:
-        if backup := backup_of(item):
-            why = restore_deleted(run, item.job_id, backup)
-        else:
-            why = storable(refusals.get(item.job_id, "it is deleted"))
+        if item.job_id in run.deferred:
+            continue
+        why = storable(refusals.get(item.job_id, "it is deleted"))
         if item.job_id in run.blocked:
             yield item._replace(why=why)
             continue

@@ -184,21 +184,22 @@ def retry_many(call: Invocation, params: RetryMany) -> Changes:
 def resolve_many(call: Invocation, params: ResolveMany) -> Changes:
     """Mark all matching dead letters as resolved. With `dry_run`, only count them."""
 
-    def resolve(job_id: bytes) -> bool:
-        return call.store.resolve_dead(job_id, not params.reopen, call.by, params.note)
+    def resolve(job_ids: list[bytes]) -> Iterator[Change]:
+        changed = set(call.store.resolve_many_dead(dict.fromkeys(job_ids, params.note), not params.reopen, call.by))
+        return _change_each(job_ids, _resolution_text(not params.reopen), lambda job_id: job_id in changed)
 
-    return _change_many(
-        call,
-        params,
-        lambda job_ids: _change_each(job_ids, _resolution_text(not params.reopen), resolve),
-        resolved=params.reopen,
-    )
+    return _change_many(call, params, resolve, resolved=params.reopen)
 
 
 @act("dead.delete-matching", "/dead/delete")
 def delete_many(call: Invocation, params: ManyDead) -> Changes:
     """Permanently delete all matching dead letters. With `dry_run`, only count them."""
-    return _change_many(call, params, lambda job_ids: _change_each(job_ids, "deleted", call.store.delete_dead))
+
+    def delete(job_ids: list[bytes]) -> Iterator[Change]:
+        deleted = set(call.store.delete_many_dead(job_ids))
+        return _change_each(job_ids, "deleted", lambda job_id: job_id in deleted or call.store.delete_dead(job_id))
+
+    return _change_many(call, params, delete)
 
 
 @query("dead.show", "/dead/{id}")

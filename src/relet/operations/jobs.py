@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime
 from itertools import islice
 from typing import Any
@@ -13,14 +13,24 @@ from msgspec.structs import replace
 
 from relet.errors import Refused, UsageError
 from relet.job.duration import to_us
-from relet.job.ids import as_uuid, id_or_none
+from relet.job.ids import as_uuid, id_or_none, id_text
 from relet.job.moment import from_at, from_at_or_none
 from relet.job.state import State
 from relet.job.suggest import find_task
+from relet.operations import bulk
 from relet.operations.bulk import Changes
 from relet.operations.matching import PAGE_SIZE, PENDING_STATES, SCAN_WINDOW, JobQuery, Matcher, build_matcher
 from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, PageSize, act, query
-from relet.operations.selection import ManyJobs, OneJob, StateRule, change_each, change_many, change_one, require_job
+from relet.operations.selection import (
+    ManyJobs,
+    OneJob,
+    SelectedJob,
+    StateRule,
+    change_many,
+    change_one,
+    require_job,
+    select_jobs,
+)
 from relet.records.formatting import parse_iso_time
 from relet.records.jobs import AttemptInfo, BondInfo, Change, EnqueuedJob, JobInfo, LogEntry, UsageEntry
 from relet.records.record import Record
@@ -308,10 +318,16 @@ def delete(call: Invocation, params: OneJob) -> Change:
 def delete_many(call: Invocation, params: ManyJobs) -> Changes:
     """Delete succeeded or cancelled jobs, selected by filters or ids. With `dry_run`, only count them."""
 
-    def remove(job_id: bytes) -> State | None:
-        return call.store.delete_job(job_id)
+    def delete_one(job_id: bytes) -> Change:
+        return bulk.try_change(id_text(job_id), lambda: DELETE.result(job_id, call.store.delete_job(job_id)))
 
-    return change_each(call, params, DELETE, remove)
+    def delete_batch(batch: list[SelectedJob]) -> Iterator[Change]:
+        deleted = call.store.delete_many_finished([job.id for job in batch])
+        # Deleting a skipped job on its own gives the reason why it was skipped.
+        return (DELETE.result(job.id, deleted[job.id]) if job.id in deleted else delete_one(job.id) for job in batch)
+
+    selected = select_jobs(call, params, DELETE)
+    return bulk.apply_in_batches(call, selected, delete_batch, DELETE.preview, dry_run=params.dry_run)
 
 
 class SearchJobs(JobQuery, kw_only=True):

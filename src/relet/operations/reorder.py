@@ -9,7 +9,7 @@ from relet.job.state import State
 from relet.job.textsafe import storable
 from relet.operations.bulk import Changes
 from relet.operations.operation import Invocation, act
-from relet.operations.selection import ManyJobs, OneJob, StateRule, Step, change_each, change_one
+from relet.operations.selection import ManyJobs, OneJob, StateRule, Step, change_each, change_many, change_one
 from relet.records.formatting import parse_due_time
 from relet.records.jobs import Change
 from relet.runtime.clock import jitter
@@ -38,7 +38,8 @@ class PrioritizeJob(OneJob):
 @act("jobs.prioritize", "/jobs/{id}/prioritize")
 def prioritize(call: Invocation, params: PrioritizeJob) -> Change:
     """Change the priority of a job that has not started."""
-    return change_one(call, params.id, PRIORITIZE, _prioritize_step(call, params.priority))
+    priority = to_priority(params.priority)
+    return change_one(call, params.id, PRIORITIZE, lambda job_id: call.store.prioritize(job_id, priority))
 
 
 class PrioritizeJobs(ManyJobs, kw_only=True):
@@ -50,12 +51,10 @@ class PrioritizeJobs(ManyJobs, kw_only=True):
 @act("jobs.prioritize-matching", "/jobs/prioritize")
 def prioritize_many(call: Invocation, params: PrioritizeJobs) -> Changes:
     """Change the priority of pending jobs, selected by filters or ids. With `dry_run`, only count them."""
-    return change_each(call, params, PRIORITIZE, _prioritize_step(call, params.priority), in_order=True)
-
-
-def _prioritize_step(call: Invocation, priority: int | str) -> Step:
-    number = to_priority(priority)
-    return lambda job_id: call.store.prioritize(job_id, number)
+    priority = to_priority(params.priority)
+    return change_many(
+        call, params, PRIORITIZE, lambda ids: call.store.prioritize_many(dict.fromkeys(ids, priority)), in_order=True
+    )
 
 
 class SnoozeJob(OneJob):
@@ -71,7 +70,8 @@ def snooze(call: Invocation, params: SnoozeJob) -> Change:
 
     An expiry or deadline that would pass before the new time is removed from the job.
     """
-    return change_one(call, params.id, *_snooze_rule_and_step(call, params.due))
+    rule, run_at = _snooze_rule_and_time(call, params.due)
+    return change_one(call, params.id, rule, lambda job_id: call.store.snooze(job_id, run_at))
 
 
 class SnoozeJobs(ManyJobs, kw_only=True):
@@ -83,12 +83,15 @@ class SnoozeJobs(ManyJobs, kw_only=True):
 @act("jobs.snooze-matching", "/jobs/snooze")
 def snooze_many(call: Invocation, params: SnoozeJobs) -> Changes:
     """Reschedule pending jobs, selected by filters or ids. With `dry_run`, only count them."""
-    return change_each(call, params, *_snooze_rule_and_step(call, params.due), in_order=True)
+    rule, run_at = _snooze_rule_and_time(call, params.due)
+    return change_many(
+        call, params, rule, lambda ids: call.store.snooze_many(dict.fromkeys(ids, run_at)), in_order=True
+    )
 
 
-def _snooze_rule_and_step(call: Invocation, due_time: str | float) -> tuple[StateRule, Step]:
+def _snooze_rule_and_time(call: Invocation, due_time: str | float) -> tuple[StateRule, int | None]:
     run_at = parse_due_time(due_time, call.store.now(), name="due")
-    return EXPEDITE if due_time == "now" else POSTPONE, lambda job_id: call.store.snooze(job_id, run_at)
+    return EXPEDITE if due_time == "now" else POSTPONE, run_at
 
 
 @act("jobs.release", "/jobs/{id}/release")

@@ -24,6 +24,8 @@ from relet.store.port.store import Store
 PAGE_SIZE = 500
 Step = Callable[[bytes], State | None]
 """A function that changes one job and returns the state that the job had before, or None if it does not exist."""
+BatchStep = Callable[[list[bytes]], Mapping[bytes, State | None]]
+"""A function that does the same as a `Step` for many jobs in one transaction."""
 
 
 class OneJob(Input):
@@ -94,17 +96,21 @@ def change_many(
     call: Invocation,
     params: ManyJobs,
     rule: StateRule,
-    change: Callable[[list[bytes]], Mapping[bytes, State | None]],
+    change: BatchStep,
     *,
     spare_undo: bool = False,
+    in_order: bool = False,
 ) -> Changes:
     """Apply `change` to the selected jobs, a few hundred per transaction.
 
     With `spare_undo`, jobs that undo the steps of a flow are skipped, unless they are selected by id or by task.
+    With `in_order`, the oldest jobs are changed first.
     """
     selected = select_jobs(call, params, rule)
     if spare_undo and params.ids is None and not params.task:
         selected = (job for job in selected if not is_undo(call.store, job.row))
+    if in_order:
+        selected = oldest_first(selected)
 
     def change_batch(batch: list[SelectedJob]) -> Iterator[Change]:
         # A job that changed state during the scan may appear twice.
@@ -121,18 +127,14 @@ def is_undo(store: Store, row: JobRow | None) -> bool:
     return flow is not None and flow.undoes is not None
 
 
-def change_each(
-    call: Invocation, params: ManyJobs, rule: StateRule, change: Step, *, in_order: bool = False
-) -> Changes:
-    """Apply `change` to the selected jobs, one per transaction. With `in_order`, the oldest job is changed first."""
+def change_each(call: Invocation, params: ManyJobs, rule: StateRule, change: Step) -> Changes:
+    """Apply `change` to the selected jobs, one per transaction."""
 
     def change_job(job: SelectedJob) -> Change:
         return rule.result(job.id, change(job.id))
 
     selected = select_jobs(call, params, rule)
-    return bulk.apply_to_each(
-        call, oldest_first(selected) if in_order else selected, change_job, rule.preview, dry_run=params.dry_run
-    )
+    return bulk.apply_to_each(call, selected, change_job, rule.preview, dry_run=params.dry_run)
 
 
 def select_jobs(call: Invocation, params: ManyJobs, rule: StateRule) -> Iterator[SelectedJob]:
@@ -142,7 +144,8 @@ def select_jobs(call: Invocation, params: ManyJobs, rule: StateRule) -> Iterator
         return _matching_jobs(call, build_matcher(lambda: call.store, params), rule.states)
     # All ids are parsed first, so that an invalid id fails the call before anything is changed.
     job_ids = dict.fromkeys([as_uuid(text).bytes for text in params.ids])
-    return (SelectedJob(job_id, call.store.insights.job(job_id)) for job_id in job_ids)
+    rows = call.store.insights.jobs_by_id(list(job_ids))
+    return (SelectedJob(job_id, rows.get(job_id)) for job_id in job_ids)
 
 
 def oldest_first(jobs: Iterable[SelectedJob]) -> list[SelectedJob]:

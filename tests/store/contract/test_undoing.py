@@ -46,11 +46,11 @@ def finished_parent_and_child(store: Store) -> list[bytes]:
 def test_restoring_deleted_job_restores_every_row_and_column(bed: Bed, store: Store):
     parent, child = finished_parent_and_child(store)
     listen(store)
-    before, backups = rows(bed), {job_id: store.back_up(job_id) for job_id in (parent, child)}
+    before, backups = rows(bed), store.back_up([parent, child])
     assert all(before)
     assert store.delete_dead(child)
     assert store.delete_job(parent)
-    assert [store.restore(*one) for one in [*backups.items()] * 2] == [True, True, False, False]
+    assert [store.restore(backups), store.restore(backups)] == [sorted([parent, child]), []]
     assert (rows(bed), outbox(bed)) == (before, [])
 
 
@@ -63,12 +63,12 @@ def test_job_backup_is_encrypted_and_included_in_key_rotation(bed: Bed):
     assert row is not None
     with old.fence_bulk(row, action) as record:
         assert record is not None
-        record.append(BulkItem(child, "done", msgspec.json.encode({"rows": old.back_up(child)}).decode()))
+        record.append(BulkItem(child, "done", msgspec.json.encode({"rows": old.back_up([child])[child]}).decode()))
         old.delete_dead(child)
     assert "4242 " not in str(bed.rows("select was from relet.bulk_item"))
     scanned(keyed(bed, NEW, OLD), rotate=True)
     (item,) = only.insights.bulk_items(action, "done", 1)
-    only.restore(child, msgspec.json.decode(item.was)["rows"])
+    only.restore({child: msgspec.json.decode(item.was)["rows"]})
     assert (only.insights.dead_letter(child), list(scanned(only))) == (before, [NEW_ID])
     only.retry_dead(child, None, "ann")
     assert Worker(only).take().args == ARGS

@@ -153,7 +153,7 @@ def test_job_of_a_paused_customer_is_not_delayed_by_getting_a_parent(store: Stor
     held = new(unique="k", args='{"customer":"acme"}')
     put(store, held)
     store.put_hold("customer", "acme", "", None, "ann", "")
-    assert store.park(held.id, hold_name("customer", "acme"))
+    assert store.park([held.id], hold_name("customer", "acme"))
     put(store, parent := job(), job(parent, unique="k"))
     store.end_hold(hold_name("customer", "acme"))
 

@@ -120,7 +120,7 @@ HAZARDS = {
     "value = logging.FileHandler('log'), random.SystemRandom(), threading.Lock()": "",
     "threading.Thread(target=signal.pause, daemon=True).start()": "starts a thread",
     "os.fork() or os._exit(0)": "starts a process",
-    "file = open('log')": "opens a file or a connection",
+    "file = open('log', 'a')": "opens a file or a connection",
     "memory = mmap.mmap(-1, 10)": "creates shared memory or a process lock",
     "folder = tempfile.TemporaryDirectory()": "uses temporary files,creates or uses a random number generator",
     "generator = random.Random()": "creates or uses a random number generator",

@@ -26,4 +26,5 @@ def backup_statements() -> dict[str, str]:
         statements[f"restore_{table}"] = (
             f"insert into relet.{table} ({column_list}) values ({values}) on conflict do nothing"
         )
+    statements["restore_job"] += " returning id"
     return statements

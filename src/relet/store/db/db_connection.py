@@ -45,7 +45,7 @@ class Tx(Protocol):
     def many(self, name: str, rows: Sequence[Params]) -> list[int]:
         """Run a statement once per parameter row, in order, and return the row count of each run.
 
-        This takes one round trip if the engine supports that.
+        This takes one round trip if the engine supports that. A statement that takes all rows at once has one count.
         """
         ...
 

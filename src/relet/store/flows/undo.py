@@ -14,7 +14,6 @@ from relet.job.state import State
 from relet.store.db.arguments import set_arguments
 from relet.store.db.db_connection import Tx
 from relet.store.db.script import run_script
-from relet.store.flows.reading import flows_among
 from relet.store.flows.undo_conflicts import rival_of_undo
 from relet.store.port.flows import FlowRow, StepRecord
 
@@ -120,19 +119,19 @@ def reopen_flow(tx: Tx, flow: FlowRow) -> list[bytes]:
     return children
 
 
-def refuse_delete(tx: Tx, job_id: bytes) -> None:
-    """Raise Refused if this job is a flow whose stored steps are still needed in order to undo them."""
-    for flow in flows_among(tx, [job_id]):
-        if flow.undo_id is None or flow.undo_state in (State.SUCCEEDED, State.CANCELLED):
-            continue
-        undo = id_text(flow.undo_id)
-        if flow.undo_state is not State.WAITING:
-            raise Refused(
-                f"Flow {id_text(job_id)} is being undone: its undo job {undo} is {flow.undo_state}. It was not deleted. "
-                "Delete it when that job has succeeded."
-            )
-        if tx.all("undo_needed", job_id=job_id):
-            raise Refused(
-                f"Flow {id_text(job_id)} has steps that were not undone. It was not deleted. Undo them first (relet dead "
-                f"undo {id_text(job_id)}), or keep their effects (relet jobs cancel {undo})."
-            )
+def refuse_delete(tx: Tx, flow: FlowRow) -> None:
+    """Raise Refused if this flow's stored steps are still needed in order to undo them."""
+    job_id = flow.job_id
+    if flow.undo_id is None or flow.undo_state in (State.SUCCEEDED, State.CANCELLED):
+        return
+    undo = id_text(flow.undo_id)
+    if flow.undo_state is not State.WAITING:
+        raise Refused(
+            f"Flow {id_text(job_id)} is being undone: its undo job {undo} is {flow.undo_state}. It was not deleted. "
+            "Delete it when that job has succeeded."
+        )
+    if tx.all("undo_needed", job_id=job_id):
+        raise Refused(
+            f"Flow {id_text(job_id)} has steps that were not undone. It was not deleted. Undo them first (relet dead "
+            f"undo {id_text(job_id)}), or keep their effects (relet jobs cancel {undo})."
+        )

@@ -8,11 +8,13 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 
+from relet.job.customer import HOLD
 from relet.job.textsafe import storable
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx
 from relet.store.jobs.listing import job_row
-from relet.store.port.admin import OPEN_BULK_STATES, BulkItem, BulkRow
+from relet.store.jobs.reorder import job_params
+from relet.store.port.admin import OPEN_BULK_STATES, BulkItem, BulkRow, JobTies
 from relet.store.port.isolation import Selection
 from relet.store.port.page import FIRST_ID, LAST_ID, page_size
 from relet.store.port.rows import JobRow
@@ -53,8 +55,8 @@ class BulkMethods(StoreMethods):
 
 
 def _write_items(tx: Tx, row: BulkRow, items: Sequence[BulkItem]) -> None:
-    if items:
-        tx.many("bulk_item_put", [{"id": row.id, **item._asdict()} for item in items])
+    latest = {item.job_id: item for item in items}  # A job that changed its state during the selection appears twice.
+    tx.many("bulk_item_put", [{"id": row.id, **item._asdict()} for item in latest.values()])
 
 
 def _change_state(tx: Tx, action_id: bytes, former: str, state: str) -> bool:
@@ -94,10 +96,16 @@ class BulkReading(StoreMethods):
         rows = self._read_rows("bulk_items_waiting", id=action_id, before=before or LAST_ID, limit=page_size(limit))
         return [BulkItem(*row) for row in rows]
 
-    def bulk_jobs(self, action_id: bytes, outcome: str, first: bytes, last: bytes) -> dict[bytes, JobRow]:
+    def jobs_by_id(self, job_ids: Sequence[bytes]) -> dict[bytes, JobRow]:
         with self._db.read() as tx:
-            rows = tx.all("bulk_jobs", id=action_id, outcome=outcome, least=first, before=last)
-            return {row[0]: job_row(row) for row in rows}
+            return {row[0]: job_row(row) for row in tx.each("insight_job", job_params(job_ids))}
+
+    def job_ties(self, job_ids: Sequence[bytes]) -> dict[bytes, JobTies]:
+        with self._db.read() as tx:
+            return {
+                job_id: JobTies(bool(has_parents), bool(is_flow), (postponed_by or "").startswith(HOLD))
+                for job_id, has_parents, is_flow, postponed_by in tx.each("bulk_job_ties", job_params(job_ids))
+            }
 
     def bulk_counts(self, action_id: bytes) -> dict[str, int]:
         with self._db.read() as tx:

@@ -11,17 +11,18 @@ from relet.job.run_stats import RunResult
 from relet.job.state import State
 from relet.job.textsafe import storable
 from relet.store.db.contention import retry_transient
-from relet.store.db.db_connection import Params, Tx
+from relet.store.db.db_connection import Tx
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import Moved, consequences, record_uncounted
 from relet.store.jobs.dead import DeadLetterMethods
-from relet.store.jobs.deletion import erase, refuse_if_needed
+from relet.store.jobs.deletion import erase, refuse_if_needed, unneeded
 from relet.store.jobs.muting import MutingMethods
 from relet.store.jobs.reorder import (
     CANCEL_STATEMENTS,
     MAX_SEARCHES,
     PENDING_STATES,
     ReorderMethods,
+    job_params,
     kept_moving_error,
     read_state,
 )
@@ -52,7 +53,16 @@ class ControlMethods(DeadLetterMethods, MutingMethods, ReorderMethods):
                 return read_state(tx, job_id)
             refuse_if_needed(tx, job_id, is_dead=False)
             erase(tx, [job_id])
-            return State(ended[0][0])
+            return State(ended[0][1])
+
+    @retry_transient
+    def delete_many_finished(self, job_ids: Sequence[bytes]) -> dict[bytes, State]:
+        with self._db.write() as tx:
+            locked = tx.each("lock_finished", job_params(sorted(set(job_ids))))
+            states = {job_id: State(outcome) for job_id, outcome in locked}
+            deleted = unneeded(tx, list(states), is_dead=False)
+            erase(tx, deleted)
+            return {job_id: states[job_id] for job_id in deleted}
 
     def pause_queue(self, queue: str, by: str, reason: str, resume_at: int | None) -> None:
         self._write_one("queue_pause", queue=queue, by=storable(by), reason=storable(reason), resume_at=resume_at)
@@ -104,7 +114,7 @@ def find_and_cancel(tx: Tx, job_ids: Iterable[bytes]) -> dict[bytes, State | Non
     moves: list[Moved] = []
     remaining: list[bytes] = sorted(set(job_ids))
     for _ in range(MAX_SEARCHES):
-        for job_id, _ in tx.each("lock_running", _job_params(remaining)):
+        for job_id, _ in tx.each("lock_running", job_params(remaining)):
             found_in[job_id] = State.RUNNING
         for state in PENDING_STATES:
             remaining = [job_id for job_id in remaining if job_id not in found_in]
@@ -126,10 +136,10 @@ def find_and_cancel(tx: Tx, job_ids: Iterable[bytes]) -> dict[bytes, State | Non
 
 def _cancel_in_state(tx: Tx, state: State, job_ids: Sequence[bytes]) -> list[Moved]:
     """Cancel the given jobs that are in this state (waiting, scheduled or ready), and return their state changes."""
-    locked = tx.each(f"lock_{state}", _job_params(job_ids))
+    locked = tx.each(f"lock_{state}", job_params(job_ids))
     if locked:
         for name in ("cancel_finished", *CANCEL_STATEMENTS[state]):
-            tx.many(name, _job_params([job_id for job_id, _ in locked]))
+            tx.many(name, job_params([job_id for job_id, _ in locked]))
     return [Moved(job_id, flags, State.CANCELLED) for job_id, flags in locked]
 
 
@@ -138,15 +148,11 @@ def _clear_finished(tx: Tx, job_ids: Sequence[bytes]) -> dict[bytes, State | Non
 
     A job that does not exist is returned with None.
     """
-    states = {job_id: State(state) for state, job_id in tx.each("job_state", _job_params(job_ids))}
+    states = {job_id: State(state) for state, job_id in tx.each("job_state", job_params(job_ids))}
     ended = {job_id: states.get(job_id) for job_id in job_ids if job_id not in states or states[job_id].ended}
     if ended:
-        tx.many("erase_control", _job_params(list(ended)))
+        tx.many("erase_control", job_params(list(ended)))
     return ended
-
-
-def _job_params(job_ids: Sequence[bytes]) -> list[Params]:
-    return [{"job_id": job_id} for job_id in job_ids]
 
 
 def _purge_in_state(tx: Tx, state: State, queue: str, reason: str, limit: int) -> list[Moved]:

@@ -22,7 +22,7 @@ from relet.store.db.arguments import set_arguments
 from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Params, Tx
 from relet.store.db.options import options_of, without_time_limits
-from relet.store.db.script import SqlScript, run_script
+from relet.store.db.script import run_script
 from relet.store.dependencies import order_keys
 from relet.store.dependencies.consequences import DELETED, FAILED, Moved, consequences, notify_children, release_jobs
 from relet.store.dependencies.next_runs import run_first
@@ -33,7 +33,7 @@ from relet.store.flows.reset import records_to_reset, reset_records
 from relet.store.flows.undo import refuse_child_retry, refuse_retry, reopen_flow
 from relet.store.flows.undo_conflicts import rival_of_retry
 from relet.store.flows.waits import assign_positions
-from relet.store.jobs.deletion import abandon_batches, erase, refuse_if_needed
+from relet.store.jobs.deletion import abandon_batches, erase, refuse_if_needed, unneeded
 from relet.store.port.page import ANY_TEXT, ANY_TIME, LAST_ID, like_pattern, page_size
 from relet.store.port.rows import DeadFilter, DeadRow
 
@@ -96,12 +96,19 @@ class DeadLetterMethods(StoreMethods):
         with self._db.write() as tx:
             return _retry_all(tx, job_ids, by)
 
-    @retry_transient
     def resolve_dead(self, job_id: bytes, resolved: bool, by: str, notes: str) -> bool:
+        return bool(self.resolve_many_dead({job_id: notes}, resolved, by))
+
+    @retry_transient
+    def resolve_many_dead(
+        self, notes: Mapping[bytes, str], resolved: bool, by: str, epochs: Mapping[bytes, int] | None = None
+    ) -> list[bytes]:
         with self._db.write() as tx:
-            if resolved:
-                return tx.run("dead_resolve", job_id=job_id, by=storable(by), notes=storable(notes)) > 0
-            return tx.run("dead_reopen", job_id=job_id, notes=storable(notes)) > 0
+            locked = tx.each("dead_lock_epoch", [{"job_id": job_id} for job_id in sorted(notes)])
+            job_ids = [job_id for job_id, epoch in locked if epochs is None or epochs[job_id] == epoch]
+            rows = [{"job_id": job_id, "by": storable(by), "notes": storable(notes[job_id])} for job_id in job_ids]
+            tx.many("dead_resolve" if resolved else "dead_reopen", rows)
+            return job_ids
 
     @retry_transient
     def delete_dead(self, job_id: bytes) -> bool:
@@ -110,9 +117,16 @@ class DeadLetterMethods(StoreMethods):
             if not _lock_letters(tx, [job_id]):
                 return False
             refuse_if_needed(tx, job_id, is_dead=True)
-            run_script(tx, _apply_deletion(job_id, abandon_batches(tx, [job_id])))
-            erase(tx, [job_id])
+            _delete_letters(tx, [job_id])
             return True
+
+    @retry_transient
+    def delete_many_dead(self, job_ids: Sequence[bytes]) -> list[bytes]:
+        notify_remaining_children(self._db, job_ids)
+        with self._db.write() as tx:
+            deleted = unneeded(tx, [letter.job_id for letter in _lock_letters(tx, job_ids)], is_dead=True)
+            _delete_letters(tx, deleted)
+            return deleted
 
 
 class _LockedLetter(NamedTuple):
@@ -132,14 +146,16 @@ def _lock_letters(tx: Tx, job_ids: Iterable[bytes]) -> list[_LockedLetter]:
     ]
 
 
-def _apply_deletion(job_id: bytes, ended_batches: Sequence[bytes]) -> SqlScript[None]:
-    """Update other jobs when a dead job is deleted and so can no longer be retried.
+def _delete_letters(tx: Tx, job_ids: Sequence[bytes]) -> None:
+    """Delete locked dead jobs, and update the jobs that could have been affected by a retry.
 
-    Children that were waiting for its retry are cancelled, including those of its batch if that is in `ended_batches`.
-    The jobs behind it with the same order key proceed.
+    Children that were waiting for a retry are cancelled, including those of a batch that has no open jobs. The jobs
+    behind the deleted ones with the same order key proceed.
     """
-    skipped = yield from notify_children({job_id: DELETED} | dict.fromkeys(ended_batches, FAILED))
-    yield from consequences([*skipped, Moved(job_id, Flag.ORDERED, State.CANCELLED)])
+    outcomes = dict.fromkeys(job_ids, DELETED) | dict.fromkeys(abandon_batches(tx, job_ids), FAILED)
+    skipped = run_script(tx, notify_children(outcomes))
+    run_script(tx, consequences([*skipped, *(Moved(job_id, Flag.ORDERED, State.CANCELLED) for job_id in job_ids)]))
+    erase(tx, job_ids)
 
 
 def _retry_all(tx: Tx, job_ids: Sequence[bytes], by: str, *, with_flow: bool = False) -> list[bytes]:
@@ -280,6 +296,12 @@ class DeadLetterReading(StoreMethods):
 
     def dead_letter(self, job_id: bytes) -> DeadRow | None:
         return next((_dead_row(row) for row in self._read_rows("dead_letter", job_id=job_id)), None)
+
+    def dead_letters(self, job_ids: Sequence[bytes]) -> dict[bytes, DeadRow]:
+        with self._db.read() as tx:
+            return {
+                row[0]: _dead_row(row) for row in tx.each("dead_letter", [{"job_id": job_id} for job_id in job_ids])
+            }
 
     def dead(self, wanted: DeadFilter) -> list[DeadRow]:
         before = wanted.before or LAST_ID

@@ -1,7 +1,7 @@
 """Delete jobs that have ended, unless another job still needs them.
 
 The shared SQL block `needed_by` in `sql/deletion.sql` is the one rule for that. Pruning passes over the jobs and batches
-that it protects, and every other deletion is refused by `refuse_if_needed`.
+that it protects, and every other deletion is checked by `refuse_if_needed` or `unneeded`.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from collections.abc import Iterable, Sequence
 from relet.errors import Refused
 from relet.job.ids import id_text
 from relet.store.db.db_connection import Tx
+from relet.store.flows.reading import flows_among
 from relet.store.flows.undo import refuse_delete
 
 _ERASE_STATEMENTS = (
-    "undo_abandoned",
     "erase_finished",
     "erase_dead",
     "erase_attempts",
@@ -33,12 +33,25 @@ def refuse_if_needed(tx: Tx, job_id: bytes, *, is_dead: bool) -> None:
 
     Jobs that only wait for a dead letter's retry do not protect it. Deleting it means that there will be no retry.
     """
-    refuse_delete(tx, job_id)
-    for (other,) in tx.all("deletion_blocker", job_id=job_id, dead=int(is_dead)):
+    for flow in flows_among(tx, [job_id]):
+        refuse_delete(tx, flow)
+    for _, other in tx.all("deletion_blocker", job_id=job_id, dead=int(is_dead)):
         raise Refused(
             f"Job {id_text(job_id)} is still needed by job {id_text(other)}, which has not finished and may read its "
             "outcome. It was not deleted. Delete it after that job has succeeded, or was cancelled or deleted."
         )
+
+
+def unneeded(tx: Tx, job_ids: Sequence[bytes], *, is_dead: bool) -> list[bytes]:
+    """Return the jobs whose deletion `refuse_if_needed` would allow."""
+    rows = [{"job_id": job_id, "dead": int(is_dead)} for job_id in job_ids]
+    needed = {job_id for job_id, _ in tx.each("deletion_blocker", rows)}
+    for flow in flows_among(tx, job_ids):
+        try:
+            refuse_delete(tx, flow)
+        except Refused:
+            needed.add(flow.job_id)
+    return [job_id for job_id in job_ids if job_id not in needed]
 
 
 def abandon_batches(tx: Tx, dead: Iterable[bytes]) -> list[bytes]:
@@ -46,12 +59,14 @@ def abandon_batches(tx: Tx, dead: Iterable[bytes]) -> list[bytes]:
 
     Return the batches that have no open jobs.
     """
-    batches = tx.each("batch_abandon", [{"job_id": job_id} for job_id in dead])
+    batch_ids = {batch for (batch,) in tx.each("batch_of_job", [{"job_id": job_id} for job_id in dead])}
+    batches = tx.each("batch_abandon", [{"batch_id": batch} for batch in sorted(batch_ids)])
     return [batch for batch, open_jobs in batches if open_jobs <= 0]
 
 
 def erase(tx: Tx, job_ids: Sequence[bytes]) -> None:
     """Delete all rows of these jobs, which must have ended and must not be needed."""
     rows = [{"job_id": job_id} for job_id in job_ids]
+    tx.many("undo_abandoned", [{"job_id": job_id} for (job_id,) in tx.each("undo_job_exists", rows)])
     for name in _ERASE_STATEMENTS:
         tx.many(name, rows)

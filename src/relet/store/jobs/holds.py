@@ -13,7 +13,7 @@ from itertools import starmap
 
 from msgspec.structs import replace
 
-from relet.job.customer import HOLD, PARKED_US, CustomerHold, apply_holds, hold_name
+from relet.job.customer import PARKED_US, CustomerHold, apply_holds, hold_name
 from relet.job.job import Claim, encode_options
 from relet.job.limits import parse_rates
 from relet.job.state import State
@@ -23,7 +23,8 @@ from relet.store.db.contention import StoreMethods, retry_transient
 from relet.store.db.db_connection import Tx, now_in
 from relet.store.db.options import options_of
 from relet.store.db.script import run_script
-from relet.store.jobs.reorder import postpone_until
+from relet.store.dependencies.consequences import consequences
+from relet.store.jobs.reorder import job_params, lock_pending_jobs, postpone
 from relet.store.port.isolation import NO_LIMIT, Selection
 
 
@@ -38,14 +39,17 @@ class HoldMethods(StoreMethods):
         return self._write_one("hold_end", key=name) > 0
 
     @retry_transient
-    def park(self, job_id: bytes, hold: str) -> bool:
+    def park(self, job_ids: Sequence[bytes], hold: str) -> list[bytes]:
         with self._db.write() as tx:
-            for state in (State.WAITING, State.READY):
-                locked = tx.all(f"lock_{state}", job_id=job_id)
-                if locked and (state is State.READY or tx.all("hold_waits_for_limit", job_id=job_id)):
-                    run_script(tx, postpone_until(job_id, locked[0][1], state, now_in(tx) + PARKED_US))
-                    return tx.run("hold_mark", job_id=job_id, key=hold) > 0
-            return False
+            pending, _ = lock_pending_jobs(tx, job_ids)
+            waiting = job_params(job.job_id for job in pending if job.state is State.WAITING)
+            at_limit = {job_id for (job_id,) in tx.each("hold_waits_for_limit", waiting)}
+            jobs = [job for job in pending if job.state is State.READY or job.job_id in at_limit]
+            parked = [job.job_id for job in jobs]
+            moves = run_script(tx, postpone(jobs, dict.fromkeys(parked, now_in(tx) + PARKED_US)))
+            tx.many("hold_mark", [{"job_id": job_id, "key": hold} for job_id in parked])
+            run_script(tx, consequences(moves))
+            return parked
 
     @retry_transient
     def wake_held(self, limit: int) -> int:
@@ -103,9 +107,6 @@ class HoldReading(StoreMethods):
 
     def holds(self) -> list[CustomerHold]:
         return [hold for *row, now, _ in self._read_rows("hold_rows") if (hold := CustomerHold(*row)).is_active(now)]
-
-    def is_held(self, job_id: bytes) -> bool:
-        return any(name.startswith(HOLD) for (name,) in self._read_rows("why_postponed", job_id=job_id))
 
     def customer_jobs(self, since_at: int, cap: int) -> list[tuple[str, str, str, str | None, str]]:
         return self._read_rows("customer_jobs", since_at=since_at, cap=cap)

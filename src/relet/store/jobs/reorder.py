@@ -1,15 +1,18 @@
-"""Change the priority or the due time of a job that is not running yet.
+"""Change the priority or the due time of jobs that are not running yet.
 
 A job that is claimed first is left unchanged.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
 from relet.errors import Contended
 from relet.job.job import Flag, TimeLimits
 from relet.job.state import State
 from relet.store.db.contention import StoreMethods, retry_transient
-from relet.store.db.db_connection import Tx, now_in
+from relet.store.db.db_connection import Params, Tx, now_in
 from relet.store.db.options import with_time_limits, without_time_limits
 from relet.store.db.script import SqlScript, SqlStep, run_script
 from relet.store.dependencies.consequences import Moved, consequences, release_jobs
@@ -30,50 +33,75 @@ CANCEL_STATEMENTS = {
 """For each state, the statements that delete a job's remaining rows when it is cancelled in that state."""
 
 
+class PendingJob(NamedTuple):
+    """A waiting, scheduled or ready job that the current transaction has locked."""
+
+    job_id: bytes
+    flags: int
+    state: State
+
+
 class ReorderMethods(StoreMethods):
-    """Store methods that reprioritize and snooze jobs."""
+    """Store methods that reprioritize and snooze jobs.
 
-    @retry_transient
-    def prioritize(self, job_id: bytes, priority: int) -> State | None:
-        with self._db.write() as tx:
-            state, flags = _lock_pending_job(tx, job_id)
-            if state and state in PENDING_STATES and tx.run("reorder_job", job_id=job_id, priority=priority):
-                run_script(tx, _change_rank(job_id, flags, state, -priority))
-            return state
-
-    @retry_transient
-    def snooze(self, job_id: bytes, run_at: int | None, limits: TimeLimits | None = None) -> State | None:
-        with self._db.write() as tx:
-            state, flags = _lock_pending_job(tx, job_id)
-            if state and state in PENDING_STATES:
-                if run_at is not None and run_at <= now_in(tx):
-                    run_at = None
-                if limits is not None:
-                    _restore_time_limits(tx, job_id, limits)
-                elif run_at is not None:
-                    _drop_earlier_deadlines(tx, job_id, run_at)
-                run_script(
-                    tx,
-                    _make_due_now(job_id, flags, state)
-                    if run_at is None
-                    else postpone_until(job_id, flags, state, run_at),
-                )
-            return state
-
-
-def _lock_pending_job(tx: Tx, job_id: bytes) -> tuple[State | None, int]:
-    """Lock a job that is waiting, scheduled or ready, and return its state and flags.
-
-    For any other job, return its state without locking it. The state is None if the job does not exist.
+    They lock all their jobs first, and check limits and tenant shares once at the end, as the lock order requires.
     """
+
+    def prioritize(self, job_id: bytes, priority: int) -> State | None:
+        return self.prioritize_many({job_id: priority})[job_id]
+
+    @retry_transient
+    def prioritize_many(self, priorities: Mapping[bytes, int]) -> dict[bytes, State | None]:
+        with self._db.write() as tx:
+            jobs, states = lock_pending_jobs(tx, priorities)
+            rows = [{"job_id": job.job_id, "priority": priorities[job.job_id]} for job in jobs]
+            changed = {job_id for (job_id,) in tx.each("reorder_job", rows)}
+            run_script(tx, _change_ranks([job for job in jobs if job.job_id in changed], priorities))
+            return states
+
+    def snooze(self, job_id: bytes, run_at: int | None) -> State | None:
+        return self.snooze_many({job_id: run_at})[job_id]
+
+    @retry_transient
+    def snooze_many(
+        self, due: Mapping[bytes, int | None], limits: Mapping[bytes, TimeLimits] | None = None
+    ) -> dict[bytes, State | None]:
+        with self._db.write() as tx:
+            jobs, states = lock_pending_jobs(tx, due)
+            now = now_in(tx)
+            future = {job_id: run_at for job_id, run_at in due.items() if run_at is not None and run_at > now}
+            _adjust_time_limits(tx, jobs, future, limits or {})
+            moves = run_script(tx, postpone([job for job in jobs if job.job_id in future], future))
+            moves += run_script(tx, _make_due_now([job for job in jobs if job.job_id not in future]))
+            run_script(tx, consequences(moves))
+            return states
+
+
+def job_params(job_ids: Iterable[bytes]) -> list[Params]:
+    """Return one row of statement parameters for each job."""
+    return [{"job_id": job_id} for job_id in job_ids]
+
+
+def lock_pending_jobs(tx: Tx, job_ids: Iterable[bytes]) -> tuple[list[PendingJob], dict[bytes, State | None]]:
+    """Lock the jobs that are waiting, scheduled or ready. Return them, oldest first, and the state of every given job.
+
+    The state is None if the job does not exist.
+    """
+    jobs: list[PendingJob] = []
+    states: dict[bytes, State | None] = {}
+    remaining = sorted(set(job_ids))
     for _ in range(MAX_SEARCHES):
-        for pending_state in PENDING_STATES:
-            if locked := tx.all(f"lock_{pending_state}", job_id=job_id):
-                return pending_state, locked[0][1]
-        state = read_state(tx, job_id)
-        if state not in PENDING_STATES:
-            return state, 0
-    raise kept_moving_error(job_id)
+        for state in PENDING_STATES:
+            for job_id, flags in tx.each(f"lock_{state}", job_params(remaining)):
+                jobs.append(PendingJob(job_id, flags, state))
+                states[job_id] = state
+            remaining = [job_id for job_id in remaining if job_id not in states]
+        found = {job_id: State(state) for state, job_id in tx.each("job_state", job_params(remaining))}
+        states |= {job_id: found.get(job_id) for job_id in remaining if found.get(job_id) not in PENDING_STATES}
+        remaining = [job_id for job_id in remaining if job_id not in states]
+        if not remaining:
+            return sorted(jobs), states
+    raise kept_moving_error(remaining[0])
 
 
 def read_state(tx: Tx, job_id: bytes) -> State | None:
@@ -87,85 +115,90 @@ def kept_moving_error(job_id: bytes) -> Contended:
     return Contended(f"Job {job_id.hex()} kept changing state. Nothing was changed. Try again.")
 
 
-def _change_rank(job_id: bytes, flags: int, state: State, rank: int) -> SqlScript[None]:
-    """Change a job's priority.
+def _by_state(jobs: Sequence[PendingJob], rows: Sequence[Params]) -> list[list[Params]]:
+    """Split the parameter rows of these jobs into the rows of waiting, of scheduled and of ready jobs."""
+    return [[row for job, row in zip(jobs, rows, strict=True) if job.state is state] for state in PENDING_STATES]
 
-    A ready job goes behind the other jobs of its new priority. It keeps the capacity that it has reserved in its
-    limits.
+
+def _change_ranks(jobs: Sequence[PendingJob], priorities: Mapping[bytes, int]) -> SqlScript[None]:
+    """Change the priorities of jobs.
+
+    A ready job goes behind the other jobs of its new priority, and keeps the capacity that it has reserved in its
+    limits. A job that waits for a per-key limit joins that limit's waiting list again.
     """
-    params = {"job_id": job_id, "rank": rank}
-    if state is State.SCHEDULED:
-        yield SqlStep("reorder_scheduled", [params])
-    elif state is State.READY:
-        yield SqlStep("recall_ready", [{"job_id": job_id, "run_at": None}])
-        yield SqlStep("cancel_ready", [params])
-        yield SqlStep("reorder_waiting", [params])
-        yield from _make_ready_again(job_id, flags)
-    else:
-        yield SqlStep("reorder_waiting", [params])
-        if (yield SqlStep("gate_waiter_leave", [params], fetch=True)):
-            yield from _requeue_at_limit(job_id)
+    rows = [{"job_id": job.job_id, "rank": -priorities[job.job_id], "run_at": None} for job in jobs]
+    waiting, scheduled, ready = _by_state(jobs, rows)
+    yield SqlStep("reorder_scheduled", scheduled)
+    yield SqlStep("recall_ready", ready)
+    yield SqlStep("cancel_ready", ready)
+    yield SqlStep("reorder_waiting", waiting + ready)
+    shared = yield from _make_ready_again([job for job in jobs if job.state is State.READY])
+    at_limit = sorted(job_id for (job_id,) in (yield SqlStep("gate_waiter_leave", waiting, fetch=True)))
+    passed = yield from pass_gates(at_limit, at_limit)
+    yield from free_shared([*shared, *passed.fair])
 
 
-def _make_ready_again(job_id: bytes, flags: int) -> SqlScript[None]:
-    """Move a job from `waiting` back to `ready` without checking its limits, which it had already passed."""
-    if flags & Flag.FAIR or (yield from newly_shared([job_id])):
-        yield from free_shared([job_id])
-    else:
-        yield SqlStep("free_ready", [{"job_id": job_id}])
-        yield SqlStep("free_waiting", [{"job_id": job_id}])
+def _make_ready_again(jobs: Sequence[PendingJob]) -> SqlScript[set[bytes]]:
+    """Move jobs from `waiting` back to `ready` without checking their limits, which they had already passed.
 
-
-def _requeue_at_limit(job_id: bytes) -> SqlScript[None]:
-    """Make a job wait for its per-key limit again, after it was taken out of that limit's waiting list.
-
-    Jobs that were behind it and can now pass the limit are admitted.
+    Jobs in queues that tenants share are returned instead, because they still need a position.
     """
-    passed = yield from pass_gates([job_id], [job_id])
-    yield from free_shared(passed.fair)
+    shared = {job.job_id for job in jobs if job.flags & Flag.FAIR}
+    shared |= yield from newly_shared(job.job_id for job in jobs if job.job_id not in shared)
+    rows = job_params(job.job_id for job in jobs if job.job_id not in shared)
+    yield SqlStep("free_ready", rows)
+    yield SqlStep("free_waiting", rows)
+    return shared
 
 
-def _make_due_now(job_id: bytes, flags: int, state: State) -> SqlScript[None]:
-    """Make a job due now, so that only its parents and its limits can still hold it back."""
-    params = {"job_id": job_id, "run_at": None}
-    if state is State.WAITING:
-        yield SqlStep("reorder_due", [params])
-    elif state is State.SCHEDULED:
-        yield SqlStep("recall_scheduled", [params])
-        yield SqlStep("cancel_scheduled", [params])
-        yield from consequences((yield from release_jobs({job_id: flags})))
+def _make_due_now(jobs: Sequence[PendingJob]) -> SqlScript[list[Moved]]:
+    """Make jobs due now, so that only their parents and limits can hold them back. Return the moves for `consequences`."""
+    waiting, scheduled, _ = _by_state(jobs, [{"job_id": job.job_id, "run_at": None} for job in jobs])
+    yield SqlStep("reorder_due", waiting)
+    yield SqlStep("recall_scheduled", scheduled)
+    yield SqlStep("cancel_scheduled", scheduled)
+    return (yield from release_jobs({job.job_id: job.flags for job in jobs if job.state is State.SCHEDULED}))
+
+
+def postpone(jobs: Sequence[PendingJob], due: Mapping[bytes, int]) -> SqlScript[list[Moved]]:
+    """Postpone jobs until their times in `due`. A job that is waiting for a per-key limit stops waiting for it.
+
+    The caller must pass the returned moves to `consequences`, which frees the jobs' slots in their limits.
+    """
+    waiting, scheduled, ready = _by_state(jobs, [{"job_id": job.job_id, "run_at": due[job.job_id]} for job in jobs])
+    yield SqlStep("postpone_scheduled", scheduled)
+    yield SqlStep("recall_ready", ready)
+    yield SqlStep("cancel_ready", ready)
+    yield SqlStep("reorder_due", waiting)
+    at_limit = {job_id for (job_id,) in (yield SqlStep("gate_waiter_leave", waiting, fetch=True))}
+    leaving = [job for job in jobs if job.state is State.READY or job.job_id in at_limit]
+    for name in ("free_postponed", "free_waiting"):
+        yield SqlStep(name, job_params(job.job_id for job in leaving))
+    return [Moved(job.job_id, job.flags, State.SCHEDULED) for job in leaving]
 
 
 def postpone_until(job_id: bytes, flags: int, state: State, run_at: int, *, later: bool = False) -> SqlScript[None]:
-    """Postpone a job until `run_at`.
+    """Postpone one job until `run_at`, and free its slots in its limits.
 
-    A job that is waiting for a per-key limit stops waiting for it, and a job that had passed limits frees its slots.
     With `later`, the jobs that can use those slots are admitted by a later transaction (see `consequences`).
     """
-    params = {"job_id": job_id, "run_at": run_at}
-    if state is State.SCHEDULED:
-        yield SqlStep("postpone_scheduled", [params])
-        return
-    if state is State.READY:
-        yield SqlStep("recall_ready", [params])
-        yield SqlStep("cancel_ready", [params])
-    else:
-        yield SqlStep("reorder_due", [params])
-        if not (yield SqlStep("gate_waiter_leave", [params], fetch=True)):
-            return
-    yield SqlStep("free_postponed", [params])
-    yield SqlStep("free_waiting", [params])
-    yield from consequences([Moved(job_id, flags, State.SCHEDULED)], later=later)
+    moves = yield from postpone([PendingJob(job_id, flags, state)], {job_id: run_at})
+    yield from consequences(moves, later=later)
 
 
-def _restore_time_limits(tx: Tx, job_id: bytes, limits: TimeLimits) -> None:
-    text, _ = tx.all("reorder_bounds", job_id=job_id)[0]
-    tx.run("retry_options", job_id=job_id, options=with_time_limits(text, limits))
+def _adjust_time_limits(
+    tx: Tx, jobs: Sequence[PendingJob], due: Mapping[bytes, int], limits: Mapping[bytes, TimeLimits]
+) -> None:
+    """Restore the given `limits`. Of the other jobs, drop an expiry or deadline that would pass before the job is due.
 
-
-def _drop_earlier_deadlines(tx: Tx, job_id: bytes, run_at: int) -> None:
-    """Drop an expiry or deadline that would pass before `run_at`, because a user who postpones a job wants
-    it to run.
+    A user who postpones a job wants it to run.
     """
-    text, created_at = tx.all("reorder_bounds", job_id=job_id)[0]
-    tx.run("retry_options", job_id=job_id, options=without_time_limits(text, run_at - int(created_at)))
+    affected = job_params(job.job_id for job in jobs if job.job_id in due or job.job_id in limits)
+    rows: list[Params] = []
+    for job_id, text, created_at in tx.each("reorder_bounds", affected):
+        if job_id in limits:
+            options = with_time_limits(text, limits[job_id])
+        else:
+            options = without_time_limits(text, due[job_id] - int(created_at))
+        rows.append({"job_id": job_id, "options": options})
+    tx.many("retry_options", rows)

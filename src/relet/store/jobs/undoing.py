@@ -5,7 +5,7 @@ The job had already finished once, so webhooks and schedules are not notified of
 
 from __future__ import annotations
 
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import chain, repeat
 from typing import Any
@@ -17,11 +17,11 @@ from relet.job.state import State
 from relet.store.db.arguments import set_arguments
 from relet.store.db.backup_rows import COLUMNS
 from relet.store.db.contention import StoreMethods
-from relet.store.db.db_connection import Tx
+from relet.store.db.db_connection import Row, Tx
 from relet.store.db.options import options_of
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import Moved, consequences
-from relet.store.jobs.reorder import CANCEL_STATEMENTS, PENDING_STATES
+from relet.store.jobs.reorder import CANCEL_STATEMENTS, PENDING_STATES, job_params
 from relet.store.port.admin import DeadLetterFacts
 
 _NOTIFICATION_FLAGS = int(Flag.NOTIFY | Flag.FIRED)
@@ -33,46 +33,49 @@ class UndoMethods(StoreMethods):
     def undo_retries(self, letters: Sequence[tuple[bytes, DeadLetterFacts]]) -> list[bytes]:
         remaining = dict(letters)
         moves = list[Moved]()
+        fired = list[bytes]()
         with self._db.write() as tx, _without_webhook_events(tx, list(remaining)):
             # Search each state twice, because a due job with limits can move back to `waiting` during the search.
             for state in PENDING_STATES * 2:
-                locked = (
-                    tx.each(f"lock_{state}", [{"job_id": job_id} for job_id in sorted(remaining)]) if remaining else []
-                )
+                locked = tx.each(f"lock_{state}", job_params(sorted(remaining)))
+                rows = [{"job_id": job_id, **remaining.pop(job_id)._asdict()} for job_id, _ in locked]
+                buried = {job_id for (job_id,) in tx.each("bury_again", rows)}
+                fired += [job_id for job_id, flags in locked if job_id in buried and flags & Flag.FIRED]
                 dead_again = [
                     Moved(job_id, flags & ~_NOTIFICATION_FLAGS, State.DEAD)
                     for job_id, flags in locked
-                    if tx.run("bury_again", job_id=job_id, **remaining.pop(job_id)._asdict())
+                    if job_id in buried
                 ]
                 for name in CANCEL_STATEMENTS[state] if dead_again else ():
                     tx.many(name, [{"job_id": moved.job_id} for moved in dead_again])
                 moves += dead_again
             if moves:
-                tx.each("firing_end", [{"job_id": moved.job_id, "outcome": State.DEAD.value} for moved in moves])
+                tx.each("firing_end", [{"job_id": job_id, "outcome": State.DEAD.value} for job_id in fired])
                 run_script(tx, consequences(moves))
         return [moved.job_id for moved in moves]
 
-    def back_up(self, job_id: bytes) -> str:
-        return msgspec.json.encode(
-            {table: self._read_rows(f"backup_{table}", job_id=job_id) for table in COLUMNS}
-        ).decode()
+    def back_up(self, job_ids: Sequence[bytes]) -> dict[bytes, str]:
+        backups = {job_id: {table: list[Row]() for table in COLUMNS} for job_id in job_ids}
+        with self._db.read() as tx:
+            for table in COLUMNS:
+                for row in tx.each(f"backup_{table}", job_params(backups)):
+                    backups[row[0]][table].append(row)
+        return {job_id: msgspec.json.encode(tables).decode() for job_id, tables in backups.items()}
 
-    def restore(self, job_id: bytes, backup: str) -> bool:
-        rows = {
-            table: [_restore_params(table, cells) for cells in table_rows]
-            for table, table_rows in msgspec.json.decode(backup).items()
-        }
-        (job,) = rows.pop("job")
-        with self._db.write() as tx, _without_webhook_events(tx, [job_id]):
+    def restore(self, backups: Mapping[bytes, str]) -> list[bytes]:
+        tables = {job_id: msgspec.json.decode(backup) for job_id, backup in backups.items()}
+        jobs = {job_id: _restore_params("job", *tables[job_id].pop("job")) for job_id in sorted(backups)}
+        with self._db.write() as tx, _without_webhook_events(tx, list(jobs)):
             if tx.cipher is not None:
-                job["args"] = tx.cipher.encrypt_arguments(job["args"], options_of(job["options"]))
-            if not tx.run("restore_job", **job):
-                return False
-            for table in (table for table in rows if rows[table]):
-                tx.many(f"restore_{table}", rows[table])
+                for job in jobs.values():
+                    job["args"] = tx.cipher.encrypt_arguments(job["args"], options_of(job["options"]))
+            restored = [job_id for (job_id,) in tx.each("restore_job", list(jobs.values()))]
+            for table in COLUMNS:
+                rows = [_restore_params(table, cells) for job_id in restored for cells in tables[job_id].get(table, ())]
+                tx.many(f"restore_{table}", rows)
             # The restored arguments may use a newer encryption key, so update which key the job's worker must have.
-            run_script(tx, set_arguments({job_id: job["args"]}))
-            return True
+            run_script(tx, set_arguments({job_id: jobs[job_id]["args"] for job_id in restored}))
+            return restored
 
 
 def _restore_params(table: str, cells: list[Any]) -> dict[str, Any]:

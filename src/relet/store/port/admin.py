@@ -3,13 +3,15 @@
 The rules for all store methods are in `store.py`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
 from relet.job.cause import CauseHistory
 from relet.job.customer import CustomerHold
-from relet.store.port.rows import JobRow
+from relet.job.job import TimeLimits
+from relet.job.state import State
+from relet.store.port.rows import DeadRow, JobRow
 
 OPEN_BULK_STATES = ("selecting", "running", "undoing")
 """The states of a bulk action that has work left. The others are "done", "stopped" and "undone"."""
@@ -41,6 +43,16 @@ class BulkItem(NamedTuple):
     """
     was: str
     why: str = ""
+
+
+class JobTies(NamedTuple):
+    """The facts outside a job's own row that decide how a bulk action treats the job."""
+
+    has_parents: bool
+    is_flow: bool
+    """Whether the job is a flow that has started, or undoes one."""
+    is_held: bool
+    """Whether the job was postponed because its customer is paused or throttled."""
 
 
 class DeadLetterFacts(NamedTuple):
@@ -103,12 +115,42 @@ class AdminPort(Protocol):
         """
         ...
 
-    def back_up(self, job_id: bytes) -> str:
-        """Serialize all rows of a finished job, except the steps of a flow, into a text that `restore` accepts."""
+    def prioritize_many(self, priorities: Mapping[bytes, int]) -> dict[bytes, State | None]:
+        """Do the same as `prioritize` for many jobs in one transaction. Ready jobs are requeued oldest first."""
         ...
 
-    def restore(self, job_id: bytes, backup: str) -> bool:
-        """Re-create a deleted job from the text that `back_up` returned. Returns False if a job with this id exists."""
+    def snooze_many(
+        self, due: Mapping[bytes, int | None], limits: Mapping[bytes, TimeLimits] | None = None
+    ) -> dict[bytes, State | None]:
+        """Do the same as `snooze` for many jobs in one transaction.
+
+        To restore the expiries and deadlines that an earlier snooze has dropped, pass them as `limits`.
+        """
+        ...
+
+    def resolve_many_dead(
+        self, notes: Mapping[bytes, str], resolved: bool, by: str, epochs: Mapping[bytes, int] | None = None
+    ) -> list[bytes]:
+        """Do the same as `resolve_dead` for the jobs in `notes`, and return the ids of the changed dead letters.
+
+        With `epochs`, a job is skipped unless it died in the claim with that number.
+        """
+        ...
+
+    def delete_many_finished(self, job_ids: Sequence[bytes]) -> dict[bytes, State]:
+        """Delete the jobs that `delete_job` would delete, and return their former states. Skips all others."""
+        ...
+
+    def delete_many_dead(self, job_ids: Sequence[bytes]) -> list[bytes]:
+        """Delete the dead letters that `delete_dead` would delete, and return their ids. Skips all others."""
+        ...
+
+    def back_up(self, job_ids: Sequence[bytes]) -> dict[bytes, str]:
+        """Serialize all rows of each finished job, except the steps of a flow, into a text that `restore` accepts."""
+        ...
+
+    def restore(self, backups: Mapping[bytes, str]) -> list[bytes]:
+        """Re-create deleted jobs from the texts of `back_up`, and return their ids. Skips a job whose id is in use."""
         ...
 
     def put_hold(self, field: str, value: str, rate: str, until_at: int | None, by: str, reason: str) -> None:
@@ -122,10 +164,10 @@ class AdminPort(Protocol):
         """End a customer's pause or throttle. Returns False if it was not in force."""
         ...
 
-    def park(self, job_id: bytes, hold: str) -> bool:
-        """Postpone a job because its customer is paused or throttled.
+    def park(self, job_ids: Sequence[bytes], hold: str) -> list[bytes]:
+        """Postpone jobs because their customer is paused or throttled, and return their ids.
 
-        Applies only if the job is ready or waits for a keyed limit.
+        Applies only to jobs that are ready or wait for a keyed limit.
         """
         ...
 
@@ -191,8 +233,16 @@ class AdminInsights(Protocol):
         """
         ...
 
-    def bulk_jobs(self, action_id: bytes, outcome: str, first: bytes, last: bytes) -> dict[bytes, JobRow]:
-        """Return the current rows of the bulk action's jobs that have this outcome and an id from `first` to `last`."""
+    def jobs_by_id(self, job_ids: Sequence[bytes]) -> dict[bytes, JobRow]:
+        """Return the row of each of these jobs that exists."""
+        ...
+
+    def dead_letters(self, job_ids: Sequence[bytes]) -> dict[bytes, DeadRow]:
+        """Return the dead letter of each of these jobs that has one."""
+        ...
+
+    def job_ties(self, job_ids: Sequence[bytes]) -> dict[bytes, JobTies]:
+        """Return for each of these jobs whether it has parents, is a flow, or is held."""
         ...
 
     def bulk_counts(self, action_id: bytes) -> dict[str, int]:
@@ -201,10 +251,6 @@ class AdminInsights(Protocol):
 
     def holds(self) -> list[CustomerHold]:
         """Return the customer pauses and throttles that are in force."""
-        ...
-
-    def is_held(self, job_id: bytes) -> bool:
-        """Return whether this job was postponed because its customer is paused or throttled."""
         ...
 
     def customer_jobs(self, since_at: int, cap: int) -> list[tuple[str, str, str, str | None, str]]:

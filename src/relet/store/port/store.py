@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from relet.job.job import Claim, ClaimKey, NewBatch, NewJob, TimeLimits
+from relet.job.job import Claim, ClaimKey, NewBatch, NewJob
 from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.store.port.access import AccessPort
@@ -438,11 +438,11 @@ class Store(
         """
         ...
 
-    def snooze(self, job_id: bytes, run_at: int | None, limits: TimeLimits | None = None) -> State | None:
+    def snooze(self, job_id: bytes, run_at: int | None) -> State | None:
         """Set the earliest time at which a job runs. If `run_at` is None or in the past, the job runs as soon as it
         can.
 
-        An expiry or deadline that would pass before then is dropped. To undo that, pass the job's earlier `limits`.
+        An expiry or deadline that would pass before then is dropped.
         Returns the state that the job was in, or None if it does not exist.
         """
         ...

@@ -44,6 +44,12 @@ def texts(values: Sequence[str | None]) -> bytes:
     return _header(_TEXT, len(values)) + b"".join(map(distinct.__getitem__, values))
 
 
+def of_encoded(kind: str, values: Sequence[bytes | None]) -> bytes:
+    """Encode an array of the type `kind` from elements that are already in binary format, with None as NULL."""
+    elements = (_NULL if value is None else _LENGTH.pack(len(value)) + value for value in values)
+    return _header({"uuid": _UUID, "int8": _INT8, "text": _TEXT}[kind], len(values)) + b"".join(elements)
+
+
 def once_or_each(values: Sequence[T], array: Callable[[Sequence[T]], bytes]) -> tuple[T | None, bytes]:
     """Encode a column of SQL parameters compactly, as one value if all rows have the same value.
 

@@ -29,6 +29,7 @@ from relet.store.postgres.connection import (
 )
 from relet.store.postgres.failures import READ_ONLY, DeadlinePassed, is_connection_lost, translate
 from relet.store.postgres.reconnect import ReconnectingConnection
+from relet.store.postgres.sets import SET_STATEMENTS, bind_set
 from relet.store.postgres.wire import ENCODE, Bound, Prepared, StatementResult, Wire
 
 if TYPE_CHECKING:
@@ -144,28 +145,24 @@ class PostgresTx:
         return self.execute(statement, statement.values(*self._encrypted(name, [params]))).written
 
     def many(self, name: str, rows: Sequence[Params]) -> list[int]:
-        statement = self._statements[name]
-        rows = self._encrypted(name, rows)
-        if takes_arrays(statement.names):
-            return (
-                [self.execute(statement, statement.values(encoded_columns(statement.names, rows))).written]
-                if rows
-                else []
-            )
-        return [result.written for result in self.wire.each(statement, [statement.values(row) for row in rows])]
+        return [result.written for result in self._execute_rows(name, rows)]
 
     def each(self, name: str, rows: Sequence[Params]) -> list[Row]:
+        return self._decrypted(name, [row for result in self._execute_rows(name, rows) for row in result.rows])
+
+    def _execute_rows(self, name: str, rows: Sequence[Params]) -> list[StatementResult]:
+        """Run a statement once for all rows if it has a form for that, and otherwise once per row."""
+        if not rows:
+            return []
         statement = self._statements[name]
         rows = self._encrypted(name, rows)
         if takes_arrays(statement.names):
-            results = (
-                [self.execute(statement, statement.values(encoded_columns(statement.names, rows)))] if rows else []
-            )
-        elif len(rows) == 1:
-            results = [self.execute(statement, statement.values(rows[0]))]
-        else:
-            results = self.wire.each(statement, [statement.values(row) for row in rows])
-        return self._decrypted(name, [row_out for result in results for row_out in result.rows])
+            return [self.execute(statement, statement.values(encoded_columns(statement.names, rows)))]
+        if len(rows) == 1:
+            return [self.execute(statement, statement.values(rows[0]))]
+        if name in SET_STATEMENTS:
+            return [self.execute(*bind_set(statement, rows))]
+        return self.wire.each(statement, [statement.values(row) for row in rows])
 
     def _encrypted(self, name: str, rows: Sequence[Params]) -> Sequence[Params]:
         return rows if self.cipher is None else [self.cipher.encrypt_parameters(name, row) for row in rows]

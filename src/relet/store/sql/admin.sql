@@ -61,12 +61,12 @@ from (select i.job_id, i.outcome, i.was, i.why from relet.bulk_item i
 where exists (select 1 from relet.waiting w where w.job_id = p.job_id)
 order by p.job_id desc;
 
--- name: bulk_jobs
--- Return the jobs of a bulk action's items within a range of ids (index bulk_item_outcome).
-with page(id) as materialized (
-    select i.job_id from relet.bulk_item i
-    where i.action_id = :id and i.outcome = :outcome and i.job_id >= :least and i.job_id <= :before)
-relet.job_rows();
+-- name: bulk_job_ties
+-- Return the fields of `JobTies` for a job. The last column names the hold or circuit breaker that has postponed it.
+select :job_id,
+       (select 1 from relet.edge e where e.child_id = :job_id limit 1),
+       (select 1 from relet.flow f where f.job_id = :job_id),
+       (select s.breaker from relet.scheduled s where s.job_id = :job_id);
 
 -- name: bulk_counts
 -- Count a bulk action's items by outcome (index bulk_item_outcome).
@@ -94,7 +94,8 @@ where a.job_id = :job_id and a.epoch = :epoch
   and a.epoch = coalesce((select w.epoch from relet.waiting w where w.job_id = :job_id),
                          (select s.epoch from relet.scheduled s where s.job_id = :job_id),
                          (select r.epoch from relet.ready r where r.job_id = :job_id))
-  and not exists (select 1 from relet.control c where c.job_id = :job_id);
+  and not exists (select 1 from relet.control c where c.job_id = :job_id)
+returning job_id;
 
 -- name: outbox_last_id
 -- Return the id of the newest row in the webhook outbox.
@@ -139,8 +140,8 @@ select s.job_id from relet.scheduled s where s.breaker = :key order by s.run_at 
 for update skip locked;
 
 -- name: hold_waits_for_limit
--- Return a row if the job is waiting for a keyed limit.
-select 1 from relet.waiting w where w.job_id = :job_id and w.limit_name is not null;
+-- Return the job if it is waiting for a keyed limit.
+select w.job_id from relet.waiting w where w.job_id = :job_id and w.limit_name is not null;
 
 -- name: hold_mark
 -- Record which hold has postponed a scheduled job. Holds share the column `breaker` with circuit breakers.

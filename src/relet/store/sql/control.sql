@@ -21,7 +21,7 @@ select s.job_id, s.flags from relet.scheduled s where s.job_id = :job_id for upd
 select r.job_id, r.flags from relet.ready r where r.job_id = :job_id for update;
 -- name: lock_finished
 -- Lock a finished job together with its row in `job`, which waits for log lines that are being written.
-select f.outcome from relet.finished f join relet.job j on j.id = f.job_id where f.job_id = :job_id for update;
+select f.job_id, f.outcome from relet.finished f join relet.job j on j.id = f.job_id where f.job_id = :job_id for update;
 
 -- name: job_state
 -- Return a job's state, read in one snapshot. No row means that the job does not exist.
@@ -42,8 +42,8 @@ where j.id = :job_id;
 
 -- name: cancel_finished
 -- Record a waiting, scheduled or ready job as cancelled, with the reason of the first cancel request.
-insert into relet.finished (job_id, outcome, session_id, epoch, attempt, started_at, finished_at, result, error)
-select p.job_id, 'cancelled', null, p.epoch, p.attempt, null, relet.now_us(), null,
+insert into relet.finished (job_id, outcome, epoch, attempt, finished_at, error)
+select p.job_id, 'cancelled', p.epoch, p.attempt, relet.now_us(),
        (select c.reason from relet.control c where c.job_id = p.job_id)
 from (select job_id, epoch, attempt from relet.waiting union all select job_id, epoch, attempt from relet.scheduled union all select job_id, epoch, attempt from relet.ready) p
 where p.job_id = :job_id;
@@ -84,8 +84,8 @@ for update skip locked;
 
 -- name: purge_finished
 -- Record a waiting, scheduled or ready job as cancelled, with the given reason.
-insert into relet.finished (job_id, outcome, session_id, epoch, attempt, started_at, finished_at, result, error)
-select p.job_id, 'cancelled', null, p.epoch, p.attempt, null, relet.now_us(), null, :reason
+insert into relet.finished (job_id, outcome, epoch, attempt, finished_at, error)
+select p.job_id, 'cancelled', p.epoch, p.attempt, relet.now_us(), :reason
 from (select job_id, epoch, attempt from relet.waiting union all select job_id, epoch, attempt from relet.scheduled union all
       select job_id, epoch, attempt from relet.ready) p
 where p.job_id = :job_id;
@@ -129,7 +129,7 @@ where name = :queue and (paused_at is not null or closed_at is not null);
 
 -- name: reorder_job
 -- Change a job's priority. No row is changed if it already has this priority, and the job then keeps its position.
-update relet.job set priority = :priority where id = :job_id and priority <> :priority;
+update relet.job set priority = :priority where id = :job_id and priority <> :priority returning id;
 
 -- name: reorder_scheduled
 update relet.scheduled set rank = :rank where job_id = :job_id;
@@ -168,4 +168,4 @@ from relet.scheduled s where s.job_id = :job_id;
 
 -- name: reorder_bounds
 -- Return a job's options and creation time, which determine its expiry and deadline.
-select j.options, j.created_at from relet.job j where j.id = :job_id;
+select j.id, j.options, j.created_at from relet.job j where j.id = :job_id;

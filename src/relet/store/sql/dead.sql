@@ -43,6 +43,10 @@ select d.job_id, d.epoch,
        relet.now_us(), 'info', :message, null
 from relet.dead d where d.job_id = :job_id;
 
+-- name: dead_lock_epoch
+-- Lock a dead letter, and return the number of the claim in which the job died.
+select d.job_id, d.epoch from relet.dead d where d.job_id = :job_id for update;
+
 -- name: dead_resolve
 update relet.dead
 set resolved = 1, resolved_at = relet.now_us(), resolved_by = :by, notes = :notes

@@ -20,10 +20,16 @@ where (select c.job_id from relet.finished c where c.job_id = n.job_id) is null
   and (select j.id from relet.job j where j.id = n.job_id) is not null;
 
 -- name: deletion_blocker
--- Return a job that keeps this job from being deleted. `:dead` is 1 if the job to delete is a dead letter.
-select b.job_id from (relet.needed_by(:job_id)) b where not (:dead = 1 and b.can_give_up) limit 1;
+-- Return this job with a job that keeps it from being deleted. `:dead` is 1 if the job to delete is a dead letter.
+select :job_id, b.job_id from (relet.needed_by(:job_id)) b where not (:dead = 1 and b.can_give_up) limit 1;
+
+-- name: batch_of_job
+select m.batch_id from relet.member m where m.job_id = :job_id limit 1;
 
 -- name: batch_abandon
 -- Record that a dead member of a batch is being deleted. Return the batch and its number of open jobs.
-update relet.batch set abandoned = 1 where id = (select m.batch_id from relet.member m where m.job_id = :job_id limit 1)
-returning id, open;
+update relet.batch set abandoned = 1 where id = :batch_id returning id, open;
+
+-- name: undo_job_exists
+-- Return the job if it undoes a flow.
+select f.job_id from relet.flow f where f.job_id = :job_id and f.undoes is not null;

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import fcntl
 import gc
 import os
 import random  # noqa: TID251  only its classes are used
 import signal
 import sys
 import tempfile
+from io import FileIO
 from logging import FileHandler
 from pathlib import Path
 from typing import Any
@@ -27,12 +29,10 @@ def process_resources() -> dict[str, object]:
     gc.collect()
     objects = gc.get_objects()
     generators = [value for value in _instances(objects, random.Random) if not isinstance(value, random.SystemRandom)]
-    # Processes can share a log file, because each line is flushed and appended.
-    logs = {log.stream.fileno() for log in _instances(objects, FileHandler) if log.stream and log.mode == "a"}
     return {
         "starts a thread": _numbers_in("/proc/self/task"),
         "starts a process": children(os.getpid()),
-        "opens a file or a connection": _numbers_in("/proc/self/fd") - logs,
+        "opens a file or a connection": _unshareable_descriptors(objects),
         "creates shared memory or a process lock": Path("/proc/self/maps").read_bytes().count(b" rw-s "),
         "uses temporary files": tempfile.tempdir,
         "creates or uses a random number generator": (
@@ -41,6 +41,18 @@ def process_resources() -> dict[str, object]:
         ),
         "sets a timer or handles SIGTERM": (*map(signal.getitimer, TIMERS), signal.getsignal(signal.SIGTERM)),
         "changes the working directory": Path.cwd(),
+    }
+
+
+def _unshareable_descriptors(objects: list[object]) -> set[int]:
+    """Return the open descriptors, except for files that are only appended to and that keep no data in a buffer."""
+    logs = {handler.stream.fileno() for handler in _instances(objects, FileHandler) if handler.stream}
+    buffered = {file.fileno() for file in _instances(objects, FileIO) if not file.closed} - logs
+    append_only = os.O_WRONLY | os.O_APPEND
+    return {
+        fd
+        for fd in _numbers_in("/proc/self/fd")
+        if fd in buffered or fcntl.fcntl(fd, fcntl.F_GETFL) & append_only != append_only
     }
 
 

@@ -1,0 +1,85 @@
+"""Turn a statement about one job into a statement about a set of jobs, so that each is written only once.
+
+Each parameter becomes an array with one element per row. Both resulting shapes force an index lookup for each job,
+whatever the table statistics say:
+
+- A `select` or an `insert` runs as a lateral subquery for each row. It locks, inserts and returns in the rows' order.
+- An `update` or a `delete` matches `= any(...)` of the job ids, and finds its other parameters by the id's position.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from functools import cache
+
+from relet.store.db.backup_rows import backup_statements
+from relet.store.db.db_connection import Params
+from relet.store.postgres.arrays import of_encoded
+from relet.store.postgres.wire import Bound, Prepared
+
+SET_STATEMENTS = frozenset(
+    (
+        *("insight_job", "job_state", "bulk_job_ties", "bulk_item_put", "flow_one", "stored_arguments"),
+        *("lock_running", "lock_waiting", "lock_scheduled", "lock_ready", "lock_finished"),
+        *("cancel_request", "cancel_finished", "purge_finished", "uncounted_add", "edge_close_all"),
+        *("cancel_unique", "cancel_waiting", "cancel_scheduled", "cancel_ready"),
+        *("reorder_job", "reorder_scheduled", "reorder_waiting", "reorder_due", "reorder_bounds"),
+        *("recall_ready", "recall_scheduled", "postpone_scheduled", "gate_waiter_leave"),
+        *("hold_waits_for_limit", "hold_mark", "bury_again", "outbox_drop_after"),
+        *("dead_lock", "dead_lock_epoch", "dead_letter", "dead_resolve", "dead_reopen"),
+        *("retry_ready", "retry_waiting", "retry_args", "retry_options", "retry_log"),
+        *("fan_out_exists", "edge_awaited", "share_queue", "deletion_blocker", "batch_of_job", "undo_job_exists"),
+        *("erase_job", "erase_finished", "erase_dead", "erase_attempts", "erase_logs", "erase_usage"),
+        *("erase_control", "erase_edges", "erase_steps", "erase_flow"),
+        *backup_statements(),
+    )
+)
+"""The statements that run once for all their rows.
+
+All rows share one snapshot, so a statement belongs here only if no row depends on what another row writes. An `update`
+or a `delete` must use `:job_id` exactly once, as `column = :job_id`.
+"""
+
+_PARAMETER = re.compile(r"\$(\d+)::(\w+)")
+_INSERT = re.compile(r"(insert into \S+ \(.*?\))\s(.*?)(\s(?:on conflict|returning) .*)?", re.DOTALL)
+
+
+def bind_set(statement: Prepared, rows: Sequence[Params]) -> Bound:
+    """Return the set form of a statement, with the arrays that hold these rows."""
+    columns = zip(*map(statement.values, rows), strict=True)
+    return set_form(statement), list(map(of_encoded, _parameter_types(statement.sql), columns))
+
+
+@cache
+def set_form(statement: Prepared) -> Prepared:
+    """Return the statement that does the work of `statement` for arrays of parameters."""
+    sql = statement.sql.decode()
+    if sql.startswith(("update", "delete")):
+        sql = _for_any_id(sql, statement.names.index("job_id") + 1)
+    elif insert := _INSERT.fullmatch(sql):
+        sql = f"{insert[1]} {_for_each_row(insert[2])}{insert[3] or ''}"
+    else:
+        sql = _for_each_row(sql)
+    return Prepared(statement.name + b"_set", sql.encode(), statement.names, (bytes,) * len(statement.names))
+
+
+@cache
+def _parameter_types(sql: bytes) -> list[str]:
+    types = dict(_PARAMETER.findall(sql.decode()))
+    return [types[number] for number in sorted(types, key=int)]
+
+
+def _for_each_row(query: str) -> str:
+    types = dict(_PARAMETER.findall(query))
+    arrays = ", ".join(f"${number}::{kind}[]" for number, kind in types.items())
+    columns = ", ".join(f"p{number}" for number in types)
+    body = _PARAMETER.sub(r"given.p\1", query)
+    return f"select found.* from unnest({arrays}) as given({columns}) cross join lateral ({body} offset 0) found"
+
+
+def _for_any_id(sql: str, id_number: int) -> str:
+    before, column, after = re.split(rf"([\w.]+) = \${id_number}::uuid", sql)
+    ids = f"${id_number}::uuid[]"
+    element = rf"($\1::\2[])[array_position({ids}, {column})]"
+    return f"{_PARAMETER.sub(element, before)}{column} = any({ids}){_PARAMETER.sub(element, after)}"
