@@ -12,7 +12,8 @@
 #   make test-system   the tests that need outside programs: browsers, etcd, Patroni, compilers
 #   make check    lint, format, types, layers, size limits
 #   make bench    benchmarks of this machine       ARGS is passed on
-#   make bench-peers   the same work by other job queues, side by side (12 min)   ARGS is passed on
+#   make bench-peers   the same work by other job queues, side by side (15 min)   ARGS is passed on
+#   make bench-everyday   only its table for default settings (3 min; needs redis-server)   ARGS is passed on
 #   make bench-flow-peers   the same flows by DBOS and Absurd (5 min)   ARGS is passed on
 #   make soak     real processes under faults, then random combinations of features   with ARGS, only the former
 
@@ -30,7 +31,7 @@ RUNTIME  := $(VENV)/.installed-runtime
 COMPLETE := $(VENV)/.installed-complete
 UV       := $(shell command -v uv 2>/dev/null)
 
-.PHONY: demo orders orchestrator charts agency cluster test test-full test-system check bench bench-peers soak help
+.PHONY: demo orders orchestrator charts agency cluster test test-full test-system check bench bench-peers bench-everyday soak help
 .DEFAULT_GOAL := help
 
 help:
@@ -85,6 +86,10 @@ bench: $(COMPLETE)
 
 bench-peers: $(COMPLETE)
 	$(BIN)/python -m benchmarks.peers $(ARGS)
+	$(if $(filter-out --write,$(ARGS)),,$(BIN)/python -m benchmarks.peers.everyday $(ARGS))
+
+bench-everyday: $(COMPLETE)
+	$(BIN)/python -m benchmarks.peers.everyday $(ARGS)
 
 bench-flow-peers: $(COMPLETE)
 	$(BIN)/python -m benchmarks.peers.flows $(ARGS)

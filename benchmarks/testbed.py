@@ -116,14 +116,7 @@ class Testbed:
         """Return the CPU seconds that all processes of the database server have used, or 0 for SQLite."""
         if self.server is None or self.server.pid is None:
             return 0.0
-        total = 0.0
-        for process in _tree(self.server.pid):
-            try:
-                times = process.cpu_times()
-            except psutil.NoSuchProcess:
-                continue
-            total += times.user + times.system + times.children_user + times.children_system
-        return total
+        return tree_cpu(self.server.pid)
 
     def close(self) -> None:
         """Kill all processes that were started."""
@@ -131,9 +124,17 @@ class Testbed:
             self.stop_process(process, signal.SIGKILL)
 
 
-def _tree(pid: int) -> list[psutil.Process]:
+def tree_cpu(pid: int) -> float:
+    """Return the CPU seconds that a process and all its descendants have used."""
     root = psutil.Process(pid)
-    return [root, *root.children(recursive=True)]
+    total = 0.0
+    for process in (root, *root.children(recursive=True)):
+        try:
+            times = process.cpu_times()
+        except psutil.NoSuchProcess:
+            continue
+        total += times.user + times.system + times.children_user + times.children_system
+    return total
 
 
 @contextmanager

@@ -11,5 +11,6 @@ in the same run. Machines differ and are noisy, so quote the ratio before the ab
 
 `systems` lists the compared systems and their configuration, and `environment` installs them. `adapters/` holds the
 glue code for each project. `deployment` runs one system on a fresh store, and `measure` takes the measurements.
-`guarantees` lists what each system promises, with sources. `report` formats the results.
+`guarantees` lists what each system promises, with sources. `report` formats the results. `everyday` is a
+separate, shorter comparison with default settings.
 """

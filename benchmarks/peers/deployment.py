@@ -58,13 +58,17 @@ class Deployment:
 
     def worker(self) -> subprocess.Popen[bytes]:
         """Start one worker process in the way that its project recommends."""
-        if self.system.runtime == "relet":
+        if self.system.runtime == "relet" and not self.system.consumer:
             return self.testbed.worker(self.url, slots=1000, turn_size=500)
         return self._start(self.environment.worker(self.system), "worker")
 
     def trickle(self, every_ms: int) -> subprocess.Popen[bytes]:
         """Start a process that enqueues a no-op job every `every_ms` milliseconds."""
-        return self._start(self.environment.command(self.system, "trickle", str(every_ms)), "trickle")
+        return self.start_client("trickle", str(every_ms))
+
+    def start_client(self, *args: str) -> subprocess.Popen[bytes]:
+        """Start an adapter command without waiting for it."""
+        return self._start(self.environment.command(self.system, *args), args[0])
 
     @contextmanager
     def unfinished_check(self) -> Iterator[Callable[[], bool]]:
@@ -126,7 +130,7 @@ class Deployment:
         inherited = {
             name: value
             for name, value in os.environ.items()
-            if not name.startswith(("RELET_", "PG", "PYTHON", "NODE_"))
+            if not name.startswith(("RELET_", "PG", "PYTHON", "NODE_", "CELERY_", "dramatiq_"))
         }
         paths = [ADAPTERS] if self.system.runtime != "relet" else [ADAPTERS, Path(__file__).parents[2]]
         return inherited | {
@@ -138,17 +142,19 @@ class Deployment:
 
 @contextmanager
 def deploy(
-    system: System, environment: Environment, server: PostgresServer | None, parent_dir: Path
+    system: System, environment: Environment, server: PostgresServer | None, parent_dir: Path, url: str = ""
 ) -> Iterator[Deployment]:
     """Provide a system with an empty store, its tables and its own directory.
 
-    Raises BenchmarkFailed if the setup fails.
+    `url` names an empty store that needs no tables, such as Redis. Raises BenchmarkFailed if the setup fails.
     """
     home = Path(tempfile.mkdtemp(prefix=f"{system.name}-", dir=parent_dir))
     database = ""
     deployment = Deployment(system, environment, Testbed(system.store, home, server))
     try:
-        if server is None or system.store == "sqlite":
+        if url:
+            deployment.url = url
+        elif server is None or system.store == "sqlite":
             deployment.url = f"sqlite:///{home / 'jobs.db'}"
             deployment.client("install")
         else:

@@ -59,7 +59,8 @@ class Environment:
         if not system.consumer:
             return self.command(system, "worker")
         program, *args = system.consumer
-        return [str(self.python.parent / program), *args]
+        python = Path(sys.executable) if system.runtime == "relet" else self.python
+        return [str(python.parent / program), *args]
 
     def version(self, system: System, package: str) -> str:
         """Return the installed version of one of the system's packages."""

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 Runtime = Literal["relet", "python", "node"]
-Store = Literal["postgresql", "sqlite"]
+Store = Literal["postgresql", "sqlite", "redis"]
 
 
 @dataclass(frozen=True)

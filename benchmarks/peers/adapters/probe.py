@@ -28,7 +28,8 @@ import struct
 import sys
 import time
 from collections.abc import Callable, Coroutine
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
+from functools import cache
 from pathlib import Path
 
 BATCH = 1000
@@ -39,6 +40,8 @@ RUN_COUNTER = struct.Struct("<Qdd")
 """The layout of a process's counter file: the number of runs, and the times of the first and the last run
 (CLOCK_MONOTONIC).
 """
+RUN_RECORD = struct.Struct("<dd")
+"""The layout of an entry in the file of runs: the times at which a job started and was enqueued (CLOCK_MONOTONIC)."""
 
 _counters: dict[int, mmap.mmap] = {}
 
@@ -68,6 +71,16 @@ def record_latency(sent: float) -> None:
     """Record the latency from the enqueue, at monotonic time `sent`, to the start of this job."""
     with (bench_dir() / "latencies").open("a") as file:
         file.write(f"{time.monotonic() - sent}\n")
+
+
+def record_run(sent: float) -> None:
+    """Record the start of a job that was enqueued at the monotonic time `sent`. Any thread or process may call this."""
+    os.write(_runs_file(), RUN_RECORD.pack(time.monotonic(), sent))
+
+
+@cache
+def _runs_file() -> int:
+    return os.open(bench_dir() / "runs", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
 
 
 def record_start(path: str) -> bool:
@@ -109,6 +122,19 @@ class BlockingProducer(Producer):
 
     async def pause(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251  there is no event loop
+
+
+def blocking_producer(enqueue: Callable[[float], object]) -> Callable[[str], AbstractAsyncContextManager[Producer]]:
+    """Return an adapter's `producer` for a system with a single task, which takes the time of its enqueue."""
+
+    class OneTask(BlockingProducer):
+        async def noop(self, n: int) -> None:  # noqa: ARG002  the task takes only the time
+            enqueue(time.monotonic())
+
+        async def stamp(self, sent: float) -> None:
+            enqueue(sent)
+
+    return lambda _url: nullcontext(OneTask())
 
 
 def without_loop(coroutine: Coroutine[object, object, None]) -> None:
