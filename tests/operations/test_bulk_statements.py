@@ -57,26 +57,27 @@ def with_undo(verb: Any, **given: Any) -> Callable[[App, str], int]:
 
 
 ACTIONS: dict[str, tuple[str, Callable[[App, str], int], int]] = {
-    "purge": ("scheduled", lambda app, queue: app.queues[queue].purge(), 999),
-    "cancel": ("ready", lambda app, queue: app.jobs.cancel(queue=queue), 999),
-    "snooze": ("ready", lambda app, queue: app.jobs.snooze_all("1h", queue=queue), 999),
-    "prioritize": ("ready", lambda app, queue: app.jobs.prioritize_all("high", queue=queue), 999),
-    "delete": ("succeeded", lambda app, queue: app.jobs.delete_all(queue=queue), 999),
-    "retry dead": ("dead", lambda app, queue: app.dead.retry_all(queue=queue), 999),
-    "resolve dead": ("dead", lambda app, queue: app.dead.resolve_all(queue=queue), 999),
-    "delete dead": ("dead", lambda app, queue: app.dead.delete_all(queue=queue), 999),
-    "bulk cancel": ("scheduled", with_undo("cancel"), 999),
-    "bulk snooze": ("ready", with_undo("snooze", due="1h"), 999),
-    "bulk prioritize": ("scheduled", with_undo("prioritize", priority="high"), 999),
-    "bulk retry": ("dead", with_undo("retry"), 999),
-    "bulk resolve": ("dead", with_undo("resolve"), 999),
-    "bulk again": ("succeeded", with_undo("again"), 999),
-    "bulk delete": ("succeeded", with_undo("delete"), 999),
-    "bulk delete dead": ("dead", with_undo("delete", state="dead"), 999),
+    "purge": ("scheduled", lambda app, queue: app.queues[queue].purge(), 13),
+    "cancel": ("ready", lambda app, queue: app.jobs.cancel(queue=queue), 17),
+    "snooze": ("ready", lambda app, queue: app.jobs.snooze_all("1h", queue=queue), 18),
+    "prioritize": ("ready", lambda app, queue: app.jobs.prioritize_all("high", queue=queue), 17),
+    "delete": ("succeeded", lambda app, queue: app.jobs.delete_all(queue=queue), 20),
+    "retry dead": ("dead", lambda app, queue: app.dead.retry_all(queue=queue), 15),
+    "resolve dead": ("dead", lambda app, queue: app.dead.resolve_all(queue=queue), 6),
+    "delete dead": ("dead", lambda app, queue: app.dead.delete_all(queue=queue), 24),
+    "bulk cancel": ("scheduled", with_undo("cancel"), 85),
+    "bulk snooze": ("ready", with_undo("snooze", due="1h"), 82),
+    "bulk prioritize": ("scheduled", with_undo("prioritize", priority="high"), 69),
+    "bulk retry": ("dead", with_undo("retry"), 83),
+    "bulk resolve": ("dead", with_undo("resolve"), 57),
+    "bulk again": ("succeeded", with_undo("again"), 67),
+    "bulk delete": ("succeeded", with_undo("delete"), 90),
+    "bulk delete dead": ("dead", with_undo("delete", state="dead"), 94),
 }
 """For each action: the state of its jobs, a call that returns how many it changed, and its most statements."""
 
 
+@pytest.mark.quick_sample(5)
 @pytest.mark.parametrize("name", ACTIONS)
 def test_number_of_statements_does_not_grow_with_the_jobs_in_a_batch(app: App, statements: list[str], name: str):
     state, action, most = ACTIONS[name]
@@ -87,11 +88,11 @@ def test_number_of_statements_does_not_grow_with_the_jobs_in_a_batch(app: App, s
         assert action(app, f"queue{count}") == count
         recorded.append(list(statements))
 
-    print("\nCOUNT", name, len(recorded[1]))
     assert recorded[0] == recorded[1]
     assert 0 < len(recorded[1]) <= most
 
 
+@pytest.mark.quick_sample(5)
 @pytest.mark.parametrize("verb", ["cancel", "snooze", "prioritize"])
 @pytest.mark.parametrize(
     "options", [{}, {"limits": [Limit("api", concurrency=2)]}, {"fair_by": "{tenant}"}], ids=["plain", "limit", "fair"]
@@ -103,7 +104,7 @@ def test_jobs_run_once_and_in_order_after_an_action_and_its_undo(app: App, verb:
     def record(n: int, tenant: str = "acme") -> None:
         ran.append(n)
 
-    work_off(app)  # A worker declares the limit.
+    app.limits["api"].set(concurrency=2)
     app.enqueue_many(record.call(n) for n in range(6))
     assert with_undo(verb, due="1h", priority="high")(app, "default") == 6
     work_off(app)

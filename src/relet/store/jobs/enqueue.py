@@ -273,7 +273,10 @@ def queue_closed_error(name: str, by: str, reason: str) -> Refused:
 
 
 def _write_plain_jobs(jobs: Sequence[NewJob]) -> SqlScript[None]:
-    rows = [job_params(job) for job in jobs]
+    distinct: dict[bytes, NewJob] = {}
+    for job in jobs:  # A statement that takes all rows at once would not notice a repeated id.
+        distinct.setdefault(job.id, job)
+    rows = [job_params(job) for job in distinct.values()]
     yield SqlStep("enqueue_job", rows)
     yield SqlStep(
         "enqueue_scheduled", [params for params in rows if params["delay_us"] > 0 or params["run_at"] is not None]

@@ -89,7 +89,7 @@ def lock_pending_jobs(tx: Tx, job_ids: Iterable[bytes]) -> tuple[list[PendingJob
     """
     jobs: list[PendingJob] = []
     states: dict[bytes, State | None] = {}
-    remaining = sorted(set(job_ids))
+    remaining: list[bytes] = sorted(set(job_ids))
     for _ in range(MAX_SEARCHES):
         for state in PENDING_STATES:
             for job_id, flags in tx.each(f"lock_{state}", job_params(remaining)):

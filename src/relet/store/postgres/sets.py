@@ -32,6 +32,7 @@ SET_STATEMENTS = frozenset(
         *("fan_out_exists", "edge_awaited", "share_queue", "deletion_blocker", "batch_of_job", "undo_job_exists"),
         *("erase_job", "erase_finished", "erase_dead", "erase_attempts", "erase_logs", "erase_usage"),
         *("erase_control", "erase_edges", "erase_steps", "erase_flow"),
+        *("enqueue_job", "enqueue_scheduled", "enqueue_ready"),
         *backup_statements(),
     )
 )

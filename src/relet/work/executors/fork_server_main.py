@@ -66,7 +66,7 @@ def _fork_on_request(worker_socket: socket, main: MainModule, relay: RelayHandle
     handlers = {
         number: signal.signal(number, signal.SIG_IGN) for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
     }
-    handlers[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, lambda *_: guard.reap())
+    handlers[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, lambda _number, _frame: guard.reap())
     gc.freeze()  # A collection in a child would otherwise write to every object, and so copy all memory pages.
     while fds := recv_fds(worker_socket, 1, 2)[1]:
         child_fd, guard_fd = fds
