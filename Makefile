@@ -11,6 +11,7 @@
 #   make test-full     every test that needs only Python packages
 #   make test-system   the tests that need outside programs: browsers, etcd, Patroni, compilers
 #   make check    lint, format, types, layers, size limits
+#   make docs     the documentation site, in build/site      make docs-serve shows it at http://127.0.0.1:8000
 #   make bench    benchmarks of this machine       ARGS is passed on
 #   make bench-peers   the same work by other job queues, side by side (15 min)   ARGS is passed on
 #   make bench-everyday   only its table for default settings (3 min; needs redis-server)   ARGS is passed on
@@ -79,6 +80,14 @@ check: $(COMPLETE)
 	$(BIN)/pyright
 	$(BIN)/lint-imports --no-cache
 	$(BIN)/python -m pytest -q tests/architecture
+
+.PHONY: docs docs-serve
+docs: $(COMPLETE)
+	$(BIN)/python docs/generate.py --check
+	$(BIN)/mkdocs build $(ARGS)
+
+docs-serve: $(COMPLETE)
+	$(BIN)/mkdocs serve $(ARGS)
 
 bench: $(COMPLETE)
 	$(BIN)/python -m benchmarks $(ARGS)

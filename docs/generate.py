@@ -14,11 +14,11 @@ REFERENCE = Path(__file__).parent / "reference"
 # When this file runs as a script, the repository root is not on the import path.
 sys.path.insert(0, str(REFERENCE.parents[1]))
 
-from docs.made.api import api
-from docs.made.command_line import command_line
-from docs.made.http import http
-from docs.made.lists import errors, programs, settings, states
-from docs.made.records import records
+from docs.generators.api import api
+from docs.generators.command_line import command_line
+from docs.generators.http import http
+from docs.generators.lists import errors, programs, settings, states
+from docs.generators.records import records
 
 PAGES: dict[str, Callable[[], str]] = {
     "api.md": api,

@@ -45,7 +45,7 @@ def recover(play: Player) -> None:
 
 def _answer_waiting_flows(play: Player, answered: set[tuple[str, int]]) -> bool:
     """Emit the event if a flow has begun to wait for it. Each wait gets one event, so that a lost event is noticed."""
-    waits = {(job.name, job.info.epoch) for job in play.model.unfinished() if "for event" in (job.info.error or "")}
+    waits = {(job.name, job.info.claims) for job in play.model.unfinished() if "for event" in (job.info.error or "")}
     if waits <= answered:
         return False
     answered |= waits

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from docs.made.records import COMMAND_OUTPUTS, json_names, record_classes
+from docs.generators.records import COMMAND_OUTPUTS, json_names, record_classes
 from relet.cli import main
 from tests.support.sqlite import put_database
 

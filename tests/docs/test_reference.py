@@ -14,8 +14,8 @@ import pytest
 
 import relet
 from docs.generate import PAGES, REFERENCE
-from docs.made.api import PUBLIC_OBJECTS
-from docs.made.command_line import SIMILAR_COMMANDS
+from docs.generators.api import PUBLIC_OBJECTS
+from docs.generators.command_line import SIMILAR_COMMANDS
 from relet.app.admin_api import AdminMixin
 from relet.app.options import CallOptions, TaskOptions
 from relet.cli.program import build
@@ -39,10 +39,14 @@ def test_reference_has_section_for_every_admin_api_of_app() -> None:
     assert len(public) > 10
 
 
-def test_api_reference_lists_a_method_with_its_parameters_and_its_async_variant() -> None:
+def test_api_reference_lists_a_method_with_its_types_its_defaults_and_its_async_variant() -> None:
     text = API.read_text("utf-8")
-    assert '- `job.cancel(reason="", *, grace=None)`, `acancel`: ' in text
-    assert "- `app.mocked" not in text, "what is for other parts of the package is not for users"
+    section = text.partition("### `job.cancel`\n")[2].partition("###")[0]
+    assert 'reason: str = ""' in section
+    assert "grace: Duration | None = None" in section
+    assert "-> bool" in section
+    assert "`job.acancel`" in section
+    assert "`app.mocked" not in text, "what is for other parts of the package is not for users"
 
 
 def test_reference_lists_every_exported_name_and_option() -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import textwrap
 
-from docs.made.command_line import commands
-from docs.made.markdown import page
+from docs.generators.command_line import commands
+from docs.generators.markdown import page
 from relet.operations.operation import AnyOperation
 from relet.operations.registry import OPERATIONS
 from relet.web.api import KEY_HEADER, REASON_HEADER, ROOT

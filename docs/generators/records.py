@@ -15,7 +15,7 @@ from msgspec import Struct
 import relet
 import relet.app
 import relet.records
-from docs.made.markdown import cell, field_docs, page
+from docs.generators.markdown import cell, field_docs, page
 from relet.app.limit import TaskLimit
 from relet.app.options import CallSpec, TaskSpec
 from relet.records.record import OPENAPI_NAMES, Record

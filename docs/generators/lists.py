@@ -13,7 +13,7 @@ from msgspec.structs import fields
 import relet.errors
 import relet.job.state
 import relet.supervise.program
-from docs.made.markdown import cell, field_docs, page, table
+from docs.generators.markdown import cell, field_docs, page, table
 from relet.job.duration import format_us
 from relet.job.outcome import BreakerOpen, Cancel, Ended, Reject, RetryLater, Snooze
 from relet.job.settlement import DeadReason

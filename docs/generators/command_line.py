@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple, cast
 
-from docs.made.markdown import cell, page, table
+from docs.generators.markdown import cell, page, table
 from relet.cli.arguments import HELP
 from relet.cli.exits import Exit
 from relet.cli.flags import add_dead_filter, add_job_filter

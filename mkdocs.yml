@@ -1,0 +1,41 @@
+# The documentation site. docs/generators/site.py builds its navigation from docs/index.md.
+site_name: Relet
+site_description: Background jobs and durable workflows for Python, on SQLite or PostgreSQL.
+site_dir: build/site
+strict: true
+hooks: [docs/generators/site.py]
+watch: [README.md, CHANGELOG.md]
+exclude_docs: |
+  *.py
+  __pycache__/
+not_in_nav: |
+  /decisions/
+  /repository/
+validation:
+  omitted_files: warn
+  unrecognized_links: warn
+  anchors: warn
+
+theme:
+  name: material
+  font: false # The site loads nothing from other hosts.
+  features: [content.code.copy, navigation.footer, navigation.top, search.highlight, search.suggest, toc.follow]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      toggle: { icon: material/weather-night, name: Switch to the dark theme }
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      toggle: { icon: material/weather-sunny, name: Switch to the light theme }
+
+plugins:
+  - search:
+      separator: '[\s\-,:=\[\]()"`/.]+' # so that "retry" finds app.dead.retry
+
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      toc_depth: 3
+      slugify: !!python/object/apply:pymdownx.slugs.slugify { kwds: { case: lower } } # the same anchors as on GitHub
