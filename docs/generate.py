@@ -16,6 +16,7 @@ sys.path.insert(0, str(REFERENCE.parents[1]))
 
 from docs.generators.api import api
 from docs.generators.command_line import command_line
+from docs.generators.decisions import decisions
 from docs.generators.http import http
 from docs.generators.lists import errors, programs, settings, states
 from docs.generators.records import records
@@ -29,6 +30,7 @@ PAGES: dict[str, Callable[[], str]] = {
     "json.md": records,
     "states.md": states,
     "errors.md": errors,
+    "../decisions/README.md": decisions,
 }
 
 
