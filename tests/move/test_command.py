@@ -9,7 +9,7 @@ from relet import App
 from relet.cli.exits import Exit
 from relet.errors import ReletWarning
 from tests.cli.conftest import Cli
-from tests.move.conftest import NewStore, enqueue, move_until, with_jobs
+from tests.move.conftest import POSTGRES, NewStore, enqueue, move, move_until, with_jobs
 from tests.move.office import dump, run_sql
 
 NEW = "sqlite:///new.db"
@@ -84,3 +84,27 @@ def test_creating_a_local_store_beside_a_cluster_file_warns(tmp_path: Path, cont
     (tmp_path / "cluster.toml").write_text(content)
     with closing(App(f"sqlite:///{tmp_path}/jobs.db")) as app, pytest.warns(ReletWarning, match="sets up a cluster"):
         enqueue(app)
+
+
+def problems(cli: Cli, url: str, kind: str) -> list[str]:
+    """Return the problems of one kind that `status` reports, and check that `doctor` reports the same."""
+    found = [
+        problem["what"] for problem in cli("status", "--url", url, "--json").json["problems"] if problem["kind"] == kind
+    ]
+    findings = cli("doctor", "--url", url, "--json").json["findings"]
+    assert [finding["found"] for finding in findings if finding["check"] == kind.replace("_", " ")] == found
+    return found
+
+
+@pytest.mark.parametrize("engine", ["sqlite", POSTGRES])
+def test_old_store_is_reported_until_its_move_has_finished(cli: Cli, source: str, new_store: NewStore, engine: str):
+    target = new_store(engine)
+    assert cli("backup", ".", "--url", source).status == Exit.OK
+    Path("notes.db").write_text("This is not a database.")
+    run_sql("sqlite:///shop.sqlite3", "create table orders (id)")
+    (found,) = problems(cli, target, "old_store")
+    assert "store0.db has 1 unfinished job" in found
+    move_until("opened", source, target)
+    assert problems(cli, target, "move_unfinished")
+    move(source, target)
+    assert problems(cli, target, "old_store") == problems(cli, target, "move_unfinished") == []

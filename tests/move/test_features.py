@@ -4,11 +4,12 @@ from contextlib import closing
 
 import pytest
 
-from relet import App
-from relet.errors import NotFound
+from relet import App, Flow
+from relet.errors import NotFound, StoreError
 from relet.runtime.clock import DAY, MS, SystemClock
 from relet.store.move.copier import PAGE_BYTES, Progress
 from relet.store.move.protocol import open_move
+from relet.store.open import open_store
 from tests.cli.conftest import Cli
 from tests.move.conftest import NewStore, enqueue, move, move_until
 from tests.move.office import Office, dump, run_sql
@@ -111,3 +112,40 @@ def test_job_of_a_dead_worker_is_recovered_in_the_target(new_store: NewStore, cl
     assert "1 job returned" in cli("recover", "--url", target).err
     with closing(App(target)) as app:
         assert app.job(job_id).state == "ready"
+
+
+def test_maintenance_in_the_target_keeps_the_steps_of_a_half_copied_flow(new_store: NewStore):
+    source, target = new_store("sqlite"), new_store("sqlite")
+    with closing(App(source)) as app:
+
+        @app.task(name="order")
+        def order(flow: Flow) -> int:
+            return flow.step(lambda: 1, name="count")
+
+        job = order.enqueue()
+        with app.worker():
+            job.result("60s")
+    run_sql(target, "create trigger stop before insert on relet.job begin select raise(abort, 'stopped'); end")
+    with pytest.raises(StoreError, match="stopped"):
+        move(source, target)
+    with closing(open_store(target)) as store:
+        store.sweep_flows(bytes(16), 100)
+    assert dump(target)["step"] == dump(source)["step"] != []
+
+
+def test_flow_takes_its_finished_descendants_along_before_the_switch(new_store: NewStore):
+    source, target = new_store("sqlite"), new_store("sqlite")
+    with closing(App(source)) as app:
+
+        @app.task(name="nested")
+        def nested(flow: Flow, depth: int) -> None:
+            if depth < 2:
+                flow.run(nested.call(depth + 1))
+            if depth == 0:
+                flow.wait_for("never")
+
+        nested.enqueue(0)
+        with app.worker():
+            until(lambda: app.jobs.counts()["succeeded"] == 2)
+    move_until("opened", source, target)
+    assert dump(target) == dump(source)

@@ -12,6 +12,7 @@ from relet.operations.problems.kinds import Kind
 from tests.problems import incidents
 from tests.problems.incidents import INCIDENTS, Incident, Shop
 
+TESTED_WITH_MOVES = {Kind.OLD_STORE, Kind.MOVE_UNFINISHED}
 TESTED_WITH_A_CLUSTER = {Kind.NODE_UNAVAILABLE, Kind.CLUSTER_DEGRADED}
 
 OBSTACLES = {
@@ -40,7 +41,7 @@ DESCRIPTIONS |= {"ahead_capped", "dependencies_left", "dependencies_total", "rem
 def test_everything_that_can_hold_a_job_back_has_an_incident():
     """A feature that holds jobs back adds a fact for `relet why`. It then needs a problem and an incident too."""
     assert set(JobSituation.__struct_fields__) == OBSTACLES.keys() | END_BY_THEMSELVES | DESCRIPTIONS
-    assert set(Kind) == set(INCIDENTS.values()) | TESTED_WITH_A_CLUSTER
+    assert set(Kind) == set(INCIDENTS.values()) | TESTED_WITH_A_CLUSTER | TESTED_WITH_MOVES
 
 
 @pytest.mark.parametrize("incident", INCIDENTS)

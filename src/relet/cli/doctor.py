@@ -15,7 +15,7 @@ from relet.cli.lookup import find_app
 from relet.cli.output import Output
 from relet.cli.parser import Parser
 from relet.cli.target import resolve_settings
-from relet.errors import ReletError, TablesMissing
+from relet.errors import ReletError, StoreMoved, TablesMissing
 from relet.operations.doctor.engine import missing_tables_finding, schema_finding
 from relet.operations.doctor.examine import (
     check_host,
@@ -26,8 +26,10 @@ from relet.operations.doctor.examine import (
 )
 from relet.operations.doctor.findings import Findings, bad, note, ok
 from relet.operations.doctor.tasks import check_timeouts, check_waiting
+from relet.operations.problems.snapshot import read_snapshot
 from relet.records.formatting import clock as format_time
 from relet.records.formatting import plural
+from relet.records.queues import CAP
 from relet.records.status import Finding
 from relet.runtime.clock import Clock, SystemClock
 from relet.runtime.platform.processes import HAS_POSIX_PROCESSES
@@ -70,6 +72,9 @@ def run(_host: CommandHost, args: Namespace, out: Output) -> int:
         findings += _check_store(settings, clock, args.checklist, tasks)
     except TablesMissing as error:
         findings.append(missing_tables_finding(error))
+    except StoreMoved as error:
+        summary, advice = to_command_error(error).lines[:2]
+        findings.append(bad("store", summary, f"{advice} The URL came from: {settings.source('url')}"))
     except ReletError as error:
         failure = to_command_error(error)
         findings.append(
@@ -145,9 +150,11 @@ def _check_store(settings: Settings, clock: Clock, checklist: str | None, tasks:
         yield schema_finding(state)
         return
     with closing(open_store(settings.url, keys=settings.keys)) as store:
-        yield from (
-            run_checklist(checklist, store, settings, clock) if checklist else check_store(store, settings, clock)
-        )
+        if checklist:
+            yield from run_checklist(checklist, store, settings, clock)
+        else:
+            snapshot = read_snapshot(store, settings.url, schedules=CAP, project=project_dir(Path.cwd()))
+            yield from check_store(store, settings, clock, snapshot)
         if tasks:
             yield from check_waiting(tasks, store.insights)
 

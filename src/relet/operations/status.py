@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from relet.job.moment import from_at
@@ -15,18 +16,22 @@ from relet.records.breakers import BreakerStatus
 from relet.records.queues import CAP
 from relet.records.record import Record
 from relet.records.status import ScheduleCounts, Status, TaskInfo, Who
+from relet.settings.sources import project_dir
 from relet.store.port.store import Store
 
 
 @query("status.show", "/status", shared=True)
 def show(call: Invocation, _params: Input) -> Status:
     """Show job counts by state, the queues, the workers, and problems that need attention."""
-    return read_status(call.store, call.app.settings.url, call.loaded_tasks)
+    project = project_dir(Path.cwd()) if call.visitor.via == "cli" else None
+    return read_status(call.store, call.app.settings.url, call.loaded_tasks, project)
 
 
-def read_status(store: Store, url: str = "", declared: Mapping[str, Any] | None = None) -> Status:
+def read_status(
+    store: Store, url: str = "", declared: Mapping[str, Any] | None = None, project: Path | None = None
+) -> Status:
     """Read the overall status with a few bounded queries. With the store's `url`, its nodes are checked too."""
-    snapshot = read_snapshot(store, url, declared=declared)
+    snapshot = read_snapshot(store, url, declared=declared, project=project)
     counts = store.insights.counts(CAP)
     return Status(
         url=store.url,

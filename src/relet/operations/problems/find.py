@@ -37,6 +37,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     inbox.stalled_inbox,
     deliveries.webhook_problems,
     store.node_problems,
+    store.jobs_left_behind,
 )
 
 MAX_PER_KIND = 10

@@ -45,6 +45,8 @@ class Kind(StrEnum):
     INBOX_STALLED = auto()
     WEBHOOKS_UNSENT = auto()
     WEBHOOK_FAILING = auto()
+    OLD_STORE = auto()
+    MOVE_UNFINISHED = auto()
     DEAD_LETTERS = auto()
     CUSTOMER_HELD = auto()
     FLOW_WAITING = auto()

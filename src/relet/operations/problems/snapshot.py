@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -44,6 +45,8 @@ class Snapshot(msgspec.Struct, frozen=True):
     """The store's URL with its credentials, for querying its nodes. If it is empty, they are not queried."""
     names_customers: bool = False
     """Whether problems may name customers. Not everyone who may read the status may see them."""
+    project: Path | None = None
+    """The project's folder, in which to look for old stores. Only commands set it, because it differs between hosts."""
 
     def count(self, count: int, noun: str, nouns: str = "") -> str:
         """Format a count that may have reached the cap, for example "at least 10,000 jobs"."""
@@ -62,6 +65,7 @@ def read_snapshot(
     declared: Mapping[str, Any] | None = None,
     queues: list[QueueInfo] | None = None,
     schedules: int = MAX_SCHEDULES,
+    project: Path | None = None,
 ) -> Snapshot:
     """Read the store's state with a few bounded queries.
 
@@ -83,6 +87,7 @@ def read_snapshot(
         facts=insights.problem_facts(cap, schedules),
         remote=RemoteTasks(insights, declared),
         url=url,
+        project=project,
     )
 
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import shlex
 from functools import lru_cache
 
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.cluster import ClusterHealth
+from relet.records.formatting import plural
 from relet.runtime.clock import SECOND
+from relet.store.move.leftovers import abandoned_stores
 from relet.store.node_status import has_several_nodes, query_nodes
 
 NODE_QUERY_INTERVAL_US = 10 * SECOND
@@ -23,6 +26,25 @@ def node_problems(snapshot: Snapshot) -> Problems:
     elif (cluster := read_nodes(snapshot)) and (not cluster.may_fail or cluster.node_count < len(cluster.nodes)):
         severity = "warning" if cluster.is_healthy else "critical"
         yield Problem(Kind.CLUSTER_DEGRADED, "", severity, cluster.summary, _ADVICE, None, "/nodes")
+
+
+def jobs_left_behind(snapshot: Snapshot) -> Problems:
+    """Report the jobs that are still in an earlier store of the project."""
+    if snapshot.project is None:
+        return
+    store = snapshot.store
+    if store.insights.has_move_record():
+        what = "a move to this store has not copied all finished jobs yet"
+        advice = "keep the old store; if relet move has stopped, run the same command again"
+        yield Problem(Kind.MOVE_UNFINISHED, "", "warning", what, advice, None, "/jobs")
+    for file, jobs in abandoned_stores(snapshot.project, snapshot.url, snapshot.now):
+        old_url = f"sqlite:///{file}"
+        what = f"the other store {file} has {plural(jobs, 'unfinished job')} and no worker"
+        if any(store.insights.counts(1).values()):  # A move cannot merge two stores.
+            advice = f"pause its routines, and finish its jobs: relet worker --url {shlex.quote(old_url)}"
+        else:
+            advice = shlex.join(("relet", "move", old_url, store.url))
+        yield Problem(Kind.OLD_STORE, file.name, "warning", what, advice, None, "/jobs")
 
 
 def read_nodes(snapshot: Snapshot) -> ClusterHealth | None:

@@ -17,6 +17,7 @@ _PAGE_IDS = 2_000
 _ROOTS = (
     *((table, "job_id", "true") for table in (*UNFINISHED, "unique_key", "control", "slot", "order_line", "outbox")),
     ("batch", "id", "ended_at is null"),
+    ("step", "child_id", "state = 'open' and child_id is not null"),
     ("crowd", "parent_id", "true"),
     ("share", "last_id", "true"),
     ("firing", "job_id", "job_id is not null and ended_at is null"),

@@ -20,7 +20,7 @@ from relet.store.db.moved import MOVE_TABLE
 from relet.store.db.statements import for_postgres, rename
 from relet.store.db.tables import table_names
 from relet.store.move.database import Database, Layout, Table, Transaction, column_list
-from relet.store.move.tables import COUNTERS, JOBS, NOT_FENCED
+from relet.store.move.tables import COUNTERS, NOT_FENCED
 from relet.store.postgres.address import Address
 from relet.store.postgres.db_connection import PostgresDbConnection, PostgresTx
 from relet.store.postgres.migrate import migrate
@@ -38,6 +38,7 @@ DERIVED_SEQUENCES = {
 SUSPENDED_TRIGGERS = {"event": "event_committed"}
 """The triggers that would change copied rows, by table."""
 
+_PARTITIONED = ("job", "finished")
 _FETCH_ROWS = 250
 _RETRY_TIMEOUT_US = MINUTE
 _RETRY_PAUSE_US = 200 * MS
@@ -169,7 +170,7 @@ class PostgresTransaction(Transaction):
             return
         for day in days:
             ((low, high),) = self.execute("select relet.day_id(:low), relet.day_id(:high)", low=day, high=day + DAY)
-            for table in JOBS:
+            for table in _PARTITIONED:
                 self.execute(
                     f"create table if not exists relet.{table}_{datetime.fromtimestamp(day // SECOND, UTC):%Y%m%d} "
                     f"partition of relet.{table} for values from ('{low.hex()}') to ('{high.hex()}')"

@@ -26,7 +26,6 @@ DETAILS = {
     "usage": "job_id",
     "edge": "child_id",
     "step": "job_id",
-    "flow": "job_id",
     "member": "batch_id",
     "batch": "id",
     "delivery_attempt": "delivery_id",
@@ -35,8 +34,13 @@ DETAILS = {
     "bulk_action": "id",
     "audit": "id",
 }
-JOBS = {"finished": "job_id", "job": "id"}
-"""`job` is last, because the triggers of webhooks ignore the rows of a job that does not exist yet."""
+"""The history that may arrive before its job, in pages of its own."""
+
+JOBS = {"flow": "job_id", "finished": "job_id", "job": "id"}
+"""The history that arrives in one commit.
+
+`job` is last, because the triggers of webhooks ignore the rows of a job that does not exist yet.
+"""
 
 OWNER_COLUMNS = DETAILS | JOBS
 """The tables that hold history, each with the id column that starts its primary key.

@@ -284,6 +284,10 @@ class Insights(
         """
         ...
 
+    def has_move_record(self) -> bool:
+        """Return whether the store is part of a move. In an open store, that means that history is still missing."""
+        ...
+
     def schema(self) -> tuple[int, int]:
         """Return the schema version, and the oldest schema version that code must support in order to write to the
         store.

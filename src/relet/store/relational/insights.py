@@ -81,6 +81,10 @@ class RelationalInsights(
         with self._db.read() as tx:
             return schedule_situation_of(tx, schedule)
 
+    def has_move_record(self) -> bool:
+        with self._db.single_read() as tx:
+            return bool(tx.all("catalog_has_move_record")[0][0])
+
     def schema(self) -> tuple[int, int]:
         with self._db.read() as tx:
             return _read_schema_version(tx)

@@ -32,3 +32,7 @@ where c.relname = :name
 select exists (
     select 1 from pg_namespace n join pg_proc p on p.pronamespace = n.oid
     where n.nspname = :schema and p.proname = 'lease_clock' and not has_schema_privilege(n.oid, 'USAGE'));
+
+-- name: catalog_has_move_record
+-- Check whether the table exists in which `relet move` records its progress.
+select to_regclass('relet.store_move') is not null;

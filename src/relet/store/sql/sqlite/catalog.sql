@@ -7,3 +7,7 @@ select name, type from sqlite_master where type in ('table', 'view') and name gl
 -- name: catalog_has_alembic
 -- Check whether Alembic manages tables in this file.
 select exists (select 1 from sqlite_master where type = 'table' and name = 'alembic_version');
+
+-- name: catalog_has_move_record
+-- Check whether the table exists in which `relet move` records its progress.
+select exists (select 1 from sqlite_master where name = 'relet_store_move');
