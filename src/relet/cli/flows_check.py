@@ -66,6 +66,7 @@ def _to_records(checked: Iterable[FlowCheckResult], out: Output) -> Iterator[Flo
             result.stranded,
             result.replaced,
             result.unfit,
+            result.reordered,
         )
 
 
@@ -89,6 +90,7 @@ def _findings(flow: FlowCheck) -> list[str]:
         "would run although later steps are done": listed(flow.inserted),
         "would repeat under another name or key": listed(flow.replaced),
         "has results that no longer fit": listed(flow.unfit),
+        "would receive results in another order": listed(flow.reordered),
         "waits for what this code does not reach": listed(flow.stranded),
         "continues at": listed(flow.next_steps),
         "keeps waiting for": listed(flow.waits),

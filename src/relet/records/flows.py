@@ -228,3 +228,5 @@ class FlowCheck(Record, frozen=True):
     """The finished waits, sleeps and readings of the clock that the code would repeat under another name or key."""
     unfit: tuple[RedactedText, ...] = ()
     """A description of each recorded result that no longer fits its task's return type or its undo task."""
+    reordered: tuple[RedactedText, ...] = ()
+    """The results of concurrent calls that the flow would receive later than it did, so a race could end differently."""

@@ -247,3 +247,25 @@ def test_check_accepts_unchanged_code_with_cancelled_branches_and_writes_no_prog
         before = bed.rows("select * from relet.flow")
         assert next(check(app)).ok
         assert bed.rows("select * from relet.flow") == before
+
+
+def test_check_reports_a_race_whose_results_would_arrive_in_another_order(app: App, t: Harness):
+    is_deployed = False
+
+    @app.task
+    async def review(flow: AsyncFlow) -> None:
+        if is_deployed:
+            await flow.wait_for("approved")
+            await flow.wait_for("rejected")
+        else:
+            await asyncio.gather(flow.wait_for("approved"), flow.wait_for("rejected"))
+        await flow.sleep("1d")
+
+    review.enqueue()
+    for event in ("rejected", "approved"):
+        app.emit(event)
+        t.run_until_idle()
+    assert [result.ok for result in check(app)] == [True]
+
+    is_deployed = True
+    assert [(result.ok, result.reordered) for result in check(app)] == [(False, ("rejected",))]

@@ -57,6 +57,34 @@ def test_asyncio_timeout_that_cancels_a_step_fails_the_attempt_and_cannot_be_cau
 
 
 @one_engine
+@pytest.mark.parametrize("function", ["wait", "as_completed"])
+def test_timeout_of_a_wait_for_tasks_fails_the_attempt_before_the_flow_sees_it(app: App, t: Harness, function: str):
+    continued = list[bool]()
+
+    @app.task(retry=1)
+    async def order(flow: AsyncFlow) -> None:
+        started = asyncio.Event()
+
+        async def step() -> None:
+            started.set()
+            for _ in range(20):  # A timeout of zero passes within a few iterations of the event loop.
+                await asyncio.sleep(0)
+
+        tasks = [asyncio.ensure_future(flow.step(step))]
+        await started.wait()
+        with suppress(Exception):
+            await (
+                asyncio.wait(tasks, timeout=0) if function == "wait" else next(asyncio.as_completed(tasks, timeout=0))
+            )
+        continued.append(True)
+
+    job = order.enqueue()
+    t.run_until_idle()
+    assert (job.state, continued) == ("dead", [])
+    assert "The timeout of asyncio.wait or asyncio.as_completed has passed" in str(row(app, job).error)
+
+
+@one_engine
 @pytest.mark.parametrize("waits_inside_timeout", [True, False])
 def test_flow_warns_only_if_it_leaves_its_worker_with_a_pending_timer(app: App, t: Harness, waits_inside_timeout: bool):
     @app.task

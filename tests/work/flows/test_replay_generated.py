@@ -17,6 +17,7 @@ from relet.job.steps import StepKind, StepRow, StepState
 from relet.runtime.clock import HOUR
 from relet.testing import Harness
 from relet.work.flows import branches
+from relet.work.flows.check import check as check_deploy
 from tests.support.tiers import SCALE
 from tests.work.flows.conftest import one_engine
 from tests.work.flows.queries import row, steps
@@ -53,10 +54,19 @@ def run_with_interruptions(t: Harness, world: RandomFlows, seed: int) -> tuple[J
         t._work_with_faults(survives, meanwhile)
         if row(t.app, job).state.ended:
             break
+        if seed % 5 == 0:
+            assert_deploy_check_accepts_unchanged_code(t.app, world)
         for _ in range(rng.randrange(3)):
             world.emit_next()
         t._advance_to(t.clock.now() + rng.choice((0, HOUR, 3 * HOUR, 24 * HOUR)))
     return job, killed
+
+
+def assert_deploy_check_accepts_unchanged_code(app: App, world: RandomFlows) -> None:
+    runs, cancelled = len(world.runs), set(world.cancelled)
+    assert [result for result in check_deploy(app) if not result.ok] == []
+    del world.runs[runs:]
+    world.cancelled &= cancelled
 
 
 def check(app: App, world: RandomFlows, job: Job[Any], killed: set[int]) -> None:

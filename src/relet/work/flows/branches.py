@@ -25,7 +25,7 @@ from relet.store.connections.current import RUNNING
 from relet.store.port.flows import Recorded, StepRecord
 from relet.work.flows.concurrent_call import CURRENT_CALL, Phase
 from relet.work.flows.journal import Journal
-from relet.work.flows.loop_timers import LoopTimers, observe_timers
+from relet.work.flows.loop_timers import INSTEAD_OF_TIMERS, LoopTimers, observe_timers
 from relet.work.flows.reaction import Branch
 from relet.work.flows.recorder import Recorder
 from relet.work.flows.result_order import ResultOrder
@@ -44,10 +44,6 @@ MAX_STEP_THREADS = 32
 
 Each takes a thread, and may take a database connection.
 """
-
-_INSTEAD_OF_TIMERS = (
-    "Pass timeout= to flow.wait_for, give the step's task a timeout, or race the call against flow.sleep."
-)
 
 _FLOW: ContextVar[LoopWaiter | None] = ContextVar("relet_flow", default=None)
 """The flow that the current code belongs to, also inside one of its steps."""
@@ -332,7 +328,7 @@ class LoopWaiter(Waiter):
         if self.halted is None and self._run.graceful_stop_reason is None and self.timers.any_pending:
             self._run.warn(
                 "This flow has left its worker to wait while a timer of the event loop was pending, as in "
-                f"asyncio.timeout or asyncio.wait_for. That timer will never fire. {_INSTEAD_OF_TIMERS}"
+                f"asyncio.timeout or asyncio.wait_for. That timer will never fire. {INSTEAD_OF_TIMERS}"
             )
 
     async def _unwind(self) -> None:
@@ -385,7 +381,7 @@ class LoopWaiter(Waiter):
         self.set_engine_error(
             UsageError(
                 "A call of a flow method was cancelled by something that is not recorded, such as asyncio.timeout or "
-                f"asyncio.wait_for, so a replay could take another path. The flow's records are kept. {_INSTEAD_OF_TIMERS}"
+                f"asyncio.wait_for, so a replay could take another path. The flow's records are kept. {INSTEAD_OF_TIMERS}"
             )
         )
         with self:

@@ -67,6 +67,8 @@ class FlowCheckResult(NamedTuple):
     """The finished waits, sleeps and readings of the clock that the code would repeat under another name or key."""
     unfit: tuple[str, ...] = ()
     """A description of each recorded result that no longer fits its task's return type or its undo task."""
+    reordered: tuple[str, ...] = ()
+    """The results of concurrent calls that the flow would receive later than it did, so a race could end differently."""
 
     @property
     def ok(self) -> bool:
@@ -74,7 +76,9 @@ class FlowCheckResult(NamedTuple):
 
         Merely removing finished steps does not make it False.
         """
-        return not (self.inserted or self.unknown or self.error or self.stranded or self.replaced or self.unfit)
+        return not any(
+            (self.inserted, self.unknown, self.error, self.stranded, self.replaced, self.unfit, self.reordered)
+        )
 
 
 def check(app: App, task: str = "") -> Iterator[FlowCheckResult]:
@@ -146,6 +150,8 @@ class _DryRecorder(FlowMethods):
     """
 
     _next: tuple[StepRow, ...] = ()
+    _reordered: tuple[str, ...] = ()
+    _highest_delivered = 0
 
     def may_begin(self) -> bool:
         return False
@@ -154,6 +160,14 @@ class _DryRecorder(FlowMethods):
         await super().before_work(rows)
         self._next += tuple(rows)
         await self.waiter.park(())
+
+    async def deliver(self, rows: Sequence[StepRow]) -> None:
+        await super().deliver(rows)
+        numbers = [row.result_no for row in rows]
+        if numbers and all(0 < number <= self.journal.last_loaded_result_no for number in numbers):
+            if max(numbers) < self._highest_delivered:
+                self._reordered += (rows[0].label,)
+            self._highest_delivered = max(self._highest_delivered, *numbers)
 
     async def save(self, row: StepRow, delay_us: int | None = None, writing: WriteMode = WriteMode.SAVE) -> StepRow:  # noqa: ARG002  nothing is written
         return self.journal.keep(row)
@@ -197,6 +211,7 @@ class _DryRecorder(FlowMethods):
             stranded=_with_successors(stranded, new),
             replaced=_with_successors(repeated, new),
             unfit=tuple(filter(None, unfit)),
+            reordered=self._reordered,
         )
 
 

@@ -15,10 +15,12 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from relet.errors import UsageError
 from relet.job.steps import StepKind, StepRow, StepState
 from relet.runtime.clock import FAR_FUTURE
 from relet.store.port.flows import WriteMode
 from relet.work.flows.concurrent_call import CURRENT_CALL, ConcurrentCall, Phase
+from relet.work.flows.loop_timers import INSTEAD_OF_TIMERS
 from relet.work.flows.reaction import Branch, Reaction
 from relet.work.flows.recorder import Recorder
 
@@ -122,9 +124,19 @@ class ResultOrder:
         if self.tasks:
             self._wake()
 
-    def on_timer(self) -> None:
+    def on_timer(self, ends_wait: bool) -> bool:
+        """Note that a timer of the flow's code is due. Halt the run and return False if the timer would win a race."""
+        is_refused = ends_wait and bool(self.callers)
+        if is_refused:
+            self._flow.waiter.set_engine_error(
+                UsageError(
+                    "The timeout of asyncio.wait or asyncio.as_completed has passed. It is not recorded, so a replay "
+                    f"could take another path. The flow's records are kept. {INSTEAD_OF_TIMERS}"
+                )
+            )
         self.reaction.is_recorded = False
         self.on_activity()
+        return not is_refused
 
     def phase_changed(self, call: ConcurrentCall) -> None:
         if call in self._starting:
