@@ -83,7 +83,10 @@ def test_each_row_becomes_a_job_in_the_queue_of_its_task(project: Project, conte
 
 def test_invalid_file_names_the_cause_and_enqueues_nothing(project: Project) -> None:
     for content, message in (
-        (PLAIN + '3,"a\nb",,\nfour,,,\n', "line 6: the arguments of task 'billing.bill', at order_id"),
+        (PLAIN + '3,"a\nb",,\nfour,,,\n', "line 6: order_id is not a plain number"),
+        (PLAIN + "3,,,maybe\n", "line 4: the arguments of task 'billing.bill', at paid"),
+        (PLAIN + "3,,NaN,\n", "line 4: total is not a plain number"),
+        (PLAIN + "1.23457E+11,,,\n", "may have rounded"),
         (PLAIN + "3,a,b,1,true\n", "line 4: it has 5 cells"),
         (PLAIN + "3,a\n", "line 4: it has 2 cells"),
         (PLAIN + '3,"a,,\n4,,,\n', "Line 4 is not valid CSV"),

@@ -23,8 +23,8 @@ MAX_TITLE_LINES = 20
 
 _BOOLEANS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
-_DECIMAL_COMMA = re.compile(r"-?[0-9]+,[0-9]+")
-_MAY_BE_THOUSANDS = re.compile(r"-?[1-9][0-9]{0,2}[.,][0-9]{3}")
+_NUMBER = re.compile(r"[+-]?([0-9]+|[0-9]*[.,][0-9]+)([eE][+-]?[0-9]+)?")
+_MAY_BE_THOUSANDS = re.compile(r"[+-]?[1-9][0-9]{0,2}[.,][0-9]{3}")
 
 
 class Row(NamedTuple):
@@ -175,19 +175,24 @@ class _CsvFile:
         if types == {bool}:
             return _BOOLEANS.get(text.lower(), text)
         if types <= {int, float, Decimal}:
-            if _INTEGER.fullmatch(text):
-                return int(text)
-            # Spreadsheets separate cells by semicolons in the countries that write a thousand as 1.000.
-            if _MAY_BE_THOUSANDS.fullmatch(text) and ("," in text or self._delimiter == ";" or types == {int}):
-                raise UsageError(
-                    f"{name}: {text} may or may not have a thousands separator. "
-                    f"Write {text[:-4]}{text[-3:]} or {text[:-4]}.{text[-3:]}0."
-                )
-            if _DECIMAL_COMMA.fullmatch(text):
-                text = text.replace(",", ".")
-            if Decimal in types:
-                return text  # A float would lose digits.
+            return self._number(name, text, types)
         return parse_argument_text(text, name, self._signature)
+
+    def _number(self, name: str, text: str, types: set[Any]) -> object:
+        if _INTEGER.fullmatch(text):
+            return int(text)
+        # Spreadsheets separate cells by semicolons in the countries that write a thousand as 1.000.
+        if _MAY_BE_THOUSANDS.fullmatch(text) and ("," in text or self._delimiter == ";" or types == {int}):
+            raise UsageError(
+                f"{name}: {text} may or may not have a thousands separator. "
+                f"Write {text[:-4]}{text[-3:]} or {text[:-4]}.{text[-3:]}0."
+            )
+        if not _NUMBER.fullmatch(text):
+            raise UsageError(f"{name} is not a plain number. Write it like -1234.5, without a unit or grouping.")
+        if types == {int} and "e" in text.lower():
+            raise UsageError(f"{name}: a spreadsheet may have rounded {shown(text)}. Write all of its digits.")
+        text = text.replace(",", ".")
+        return text if Decimal in types else float(text)  # A float would lose digits of a Decimal.
 
 
 def _fold(title: str) -> str:
