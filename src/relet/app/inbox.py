@@ -43,7 +43,9 @@ class InboxJobs:
     def build(self, row: InboxRow) -> NewJob:
         task = self._tasks[row.task]
         arguments = _parse_object(row.args, "args")
-        return build_job_by_name(task, task.name, arguments, _parse_options(row), self._ids.job, task.app.hash_key)
+        return build_job_by_name(
+            task, task.name, arguments, _parse_options(row, task.app.clock.now()), self._ids.job, task.app.hash_key
+        )
 
     def reject(self, row: InboxRow, error: Exception) -> InboxRejection:
         problem = describe(error).replace(NOTHING_WRITTEN, "").replace("Nothing was enqueued. ", "").strip()
@@ -62,7 +64,7 @@ class InboxJobs:
             arguments = {UNREADABLE_ARGS: _readable(row.args)}
             encoded = msgspec.json.encode(arguments).decode()
         with suppress(Exception):
-            task = task.options(**_parse_options(row))
+            task = task.options(**_parse_options(row, task.app.clock.now()))
         with suppress(Exception):  # The task's keys may need an argument that is missing or invalid.
             return task.job_of(job_id, encoded, lambda: arguments)
         return NewJob(job_id, task.name, task.spec.queue, task.spec.priority, encoded, needs=task.spec.needs)
@@ -76,7 +78,7 @@ def _parse_object(text: str | bytes | None, column: str) -> dict[str, Any]:
     return cast("dict[str, Any]", value)
 
 
-def _parse_options(row: InboxRow) -> CallOptions:
+def _parse_options(row: InboxRow, now: int) -> CallOptions:
     """Parse a row's options, which are those of the HTTP request that enqueues a job. Raises UsageError."""
     given = _parse_object(row.options, "options")
     if not given:
@@ -95,7 +97,7 @@ def _parse_options(row: InboxRow) -> CallOptions:
         params = msgspec.convert(given | {"task": row.task}, EnqueueJob)
     except msgspec.ValidationError as error:
         raise UsageError(f"the column options: {error}") from None
-    return cast("CallOptions", enqueue_options(params))
+    return cast("CallOptions", enqueue_options(params, now))
 
 
 def _readable(column: str | bytes | None) -> str:

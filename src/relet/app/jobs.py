@@ -59,6 +59,8 @@ class JobConditions(TypedDict, total=False):
     failed_since: datetime | Duration
     pending: bool
     """Select jobs that have not started yet: waiting, scheduled or ready."""
+    search: str
+    """A search as in the dashboard, such as "acme timeout -queue:mail"."""
 
 
 class Jobs(AdminNamespace):

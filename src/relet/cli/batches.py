@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from uuid import UUID
 
-from relet.cli.flags import resolve_batch_id
 from relet.cli.host import CommandHost
 from relet.cli.jobs import dependency_lines
 from relet.cli.output import Output
@@ -15,6 +14,7 @@ from relet.cli.parser import Parser, Subcommands, positive_int
 from relet.cli.table import Column
 from relet.operations import batches
 from relet.operations.pages import paginate
+from relet.operations.short_ids import resolve_batch_id
 from relet.records.formatting import ago, clock
 from relet.records.jobs import BatchInfo
 
@@ -30,7 +30,7 @@ def configure(parser: Parser) -> None:
     ls.add_argument("--limit", type=positive_int, default=50, metavar="N", help="at most N batches (50)")
     ls.add_argument("--before", metavar="ID", help="only batches older than this one: the next page")
     show = subcommands.add("show", "show a batch's progress, its jobs, and the jobs that depend on it", run_show)
-    show.add_argument("id", help="batch id, or its first digits")
+    show.add_argument("id", help="batch id, or its first or last digits")
     show.add_argument("--state", choices=STATES, default="dead", help="list its jobs in this state (dead)")
     show.add_argument(
         "--jobs", type=int, default=DEFAULT_JOB_COUNT, metavar="N", help=f"at most N jobs ({DEFAULT_JOB_COUNT})"

@@ -7,7 +7,7 @@ from typing import get_args
 
 from relet.cli.changes import nothing_matches
 from relet.cli.exits import Exit
-from relet.cli.flags import add_job_filter, add_selection_arguments, job_filter_values, resolve_job_id
+from relet.cli.flags import add_job_filter, add_selection_arguments, job_filter_values
 from relet.cli.host import CommandHost
 from relet.cli.output import TYPED_CONFIRMATION_THRESHOLD, Output
 from relet.cli.parser import Parser, Subcommands, positive_int
@@ -16,6 +16,7 @@ from relet.job.textsafe import clip
 from relet.operations import bulk_actions
 from relet.operations.bulk_changes import BULK_KINDS, BulkKindName
 from relet.operations.bulk_steps import step
+from relet.operations.short_ids import resolve_job_id
 from relet.records.admin import BulkAction
 from relet.records.formatting import ago, plural
 from relet.records.output import compact, to_output

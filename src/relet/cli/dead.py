@@ -10,7 +10,7 @@ from typing import Any
 from relet.cli.arguments import parse_arguments_object
 from relet.cli.changes import JobAction, apply_action
 from relet.cli.exits import Exit
-from relet.cli.flags import add_dead_filter, add_selection_arguments, resolve_dead_letter_id
+from relet.cli.flags import add_dead_filter, add_selection_arguments
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, positive_int
@@ -20,6 +20,7 @@ from relet.job.payload import parse_json
 from relet.operations import causes, dead, flows
 from relet.operations.bulk import Changes
 from relet.operations.operation import Operation
+from relet.operations.short_ids import resolve_dead_letter_id
 from relet.records.dead import DeadJob, MutedCause
 from relet.records.formatting import ago, clock, plural
 from relet.records.jobs import Change
@@ -30,10 +31,10 @@ def configure(parser: Parser) -> None:
     subcommands = Subcommands(parser)
     _configure_ls(subcommands.add("ls", "list dead letters, newest first"))
     show = subcommands.add("show", "show one dead letter with its traceback", run_show)
-    show.add_argument("id", help="job id, or its first digits")
+    show.add_argument("id", help="job id, or its first or last digits")
     subcommands.add("stats", "count the dead letters of each queue", run_stats)
     undo = subcommands.add("undo", "give up a dead flow, and undo its steps", run_undo)
-    undo.add_argument("id", help="job id, or its first digits")
+    undo.add_argument("id", help="job id, or its first or last digits")
     _configure_causes(subcommands)
     retry = subcommands.add("retry", "run dead jobs again, with their attempts reset", run_retry)
     resolve = subcommands.add("resolve", "mark dead letters as dealt with, recording who did it and when", run_resolve)

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from relet.cli.arguments import add_task_arguments, read_arguments
 from relet.cli.exits import CommandError, Exit
-from relet.cli.flags import resolve_batch_id, resolve_job_id
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser
@@ -18,6 +17,7 @@ from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout, Usage
 from relet.job.suggest import find_task
 from relet.operations.jobs import enqueue, show
 from relet.records.formatting import plural
+from relet.operations.short_ids import resolve_batch_id, resolve_job_id
 from relet.records.output import compact, safe_text, to_output
 from relet.settings import Settings
 from relet.store.port.store import Store

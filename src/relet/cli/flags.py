@@ -1,4 +1,4 @@
-"""Arguments that select jobs or dead letters by id, by id prefix or by filter. All given conditions must match."""
+"""Arguments that select jobs or dead letters by id or by filter. All given conditions must match."""
 
 from __future__ import annotations
 
@@ -7,15 +7,8 @@ from collections.abc import Callable
 from typing import Any
 
 from relet.cli.parser import FlagGroup, Parser, add_confirmation_flags
-from relet.errors import NotFound, UsageError
-from relet.job.ids import id_text
 from relet.job.state import State
 from relet.operations.matching import JobQuery
-from relet.store.port.page import next_id
-from relet.store.port.rows import DeadFilter, JobFilter
-from relet.store.port.store import Store
-
-MIN_PREFIX_LENGTH = 4
 
 
 def add_job_filter(group: FlagGroup) -> None:
@@ -37,6 +30,7 @@ def add_job_filter(group: FlagGroup) -> None:
     group.add_argument("--customer", help="only jobs with this tenant, or this value in an argument such as customer")
     group.add_argument("--arg", dest="args", action="append", metavar="PATH=VALUE", help="only jobs with this argument")
     group.add_argument("--text", help="only jobs with this text in their task, arguments or errors")
+    group.add_argument("--search", help='only jobs that match a search such as "acme timeout -queue:mail"')
     group.add_argument("--cause", dest="causes", action="append", metavar="CAUSE", help="only dead jobs of this cause")
     group.add_argument("--error", metavar="TEXT", help="only jobs with this text in their last error")
     group.add_argument("--resolved", action="store_true", help="only dead jobs that are resolved")
@@ -70,63 +64,10 @@ def job_filter_values(args: Namespace, *more: str) -> dict[str, Any]:
 
 def add_selection_arguments(parser: Parser, add_filter: Callable[[FlagGroup], None]) -> Parser:
     """Add the arguments that select which jobs or dead letters a command changes: ids, filter flags or `--all`."""
-    parser.add_argument("ids", nargs="*", metavar="ID", help="job ids, or their first digits; or give a filter:")
+    parser.add_argument(
+        "ids", nargs="*", metavar="ID", help="job ids, or their first or last digits; or give a filter:"
+    )
     add_filter(parser)
     parser.add_argument("--all", action="store_true", help="select all")
     add_confirmation_flags(parser)
     return parser
-
-
-def resolve_job_id(store: Store, text: str) -> str:
-    """Resolve a job id or a unique id prefix to the full id.
-
-    Raises UsageError if the text is malformed, and NotFound if no job or more than one job matches.
-    """
-    jobs = store.insights.jobs
-    fetch = store.insights.job
-    return _resolve_id(text, "job", lambda before: [row.id for row in jobs(JobFilter(before=before, limit=2))], fetch)
-
-
-def resolve_batch_id(store: Store, text: str) -> str:
-    """Resolve a batch id or a unique id prefix to the full id."""
-    batches = store.insights.batches
-    fetch = store.insights.batch
-    return _resolve_id(text, "batch", lambda before: [row.id for row in batches(before=before, limit=2)], fetch)
-
-
-def resolve_dead_letter_id(store: Store, text: str) -> str:
-    """Resolve the id or unique id prefix of a dead letter to the full id. Resolved dead letters are included."""
-
-    def newest(before: bytes | None) -> list[bytes]:
-        return [row.job_id for row in store.insights.dead(DeadFilter(resolved=None, before=before, limit=2))]
-
-    return _resolve_id(text, "dead letter", newest)
-
-
-def _resolve_id(
-    text: str, noun: str, newest: Callable[[bytes | None], list[bytes]], fetch: Callable[[bytes], object] | None = None
-) -> str:
-    """Resolve an id or an id prefix to exactly one full id.
-
-    The callback `newest(id)` must return the two highest stored ids below `id`. If both match the prefix, it is
-    ambiguous. The optional callback `fetch` is a cheaper lookup for an id that is already complete.
-    """
-    digits = text.strip().replace("-", "").lower()
-    if not MIN_PREFIX_LENGTH <= len(digits) <= 32 or set(digits) - set("0123456789abcdef"):
-        raise UsageError(
-            f"{text!r} is not a job id. Give the whole id, or at least its first {MIN_PREFIX_LENGTH} digits."
-        )
-    first, last = (bytes.fromhex(digits.ljust(32, filler)) for filler in "0f")
-    if fetch is not None and first == last:
-        matches = [first] if fetch(first) else []
-        label = id_text(first)
-    else:
-        matches = [candidate for candidate in newest(next_id(last)) if candidate >= first]
-        label = repr(text)
-    if not matches:
-        raise NotFound(f"There is no {noun} {label}. It may have been removed by retention.")
-    if len(matches) > 1:
-        raise NotFound(
-            f"More than one {noun} begins with {label}: {', '.join(map(id_text, matches))}, … Give more digits of the id."
-        )
-    return id_text(matches[0])

@@ -6,7 +6,6 @@ from argparse import Namespace
 from typing import Any
 
 from relet.cli import flows_check, flows_watch
-from relet.cli.flags import resolve_job_id
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, positive_int
@@ -15,6 +14,7 @@ from relet.errors import PayloadError, UsageError
 from relet.job.payload import parse_json
 from relet.job.state import State
 from relet.operations import flows
+from relet.operations.short_ids import resolve_job_id
 from relet.records.flows import FlowInfo
 from relet.records.formatting import ago, plural
 
@@ -30,13 +30,13 @@ def configure(parser: Parser) -> None:
     watch = subcommands.add("watch", "follow the steps of a flow until it has finished").set_store_handler(
         flows_watch.run
     )
-    watch.add_argument("id", help="job id, or its first digits")
+    watch.add_argument("id", help="job id, or its first or last digits")
     watch.add_argument("--once", action="store_true", help="draw the timeline once, and exit")
     emit = subcommands.add("emit", "emit an event to the flows that wait for it", run_emit)
     emit.add_argument("event", help="the event's name")
     emit.add_argument("value", nargs="?", default="true", help="JSON, or - to read it from stdin (true)")
     skip = subcommands.add("skip", "end a flow's sleep now, or let its wait for an event time out now", run_skip)
-    skip.add_argument("id", help="job id, or its first digits")
+    skip.add_argument("id", help="job id, or its first or last digits")
     skip.add_argument("step", help="the sleep or the event, as `flows ls` shows it, such as 'sleep[reminder]'")
     check = subcommands.add("check", "check that unfinished flows can continue with this code; exit status 6 if not")
     check.set_store_handler(flows_check.run).add_argument("--task", help="only flows of this task")

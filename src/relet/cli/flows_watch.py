@@ -9,7 +9,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from relet.cli.exits import Exit
-from relet.cli.flags import resolve_job_id
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.screen import can_draw, full_screen
@@ -19,6 +18,7 @@ from relet.job.duration import format_us
 from relet.job.moment import from_at
 from relet.job.state import State
 from relet.operations import flows
+from relet.operations.short_ids import resolve_job_id
 from relet.records.flows import FlowSteps, StepInfo, collapse_fan_outs
 from relet.records.formatting import to_epoch_us
 from relet.records.output import compact, redact_data

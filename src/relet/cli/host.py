@@ -15,10 +15,13 @@ from relet.cli.exits import CommandError
 from relet.cli.output import Output
 from relet.cli.target import open_target_store, resolve_settings, store_is_configured
 from relet.job.duration import to_us
+from relet.job.typed_time import is_now
 from relet.operations.operation import AuditDetails, Host, Invocation, Operation
 from relet.operations.pages import ListPage, paginate
 from relet.operations.perform import convert_input, perform
+from relet.operations.typed_input import future_field, require_future, tidy_input
 from relet.operations.visitor import Role, Visitor, user_name
+from relet.records.formatting import time_ahead
 from relet.runtime.clock import Clock, Ids, SystemClock
 from relet.runtime.forksafe import cached_property
 from relet.runtime.platform.host import node_name
@@ -54,6 +57,7 @@ class CommandHost(ExitStack):
         """
         self._args = args
         self._out = out
+        self._time_announced = False
         self.shared = SharedStore(lambda: self.store, lambda: self.settings.url)
         self.clock: Clock = SystemClock()
         self.ids = Ids(self.clock)
@@ -208,8 +212,17 @@ class CommandHost(ExitStack):
             confirmed_ids=confirmed_ids,
             loaded=self._loaded_tasks,
         )
-        present = {name: value for name, value in inputs.items() if value is not None}
+        present = tidy_input(operation, {name: value for name, value in inputs.items() if value is not None})
+        if field := future_field(operation, present):
+            self._announce_time(field, present[field])
         return perform(call, operation, convert_input(present, operation.input_type)), call.audit
+
+    def _announce_time(self, field: str, text: str) -> None:
+        """Print how the command's time was understood, once. Raises UsageError if the time has passed."""
+        if not (self._time_announced or is_now(text)):
+            now = self.now
+            self._out.info(f"{field} {time_ahead(require_future(text, now, name=f'--{field}'), now)}")
+            self._time_announced = True
 
 
 def current_user() -> str:

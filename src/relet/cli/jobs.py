@@ -9,7 +9,7 @@ from functools import partial
 from shlex import quote
 
 from relet.cli.changes import JobAction, SingleAction, apply_action
-from relet.cli.flags import add_job_filter, add_selection_arguments, job_filter_values, resolve_job_id
+from relet.cli.flags import add_job_filter, add_selection_arguments, job_filter_values
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, positive_int
@@ -23,6 +23,7 @@ from relet.operations import jobs, reorder, rerun
 from relet.operations.bulk import Changes
 from relet.operations.operation import Operation
 from relet.operations.selection import require_job
+from relet.operations.short_ids import resolve_job_id
 from relet.records.formatting import ago, clock, plural
 from relet.records.jobs import AttemptInfo, BondInfo, Change, JobInfo, UsageEntry
 from relet.records.output import compact, to_output
@@ -88,12 +89,12 @@ def configure(parser: Parser) -> None:
     ls.add_argument("--limit", type=positive_int, default=50, help="list at most this many (50)")
     ls.add_argument("--before", metavar="ID", help="only jobs older than this one: the next page")
     show = subcommands.add("show", "show one job with its history, log lines and usage", run_show)
-    show.add_argument("id", help="job id, or its first digits")
+    show.add_argument("id", help="job id, or its first or last digits")
     show.add_argument(
         "--logs", type=positive_int, default=LOG_LINES, metavar="N", help=f"at most N log lines ({LOG_LINES})"
     )
     why = subcommands.add("why", "explain why a job is not running, or how it ended", run_why)
-    why.add_argument("id", help="job id, or its first digits")
+    why.add_argument("id", help="job id, or its first or last digits")
     cancel = _add_action(subcommands, "cancel", "cancel pending jobs, and ask running jobs to stop")
     cancel.add_argument("--reason", default="", help="a reason, passed to the job and kept in its history")
     cancel.add_argument("--grace", help="how long a running job may take to stop (the cancel_grace setting, 20s)")

@@ -14,9 +14,11 @@ from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, Subcommands, positive_int
 from relet.cli.table import Column
+from relet.job.ids import ID_DIGITS, ShortId
 from relet.operations import lines
 from relet.operations.lines import ShownLine
 from relet.operations.operation import Operation
+from relet.operations.short_ids import resolve_job_id
 from relet.records.formatting import ago
 from relet.records.jobs import Change
 from relet.store.port.page import page_size
@@ -72,6 +74,12 @@ def _detail_lines(out: Output, details: ShownLine, now: int) -> Iterator[str]:
         yield f"  {job.id}  {job.state:<9}  {out.safe_line(job.task)}  {ago(job.created_at, now)}"
 
 
-def run_action(operation: Operation[Change], host: CommandHost, _args: Namespace, out: Output) -> None:
-    change = host.perform_with_args(operation)
+def run_action(operation: Operation[Change], host: CommandHost, args: Namespace, out: Output) -> None:
+    change = host.perform_with_args(operation, head=_whole_id(host, args.head))
     out.record(change, lambda: [f"{change.did} {change.id}"])
+
+
+def _whole_id(host: CommandHost, text: str | None) -> str | None:
+    """Complete a shortened id. A whole id is kept even if its job is gone, so that the operation can refuse it."""
+    short = None if text is None else ShortId.parse(text)
+    return resolve_job_id(host.store, text) if text and short and len(short.digits) < ID_DIGITS else text

@@ -120,9 +120,7 @@ class Parser(argparse.ArgumentParser):
             known = [word.strip().strip("'") for word in match["known"].split(",")]
             noun = "command" if "COMMAND" in message else message.partition(":")[0].removeprefix("argument ")
             message_text = f"{noun}: there is no {match['word']!r}"
-            suggestion = closest_match(match["word"], known) or next(
-                (synonym for synonym in _SYNONYMS.get(match["word"], ()) if synonym in known), None
-            )
+            suggestion = _suggest_choice(match["word"], known)
             self.usage_error(message_text, suggestion, f"Choose from: {', '.join(known)}.")
         if message.endswith("arguments are required: COMMAND"):
             subcommands = next(
@@ -214,8 +212,17 @@ def closest_match(word: str, known: Iterable[str]) -> str | None:
     return nearest(word, known)
 
 
+def _suggest_choice(word: str, known: list[str]) -> str | None:
+    """Return the choice that is spelled like `word`, or that has the same meaning."""
+    from relet.job.state import STATE_SYNONYMS
+
+    synonyms = (*_SYNONYMS.get(word, ()), STATE_SYNONYMS.get(word.lower()))
+    return closest_match(word, known) or next((synonym for synonym in synonyms if synonym in known), None)
+
+
 def positive_int(text: str) -> int:
     """Parse a flag's value as a positive integer."""
+    text = re.sub(r"(?<=\d),(?=\d{3}\b)", "", text.strip())
     if not text.isdecimal() or int(text) == 0:
         raise argparse.ArgumentTypeError(f"{text!r} is not a whole number of at least 1")
     return int(text)

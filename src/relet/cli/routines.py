@@ -19,7 +19,7 @@ from relet.job.firing import BACKFILL_PREFIX
 from relet.job.schedule import ScheduleKind
 from relet.operations import schedules
 from relet.operations.operation import Operation
-from relet.records.formatting import ago, clock, parse_iso_time, plural, to_epoch_us
+from relet.records.formatting import ago, clock, parse_point_in_time, plural, to_epoch_us
 from relet.records.output import compact, to_output
 from relet.records.schedules import FiringInfo, RoutineStatus, ScheduleStatus
 from relet.store.port.page import MAX_PAGE_SIZE
@@ -205,7 +205,7 @@ def _cause(firing: FiringInfo) -> str:
 
 def run_history(host: CommandHost, args: Namespace, out: Output) -> None:
     if args.before is not None:
-        parse_iso_time(args.before, name="--before")
+        parse_point_in_time(args.before, host.now, name="--before", future=False)
     page = host.perform_with_args(schedules.operations_for(args.kind).history, limit=min(args.limit, MAX_PAGE_SIZE))
     columns = [
         Column("due", lambda firing: clock(firing.due_at)),

@@ -6,12 +6,12 @@ from argparse import Namespace
 from collections.abc import Mapping
 from typing import Any
 
-from relet.cli.flags import resolve_batch_id, resolve_job_id
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, closest_match
 from relet.errors import NotFound
 from relet.job.why.schedule import explain_schedule
+from relet.operations.short_ids import resolve_batch_id, resolve_job_id
 from relet.operations.why import why
 from relet.records.jobs import WhyJob
 from relet.records.output import to_output
@@ -22,7 +22,7 @@ from relet.store.port.store import Store
 def configure(parser: Parser) -> None:
     parser.set_store_handler(run)
     parser.add_argument(
-        "id", metavar="NAME|ID", help="name of a routine or schedule; or a job's id, or its first digits"
+        "id", metavar="NAME|ID", help="name of a routine or schedule; or a job's id, or its first or last digits"
     )
 
 

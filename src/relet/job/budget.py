@@ -12,7 +12,8 @@ from typing import Literal, NamedTuple, TypedDict
 import msgspec
 
 from relet.errors import UsageError
-from relet.job.costs import ONE, Spent, amount_of, money_text, start_of, total_of
+from relet.job.costs import CURRENCY_SIGNS, ONE, Spent, amount_of, money_text, start_of, total_of
+from relet.job.duration import without_separators
 from relet.job.moment import from_at, to_at
 from relet.job.names import checked_name, queue_name
 from relet.job.textsafe import shown
@@ -25,6 +26,7 @@ NAME_BYTES = 100
 TENANT = "tenant"
 _MONDAY = 4 * DAY
 """The offset of the first Monday after the Unix epoch, from which weeks are counted."""
+_PER_TENANT = " per tenant"
 _AMOUNT = re.compile(r"\s*([0-9][0-9_.]*)\s*((?![eE][0-9])[A-Za-z][A-Za-z0-9_ ]{0,19}?)\s*/\s*(hour|day|week|month)\s*")
 
 
@@ -81,7 +83,7 @@ class BudgetRule(msgspec.Struct, frozen=True, omit_defaults=True):
         return window_bounds(self.window, at)
 
     def __str__(self) -> str:
-        return f"{money_text(Decimal(self.amount), self.unit)}/{self.window}{' per tenant' if self.per else ''}"
+        return f"{money_text(Decimal(self.amount), self.unit)}/{self.window}{_PER_TENANT if self.per else ''}"
 
 
 class BudgetUsage(NamedTuple):
@@ -124,8 +126,8 @@ def window_bounds(window: Window, at: int) -> tuple[int, int]:
 
 
 def parse_amount(text: object) -> tuple[str, str, Window]:
-    """Split text such as "20 USD/day" into amount, unit and window. Raises UsageError."""
-    match = _AMOUNT.fullmatch(text) if isinstance(text, str) else None
+    """Split text such as "20 USD/day" or "$20 per day" into amount, unit and window. Raises UsageError."""
+    match = _AMOUNT.fullmatch(_standard_spelling(text)) if isinstance(text, str) else None
     if match is None:
         raise UsageError(
             f"The budget {shown(text)} is not valid. Write an amount and a window, such as 20 USD/day or 5000000 tokens/month."
@@ -135,6 +137,15 @@ def parse_amount(text: object) -> tuple[str, str, Window]:
     if Decimal(checked) == 0:
         raise UsageError(f"budget {shown(text)}: the amount is zero. To stop all jobs, pause the queue instead.")
     return checked, unit, window  # type: ignore[return-value]  the pattern matches only valid windows
+
+
+def _standard_spelling(text: str) -> str:
+    """Rewrite a budget such as "$1,000 per day" as "1000 USD/day"."""
+    amount, _, window = re.sub(r" (?:per|an?|each) ", "/", " ".join(text.split())).partition("/")
+    for unit, sign in CURRENCY_SIGNS.items():
+        if sign in amount:
+            amount = f"{amount.replace(sign, '', 1).strip()} {unit}" if unit not in amount else amount.lstrip(sign)
+    return f"{without_separators(amount)}/{window.lower()}"
 
 
 def budget_name(text: str) -> str:
@@ -174,6 +185,9 @@ def rule_of(
     on_exceeded: str = "pause",
 ) -> BudgetRule:
     """Validate the declaration of a budget and return its rule. Raises UsageError."""
+    if isinstance(amount, str) and amount.endswith(_PER_TENANT):
+        amount = amount.removesuffix(_PER_TENANT)
+        per = per or TENANT
     number, unit, window = parse_amount(amount)
     queues_to_close = [closes] if isinstance(closes, str) else list(closes)
     queues_to_close = queues_to_close or ([queue] if queue else [])

@@ -44,7 +44,7 @@ _LABEL_BYTES = 400
 All labels of a total together must fit into one database index key.
 """
 
-_SIGNS = {"USD": "$", "EUR": "€", "GBP": "£"}
+CURRENCY_SIGNS = {"USD": "$", "EUR": "€", "GBP": "£"}
 _PLACES = 4
 
 
@@ -136,7 +136,7 @@ def money_text(amount: Decimal, unit: str) -> str:
 
     Money is shown with two to four decimal places. Amounts below 0.1 keep up to four significant digits.
     """
-    sign = _SIGNS.get(unit)
+    sign = CURRENCY_SIGNS.get(unit)
     if sign is not None:
         return f"{sign}{_format_money(amount)}"
     if is_money(unit):

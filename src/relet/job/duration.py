@@ -11,7 +11,7 @@ from relet.errors import UsageError
 from relet.job.textsafe import shown
 
 Duration = timedelta | float | int | str
-"""A time span: a timedelta, a number of seconds, or text such as "250ms", "30s", "5m", "1h30m", "2d", "1w"."""
+"""A time span: a timedelta, a number of seconds, or text such as "250ms", "30s", "5m", "1h30m", "2d", "2 hours"."""
 
 MAX_US = 36_525 * 86_400 * 1_000_000
 """The longest duration, 100 years. Adding it to any time in this century still gives a valid date."""
@@ -23,12 +23,24 @@ _UNITS = {
     "d": 86_400_000_000,
     "h": 3_600_000_000,
     "m": 60_000_000,
-    "min": 60_000_000,
     "s": 1_000_000,
     "ms": 1_000,
     "us": 1,
 }
-_PART = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*(us|ms|min|[smhdw])\s*", re.ASCII | re.IGNORECASE)
+_UNIT_BY_NAME = {
+    **{unit: unit for unit in _UNITS},
+    **dict.fromkeys(("week", "weeks"), "w"),
+    **dict.fromkeys(("day", "days"), "d"),
+    **dict.fromkeys(("hr", "hrs", "hour", "hours"), "h"),
+    **dict.fromkeys(("min", "mins", "minute", "minutes"), "m"),
+    **dict.fromkeys(("sec", "secs", "second", "seconds"), "s"),
+    **dict.fromkeys(("millisecond", "milliseconds"), "ms"),
+    **dict.fromkeys(("microsecond", "microseconds"), "us"),
+}
+_PART = re.compile(r"(?:([0-9]+(?:\.[0-9]+)?) ?|an? )([a-z]+)(?:,? (?:and )?)?")
+_FROM_NOW = re.compile(r"^(?:in |for |\+)| from now$")
+"""The words around a duration that add nothing to it, as in "in 2h". Relet prints durations in these forms."""
+_GROUPED_NUMBER = re.compile(r"^[1-9][0-9]{0,2}(?:,[0-9]{3})+(?![0-9,])")
 _NUMBER = re.compile(r"[0-9]+(?:\.[0-9]+)?", re.ASCII)
 _SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([kmgt]?)(?:i?b)?", re.ASCII | re.IGNORECASE)
 _POWERS = {"": 1, "k": 2**10, "m": 2**20, "g": 2**30, "t": 2**40}
@@ -87,6 +99,11 @@ def to_bytes(size: int | str, *, name: str = "size") -> int:
     return count
 
 
+def without_separators(text: str) -> str:
+    """Remove the thousands separators from the number with which a text begins: "1,000/min" becomes "1000/min"."""
+    return _GROUPED_NUMBER.sub(lambda number: number[0].replace(",", ""), text) if "," in text else text
+
+
 def _parse_us(d: object) -> int | None:
     if isinstance(d, timedelta):
         return d // timedelta(microseconds=1)
@@ -104,15 +121,17 @@ def _parse_us(d: object) -> int | None:
 def _us_of_text(text: str) -> int | None:
     if len(text) > _LONGEST_TEXT:
         return None
+    if not text.isalnum():
+        text = without_separators(_FROM_NOW.sub("", " ".join(text.lower().split())))
     sign, text = (-1, text[1:]) if text.startswith("-") else (1, text)
     if _NUMBER.fullmatch(text):
         return sign * round(Fraction(text) * 1_000_000)
-    us = _us_of_parts(text)
+    us = _us_of_parts(text.lower())
     return None if us is None else sign * us
 
 
 def _us_of_parts(text: str) -> int | None:
-    """Add up the parts of text such as "1h30m".
+    """Add up the parts of text such as "1h30m" or "1 hour and 30 minutes".
 
     Units must descend, so a typo such as "5m5m" or "30s1h" returns None.
     """
@@ -121,10 +140,10 @@ def _us_of_parts(text: str) -> int | None:
     smallest = math.inf
     while position < len(text):
         part = _PART.match(text, position)
-        if part is None or _UNITS[part[2].lower()] >= smallest:
+        if part is None or (unit := _UNIT_BY_NAME.get(part[2])) is None or _UNITS[unit] >= smallest:
             return None
-        smallest = _UNITS[part[2].lower()]
-        total += Fraction(part[1]) * smallest
+        smallest = _UNITS[unit]
+        total += Fraction(part[1] or 1) * smallest
         position = part.end()
     return round(total) if text else None
 

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
 from uuid import UUID
 
 from relet.errors import UsageError
+
+ID_DIGITS = 32
+MIN_DIGITS = 4
+SHOWN_DIGITS = 12
+"""The number of last digits by which lists show an id. They are random, whereas the first digits are a time."""
 
 
 def as_uuid(given: UUID | str, what: str = "job") -> UUID:
@@ -28,3 +34,27 @@ def id_text(raw: bytes) -> str:
 def id_or_none(text: str | None) -> bytes | None:
     """Parse an optional id, such as a pagination cursor, into bytes. Raises UsageError."""
     return None if text is None else as_uuid(text).bytes
+
+
+class ShortId(NamedTuple):
+    """A whole id, or its first or last hexadecimal digits."""
+
+    digits: str
+    may_be_start: bool
+    may_be_end: bool
+
+    @classmethod
+    def parse(cls, text: str) -> ShortId | None:
+        """Parse an id as it is printed, such as "…6a6918962f2c". Return None if the text cannot be part of an id."""
+        text = text.strip().lower().replace("...", "…")
+        digits = text.strip("…").replace("-", "")
+        if not MIN_DIGITS <= len(digits) <= ID_DIGITS or digits.strip("0123456789abcdef"):
+            return None
+        return cls(digits, not text.startswith("…"), not text.endswith("…"))
+
+    def matches(self, raw: bytes) -> bool:
+        """Return whether this may stand for the stored id."""
+        whole = raw.hex()
+        return (self.may_be_start and whole.startswith(self.digits)) or (
+            self.may_be_end and whole.endswith(self.digits)
+        )

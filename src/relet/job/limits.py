@@ -17,7 +17,7 @@ from typing import NamedTuple
 import msgspec
 
 from relet.errors import UsageError
-from relet.job.duration import exact_us, to_us
+from relet.job.duration import exact_us, to_us, without_separators
 from relet.job.names import checked_name, unique_key
 from relet.job.textsafe import shown
 from relet.runtime.clock import DAY, SECOND
@@ -34,14 +34,11 @@ MAX_RATES = 8
 
 _FORMAT_ADVICE = 'Use a rate such as "50/min", "10/s", "5/30s" or "500/min;20000/day".'
 _COUNT = re.compile(r"\d{1,20}")
-_RATE = re.compile(r"([0-9]{1,10})\s*/\s*([0-9][0-9a-z. ]*|[a-z]+)", re.ASCII | re.IGNORECASE)
-_WINDOW_BY_NAME = {
-    **dict.fromkeys(("s", "sec", "second"), "1s"),
-    **dict.fromkeys(("m", "min", "minute"), "1m"),
-    **dict.fromkeys(("h", "hour"), "1h"),
-    **dict.fromkeys(("d", "day"), "1d"),
-    **dict.fromkeys(("w", "week"), "1w"),
-}
+_RATE = re.compile(
+    r"([0-9]{1,10})(?: jobs?)?(?: ?/ ?| (?:per|an?|every|each) )([0-9][0-9a-z. ]*|[a-z]+)", re.ASCII | re.IGNORECASE
+)
+_RATE_IN_LIST = re.compile(r"(?:^|[;,]) ?((?:[0-9]{1,3}(?:,[0-9]{3})+)?[^;,]*)")
+"""Matches one rate of a list. A comma separates two rates, unless it groups the digits of a count."""
 _NAME_BY_WINDOW = {SECOND: "s", 60 * SECOND: "min", 3600 * SECOND: "hour", DAY: "day", 7 * DAY: "week"}
 
 
@@ -188,8 +185,11 @@ def checked_job_count(count: int | None, name: str) -> int | None:
 
 
 def parse_rates(text: str) -> tuple[Rate, ...]:
-    """Parse rates such as "50/min", separated by ";" or ",". Return the shortest window first. Raises UsageError."""
-    parts = re.split("[;,]", text) if isinstance(text, str) else []  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
+    """Parse rates such as "50/min" or "300 per minute", separated by ";" or ",".
+
+    Return the shortest window first. Raises UsageError.
+    """
+    parts = _RATE_IN_LIST.findall(" ".join(text.split())) if isinstance(text, str) else []  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
     rates = [_parse_rate(part.strip(), text) for part in parts]
     if not rates or len(rates) > MAX_RATES:
         raise UsageError(f"rate={shown(text)} is not a rate or a list of up to {MAX_RATES} rates. {_FORMAT_ADVICE}")
@@ -199,10 +199,13 @@ def parse_rates(text: str) -> tuple[Rate, ...]:
 
 
 def _parse_rate(part: str, text: str) -> Rate:
-    match = _RATE.fullmatch(part)
+    match = _RATE.fullmatch(without_separators(part))
     if match is None:
         raise UsageError(f"rate={shown(text)} is not a rate. {_FORMAT_ADVICE}")
-    window_us = to_us(_WINDOW_BY_NAME.get(match[2].lower(), match[2]), name="rate")
+    try:
+        window_us = to_us(f"1{match[2]}" if match[2].isalpha() else match[2], name="rate")
+    except UsageError:
+        raise UsageError(f"rate={shown(text)}: {match[2]!r} is not a duration. {_FORMAT_ADVICE}") from None
     units = int(match[1])
     if not 1 <= units <= MAX_LIMIT or not SHORTEST_US <= window_us <= LONGEST_US:
         raise UsageError(

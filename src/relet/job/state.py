@@ -53,3 +53,13 @@ TRANSITIONS: dict[State, frozenset[State]] = {
 def is_valid_transition(old: State, new: State) -> bool:
     """Return whether a job may change from state `old` to state `new`."""
     return new in TRANSITIONS[old]
+
+
+STATE_SYNONYMS = {
+    **dict.fromkeys(("failed", "failure", "error", "discarded"), "dead"),
+    **dict.fromkeys(("queued", "pending", "available", "enqueued"), "ready"),
+    **dict.fromkeys(("done", "completed", "success", "finished"), "succeeded"),
+    **dict.fromkeys(("active", "started", "executing"), "running"),
+    **dict.fromkeys(("retrying", "delayed"), "scheduled"),
+}
+"""State names of other job systems, mapped to Relet's states."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from relet.job.breaker import BreakerFacts
-from relet.job.moment import ends_at
 from relet.operations.not_found import Missing
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.records.breakers import BreakerStatus
+from relet.records.formatting import parse_future_time
 from relet.records.record import Record
 from relet.store.port.rows import BreakerRow
 from relet.store.port.store import Store
@@ -61,7 +61,7 @@ class OpenBreaker(OneBreaker):
 @act("breakers.open", "/breakers/{name}/open")
 def trip(call: Invocation, params: OpenBreaker) -> BreakerStatus:
     """Open a circuit breaker, so that it blocks its jobs and calls until it is closed."""
-    probe_at = None if params.until is None else ends_at(params.until, call.store.now(), name="until")
+    probe_at = None if params.until is None else parse_future_time(params.until, call.store.now(), name="until")
     return _change_breaker(call, params, lambda: call.store.open_breaker(params.name, call.by, params.reason, probe_at))
 
 

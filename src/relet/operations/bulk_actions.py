@@ -16,6 +16,7 @@ from relet.job.envelope import key_of
 from relet.job.ids import as_uuid, id_or_none, id_text
 from relet.job.moment import from_at, from_at_or_none, time_text
 from relet.job.priority import to_priority
+from relet.job.search import TIME_FIELDS
 from relet.operations import bulk
 from relet.operations.bulk_changes import BulkKindName, BulkRequest, kind_of
 from relet.operations.bulk_steps import (
@@ -27,7 +28,7 @@ from relet.operations.bulk_steps import (
     step,
     with_visibility,
 )
-from relet.operations.matching import TIME_FILTERS, JobQuery, build_matcher
+from relet.operations.matching import JobQuery, build_matcher
 from relet.operations.operation import Id, Ids, Input, Invocation, PageSize, act, query
 from relet.operations.perform import Forbidden
 from relet.operations.visitor import Role
@@ -139,8 +140,14 @@ def start(call: Invocation, params: StartBulk) -> BulkAction:
 
 def begin(call: Invocation, request: BulkRequest) -> BulkAction:
     """Save a new bulk action with `call.job_id` as its id, and process its first batches of jobs."""
-    call.store.begin_bulk(call.job_id, msgspec.json.encode(with_visibility(call.store, request)).decode(), call.by)
+    call.store.begin_bulk(call.job_id, _encode_request(with_visibility(call.store, request)), call.by)
     return _run_first_steps(call, call.job_id)
+
+
+def _encode_request(request: BulkRequest) -> str:
+    """Encode a request without its unused filters, because an older worker rejects a filter that it does not know."""
+    filters = {name: value for name, value in asdict(request.query).items() if value is not None}
+    return msgspec.json.encode({**msgspec.to_builtins(request), "query": filters}).decode()
 
 
 @query("bulk.list", "/bulk")
@@ -253,7 +260,7 @@ def _build_request(call: Invocation, params: StartBulk, now: int) -> BulkRequest
                 f"To {verb} jobs, give {needed}, which is a required field for this action. Nothing was done."
             )
     as_of = parse_past_time(params.as_of, now, name="as_of")
-    times = {name: parse_past_time(getattr(params, name), as_of or now, name=name) for name in TIME_FILTERS}
+    times = {name: parse_past_time(getattr(params, name), as_of or now, name=name) for name in TIME_FIELDS}
     if as_of is not None:
         times["until"] = as_of + 1 if times["until"] is None else min(as_of + 1, times["until"])
     filters = {name: getattr(params, name) for name in JobQuery.__struct_fields__}

@@ -36,7 +36,7 @@ from relet.operations.bulk_changes import (
     kind_of,
     restore_deleted,
 )
-from relet.operations.matching import build_matcher
+from relet.operations.matching import build_matcher, filters_by_argument
 from relet.operations.selection import is_undo
 from relet.runtime.clock import SECOND, Ids, SystemClock
 from relet.store.db.contention import retry_after_disconnect
@@ -100,7 +100,7 @@ def select(
     )
     rows, before = matcher._replace(store_filter=job_filter).page(store, states[cursor.state], cursor.before)
     # Skip encrypted jobs, as the preview did, because this user cannot search their arguments.
-    if request.query.args and not request.keys:
+    if filters_by_argument(request.query) and not request.keys:
         rows = [row for row in rows if not key_of(row.args)]
     # Do not cancel the jobs that undo a flow's steps, because a cancelled flow still needs them.
     if request.verb == "cancel" and not request.query.task:

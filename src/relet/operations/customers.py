@@ -13,7 +13,6 @@ from relet.job.costs import unit_of
 from relet.job.customer import ARGS, CUSTOMER, TENANT, CustomerHold, checked_field, field_values, hold_name
 from relet.job.envelope import key_of
 from relet.job.limits import format_rates, parse_rates
-from relet.job.moment import ends_at
 from relet.job.redact import redact
 from relet.operations import bulk_actions, costs
 from relet.operations.bulk_changes import BulkRequest
@@ -22,7 +21,7 @@ from relet.operations.operation import Input, Invocation, Name, Note, PageSize, 
 from relet.operations.visitor import Role
 from relet.records.admin import CustomerInfo, HoldInfo
 from relet.records.costs import Cost
-from relet.records.formatting import parse_past_time
+from relet.records.formatting import parse_future_time, parse_past_time
 from relet.records.record import Record
 
 MAX_COUNTED = 2_000
@@ -188,7 +187,7 @@ def hold(call: Invocation, params: HoldCustomer) -> HoldInfo:
             "Nothing was changed."
         )
     rate = "" if params.rate is None else format_rates(parse_rates(params.rate))
-    until = None if params.until is None else ends_at(params.until, call.store.now(), name="until")
+    until = None if params.until is None else parse_future_time(params.until, call.store.now(), name="until")
     info = call.change(
         lambda: _read_hold(call, params), lambda: call.store.put_hold(name, value, rate, until, call.by, params.reason)
     )

@@ -19,7 +19,15 @@ from relet.job.state import State
 from relet.job.suggest import find_task
 from relet.operations import bulk
 from relet.operations.bulk import Changes
-from relet.operations.matching import PAGE_SIZE, PENDING_STATES, SCAN_WINDOW, JobQuery, Matcher, build_matcher
+from relet.operations.matching import (
+    PAGE_SIZE,
+    PENDING_STATES,
+    SCAN_WINDOW,
+    JobQuery,
+    Matcher,
+    build_matcher,
+    possible_states,
+)
 from relet.operations.operation import Id, Ids, Input, Invocation, Name, Note, PageSize, act, query
 from relet.operations.selection import (
     ManyJobs,
@@ -31,7 +39,7 @@ from relet.operations.selection import (
     require_job,
     select_jobs,
 )
-from relet.records.formatting import parse_iso_time
+from relet.records.formatting import parse_point_in_time
 from relet.records.jobs import AttemptInfo, BondInfo, Change, EnqueuedJob, JobInfo, LogEntry, UsageEntry
 from relet.records.record import Record
 from relet.runtime.clock import SECOND
@@ -85,9 +93,10 @@ def ls(call: Invocation, params: ListJobs) -> JobPage:
     job_filter = replace(
         matcher.store_filter, mentions=matcher.mentions, before=id_or_none(params.before), limit=params.limit
     )
-    if params.pending and job_filter.state is None:
+    states = possible_states(params)
+    if job_filter.state is None and 0 < len(states) < len(State):
         found, after = _merge_pages(
-            [_scan_and_filter(call, matcher, replace(job_filter, state=state)) for state in PENDING_STATES],
+            [_scan_and_filter(call, matcher, replace(job_filter, state=state)) for state in states],
             params.limit,
         )
     else:
@@ -241,7 +250,7 @@ def enqueue(call: Invocation, params: EnqueueJob) -> EnqueuedJob:
     """
     declared: Mapping[str, Any] = {} if params.by_name else call.app.tasks
     task = find_task(declared, params.task).name if declared else params.task
-    return enqueue_once(call, task, params.args, enqueue_options(params))
+    return enqueue_once(call, task, params.args, enqueue_options(params, call.app.clock.now()))
 
 
 def enqueue_once(call: Invocation, task: str, args: Mapping[str, Any], options: Mapping[str, Any]) -> EnqueuedJob:
@@ -251,14 +260,14 @@ def enqueue_once(call: Invocation, task: str, args: Mapping[str, Any], options: 
     return EnqueuedJob(job.id, task, job.created)
 
 
-def enqueue_options(params: EnqueueJob) -> dict[str, Any]:
+def enqueue_options(params: EnqueueJob, now: int) -> dict[str, Any]:
     """Return the enqueue options that are set in the input. The app validates them."""
     fields = msgspec.structs.asdict(params)
     options = {
         name: fields[name] for name in fields if name not in ("task", "by_name", "args") and fields[name] is not None
     }
     if params.at is not None:
-        options["at"] = parse_iso_time(params.at, name="at")
+        options["at"] = parse_point_in_time(params.at, now, name="at", future=True)
     if params.after is not None:
         options["after"] = [as_uuid(parent) for parent in params.after]
     return options

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from relet.errors import UsageError
 from relet.job.limits import ROUTINES, limit_name
-from relet.job.moment import ends_at
 from relet.job.webhook import LIMIT as RECEIVERS
 from relet.operations.not_found import Missing
 from relet.operations.operation import Input, Invocation, Name, Note, PageSize, act, query
 from relet.operations.partial_update import NONE, parse_partial_rule
+from relet.records.formatting import parse_future_time
 from relet.records.limits import KeyInfo, LimitInfo
 from relet.records.output import RedactedText
 from relet.records.record import Record
@@ -112,7 +112,7 @@ def pause(call: Invocation, params: PauseLimit) -> LimitInfo:
 
     Jobs that it has already let through continue.
     """
-    until = None if params.until is None else ends_at(params.until, call.store.now(), name="until")
+    until = None if params.until is None else parse_future_time(params.until, call.store.now(), name="until")
     return call.change_existing(
         lambda: _read_limit(call.store, params.name),
         lambda: call.store.pause_limit(params.name, params.key, until, call.by, params.reason),

@@ -23,6 +23,7 @@ from relet.job.duration import to_us
 from relet.job.envelope import key_of
 from relet.job.outcome import Ended
 from relet.job.redact import redact, redact_json, redact_value
+from relet.job.search import FIELDS, TIME_FIELDS, VALUE_FIELDS, Term, parse_search
 from relet.job.state import State
 from relet.operations.operation import Input, Name
 from relet.records.formatting import parse_past_time
@@ -35,8 +36,6 @@ PAGE_SIZE = 500
 SCAN_WINDOW = 20_000
 """The maximum number of jobs that one query scans when its filters have no index."""
 PENDING_STATES = (State.WAITING, State.SCHEDULED, State.READY)
-TIME_FILTERS = ("since", "until", "ended_since", "ended_until", "failed_since")
-"""The fields of `JobQuery` that hold a point in time."""
 _FAILURES = (
     Ended.FAILURE,
     Ended.TIMEOUT,
@@ -46,6 +45,7 @@ _FAILURES = (
     Ended.CHILD_DIED,
     Ended.CRASH,
 )
+_COLUMN_FIELDS = ("state", "queue", "task", "worker")
 _ABSENT = object()
 _AMBIGUOUS_IN_JSON = re.compile(r"[\[{]|-?\d+[.e]|.*[^ -~\w]", re.DOTALL)
 _NO_CLOSING_QUOTE = re.compile(r"-?\d+|true|false|null|.{100,}")
@@ -108,6 +108,12 @@ class JobQuery(Input):
     """If true, match jobs that have yet to start (waiting, scheduled or ready). If false, match all other jobs."""
     internal: bool | None = None
     """If true, match Relet's own jobs, which deliver webhooks. If false, match all other jobs."""
+    search: Annotated[str, msgspec.Meta(min_length=1, max_length=2_000)] | None = None
+    """Match jobs by a search as in the dashboard, for example `acme timeout -queue:mail`.
+
+    All words must occur, a repeated field or `OR` allows alternatives, and a minus sign excludes. The fields are state,
+    queue, task, customer, tenant, worker, error, cause, id and `args.PATH`.
+    """
 
 
 class Matcher(NamedTuple):
@@ -146,7 +152,7 @@ def build_matcher(store: Callable[[], Store], query: JobQuery, now: int | None =
     Relative times such as "2h" count back from `now`. `store` is a function that returns the current store connection.
     """
     if now is None:
-        now = store().now() if any(getattr(query, name) is not None for name in TIME_FILTERS) else 0
+        now = store().now() if any(getattr(query, name) is not None for name in TIME_FIELDS) else 0
     dead = query.causes is not None or query.resolved is not None
     if dead and query.state not in (None, State.DEAD):
         raise UsageError(
@@ -165,7 +171,12 @@ def build_matcher(store: Callable[[], Store], query: JobQuery, now: int | None =
     )
     return Matcher(
         wanted,
-        [*_state_predicates(query), *_time_predicates(store, query, now), *_content_predicates(store, query)],
+        [
+            *_state_predicates(query),
+            *_time_predicates(store, query, now),
+            *_content_predicates(store, query),
+            *_search_predicates(store, query.search),
+        ],
         _required_text(query),
     )
 
@@ -245,6 +256,70 @@ def _content_predicates(store: Callable[[], Store], query: JobQuery) -> Iterator
         yield partial(_has_argument, store, path.split("."), value)
     if query.text is not None:
         yield partial(_contains_text, store, query.text.lower())
+
+
+def filters_by_argument(query: JobQuery) -> bool:
+    """Return whether the query compares an argument with a value."""
+    return bool(query.args) or any(term.argument for clause in parse_search(query.search or "") for term in clause)
+
+
+def possible_states(query: JobQuery) -> list[State]:
+    """Return the states in which a job may match a valid query, so that a scan can skip the other states."""
+    states = [state for state in (PENDING_STATES if query.pending else State) if query.state in (None, state)]
+    for clause in parse_search(query.search or ""):
+        if all(term.field == "state" for term in clause):
+            states = [state for state in states if any((term.value == state) != term.excluded for term in clause)]
+    return states
+
+
+def _search_predicates(store: Callable[[], Store], search: str | None) -> Iterator[RowPredicate]:
+    clauses = parse_search(search or "")
+    if search is not None and not clauses:
+        raise UsageError("search: the search is empty, which would select everything. Omit it, or give it a value.")
+    # Free text comes last, because it may need a query for each job.
+    for clause in sorted(clauses, key=lambda clause: any(not term.field for term in clause)):
+        yield _any_of([_term_predicate(store, term) for term in clause])
+
+
+def _any_of(tests: list[RowPredicate]) -> RowPredicate:
+    return lambda row: any(test(row) for test in tests)
+
+
+def _term_predicate(store: Callable[[], Store], term: Term) -> RowPredicate:
+    holds = _any_of(list(_readings(store, term)))
+    if not term.excluded:
+        return holds
+    if term.field in (*_COLUMN_FIELDS, "id", TENANT):
+        return lambda row: not holds(row)
+    # A job that cannot be decrypted may be one of the excluded jobs, so an action must not reach it.
+    return lambda row: not key_of(row.args) and not holds(row)
+
+
+def _readings(store: Callable[[], Store], term: Term) -> Iterator[RowPredicate]:
+    """Yield a test for each meaning of a term. Free text, for example, may also be an id. Raises UsageError."""
+    field, value = term.field, term.value
+    _check_term(term)
+    if short := term.job_id:
+        yield lambda row: short.matches(row.id)
+    if term.argument:
+        yield from _content_predicates(store, JobQuery(args=[term.argument]))
+    if field in _COLUMN_FIELDS:
+        yield lambda row: getattr(row, field) == value
+    elif field == "cause":
+        yield lambda row: row.state is State.DEAD and cause_key(row.task, row.error or "") == value
+    elif field in (TENANT, CUSTOMER, "error", ""):
+        yield from _content_predicates(store, replace(JobQuery(), **{field or "text": value}))
+
+
+def _check_term(term: Term) -> None:
+    if term.field in FIELDS and term.field not in VALUE_FIELDS:
+        raise UsageError(
+            f"{term.field} cannot be repeated, excluded or joined by OR. Give it once, as a separate filter."
+        )
+    if term.field == "state" and term.value not in list(State):
+        raise UsageError(f"There is no state {term.value!r}. The states are {', '.join(State)}.")
+    if term.field == "id" and term.job_id is None:
+        raise UsageError(f"{term.value!r} is not a job id. Give the whole id, or its first or last digits.")
 
 
 def _has_field_value(field: str, value: str, row: JobRow) -> bool:

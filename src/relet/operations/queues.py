@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from relet.job.limits import QueueRule, tenant_of, weight_of
-from relet.job.moment import ends_at
 from relet.job.names import queue_name
 from relet.operations import bulk
 from relet.operations.operation import Input, Invocation, Name, Note, act, query
 from relet.operations.partial_update import parse_partial_rule
+from relet.records.formatting import parse_future_time
 from relet.records.queues import CAP, QueueInfo, ShareInfo
 from relet.records.record import Record
 from relet.store.port.store import Store
@@ -55,7 +55,7 @@ class PauseQueue(OneQueue):
 @act("queues.pause", "/queues/{name}/pause")
 def pause(call: Invocation, params: PauseQueue) -> QueueInfo:
     """Pause a queue, so that none of its jobs start until it is resumed. Running jobs continue."""
-    until = None if params.until is None else ends_at(params.until, call.store.now(), name="until")
+    until = None if params.until is None else parse_future_time(params.until, call.store.now(), name="until")
     return _change_queue(call, params, lambda store, name: store.pause_queue(name, call.by, params.reason, until))
 
 

@@ -91,7 +91,7 @@ def snooze_many(call: Invocation, params: SnoozeJobs) -> Changes:
 
 def _snooze_rule_and_time(call: Invocation, due_time: str | float) -> tuple[StateRule, int | None]:
     run_at = parse_due_time(due_time, call.store.now(), name="due")
-    return EXPEDITE if due_time == "now" else POSTPONE, run_at
+    return EXPEDITE if run_at is None else POSTPONE, run_at
 
 
 @act("jobs.release", "/jobs/{id}/release")

@@ -21,7 +21,7 @@ from relet.operations import bulk
 from relet.operations.not_found import Missing
 from relet.operations.operation import AnyOperation, Id, Input, Invocation, Name, Note, Operation, PageSize, act, query
 from relet.operations.visitor import Role
-from relet.records.formatting import parse_iso_time
+from relet.records.formatting import parse_point_in_time
 from relet.records.record import Record
 from relet.records.schedules import Backfill, FiringInfo, RoutineStatus, ScheduleStatus, Triggered, WhySchedule
 from relet.store.metrics.workers import count_standby_workers
@@ -247,7 +247,7 @@ class ScheduleOperations:
     def _history(self, call: Invocation, params: History) -> FiringPage:
         """List the past due times of a routine or schedule, with their outcomes."""
         self.row(call, params.name)
-        before = None if params.before is None else _parse_time(params.before, "before")
+        before = None if params.before is None else _parse_time(call, params.before, "before")
         firings = [FiringInfo.of(row) for row in call.store.insights.firings(params.name, before, params.limit)]
         return FiringPage(firings, firings[-1].due_at if len(firings) == params.limit else None)
 
@@ -293,8 +293,8 @@ class ScheduleOperations:
 
     def _backfill(self, call: Invocation, params: BackfillOne) -> Backfill:
         """Create the runs that a schedule missed in a past period. With `dry_run`, only list their due times."""
-        start_at = _parse_time(params.start, "start")
-        end_at = _parse_time(params.end, "end")
+        start_at = _parse_time(call, params.start, "start")
+        end_at = _parse_time(call, params.end, "end")
         self.row(call, params.name)
         result = Backfill((), (), 0, from_at(start_at), params.name)
         begun = call.app.clock.steady()
@@ -314,8 +314,8 @@ class ScheduleOperations:
         return result
 
 
-def _parse_time(text: str, name: str) -> int:
-    return to_at(parse_iso_time(text, name=name), name=name)
+def _parse_time(call: Invocation, text: str, name: str) -> int:
+    return to_at(parse_point_in_time(text, call.store.now(), name=name, future=False), name=name)
 
 
 ROUTINES = ScheduleOperations(ScheduleKind.ROUTINE)

@@ -6,9 +6,12 @@ from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
 
 from relet.errors import UsageError
-from relet.job.duration import format_us, to_us
-from relet.job.moment import from_at, iso_date, to_at
-from relet.runtime.clock import DAY, MINUTE
+from relet.job.duration import format_us
+from relet.job.moment import from_at, to_at
+from relet.job.typed_time import is_now, parse_time
+from relet.runtime.clock import DAY, MINUTE, SECOND
+
+_TIME_EXAMPLES = "a time like 18:00, 2030-12-31T18:00 or 2030-12-31 18:00 UTC"
 
 
 def to_epoch_us(when: datetime | str) -> int:
@@ -83,46 +86,47 @@ def short_time(when: datetime | str, now: int, zone: tzinfo | None = None) -> st
     return f"{day}{at:%H:%M}{' UTC' if zone is UTC else ''}"
 
 
-def parse_past_time(text: str | float | None, now: int, *, name: str) -> int | None:
-    """Parse a duration before now ("2h") or an ISO 8601 time into microseconds since the epoch. Raises UsageError.
+def time_ahead(at: int, now: int, zone: tzinfo | None = None) -> str:
+    """Format a time together with its distance from now, such as "2030-12-31 18:00:00 UTC (in 2h)".
 
-    A time without a zone is in this host's time zone.
+    An action uses this to repeat a time as it was understood. `zone` defaults to this host's time zone.
     """
+    moment = from_at(at)
+    with suppress(OverflowError):  # The end of the year 9999 does not exist in every zone.
+        moment = moment.astimezone(zone or UTC)
+    distance = format_us(round(abs(at - now) / SECOND) * SECOND)
+    text = clock(moment) if zone is None else f"{moment:%Y-%m-%d %H:%M:%S %Z}"
+    return f"{text} (in {distance})" if at >= now else f"{text} ({distance} ago)"
+
+
+def parse_past_time(text: str | float | None, now: int, *, name: str) -> int | None:
+    """Parse a time, or a duration before now ("2h"), into microseconds since the epoch. Raises UsageError."""
     if text is None:
         return None
-    parsed = _iso(text) if isinstance(text, str) else None
-    if parsed:
-        return to_at(parsed, name=name)
-    try:
-        return now - to_us(text, name=name)
-    except UsageError:
-        hint = 'Write how long ago, such as "2h", or a time like 2030-12-31T18:00'
-        raise UsageError(f"{name}: {text!r} is not a time. {hint}.") from None
+    if (at := parse_time(text, now, future=False)) is None:
+        raise UsageError(f'{name}: {text!r} is not a time. Write how long ago, such as "2h", or {_TIME_EXAMPLES}.')
+    return at
+
+
+def parse_future_time(text: str | float, now: int, *, name: str) -> int:
+    """Parse a time, or a duration from now ("2h"), into microseconds since the epoch. Raises UsageError."""
+    if (at := parse_time(text, now, future=True)) is None:
+        raise UsageError(
+            f"{name}: {text!r} is not a time. Write a duration such as 15m, 2h or 1d, or {_TIME_EXAMPLES}."
+        )
+    return at
 
 
 def parse_due_time(text: str | float, now: int, *, name: str) -> int | None:
-    """Parse a due time: a duration from now ("2h"), an ISO 8601 time, or "now", which returns None.
+    """Parse a job's due time as `parse_future_time` does, but return None for "now"."""
+    return None if is_now(text) else parse_future_time(text, now, name=name)
 
-    Raises UsageError.
+
+def parse_point_in_time(text: str, now: int, *, name: str, future: bool) -> datetime:
+    """Parse a time for a field that takes no number of seconds, because a number there is more likely a year or a Unix
+    time. Raises UsageError.
     """
-    if text == "now":
-        return None
-    parsed = _iso(text) if isinstance(text, str) else None
-    try:
-        return now + to_us(text, name=name) if parsed is None else to_at(parsed, name=name)
-    except UsageError:
-        hint = 'Write "now", a duration from now such as "2h", or a time like 2030-12-31T18:00'
-        raise UsageError(f"{name}: {text!r} is not a time at which a job can run. {hint}.") from None
-
-
-def parse_iso_time(text: str, *, name: str) -> datetime:
-    """Parse an ISO 8601 time. A time without a zone is in this host's time zone. Raises UsageError."""
-    parsed = _iso(text)
-    if parsed is None:
-        raise UsageError(f"{name}: {text!r} is not a time. Write it like 2030-12-31T18:00 or 2030-12-31T18:00:00Z.")
-    return parsed
-
-
-def _iso(text: str) -> datetime | None:
-    parsed = iso_date(text)
-    return parsed if isinstance(parsed, datetime) else None
+    at = None if text.strip().replace(".", "").isdecimal() else parse_time(text, now, future=future)
+    if at is None:
+        raise UsageError(f"{name}: {text!r} is not a time. Write {_TIME_EXAMPLES}.")
+    return from_at(at)

@@ -12,9 +12,10 @@ from urllib.parse import quote, urlsplit
 from relet.job.costs import money_text
 from relet.job.customer import CUSTOMER_ARGUMENTS
 from relet.job.duration import format_us
-from relet.job.localtime import zone_of
+from relet.job.ids import SHOWN_DIGITS
 from relet.job.moment import from_at
 from relet.job.priority import priority_name
+from relet.job.search import quoted
 from relet.records import formatting
 from relet.records.output import compact
 from relet.runtime.clock import DAY, HOUR, MINUTE, SECOND
@@ -171,18 +172,6 @@ def since(text: str, now: str, zone: tzinfo = UTC) -> str:
     return formatting.short_time(text, formatting.to_epoch_us(now), zone)
 
 
-def with_time_zone(text: str, zone: str) -> str:
-    """Interpret an ISO time that was typed without a UTC offset as a time in `zone`.
-
-    Return any other text unchanged.
-    """
-    try:
-        at = datetime.fromisoformat(text)
-    except ValueError:
-        return text
-    return text if at.tzinfo or "-" not in text else at.replace(tzinfo=zone_of(zone)).isoformat()
-
-
 def estimate(us: float) -> str:
     """Format an estimated duration, such as a percentile from a histogram, without false precision: "9m",
     not "9m13s".
@@ -203,12 +192,6 @@ def arguments(args: Any) -> str:
         if value not in ("", None)
     )
     return line(" · ".join(parts), 100)
-
-
-def quoted(value: str) -> str:
-    """Quote a value for the search bar, if it needs quoting."""
-    plain = value.split() == [value] and not value.startswith('"')
-    return value if plain else '"' + value.replace('"', '""') + '"'
 
 
 def dead_reason(letter: Mapping[str, Any]) -> str:
@@ -275,7 +258,7 @@ def reason(text: str) -> tuple[str, str]:
 
 def short(job_id: str) -> str:
     """Return the end of a job id, which distinguishes jobs that were created at the same time."""
-    return f"…{job_id[-12:]}"
+    return f"…{job_id[-SHOWN_DIGITS:]}"
 
 
 def segment(text: str) -> str:

@@ -1,32 +1,9 @@
-"""Test page components that need no store: the query bar, charts, counts and template filters."""
+"""Test page components that need no store: charts, counts and template filters."""
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from relet.web import filters
 from relet.web.pages.charts import SPARK, round_ticks, spark
-from relet.web.pages.query_bar import FIELDS, PageQuery
-
-WORD = st.text("abcxyz019_-.@", min_size=1, max_size=12)
-
-
-@pytest.mark.slow
-@given(
-    st.dictionaries(st.sampled_from(FIELDS), WORD | st.sampled_from(["two words", 'a "b" c', '"', "a\tb"])),
-    st.lists(WORD, max_size=3),
-)
-def test_search_query_is_unchanged_after_being_converted_to_text_and_parsed_again(
-    fields: dict[str, str], text: list[str]
-):
-    asked = PageQuery(fields, " ".join(text))
-    assert PageQuery.parse(str(asked)) == asked
-
-
-def test_search_query_treats_an_unknown_field_as_text_and_uses_the_last_value_of_a_repeated_field():
-    asked = PageQuery.parse('queue:a colour:red queue:"b c" state: "no such"')
-    assert asked == PageQuery({"queue": "b c"}, "colour:red state: no such")
-    assert str(asked.with_field("queue", None)) == "colour:red state: no such"
 
 
 @pytest.mark.parametrize(

@@ -33,7 +33,7 @@ def test_corrected_query_is_suggested_for_a_mistyped_search():
         "state: dead args.to: ann": ["state:dead args.to:ann"],
         "customer:Müller & Söhne": ["Müller & Söhne"],
         "pending:yes": ["pending:true"],
-        "since:1 h": [""],
+        "-stat:dead": ["-state:dead"],
         '"a:b" 10:42 https://example.com': [],
     }.items():
         assert [query for _, query in hints(typed, {"task": ["mail.send"]})] == meant

@@ -35,6 +35,10 @@ class JobReading(StoreMethods):
         rows = self._read_rows("insight_window", before=before or LAST_ID, n=count, state=str(state or ANY_STATE))
         return rows[0][0] if rows else None
 
+    def job_ids_ending(self, digits: str, least: bytes | None, before: bytes | None) -> list[bytes]:
+        bounds = {"least": least or bytes(16), "before": before or LAST_ID}
+        return [row[0] for row in self._read_rows("insight_ids_ending", text_like=f"%{digits}", **bounds)]
+
     def search(self, text: str, before: bytes | None = None, window: int = 1_000) -> SearchResult:
         rows = self._read_rows(
             "insight_search", error_like=like_pattern(text), before=before or LAST_ID, limit=page_size(window)

@@ -199,6 +199,13 @@ class Insights(
         """
         ...
 
+    def job_ids_ending(self, digits: str, least: bytes | None, before: bytes | None) -> list[bytes]:
+        """Return up to 100 job ids that end in these hexadecimal digits, of which there may be at most twelve.
+
+        Only the ids from `least` up to but excluding `before` are compared. The query reads only an index.
+        """
+        ...
+
     def search(self, text: str, before: bytes | None = None, window: int = 1_000) -> SearchResult:
         """Search the next `window` jobs before `before`, newest first, for a text in their task, arguments or errors.
 

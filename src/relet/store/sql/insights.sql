@@ -152,6 +152,10 @@ select job_id from (select job_id from relet.finished where :state in ('succeede
 union all
 select id from (select id from relet.job where :state = 'any' and id < :before order by id desc limit 1 offset :n) j;
 
+-- name: insight_ids_ending
+-- Return the job ids in a range whose hexadecimal text matches a pattern (primary key).
+select id from relet.job where id >= :least and id < :before and hex(id) like :text_like order by id desc limit 100;
+
 -- name: insight_search
 -- Scan the next `:limit` jobs, newest first (primary key), and return whether each has the text in its task, arguments
 -- or errors. Errors are looked up by primary keys.

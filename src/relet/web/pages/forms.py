@@ -18,6 +18,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from relet.errors import ReletError
+from relet.job.typed_time import with_time_zone
 from relet.operations import bulk_actions
 from relet.operations.operation import AnyOperation, Input
 from relet.operations.partial_update import NONE
@@ -27,7 +28,6 @@ from relet.operations.visitor import Visitor
 from relet.records.formatting import plural
 from relet.web.api import list_field_names
 from relet.web.auth import CSRF_FIELD
-from relet.web.filters import with_time_zone
 from relet.web.pages.edited_arguments import argument_changes, parse_json_object
 from relet.web.pages.event_form import parse_event_value
 from relet.web.pages.layout import Layout, redirect_with_flash, safe_path

@@ -10,6 +10,7 @@ from typing import Any, TypedDict
 from msgspec.structs import asdict
 
 from relet.errors import UsageError
+from relet.job.search import FIELDS, quoted
 from relet.job.state import ENDED, State
 from relet.operations.bulk_changes import BulkRequest, kind_of
 from relet.operations.matching import PENDING_STATES, JobQuery
@@ -17,7 +18,7 @@ from relet.operations.perform import InvalidInput
 from relet.web.filters import CAP
 from relet.web.pages.layout import count_unresolved
 from relet.web.pages.page import Page, PageData, PageRequest
-from relet.web.pages.query_bar import FIELDS, PageQuery, hints
+from relet.web.pages.query_bar import PageQuery, hints
 
 PAGE_SIZE = 50
 
@@ -41,24 +42,26 @@ class Chip(TypedDict):
 
 def search_text(request: PageRequest) -> str:
     """Return the search text. Fields may also be URL parameters, as in the API: `/jobs?state=dead`."""
-    from_url = PageQuery({name: request.query[name] for name in FIELDS if request.param(name)})
+    from_url = " ".join(f"{name}:{quoted(request.query[name])}" for name in FIELDS if request.param(name))
     return f"{from_url} {request.query.get('q', '')}".strip()
 
 
 def conditions(request: PageRequest) -> dict[str, Any]:
     """Return the search as filter parameters for `jobs.list`.
 
-    Webhook delivery jobs are excluded unless the search asks for them, or names a queue, task, worker or cause.
+    Webhook delivery jobs are excluded unless the search asks for them, or names a queue, task, worker, cause or id.
     """
-    params = PageQuery.parse(search_text(request)).conditions(request.query.get("zone", "UTC"))
-    return params if params.keys() & {"queue", "task", "worker", "causes"} else {"internal": "false", **params}
+    search = PageQuery.parse(search_text(request))
+    params = search.conditions(request.query.get("zone", "UTC"))
+    named = {term.field for clause in search.clauses for term in clause if not term.excluded}
+    return params if named & {"queue", "task", "worker", "cause", "id"} else {"internal": "false", **params}
 
 
 def load_page(request: PageRequest) -> PageData:
     """Load the matching jobs, search hints, bulk actions, saved views and the form for a new job."""
     search = PageQuery.parse(search_text(request))
     listing = _list_jobs(request)
-    state = "dead" if search.fields.keys() & {"cause", "resolved"} else search.fields.get("state", "")
+    state = "dead" if conditions(request).keys() & {"causes", "resolved"} else search.fields.get("state", "")
     timed = next((name for name in ("failed_since", "ended_since") if name in search.fields), None)
     return {
         **listing,
@@ -68,7 +71,7 @@ def load_page(request: PageRequest) -> PageData:
         "timed": timed or ("ended_since" if state in ENDED else "since"),
         "matching": conditions(request),
         "hints": list(
-            hints(search_text(request), {} if listing["jobs"] or listing["query_error"] else _known_names(request))
+            hints(search_text(request), {} if listing["jobs"] or listing["query_error"] else known_names(request))
         ),
         "verbs": _bulk_actions(request, search, state) if request.may("bulk.start") else {},
         "is_older_page": request.param("before") is not None,
@@ -106,7 +109,8 @@ def _list_jobs(request: PageRequest) -> PageData:
         return {"jobs": [], "next": None, "back_to": None, "query_error": message}
 
 
-def _known_names(request: PageRequest) -> dict[str, set[str]]:
+def known_names(request: PageRequest) -> dict[str, set[str]]:
+    """Return the names of the tasks and of the queues, by search field."""
     insights = request.call.store.insights
     stats = insights.run_stats_totals()
     queues = {row.queue for row in stats} | {row.name for row in insights.queues(1)}

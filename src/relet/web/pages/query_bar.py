@@ -1,97 +1,90 @@
-"""Parse and format the job search syntax, such as `queue:email state:dead args.user.id:42` followed by free text."""
+"""Translate between the search bar and the filters of operations, and suggest corrections for a mistyped search."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
-from relet.job.state import State
+from relet.job.customer import ARGS
+from relet.job.search import (
+    FIELDS,
+    FLAG_FIELDS,
+    TIME_FIELDS,
+    TOKEN,
+    Clause,
+    Term,
+    common_field,
+    format_search,
+    parse_search,
+    quoted,
+)
+from relet.job.state import STATE_SYNONYMS, State
 from relet.job.suggest import nearest
-from relet.operations.matching import TIME_FILTERS, JobQuery
+from relet.job.typed_time import with_time_zone
 from relet.records.output import compact
-from relet.web.filters import quoted, with_time_zone
 
-FIELDS = (*(name for name in JobQuery.__struct_fields__ if name not in ("args", "text", "causes")), "cause")
-"""The field names that can precede a colon. They match the API's filter parameters."""
-
-ARGS = "args."
-"""The prefix of a filter on an argument, which is followed by the argument's path, as in `args.user.id:42`."""
-
-_STATE_SYNONYMS = {
-    **dict.fromkeys(("failed", "failure", "error", "discarded"), "dead"),
-    **dict.fromkeys(("queued", "pending", "available", "enqueued"), "ready"),
-    **dict.fromkeys(("done", "completed", "success", "finished"), "succeeded"),
-    **dict.fromkeys(("active", "started", "executing"), "running"),
-    **dict.fromkeys(("retrying", "delayed"), "scheduled"),
-}
-"""State names of other job systems, mapped to Relet's states."""
-_FLAGS = ("resolved", "failed", "pending", "internal")
-_SPACE_AFTER_COLON = re.compile(rf"(?<!\S)({'|'.join(FIELDS)}|args\.[\w.]+):\s+(?=\S)")
-_TERM = re.compile(r'([\w.]+):(?:"((?:[^"]|"")*)"|(\S+))|"((?:[^"]|"")*)"|(\S+)')
+_SPACE_AFTER_COLON = re.compile(rf"(?<!\S)(-?(?:{'|'.join(FIELDS)}|args\.[\w.]+)):\s+(?=\S)")
 
 
 @dataclass(frozen=True, slots=True)
 class PageQuery:
     """A parsed job search from the search bar."""
 
-    fields: Mapping[str, str] = field(default_factory=dict[str, str])
-    text: str = ""
-    """Free text to search for in arguments and errors."""
-    args: Mapping[str, str] = field(default_factory=dict[str, str])
-    """The required argument values, by dotted path."""
+    clauses: tuple[Clause, ...] = ()
 
     @classmethod
     def parse(cls, line: str) -> PageQuery:
-        """Parse a search string. The last value of a repeated field wins, and an unknown field is treated as text."""
-        fields: dict[str, str] = {}
-        args: dict[str, str] = {}
-        text: list[str] = []
-        for name, quoted_value, bare, phrase, word in _TERM.findall(line):
-            value = quoted_value.replace('""', '"') or bare
-            if name in FIELDS:
-                fields[name] = value
-            elif name.startswith(ARGS) and name != ARGS:
-                args[name.removeprefix(ARGS)] = value
-            else:
-                text.append(f"{name}:{value}" if name else phrase.replace('""', '"') or word)
-        return cls(fields, " ".join(text), args)
+        """Parse a search string. An unknown field is treated as text."""
+        return cls(parse_search(line))
 
     @classmethod
     def of(cls, params: Mapping[str, Any]) -> PageQuery:
         """Build a query from an operation's filter parameters, for display."""
-        fields = {name: compact(params[name]) for name in FIELDS if name in params and name != "internal"}
-        causes = {"cause": ",".join(params["causes"])} if "causes" in params else {}
-        return cls(
-            fields | causes,
-            params.get("text", ""),
-            dict(condition.partition("=")[::2] for condition in params.get("args", ())),
+        terms = [Term(name, compact(params[name])) for name in FIELDS if name in params and name != "internal"]
+        terms += (Term("cause", cause) for cause in params.get("causes", ()))
+        terms += (
+            Term(ARGS + path, value) for path, _, value in (text.partition("=") for text in params.get("args", ()))
         )
+        if text := params.get("text"):
+            terms.append(Term("", text, literal=not text.isalnum()))
+        return cls.parse(" ".join([*map(str, terms), params.get("search", "")]))
+
+    @property
+    def fields(self) -> dict[str, str]:
+        """The fields that must have one particular value."""
+        return {
+            term.field: term.value for term, *others in self.clauses if term.field and not (others or term.excluded)
+        }
 
     def conditions(self, zone: str) -> dict[str, Any]:
-        """Return the query as filter parameters for an operation. Times without an offset are interpreted in `zone`."""
-        params: dict[str, Any] = {
-            name: with_time_zone(text, zone) if name in TIME_FILTERS else text for name, text in self.fields.items()
-        }
-        if "cause" in params:
-            params["causes"] = params.pop("cause").split(",")
-        if self.args:
-            params["args"] = [f"{path}={value}" for path, value in self.args.items()]
-        return params | ({"text": self.text} if self.text else {})
+        """Return the query as filter parameters for an operation. Times without an offset are interpreted in `zone`.
+
+        A clause gets a parameter of its own if there is one, because the store can evaluate most of those itself.
+        """
+        params: dict[str, Any] = {}
+        rest: list[Clause] = []
+        for clause in self.clauses:
+            term = clause[0]
+            if common_field(clause) == "cause":
+                params["causes"] = [cause.value for cause in clause]
+            elif len(clause) > 1 or term.excluded or term.field == "id" or not term.field:
+                rest.append(clause)
+            elif term.argument:
+                params.setdefault("args", []).append(term.argument)
+            else:
+                params[term.field] = with_time_zone(term.value, zone) if term.field in TIME_FIELDS else term.value
+        return params | ({"search": format_search(rest)} if rest else {})
 
     def with_field(self, name: str, value: str | None) -> PageQuery:
         """Return a copy with one field set, or with that field removed if `value` is None."""
-        fields = {other: text for other, text in self.fields.items() if other != name}
-        return PageQuery(fields if value is None else {**fields, name: value}, self.text, self.args)
+        others = tuple(clause for clause in self.clauses if any(term.field != name for term in clause))
+        return PageQuery(others if value is None else (*others, (Term(name, value),)))
 
     def __str__(self) -> str:
         """Return the query as a user would type it."""
-        named = {**self.fields, **{ARGS + path: value for path, value in self.args.items()}}
-        terms = [f"{name}:{quoted(value)}" for name, value in named.items()]
-        is_plain = PageQuery.parse(self.text) == PageQuery(text=self.text) and self.text == self.text.strip()
-        text = self.text if is_plain else '"' + self.text.replace('"', '""') + '"'
-        return " ".join([*terms, text] if text else terms)
+        return format_search(self.clauses)
 
 
 def hints(line: str, names: Mapping[str, Collection[str]]) -> Iterator[tuple[str, str]]:
@@ -103,18 +96,16 @@ def hints(line: str, names: Mapping[str, Collection[str]]) -> Iterator[tuple[str
     if names and (without_gaps := _SPACE_AFTER_COLON.sub(r"\1:", line)) != line:
         yield "No space may follow the colon of a field.", without_gaps
         return
-    for part in _TERM.finditer(line):
-        name = part[1]
-        value = part[2] or part[3] or ""
-        if name and (mistake := _find_mistake(name, value, names)):
-            yield mistake[0], mistake[1] and f"{line[: part.start()]}{mistake[1]}{line[part.end() :]}"
-    if len(text := PageQuery.parse(line).text) == 1:
-        yield f"“{text}” is too short to search for. Type two characters or more.", ""
+    for token in TOKEN.finditer(line):
+        name = token["field"]
+        value = token["quoted"] or token["bare"] or ""
+        if name and "," not in value and (mistake := _find_mistake(name, value, names)):
+            yield mistake[0], mistake[1] and f"{line[: token.start('field')]}{mistake[1]}{line[token.end() :]}"
 
 
 def _find_mistake(name: str, value: str, names: Mapping[str, Collection[str]]) -> tuple[str, str] | None:
     if name == "state" and value not in (states := [state.value for state in State]):
-        suggestion = _STATE_SYNONYMS.get(value.lower()) or nearest(value, states)
+        suggestion = STATE_SYNONYMS.get(value.lower()) or nearest(value, states)
         return (
             f"There is no state “{value}”. The states are {', '.join(states)}.",
             f"state:{suggestion}" if suggestion else "",
@@ -124,7 +115,7 @@ def _find_mistake(name: str, value: str, names: Mapping[str, Collection[str]]) -
             value, names[name]
         )
         return (f"No {name} “{value}” is known.", f"{name}:{quoted(suggestion)}") if suggestion else None
-    if name in _FLAGS and value.lower() not in ("true", "false", "1", "0"):
+    if name in FLAG_FIELDS and value.lower() not in ("true", "false", "1", "0"):
         return f"“{name}” must be true or false.", f"{name}:{'false' if value.lower() == 'no' else 'true'}"
     if names and (name in ("customer", "tenant") or name.startswith(ARGS)) and len(value) > 1:
         return f"“{name}” must match exactly, and needs quotes if it has spaces. Plain text ignores case.", value

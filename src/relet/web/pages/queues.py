@@ -76,7 +76,7 @@ def load_detail_page(request: PageRequest) -> PageData:
     return {
         "queue": QueueInfo.of(request.call.store.insights.queue(name, CAP)),
         "period": range_of(request).name,
-        "queue_query": str(PageQuery({"queue": name})),
+        "queue_query": str(PageQuery.of({"queue": name})),
         "slots": {name: slots_for(workers, name)},
         "workers": [worker for worker in workers if worker.serves(name)],
     }

@@ -40,6 +40,7 @@ from relet.web.pages import (
     workers,
 )
 from relet.web.pages.forms import FormHandler
+from relet.web.pages.job_lookup import redirect_to_job
 from relet.web.pages.layout import Layout, redirect_with_flash
 from relet.web.pages.live import LiveUpdates
 from relet.web.pages.page import ROOT, Page
@@ -106,7 +107,7 @@ def routes(pool: RequestPool, auth: Auth, probes: Probes) -> list[Route]:
 
 
 async def _show_page(layout: Layout, page: Page, request: Request, visitor: Visitor) -> Response:
-    return await layout.show(request, visitor, page)
+    return await redirect_to_job(layout, page, request, visitor) or await layout.show(request, visitor, page)
 
 
 async def save_preferences(request: Request) -> Response:

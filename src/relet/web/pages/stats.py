@@ -132,5 +132,5 @@ def run_charts(store: Store, period: Range, *, queue: str = "", task: str = "", 
         ),
     )
     releases = [(x_position(at, starts), name, time_text(at)) for name, at in store.insights.releases(starts[0])]
-    job_query = str(PageQuery({name: value for name, value in (("queue", queue), ("task", task)) if value}))
+    job_query = str(PageQuery.of({name: value for name, value in (("queue", queue), ("task", task)) if value}))
     return [item._replace(time_format=period.time_format, job_query=job_query, releases=releases) for item in built]

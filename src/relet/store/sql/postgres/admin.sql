@@ -17,3 +17,7 @@ select f.state, j.task, j.args, j.options,
 from found f cross join lateral (
     select j.id, j.task, j.args, j.options from relet.job j
     where j.id = any(f.ids) and j.id between f.ids[cardinality(f.ids)] and f.ids[1] offset 0) j;
+
+-- name: insight_ids_ending
+-- Do the same as the portable version, for ids of the type uuid.
+select id from relet.job where id >= :least and id < :before and id::text like :text_like order by id desc limit 100;

@@ -1,0 +1,106 @@
+"""Find jobs, dead letters and batches by their whole id, or by its first or last digits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import islice
+
+from relet.errors import NotFound, UsageError
+from relet.job.ids import ID_DIGITS, MIN_DIGITS, SHOWN_DIGITS, ShortId, id_text
+from relet.store.port.insights import Insights
+from relet.store.port.page import MAX_PAGE_SIZE, next_id
+from relet.store.port.rows import DeadFilter, JobFilter
+from relet.store.port.store import Store
+
+SCAN_WINDOW = 50_000
+"""The number of ids that one query compares with the last digits of an id, for which there is no index."""
+
+
+def resolve_job_id(store: Store, text: str) -> str:
+    """Return the whole id of the job that the text names.
+
+    Raises UsageError if the text is malformed, and NotFound if no job or more than one job matches.
+    """
+    return _only("job", text, find_jobs(store.insights, _parse(text)))
+
+
+def resolve_dead_letter_id(store: Store, text: str) -> str:
+    """Return the whole id of a dead letter, resolved or not. Raises the same errors as `resolve_job_id`."""
+    insights = store.insights
+    short = _parse(text)
+
+    def newest(before: bytes | None) -> list[bytes]:
+        return [row.job_id for row in insights.dead(DeadFilter(resolved=None, before=before, limit=2))]
+
+    return _only("dead letter", text, _find(short, newest, filter(insights.dead_letter, _jobs_ending(insights, short))))
+
+
+def resolve_batch_id(store: Store, text: str) -> str:
+    """Return the whole id of a batch. Raises the same errors as `resolve_job_id`."""
+    short = _parse(text)
+
+    def newest(before: bytes | None, limit: int = 2) -> list[bytes]:
+        return [row.id for row in store.insights.batches(before=before, limit=limit)]
+
+    def ending() -> Iterator[bytes]:
+        before = None
+        while page := newest(before, MAX_PAGE_SIZE):
+            yield from filter(short.matches, page)
+            before = page[-1]
+
+    if len(short.digits) == ID_DIGITS and store.insights.batch(whole := bytes.fromhex(short.digits)):
+        return id_text(whole)
+    return _only("batch", text, _find(short, newest, ending()))
+
+
+def find_jobs(insights: Insights, short: ShortId, has_time: Callable[[], bool] = lambda: True) -> list[bytes]:
+    """Return the ids of up to two matching jobs. The search goes back from the newest job while `has_time()`."""
+    if len(short.digits) == ID_DIGITS:
+        return [row.id] if (row := insights.job(bytes.fromhex(short.digits))) else []
+
+    def newest(before: bytes | None) -> list[bytes]:
+        return [row.id for row in insights.jobs(JobFilter(before=before, limit=2))]
+
+    return _find(short, newest, _jobs_ending(insights, short, has_time))
+
+
+def _find(short: ShortId, newest: Callable[[bytes | None], list[bytes]], ending: Iterator[bytes]) -> list[bytes]:
+    """Return up to two ids that begin with the digits, or else up to two that end in them.
+
+    `newest(id)` must return the two highest stored ids below `id`.
+    """
+    first, last = (bytes.fromhex(short.digits.ljust(ID_DIGITS, filler)) for filler in "0f")
+    found = [candidate for candidate in newest(next_id(last)) if candidate >= first] if short.may_be_start else []
+    return found if found or first == last or not short.may_be_end else list(islice(ending, 2))
+
+
+def _jobs_ending(insights: Insights, short: ShortId, has_time: Callable[[], bool] = lambda: True) -> Iterator[bytes]:
+    before = None
+    while True:
+        least = insights.window(before, SCAN_WINDOW)
+        found = list(filter(short.matches, insights.job_ids_ending(short.digits[-SHOWN_DIGITS:], least, before)))
+        yield from found
+        # Twelve digits are 48 random bits, so a second match among the older jobs is not worth a search.
+        if least is None or (found and len(short.digits) >= SHOWN_DIGITS) or not has_time():
+            return
+        before = least
+
+
+def _parse(text: str) -> ShortId:
+    if (short := ShortId.parse(text)) is None:
+        raise UsageError(
+            f"{text!r} is not a job id. Give the whole id, or at least its first or last {MIN_DIGITS} digits."
+        )
+    return short
+
+
+def _only(noun: str, text: str, matches: list[bytes]) -> str:
+    digits = _parse(text).digits
+    label = id_text(bytes.fromhex(digits)) if len(digits) == ID_DIGITS else repr(text)
+    if not matches:
+        raise NotFound(f"There is no {noun} {label}. It may have been removed by retention.")
+    if len(matches) > 1:
+        verb = "begins" if matches[0].hex().startswith(digits) else "ends"
+        listed = ", ".join(map(id_text, matches))
+        raise NotFound(f"More than one {noun} {verb} with {label}: {listed}, … Give more digits of the id.")
+    return id_text(matches[0])

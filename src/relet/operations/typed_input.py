@@ -1,0 +1,51 @@
+"""Prepare input that a person typed into a form or a command.
+
+Programs that call Python or the HTTP API do not pass through here. Their values are exact, and a time that they have
+computed may have passed by the time it arrives.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import tzinfo
+from typing import Any
+
+from relet.errors import UsageError
+from relet.job.duration import without_separators
+from relet.operations.operation import AnyOperation
+from relet.records.formatting import parse_future_time, time_ahead
+from relet.runtime.clock import MINUTE
+
+_NUMBERS = frozenset(("concurrency", "per_worker", "weight", "priority"))
+_TRIMMED = _NUMBERS | {"name", "task", "queue", "worker", "model", "field", "event", "cause", "id", "url"}
+_TRIMMED |= {"rate", "amount", "due", "until", "delay", "lasts"}
+"""The fields in which surrounding whitespace has no meaning. Phones and pasting often add some."""
+
+
+def tidy_input(operation: AnyOperation, values: Mapping[str, Any]) -> dict[str, Any]:
+    """Remove stray whitespace, and the thousands separators of numbers."""
+    # The name of a saved view, and a tenant in a filter, are free text that may really end in a space.
+    trimmed = _TRIMMED | {"tenant"} if operation.noun in ("queues", "budgets") else _TRIMMED
+    tidied = dict(values)
+    for name, value in values.items():
+        if name in trimmed and isinstance(value, str) and operation.name != "views.delete":
+            tidied[name] = without_separators(value.strip()) if name in _NUMBERS else value.strip()
+    return tidied
+
+
+def future_field(operation: AnyOperation, values: Mapping[str, Any]) -> str | None:
+    """Return the given field that holds a new due time or the end of a pause, or None if there is no such field."""
+    fields = operation.input_type.__struct_fields__
+    if "due" in fields:
+        return "due" if "due" in values and values.get("verb", "snooze") == "snooze" else None
+    ends_a_pause = operation.noun in ("queues", "limits", "breakers", "customers")
+    return "until" if ends_a_pause and "until" in values else None
+
+
+def require_future(text: str | float, now: int, *, name: str, zone: tzinfo | None = None) -> int:
+    """Parse a time, and raise UsageError if it passed more than a minute ago. `zone` is the zone of the message."""
+    at = parse_future_time(text, now, name=name)
+    if at < now - MINUTE:
+        advice = 'Give a later time, or "now".' if name.endswith("due") else "Give a later time."
+        raise UsageError(f"{name}: {time_ahead(max(0, at), now, zone)} is in the past. {advice} Nothing was changed.")
+    return at
