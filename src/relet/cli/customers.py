@@ -11,6 +11,7 @@ from relet.cli.parser import Parser, Subcommands, positive_int
 from relet.cli.table import Column
 from relet.job.costs import spent_text
 from relet.operations import customers
+from relet.operations.matching import PENDING_STATES
 from relet.records.admin import HoldInfo
 from relet.records.formatting import clock
 
@@ -40,9 +41,10 @@ def configure(parser: Parser) -> None:
 
 def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
     page = host.perform(customers.ls, field=args.field, since=args.since, limit=args.limit)
+    more = "+" if any(state in page.capped for state in PENDING_STATES) else ""
     columns = [
         Column(args.field, lambda customer: customer.value, flexible=True),
-        Column("waiting", lambda customer: f"{customer.waiting:,}", right=True),
+        Column("waiting", lambda customer: f"{customer.waiting:,}{more}", right=True),
         Column("running", lambda customer: f"{customer.running:,}", right=True),
         Column("dead", lambda customer: f"{customer.dead:,}", right=True),
         Column("cost", lambda customer: spent_text({cost.unit: cost.amount for cost in customer.costs}), optional=True),
@@ -53,7 +55,7 @@ def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
     out.records("customers", page.customers, columns, empty, total=page.total, capped=page.capped)
     if page.capped:
         out.info(
-            f"only the newest {customers.MAX_COUNTED:,} jobs were counted in these states: {', '.join(page.capped)}"
+            f"only the newest {customers.MAX_COUNTED:,} jobs, and some of the oldest, were counted in these states: {', '.join(page.capped)}"
         )
 
 
@@ -62,12 +64,14 @@ def run_holds(host: CommandHost, _args: Namespace, out: Output) -> None:
 
 
 def run_hold(host: CommandHost, _args: Namespace, out: Output) -> None:
-    _print_holds(out, [host.perform_with_args(customers.hold)])
+    change = host.perform_with_args(customers.hold)
+    _print_holds(out, [change])
+    out.info(change.summary)
 
 
 def run_resume(host: CommandHost, args: Namespace, out: Output) -> None:
-    host.perform(customers.resume, value=args.value, field=args.field)
-    out.info(f"resumed {args.value}")
+    change = host.perform(customers.resume, value=args.value, field=args.field)
+    out.info(f"resumed {change.value}. {change.summary}")
     _print_holds(out, host.perform(customers.holds).holds)
 
 

@@ -21,7 +21,7 @@ from relet.operations import causes, dead, flows
 from relet.operations.bulk import Changes
 from relet.operations.operation import Operation
 from relet.operations.short_ids import resolve_dead_letter_id
-from relet.records.dead import DeadJob, MutedCause
+from relet.records.dead import CauseInfo, DeadJob, MutedCause
 from relet.records.formatting import ago, clock, plural
 from relet.records.jobs import Change
 from relet.records.output import compact, to_output
@@ -302,5 +302,5 @@ def _cause_columns(now: int) -> list[Column]:
         Column("jobs", lambda cause: f"{cause.jobs:,}", right=True),
         Column("last", lambda cause: ago(cause.last_at, now), right=True),
         Column("task", lambda cause: cause.task, flexible=True),
-        Column("error", lambda cause: cause.line, flexible=True),
+        Column("error", lambda cause: cause.message if isinstance(cause, CauseInfo) else cause.line, flexible=True),
     ]

@@ -160,6 +160,8 @@ class ScreenState(msgspec.Struct):
     paused: bool = False
     help: bool = False
     message: str = ""
+    """The result of the last action, which is shown until the next key press."""
+    store_error: str = ""
 
 
 def configure(parser: Parser) -> None:
@@ -204,11 +206,13 @@ class TopLoop:
         """Run until the user presses `q`."""
         due = 0
         while True:
-            if self._clock.steady() >= due and not self.state.paused:
+            # The rows must not move while the user confirms an action, or it would apply to another job.
+            frozen = self.state.paused or bool(self.state.pending_action)
+            if self._clock.steady() >= due and not frozen:
                 self._refresh()
                 due = self._clock.steady() + self._interval_us
             self._screen.draw(list(self._frame()))
-            key = self._screen.key((due - self._clock.steady()) / SECOND if not self.state.paused else 3600)
+            key = self._screen.key((due - self._clock.steady()) / SECOND if not frozen else 3600)
             if key == "q" and not self.state.awaiting_view_key:
                 return
             if key is not None:
@@ -219,14 +223,15 @@ class TopLoop:
         try:
             self.state.now = self._store.now()
             self.state.rows = self.state.view.rows(self._store)
-            self.state.message = ""
+            self.state.store_error = ""
         except StoreError as error:
-            self.state.message = safe_text(str(error).partition(". ")[0])
+            self.state.store_error = safe_text(str(error).partition(". ")[0])
 
     # ── keys ──────────────────────────────────────────────────────────────────────────────────────────────────────
     def _handle_key(self, key: str) -> bool:
         """Handle a key press. Return True if the rows should be refreshed immediately."""
         state = self.state
+        state.message = ""
         if state.awaiting_view_key:
             state.awaiting_view_key = False
             return self._switch_view(key)
@@ -274,7 +279,7 @@ class TopLoop:
         body = list(_HELP) if state.help else list(self._body(width, height - 4))
         yield from body[: height - 4]
         yield from ("" for _ in range(height - 4 - len(body)))
-        yield style.paint(state.message, "33")
+        yield style.paint(state.store_error or state.message, "33")
         yield style.dim(self._footer()[:width])
 
     def _footer(self) -> str:

@@ -1,36 +1,41 @@
-"""`relet why`: explain why a job, a schedule or a routine (a scheduled task declared in code) is not running."""
+"""`relet why`: explain why a job, a schedule, a routine, or the jobs of a queue or a task are not running."""
 
 from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Mapping
+from shlex import quote
 from typing import Any
 
 from relet.cli.host import CommandHost
 from relet.cli.output import Output
 from relet.cli.parser import Parser, closest_match
 from relet.errors import NotFound
+from relet.job.ids import SHOWN_DIGITS, ShortId
+from relet.job.state import State
 from relet.job.why.schedule import explain_schedule
+from relet.operations import jobs
 from relet.operations.short_ids import resolve_batch_id, resolve_job_id
 from relet.operations.why import why
 from relet.records.jobs import WhyJob
 from relet.records.output import to_output
 from relet.records.schedules import WhySchedule
+from relet.store.port.rows import JobFilter
 from relet.store.port.store import Store
 
 
 def configure(parser: Parser) -> None:
     parser.set_store_handler(run)
     parser.add_argument(
-        "id", metavar="NAME|ID", help="name of a routine or schedule; or a job's id, or its first or last digits"
+        "id",
+        metavar="NAME|ID",
+        help="name of a routine, schedule, queue or task; or a job's id, or its first or last digits",
     )
 
 
 def run(host: CommandHost, args: Namespace, out: Output) -> None:
-    schedule = _explain_schedule(host.store, args.id)
-    if schedule is None and not _may_be_id(args.id):
-        raise NotFound(_not_found_message(host.store, args.id))
-    explanation = schedule or _explain_job(host, args.id)
+    schedule = _explain_schedule(host.store, args.id.strip())
+    explanation = schedule or _explain_name(host, args.id.strip()) or _explain_job(host, args.id)
     out.record(
         explanation,
         lambda: map(out.safe_line, explanation.why if isinstance(explanation, WhyJob) else explanation["why"]),
@@ -47,7 +52,33 @@ def _explain_schedule(store: Store, name: str) -> Mapping[str, Any] | None:
     return {facts.schedule.kind.value: name, "state": explanation["state"], "why": explanation["why"]}
 
 
+def _explain_name(host: CommandHost, name: str) -> Mapping[str, Any] | None:
+    """Explain a queue or a task by its newest job in each unfinished state. Return None if there is no such name."""
+    if (short := ShortId.parse(name)) and len(short.digits) >= SHOWN_DIGITS:
+        return None
+    known = _known_names(host.store)
+    tasks = [task for task in known["task"] if task.endswith(f".{name}")]
+    noun = "queue" if name in known["queue"] else "task"
+    name = tasks[0] if name not in known[noun] and len(tasks) == 1 else name
+    lines: list[str] = []
+    for state in (State.READY, State.WAITING, State.SCHEDULED, State.RUNNING):
+        for job in host.perform(jobs.ls, **{noun: name}, state=state.value, limit=1).jobs:
+            lines.append(f"The newest {state} job of {noun} {name} is {job.id}.")
+            lines += (f"  {line}" for line in to_output(host.perform(why, id=str(job.id)))["why"])
+    if not lines and name in known[noun]:
+        lines = [f"No job of {noun} {name} is pending or running. See its jobs: relet jobs ls --{noun} {quote(name)}"]
+    return {noun: name, "why": lines} if lines else None
+
+
+def _known_names(store: Store) -> dict[str, set[str]]:
+    rows = [*store.insights.run_stats_totals(), *store.insights.jobs(JobFilter())]
+    queues = {row.queue for row in rows} | {row.name for row in store.insights.queues(1)}
+    return {"queue": queues, "task": {row.task for row in rows}}
+
+
 def _explain_job(host: CommandHost, text: str) -> WhyJob:
+    if ShortId.parse(text) is None:
+        raise NotFound(_not_found_message(host.store, text))
     try:
         return host.perform(why, id=resolve_job_id(host.store, text))
     except NotFound as missing:
@@ -58,13 +89,10 @@ def _explain_job(host: CommandHost, text: str) -> WhyJob:
         raise NotFound(f"{batch} is a batch, not a job. To see its progress: relet batches show {batch}") from None
 
 
-def _may_be_id(text: str) -> bool:
-    return len(text) >= 4 and not set(text.lower()) - set("0123456789abcdef-")
-
-
 def _not_found_message(store: Store, text: str) -> str:
-    suggestion = closest_match(text, [row.definition.name for row in store.insights.schedules()])
+    schedules = {row.definition.name for row in store.insights.schedules()}
+    suggestion = closest_match(text, sorted(schedules.union(*_known_names(store).values())))
     hint = (
         f"Did you mean {suggestion!r}?" if suggestion else "See: relet routines ls; relet schedules ls; relet jobs ls"
     )
-    return f"There is no routine, schedule or job {text!r}. {hint}"
+    return f"There is no routine, schedule, queue, task or job {text!r}. {hint}"

@@ -40,11 +40,11 @@ def mask_error(error: str) -> str:
 
 
 def _display_line(error: str) -> str:
-    """Return the first line of an error with secrets hidden, and with quoted text, ids and numbers replaced.
+    """Return the first line of an error with secrets hidden.
 
-    Secrets are hidden first, because the replacement removes the names and quotes by which they are recognized.
+    Secrets must be hidden before `mask_error`, which removes the names and quotes by which they are recognized.
     """
-    return UNREADABLE if _first_line(error) == UNREADABLE else mask_error(redact(error))
+    return UNREADABLE if _first_line(error) == UNREADABLE else _first_line(redact(error))
 
 
 def cause_key(task: str, error: str) -> str:
@@ -78,6 +78,8 @@ class Cause(msgspec.Struct):
     """The ids of all jobs that failed with this cause, newest first."""
     times: list[int] = msgspec.field(default_factory=list[int])
     """The time of each failure, in the same order as `jobs`."""
+    message: str = ""
+    """The first line of the newest error, with only its secrets hidden."""
 
     @property
     def first_at(self) -> int:
@@ -124,7 +126,8 @@ def group_by_cause(failures: Iterable[tuple[bytes, str, str, int]]) -> list[Caus
         key = cause_key(task, error)
         cause = causes.get(key)
         if cause is None:
-            cause = causes[key] = Cause(key, task, _display_line(error))
+            message = _display_line(error)
+            cause = causes[key] = Cause(key, task, mask_error(message), message=message)
         cause.jobs.append(job_id)
         cause.times.append(at)
     return sorted(causes.values(), key=lambda cause: (-len(cause.jobs), -cause.last_at))

@@ -17,6 +17,8 @@ from relet.job.payload import find_violation
 from relet.job.textsafe import shown
 from relet.runtime.clock import DAY
 
+LOG_FIELD = "flow_step"
+"""The field of a log line that holds the label of the step that wrote it."""
 UNDO_SUFFIX = ".undo"
 """The suffix of the name of the task that undoes a flow's completed steps, as in `shop.order.undo` for `shop.order`."""
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from itertools import chain, starmap
+
+from msgspec.structs import asdict, replace
 
 from relet.errors import NotFound, UsageError
 from relet.job.cause import cause_key
@@ -14,21 +16,31 @@ from relet.job.customer import ARGS, CUSTOMER, TENANT, CustomerHold, checked_fie
 from relet.job.envelope import key_of
 from relet.job.limits import format_rates, parse_rates
 from relet.job.redact import redact
+from relet.job.steps import UNDO_SUFFIX
+from relet.job.suggest import nearest
 from relet.operations import bulk_actions, costs
 from relet.operations.bulk_changes import BulkRequest
-from relet.operations.matching import JobQuery
+from relet.operations.matching import PENDING_STATES, JobQuery, build_matcher
 from relet.operations.operation import Input, Invocation, Name, Note, PageSize, act, query
 from relet.operations.visitor import Role
-from relet.records.admin import CustomerInfo, HoldInfo
+from relet.records.admin import CustomerInfo, HoldChange, HoldInfo
 from relet.records.costs import Cost
 from relet.records.formatting import parse_future_time, parse_past_time
 from relet.records.record import Record
+from relet.runtime.clock import MS
+from relet.store.port.page import MAX_PAGE_SIZE
 
 MAX_COUNTED = 2_000
 """Customer statistics read at most this many of the newest jobs in each state, and of the newest usage entries.
 
 The cap exists because job arguments, which may identify the customer, have no index.
 """
+MAX_OLDER_COUNTED = 500
+"""If a state has more jobs than `MAX_COUNTED`, this many of its oldest jobs are read too.
+
+They are taken from other customers than the largest, because its flood would otherwise hide everyone else.
+"""
+COUNT_TIME_LIMIT_US = 500 * MS
 
 
 class ListCustomers(Input):
@@ -51,7 +63,7 @@ class CustomerList(Record, frozen=True):
     customers: list[CustomerInfo]
     total: int
     capped: list[str]
-    """The counts that are incomplete because only the newest 2,000 jobs or usage entries were read.
+    """The counts that are incomplete because there are more than 2,000 jobs or usage entries to read.
 
     Each is named by a job state or "costs".
     """
@@ -87,9 +99,16 @@ def ls(call: Invocation, params: ListCustomers) -> CustomerList:
     since = parse_past_time(params.since, call.store.now(), name="since") or 0
     name = checked_field(params.field)
     rows = insights.customer_jobs(since, MAX_COUNTED)
-    values = field_values(name, [row[2] for row in rows], [row[3] for row in rows])
-    jobs = Counter(values)
     seen = Counter([row[0] for row in rows])
+    values = _values_of(name, rows)
+    for state in (state for state in PENDING_STATES if seen[state] >= MAX_COUNTED):
+        flood = Counter([value for value, row in zip(values, rows, strict=True) if row[0] == state]).most_common(1)[0][
+            0
+        ]
+        older = insights.older_customer_jobs(state, MAX_COUNTED, f'"{flood}"', MAX_OLDER_COUNTED)
+        rows += older
+        values += _values_of(name, older)
+    jobs = Counter(values)
     spent, seen["costs"] = _read_costs(call, params, since) if call.visitor.may("costs.sum", Role.VIEWER) else ([], 0)
     amounts = defaultdict[str, Decimal](Decimal)
     for value, _, amount in spent:
@@ -112,6 +131,15 @@ def ls(call: Invocation, params: ListCustomers) -> CustomerList:
             listed[value].costs[unit] += amount
     capped = sorted(state for state, count in seen.items() if count >= MAX_COUNTED)
     return CustomerList([tally.record(value) for value, tally in listed.items()], len(ranked), capped)
+
+
+def _values_of(field: str, rows: Sequence[tuple[str, str, str, str | None, str]]) -> list[str]:
+    """Return the customer of each job. An undo job that only stands by is not counted for any customer."""
+    values = field_values(field, [row[2] for row in rows], [row[3] for row in rows])
+    return [
+        "" if row[0] == "waiting" and row[1].endswith(UNDO_SUFFIX) else value
+        for value, row in zip(values, rows, strict=True)
+    ]
 
 
 class _Tally:
@@ -174,13 +202,14 @@ def holds(call: Invocation, _params: Input) -> HoldList:
 
 
 @act("customers.hold", "/customers/hold")
-def hold(call: Invocation, params: HoldCustomer) -> HoldInfo:
+def hold(call: Invocation, params: HoldCustomer) -> HoldChange:
     """Pause one customer's jobs in all queues, or throttle them to a rate.
 
     This applies to pending jobs and to jobs enqueued later.
     """
     name = checked_field(params.field)
-    value = params.value
+    value = _intended_value(call, params)
+    params = replace(params, value=value)
     if redact(value) != value:
         raise UsageError(
             "This value looks like a secret and is always redacted, so it cannot identify a customer. "
@@ -188,6 +217,8 @@ def hold(call: Invocation, params: HoldCustomer) -> HoldInfo:
         )
     rate = "" if params.rate is None else format_rates(parse_rates(params.rate))
     until = None if params.until is None else parse_future_time(params.until, call.store.now(), name="until")
+    jobs, more = _count_pending(call, name, value)
+    suggestion = None if jobs or more else _similar_customer(call, name, value)
     info = call.change(
         lambda: _read_hold(call, params), lambda: call.store.put_hold(name, value, rate, until, call.by, params.reason)
     )
@@ -196,17 +227,52 @@ def hold(call: Invocation, params: HoldCustomer) -> HoldInfo:
     bulk_actions.begin(
         call, BulkRequest("hold", _customer_query(name, value), note=params.reason, hold=hold_name(name, value))
     )
-    return info
+    return HoldChange(**asdict(info), jobs=jobs, more=more, suggestion=suggestion)
 
 
 @act("customers.resume", "/customers/resume")
-def resume(call: Invocation, params: OneCustomer) -> HoldInfo:
+def resume(call: Invocation, params: OneCustomer) -> HoldChange:
     """End a customer's pause or throttle, and return its details."""
+    params = replace(params, value=_intended_value(call, params))
+    jobs, more = _count_pending(call, params.field, params.value)
     was = call.remove(
         lambda: _read_hold(call, params), lambda: call.store.end_hold(hold_name(params.field, params.value))
     )
     call.store.wake_held(MAX_COUNTED)
-    return was
+    return HoldChange(**asdict(was), jobs=jobs, more=more)
+
+
+def _intended_value(call: Invocation, params: OneCustomer) -> str:
+    """Return the customer's name without pasted spaces, unless a hold or a job has the name with those spaces."""
+    value = params.value
+    if value.strip() in (value, ""):
+        return value
+    is_held = any(known.name == hold_name(params.field, value) for known in call.store.insights.holds())
+    return value if is_held or _count_pending(call, params.field, value)[0] else value.strip()
+
+
+def _count_pending(call: Invocation, field: str, value: str) -> tuple[int, bool]:
+    """Count a customer's pending jobs. Also return whether the time ran out before all of them were counted."""
+    matcher = build_matcher(lambda: call.store, replace(_customer_query(field, value), internal=False))
+    deadline = call.app.clock.steady() + COUNT_TIME_LIMIT_US
+    found: set[bytes] = set()
+    for state in reversed(PENDING_STATES):
+        before = None
+        while True:
+            rows, before = matcher.page(call.store, state, before)
+            found.update(row.id for row in rows)
+            if before is None:
+                break
+            if call.app.clock.steady() > deadline:
+                return len(found), True
+    return len(found), False
+
+
+def _similar_customer(call: Invocation, field: str, value: str) -> str | None:
+    if not call.visitor.may(ls.name, ls.role):
+        return None
+    known = [customer.value for customer in ls.run(call, ListCustomers(field, limit=MAX_PAGE_SIZE)).customers]
+    return None if value in known else nearest(value, [name for name in known if redact(name) == name])
 
 
 def _customer_query(name: str, value: str) -> JobQuery:

@@ -25,6 +25,7 @@ from relet.job.outcome import Ended
 from relet.job.redact import redact, redact_json, redact_value
 from relet.job.search import FIELDS, TIME_FIELDS, VALUE_FIELDS, Term, parse_search
 from relet.job.state import State
+from relet.job.steps import UNDO_SUFFIX
 from relet.operations.operation import Input, Name
 from relet.records.formatting import parse_past_time
 from relet.records.output import compact
@@ -107,7 +108,10 @@ class JobQuery(Input):
     pending: bool | None = None
     """If true, match jobs that have yet to start (waiting, scheduled or ready). If false, match all other jobs."""
     internal: bool | None = None
-    """If true, match Relet's own jobs, which deliver webhooks. If false, match all other jobs."""
+    """If true, match Relet's own jobs. If false, match all other jobs.
+
+    Relet's own jobs deliver webhooks, or wait in case a flow has to be undone.
+    """
     search: Annotated[str, msgspec.Meta(min_length=1, max_length=2_000)] | None = None
     """Match jobs by a search as in the dashboard, for example `acme timeout -queue:mail`.
 
@@ -241,7 +245,7 @@ def _state_predicates(query: JobQuery) -> Iterator[RowPredicate]:
 
 def _content_predicates(store: Callable[[], Store], query: JobQuery) -> Iterator[RowPredicate]:
     if query.internal is not None:
-        yield lambda row: (row.task == webhook.TASK) == query.internal
+        yield lambda row: _is_internal(row) == query.internal
     if (error := query.error) is not None:
         yield lambda row: error_contains(row.error or "", error)
     if (causes := query.causes) is not None:
@@ -320,6 +324,10 @@ def _check_term(term: Term) -> None:
         raise UsageError(f"There is no state {term.value!r}. The states are {', '.join(State)}.")
     if term.field == "id" and term.job_id is None:
         raise UsageError(f"{term.value!r} is not a job id. Give the whole id, or its first or last digits.")
+
+
+def _is_internal(row: JobRow) -> bool:
+    return row.task == webhook.TASK or (row.state is State.WAITING and row.task.endswith(UNDO_SUFFIX))
 
 
 def _has_field_value(field: str, value: str, row: JobRow) -> bool:

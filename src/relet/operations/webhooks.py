@@ -7,6 +7,7 @@ admin role.
 from __future__ import annotations
 
 from typing import Annotated, Literal
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -21,6 +22,7 @@ from relet.records.record import Record
 from relet.records.webhooks import Delivery, DeliveryTry, WebhookInfo
 from relet.runtime.clock import Ids
 from relet.store.port.store import Store
+from relet.store.port.webhooks import WebhookRow
 
 Names = Annotated[list[Name], msgspec.Meta(max_length=100)]
 
@@ -34,7 +36,7 @@ class WebhookList(Record, frozen=True):
 @query("webhooks.list", "/webhooks", role=Role.OPERATOR)
 def ls(call: Invocation, _params: Input) -> WebhookList:
     """List webhooks with their states."""
-    return WebhookList([WebhookInfo.of(row) for row in call.store.insights.webhooks()])
+    return WebhookList([_record(call, row) for row in call.store.insights.webhooks()])
 
 
 class OneWebhook(Input):
@@ -49,7 +51,16 @@ def show(call: Invocation, params: OneWebhook) -> WebhookInfo:
     row = call.store.insights.webhook(params.name)
     if row is None:
         raise _not_found(call.store, params.name)
-    return WebhookInfo.of(row)
+    return _record(call, row)
+
+
+def _record(call: Invocation, row: WebhookRow) -> WebhookInfo:
+    """Build a webhook's record. Only admins see more than the host, because the rest is often the receiver's secret."""
+    info = WebhookInfo.of(row)
+    if call.visitor.role >= Role.ADMIN:
+        return info
+    address = urlsplit(info.url)
+    return msgspec.structs.replace(info, url=f"{address.scheme}://{address.netloc.rpartition('@')[2]}/…")
 
 
 class PutWebhook(OneWebhook):

@@ -8,6 +8,7 @@ from uuid import UUID
 from relet.job.customer import CustomerHold
 from relet.job.moment import from_at, from_at_or_none
 from relet.records.costs import Cost
+from relet.records.formatting import plural
 from relet.records.jobs import JobInfo
 from relet.records.output import Data, RedactedText
 from relet.records.record import Record
@@ -80,6 +81,24 @@ class HoldInfo(Record, frozen=True):
         """Build the record from a stored hold."""
         times = from_at(hold.created_at), from_at_or_none(hold.until_at)
         return cls(hold.field, hold.value, hold.rate or None, hold.reason, hold.created_by, *times)
+
+
+class HoldChange(HoldInfo, frozen=True):
+    """A customer's pause or throttle that has just been set or ended, and the jobs that this affects."""
+
+    jobs: int = 0
+    """The number of the customer's jobs that are ready, scheduled or waiting."""
+    more: bool = False
+    """Whether counting stopped at its time limit. If so, `jobs` is a lower bound."""
+    suggestion: RedactedText | None = None
+    """A customer with a similar name, if a new pause or throttle matches no job."""
+
+    @property
+    def summary(self) -> str:
+        """A sentence that says how many jobs are affected."""
+        if self.jobs or self.more:
+            return f"This affects {'at least ' if self.more else ''}{plural(self.jobs, 'pending job')}."
+        return "No job matches at the moment." + (f" Did you mean {self.suggestion}?" if self.suggestion else "")
 
 
 class CustomerInfo(Record, frozen=True):

@@ -84,6 +84,8 @@ class CauseInfo(Record, frozen=True):
     noted_by: RedactedText = ""
     trend: tuple[int, ...] = ()
     """The number of jobs that died of this cause in each of the last 24 hours, oldest hour first."""
+    message: RedactedText = ""
+    """The first line of the newest error with this cause."""
 
     @classmethod
     def of(cls, cause: Cause, history: CauseHistory | None = None) -> CauseInfo:
@@ -91,7 +93,16 @@ class CauseInfo(Record, frozen=True):
         known = history or CauseHistory(cause.key, cause.first_at, cause.last_at)
         times = from_at(cause.first_at), from_at(cause.last_at)
         past = from_at(known.first_at), from_at_or_none(known.returned_at), known.note, known.noted_by
-        return cls(cause.key, cause.task, cause.line, len(cause.jobs), UUID(bytes=cause.jobs[0]), *times, *past)
+        return cls(
+            cause.key,
+            cause.task,
+            cause.line,
+            len(cause.jobs),
+            UUID(bytes=cause.jobs[0]),
+            *times,
+            *past,
+            message=cause.message,
+        )
 
 
 class MutedCause(Record, frozen=True):

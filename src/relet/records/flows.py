@@ -20,6 +20,12 @@ from relet.store.port.flows import FlowRow
 
 MAX_FAN_OUT_ROWS = 10
 """If one `run_all` call in a flow starts more child jobs than this, they are displayed as a single row."""
+_ACTIVITY_BY_STEP_KIND = {
+    "wait": "waiting for event",
+    "step": "retrying",
+    "run": "waiting for jobs",
+    "sleep": "sleeping",
+}
 
 
 class StepInfo(Record, frozen=True):
@@ -166,6 +172,12 @@ class FlowInfo(Record, frozen=True):
 
     `waiting` means that it will run only if the flow is abandoned.
     """
+
+    @property
+    def activity(self) -> str:
+        """What the flow is doing, such as "sleeping" or "waiting for event". It is the state if the flow is not idle."""
+        kinds = {step.kind for step in self.open_steps} if self.state is State.SCHEDULED else set[str]()
+        return next((text for kind, text in _ACTIVITY_BY_STEP_KIND.items() if kind in kinds), self.state.value)
 
     @classmethod
     def of(cls, row: FlowRow, steps: Sequence[StepInfo]) -> FlowInfo:

@@ -65,7 +65,7 @@ class JobInfo(Record, frozen=True):
     """The number of times that the job was running when its worker was killed or lost."""
     result: Value = None
     """The return value as JSON. `Job.result()` decodes it into the task's return type."""
-    order: str | None = None
+    order: RedactedText | None = None
     """The job's order key, if it has one."""
     encrypted_with: str | None = None
     """The fingerprint of the key that the job's arguments are encrypted with."""
@@ -267,7 +267,7 @@ def _waits_without_timeout(row: JobRow) -> bool:
 class LineInfo(Record, frozen=True):
     """The unfinished jobs that share an order key and therefore run one at a time. Such a group is called a line."""
 
-    key: str
+    key: RedactedText
     head: JobInfo
     """The first of the jobs that share this order key, and the only one that may run."""
     waiting: int

@@ -67,7 +67,7 @@ class QueueInfo(Record, frozen=True):
 class ShareInfo(Record, frozen=True):
     """A tenant of a queue. A tenant is listed if it has jobs in the queue, had some recently, or has a weight."""
 
-    tenant: str
+    tenant: RedactedText
     """The tenant's name, from the jobs' `fair_by` option. It is "" for jobs without a tenant."""
     weight: int
     ready: int

@@ -19,6 +19,7 @@ MEDIA_TYPES = {
     "charts.css": "text/css; charset=utf-8",
     "relet.js": "text/javascript; charset=utf-8",
     "keys.js": "text/javascript; charset=utf-8",
+    "search.js": "text/javascript; charset=utf-8",
     "relet.svg": "image/svg+xml",
 }
 

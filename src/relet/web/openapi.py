@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -38,7 +38,7 @@ def describe(operations: Sequence[AnyOperation], server: str = "") -> dict[str, 
     paths: dict[str, dict[str, Any]] = {}
     for operation in operations:
         paths.setdefault(operation.path, {})[operation.method.lower()] = _operation(operation, components)
-    return _with_published_names(
+    document = _with_published_names(
         {
             "openapi": "3.1.0",
             "info": {
@@ -56,6 +56,22 @@ def describe(operations: Sequence[AnyOperation], server: str = "") -> dict[str, 
             },
         }
     )
+    _open_free_form_objects(document)
+    return document
+
+
+def _open_free_form_objects(node: Any) -> None:
+    """State that an object without declared properties may have any.
+
+    JSON Schema implies this, but client generators such as openapi-typescript type such an object as empty.
+    """
+    if isinstance(node, dict):
+        schema = cast("dict[str, Any]", node)
+        if schema.get("type") == "object" and "properties" not in schema:
+            schema.setdefault("additionalProperties", True)
+        node = list(schema.values())
+    for child in cast("list[Any]", node) if isinstance(node, list) else ():
+        _open_free_form_objects(child)
 
 
 def _with_published_names(document: dict[str, Any]) -> dict[str, Any]:

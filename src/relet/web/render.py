@@ -22,6 +22,7 @@ from relet.records.output import to_output
 from relet.records.record import Record
 from relet.web import assets
 from relet.web.filters import FILTERS, TIME_ZONE_FILTERS
+from relet.web.sorting import sorter
 
 THEME_COOKIE = "relet_theme"
 DENSITY_COOKIE = "relet_density"
@@ -140,4 +141,5 @@ def templates() -> Environment:
     environment.filters.update(
         FILTERS | {name: _in_zone(format_time) for name, format_time in TIME_ZONE_FILTERS.items()}
     )
+    cast("dict[str, Any]", environment.globals)["sorter"] = sorter
     return environment

@@ -39,6 +39,12 @@ class JobReading(StoreMethods):
         bounds = {"least": least or bytes(16), "before": before or LAST_ID}
         return [row[0] for row in self._read_rows("insight_ids_ending", text_like=f"%{digits}", **bounds)]
 
+    def unused_features(self) -> frozenset[str]:
+        return frozenset(name for (name,) in self._read_rows("unused_features"))
+
+    def standby_undos(self, cap: int) -> int:
+        return int(self._read_rows("count_standby_undos", cap=cap)[0][0])
+
     def search(self, text: str, before: bytes | None = None, window: int = 1_000) -> SearchResult:
         rows = self._read_rows(
             "insight_search", error_like=like_pattern(text), before=before or LAST_ID, limit=page_size(window)

@@ -261,6 +261,16 @@ class AdminInsights(Protocol):
         """
         ...
 
+    def older_customer_jobs(
+        self, state: State, skip: int, without: str, cap: int
+    ) -> list[tuple[str, str, str, str | None, str]]:
+        """Return up to `cap` of the oldest jobs in a pending state, in the form that `customer_jobs` returns.
+
+        The newest `skip` jobs are left out, and so are the jobs whose arguments or options contain the text `without`.
+        At most ten times `cap` jobs are examined.
+        """
+        ...
+
     def customer_usage(self, since_at: int, cap: int) -> list[tuple[str, str | None, str, str, str]]:
         """Return (args, options, kind, unit, amount) of the usage recorded since `since_at`, among the newest `cap`
         entries.

@@ -206,6 +206,14 @@ class Insights(
         """
         ...
 
+    def unused_features(self) -> frozenset[str]:
+        """Return which of flows, batches, lines, routines, limits, webhooks, costs and bulk have no stored data."""
+        ...
+
+    def standby_undos(self, cap: int) -> int:
+        """Count the waiting jobs that will run only if their flow has to be undone. At most `cap` jobs are examined."""
+        ...
+
     def search(self, text: str, before: bytes | None = None, window: int = 1_000) -> SearchResult:
         """Search the next `window` jobs before `before`, newest first, for a text in their task, arguments or errors.
 

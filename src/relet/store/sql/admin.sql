@@ -167,6 +167,19 @@ with found(state, job_id, error) as materialized (
 )
 select f.state, j.task, j.args, j.options, f.error from found f cross join relet.job j where j.id = f.job_id;
 
+-- name: customer_older_jobs
+-- Return the jobs that do not mention a text, among the oldest `:n` jobs of a state (by its index of ids).
+with found(job_id) as (
+    select job_id from (select job_id from relet.waiting where :state = 'waiting' and job_id <= :job_id order by job_id limit :n) w
+    union all
+    select job_id from (select job_id from relet.scheduled where :state = 'scheduled' and job_id <= :job_id order by job_id limit :n) s
+    union all
+    select job_id from (select job_id from relet.ready where :state = 'ready' and job_id <= :job_id order by job_id limit :n) r
+)
+select j.task, j.args, j.options from found f cross join relet.job j
+where j.id = f.job_id and j.args not like :text_like escape '!' and coalesce(j.options, '') not like :text_like escape '!'
+limit :cap;
+
 -- name: customer_usage
 -- Return the usage entries of the newest jobs (primary key, backwards).
 with found(job_id, at, kind, unit, amount) as materialized (

@@ -366,6 +366,34 @@ select (select count(*) from (select 1 from relet.waiting limit :cap) w),
        (select count(*) from (select 1 from relet.running limit :cap) u),
        (select count(*) from (select 1 from relet.dead limit :cap) d);
 
+-- name: unused_features
+-- Name the optional features whose tables are empty. At most one row of each table is read.
+select 'flows' where not exists (select 1 from relet.flow)
+union all
+select 'batches' where not exists (select 1 from relet.batch)
+union all
+select 'lines' where not exists (select 1 from relet.order_line)
+    and not exists (select 1 from relet.order_arrival)
+union all
+select 'routines' where not exists (select 1 from relet.schedule)
+union all
+select 'limits' where not exists (select 1 from relet.breaker)
+    and not exists (select 1 from relet.gate)
+    and not exists (select 1 from relet.limit_rule)
+union all
+select 'webhooks' where not exists (select 1 from relet.webhook)
+    and not exists (select 1 from relet.delivery)
+union all
+select 'costs' where not exists (select 1 from relet.spend)
+    and not exists (select 1 from relet.budget)
+    and not exists (select 1 from relet.usage)
+union all
+select 'bulk' where not exists (select 1 from relet.bulk_action);
+
+-- name: count_standby_undos
+-- Count the undo jobs among the first `:cap` waiting jobs.
+select count(*) from (select task from relet.waiting limit :cap) w where w.task like '%.undo';
+
 -- name: count_finished
 -- Count the succeeded and the cancelled jobs among the newest `:cap` finished jobs (primary key, backwards).
 -- Conditional counts avoid the sort that `group by` would need.

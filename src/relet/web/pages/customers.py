@@ -6,6 +6,7 @@ from msgspec.structs import asdict
 
 from relet.job.customer import ARGS, CUSTOMER, TENANT
 from relet.operations.customers import MAX_COUNTED, CustomerList
+from relet.store.port.page import MAX_PAGE_SIZE
 from relet.web.pages.page import Page, PageData, PageRequest
 from relet.web.pages.ranges import range_of
 
@@ -36,7 +37,8 @@ def load_page(request: PageRequest) -> PageData:
 
 
 def _load_customers(request: PageRequest) -> PageData:
-    return {**asdict(list_customers(request, PAGE_SIZE)), "scan_limit": MAX_COUNTED}
+    limit = MAX_PAGE_SIZE if request.param("sort") else PAGE_SIZE  # The template sorts them, and shows the first page.
+    return {**asdict(list_customers(request, limit)), "page_size": PAGE_SIZE, "scan_limit": MAX_COUNTED}
 
 
 PAGES = (

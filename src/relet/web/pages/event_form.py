@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from relet.job.customer import argument
 from relet.job.payload import parse_json
 
 PREFIX = "value:"
@@ -72,6 +73,12 @@ def _field(name: str, schema: Schema, *, required: bool) -> Field:
         case _:
             widget = "json"
     return Field(f"{PREFIX}{widget}:{name}", name.replace("_", " ").capitalize() or "Value", widget, required, choices)
+
+
+def decision_of(value: Any) -> str:
+    """Return "approved" or "declined" if an event's value holds a decision, or else "answered"."""
+    values = (argument(value, [name] if name else []) for name in DECISION_FIELDS)
+    return next(("approved" if value else "declined" for value in values if isinstance(value, bool)), "answered")
 
 
 def parse_event_value(form: Mapping[str, Any]) -> dict[str, Any]:

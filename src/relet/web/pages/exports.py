@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
+import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
@@ -11,6 +12,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
+from relet.job.textsafe import one_line
 from relet.operations.visitor import Visitor
 from relet.records.access import AuditEntry
 from relet.records.admin import CustomerInfo, TaskStats
@@ -65,7 +67,8 @@ async def export_dead_letters(layout: Layout, request: Request, visitor: Visitor
 def as_csv(rows: Iterable[Iterable[Any]]) -> str:
     """Format rows as CSV, with a byte order mark so that spreadsheets recognize UTF-8.
 
-    Text that a spreadsheet would run as a formula is prefixed with `'`.
+    Text that a spreadsheet would run as a formula is prefixed with `'`. Control characters other than tabs and line
+    breaks are escaped, because the file may be printed in a terminal.
     """
     text = io.StringIO()
     csv.writer(text, quoting=csv.QUOTE_ALL).writerows(map(_cell, row) for row in rows)
@@ -74,8 +77,11 @@ def as_csv(rows: Iterable[Iterable[Any]]) -> str:
 
 def _cell(value: Any) -> str:
     if isinstance(value, str) and (value.lstrip().startswith(("=", "+", "-", "@")) or value.startswith(("\t", "\r"))):
-        return f"'{value}"
-    return "" if value is None else compact(value)
+        value = f"'{value}"
+    text = "" if value is None else compact(value)
+    return (
+        text if text.isprintable() else re.sub(r"[^\t\n]+", lambda part: one_line(part[0]), text.replace("\r\n", "\n"))
+    )
 
 
 def _download(name: str, extension: str, media_type: str, text: str, export: Export) -> Response:

@@ -4,8 +4,10 @@ waiting for.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from datetime import datetime
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from datetime import datetime, tzinfo
+from typing import Any
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -13,20 +15,25 @@ from msgspec.structs import replace
 from relet.job.moment import from_at
 from relet.job.redact import redact
 from relet.job.state import State
-from relet.job.steps import UNDO_SUFFIX
+from relet.job.steps import LOG_FIELD, UNDO_SUFFIX
 from relet.operations.flows import FlowPage
 from relet.operations.jobs import ShownJob
 from relet.records.flows import FlowInfo, FlowSteps, StepInfo, collapse_fan_outs
 from relet.records.formatting import plural, to_epoch_us
-from relet.records.output import RedactedText, Value
+from relet.records.jobs import JobInfo, LogEntry
+from relet.records.output import RedactedText, Value, to_output
 from relet.records.record import Record
-from relet.web.pages.event_form import fields_of
+from relet.store.port.page import MAX_PAGE_SIZE
+from relet.web.filters import absolute
+from relet.web.pages.event_form import decision_of, fields_of
 from relet.web.pages.page import Page, PageData, PageRequest
 from relet.web.pages.ranges import in_range, with_range
 from relet.web.pages.timeline import Timeline, TimelineRow, TimelineSpan, related_job_rows, timeline
 
 MAX_STEP_ROWS = 200
 MAX_EVENT_FORMS = 10
+MAX_CHILD_LOGS = 20
+MAX_CHILD_LOG_LINES = 50
 STEP_KIND_LABELS = {"run": "job", "wait": "event", "now": "clock"}
 
 
@@ -44,7 +51,9 @@ class StepBar(Record, frozen=True):
     result: Value = None
     error: RedactedText = ""
     stack: RedactedText = ""
+    child_id: UUID | None = None
     can_skip: bool = False
+    logs: tuple[LogEntry, ...] = ()
     x: float = 0
     width: float = 0
 
@@ -73,7 +82,10 @@ def load_steps_panel(request: PageRequest) -> PageData:
         _step_bar(flow_steps, step, now, STEP_KIND_LABELS.get(step.kind, step.kind))
         for step in collapse_fan_outs(flow_steps.steps)
     ]
-    rows += [_step_bar(flow_steps, step, now, "undo") for step in flow_steps.undo_steps]
+    rows = _with_logs(request, flow_steps.flow.id, rows)
+    if flow_steps.flow.undo_id and flow_steps.undo_steps:
+        undo_rows = [_step_bar(flow_steps, step, now, "undo") for step in flow_steps.undo_steps]
+        rows += _with_logs(request, flow_steps.flow.undo_id, undo_rows)
     earlier = [row for row in rows[:-MAX_STEP_ROWS] if row.state != "succeeded"][:MAX_STEP_ROWS]
     jobs, positioned = _place_on_timeline(request, [*earlier, *rows[-MAX_STEP_ROWS:]], to_epoch_us(now))
     waits = {step.name: step for step in flow_steps.flow.open_steps if step.kind == "wait"}
@@ -85,6 +97,45 @@ def load_steps_panel(request: PageRequest) -> PageData:
         "flow_waits": [(step, fields_of(step.expects)) for step in waits.values()][:MAX_EVENT_FORMS],
         "flow_retry_steps": _retry_choices(flow_steps.flow, flow_steps.steps),
     }
+
+
+def _with_logs(request: PageRequest, job_id: UUID, rows: Sequence[StepBar]) -> list[StepBar]:
+    """Give each step the lines that it wrote to the job's log, and each child job the first lines of its own log."""
+    read_log = request.call.store.insights.logs
+    positions = defaultdict[str, list[int]](list)
+    for position, row in enumerate(rows):
+        positions[row.label].append(position)
+    logs = defaultdict[int, list[LogEntry]](list)
+    for entry in map(LogEntry.of, read_log(job_id.bytes, (0, -1), MAX_PAGE_SIZE)):
+        # A label occurs once in each round, so the line belongs to the first such step that had not ended yet.
+        if candidates := positions.get(str(entry.fields.pop(LOG_FIELD, ""))):
+            logs[next((n for n in candidates if rows[n].end >= entry.at), candidates[-1])].append(entry)
+    children = [(position, row.child_id) for position, row in enumerate(rows) if row.child_id]
+    for position, child_id in children[-MAX_CHILD_LOGS:]:
+        logs[position] = list(map(LogEntry.of, read_log(child_id.bytes, (0, -1), MAX_CHILD_LOG_LINES)))
+    return [replace(row, logs=tuple(logs[position])) for position, row in enumerate(rows)]
+
+
+def earlier_answer(form: Mapping[str, Any], zone: tzinfo, request: PageRequest) -> str:
+    """Return a message if the wait that an event form was made for has ended, or else "".
+
+    The event must not be emitted then, because it would be kept and answer the flow's next wait for that event.
+    """
+    if not request.may("jobs.steps"):
+        return ""
+    steps: list[StepInfo] = request.read("jobs.steps", id=str(form.get("flow"))).steps
+    waits = [
+        step
+        for step in steps
+        if step.kind == "wait" and (step.name, to_output(step.started_at)) == (form.get("event"), form["wait"])
+    ]
+    if not waits or any(step.state == "waiting" for step in waits):
+        return ""
+    step = to_output(waits[-1])
+    if step["state"] != "succeeded":
+        return f"The flow no longer waits for {step['name']}. Your answer changed nothing."
+    who = step["detail"].removeprefix("emitted")
+    return f"Already {decision_of(step['result'])}{who} at {absolute(step['ended_at'], zone)}. Your answer changed nothing."
 
 
 def _retry_choices(flow: FlowInfo, steps: Sequence[StepInfo]) -> list[str]:
@@ -109,6 +160,7 @@ def _step_bar(flow_steps: FlowSteps, step: StepInfo, now: datetime, kind: str) -
         result=step.result,
         error=step.error,
         stack=step.stack,
+        child_id=step.child_id,
         can_skip=step.kind in ("sleep", "wait") and step.state == "waiting" and step.due_at is not None,
     )
 
@@ -139,7 +191,9 @@ def _filters(request: PageRequest) -> PageData:
 
 def _load_flows(request: PageRequest) -> PageData:
     page: FlowPage = in_range(request, request.read("flows.list", **_filters(request)), "flows", "created_at")
-    return {"flows": page.flows, "next": page.next}
+    rows = (request.call.store.insights.job(flow.id.bytes) for flow in page.flows if request.may("jobs.list"))
+    jobs = {job.id: job for job in map(JobInfo.of, filter(None, rows))}
+    return {"flows": [(flow, flow.activity, jobs.get(flow.id)) for flow in page.flows], "next": page.next}
 
 
 PAGES = (

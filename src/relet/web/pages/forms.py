@@ -8,35 +8,42 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from datetime import tzinfo
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
 import msgspec
 from starlette.datastructures import FormData
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import HTMLResponse, Response
 
 from relet.errors import ReletError
-from relet.job.typed_time import with_time_zone
+from relet.job.duration import exact_us
+from relet.job.localtime import zone_of
+from relet.job.typed_time import is_now, with_time_zone
 from relet.operations import bulk_actions
 from relet.operations.operation import AnyOperation, Input
 from relet.operations.partial_update import NONE
 from relet.operations.perform import check_permission, convert_input
 from relet.operations.registry import BY_NAME
+from relet.operations.typed_input import future_field, require_future, tidy_input
 from relet.operations.visitor import Visitor
-from relet.records.formatting import plural
+from relet.records.formatting import plural, time_ahead
 from relet.web.api import list_field_names
 from relet.web.auth import CSRF_FIELD
 from relet.web.pages.edited_arguments import argument_changes, parse_json_object
 from relet.web.pages.event_form import parse_event_value
+from relet.web.pages.flows import earlier_answer
 from relet.web.pages.layout import Layout, redirect_with_flash, safe_path
 from relet.web.pages.page import ROOT, PageRequest
 from relet.web.pages.query_bar import PageQuery
-from relet.web.pages.results import confirm_label, past_tense, result_message
+from relet.web.pages.refusals import with_refusal
+from relet.web.pages.results import confirm_label, new_value, past_tense, result_message
 from relet.web.pages.undo import UndoForm, undo_of
 from relet.web.perform import perform
-from relet.web.problem import HttpProblem
+from relet.web.problem import HttpProblem, problem_of
 from relet.web.render import zone_name
 
 NEEDS_CONFIRMATION = frozenset(
@@ -70,8 +77,6 @@ SELECTION_FIELDS = frozenset(("ids", "causes"))
 If such a field is empty, the action must apply to nothing rather than to all jobs.
 """
 
-_TRIMMED_FIELDS = ("concurrency", "per_worker", "rate", "weight", "amount", "due", "until", "delay", "lasts", "url")
-"""The fields whose values are stripped of surrounding whitespace, which phones and pasting often add."""
 _LIMIT_FIELDS = ("concurrency", "per_worker", "rate")
 """The form fields that set a queue's or a shared limit's concurrency or rate.
 
@@ -103,6 +108,8 @@ class Form:
     confirmed: bool
     typed: str
     reason: str
+    time: str = ""
+    """The form's due time or the end of its pause, as it was understood."""
 
     @property
     def verb(self) -> str:
@@ -137,10 +144,24 @@ class FormHandler:
         """Run the form's operation, or show a confirmation page first. Raises HttpProblem."""
         data = await request.form(max_fields=2_000)
         self._layout.auth.check_csrf(request, visitor, str(data.get(CSRF_FIELD, "")))
+        try:
+            return await self._submit(request, visitor, data)
+        except (HttpProblem, ReletError) as error:
+            if response := await self._refusal_in_form(request, visitor, data, problem_of(error)):
+                return response
+            raise
+
+    async def _submit(self, request: Request, visitor: Visitor, data: FormData) -> Response:
         form = _parse_form(request.path_params["name"], data, zone_name(request))
         check_permission(form.operation, visitor)
         if "chosen" in data and "everything" not in data and not form.fields.keys() & SELECTION_FIELDS:
             return redirect_with_flash(request, form.back, "Nothing was selected, so nothing was done.")
+        zone = zone_of(zone_name(request))
+        if "wait" in data and (answered := await self._layout.read(visitor, partial(earlier_answer, data, zone))):
+            return redirect_with_flash(request, form.back, answered)
+        # An undo restores an earlier time, even if that time has passed since.
+        if "undoing" not in data:
+            form = await self._with_time(visitor, form, zone)
         if form.needs_confirmation:
             return await self._confirmation_page(request, visitor, form)
         if form.has_preview:
@@ -149,6 +170,33 @@ class FormHandler:
         undo = await self._undo_form(visitor, form)
         _, body = await perform(self._layout.pool, form.operation, visitor, params, reason=form.reason)
         return self._result_response(request, visitor, form, msgspec.json.decode(body), undo)
+
+    async def _with_time(self, visitor: Visitor, form: Form, zone: tzinfo) -> Form:
+        """Add how the form's time is understood, if it has one. Raises UsageError if that time has passed."""
+        field = "delay" if "delay" in form.fields else future_field(form.operation, form.fields)
+        if field is None or is_now(form.fields[field]):
+            return form
+        now = await self._layout.read(visitor, lambda page_request: page_request.call.store.now())
+        at = require_future(form.fields[field], now, name=field, zone=zone)
+        delay = {"delay": exact_us(max(0, at - now))} if field == "delay" else {}
+        return replace(form, fields={**form.fields, **delay}, time=time_ahead(at, now, zone))
+
+    async def _refusal_in_form(
+        self, request: Request, visitor: Visitor, data: FormData, problem: HttpProblem | None
+    ) -> Response | None:
+        """Show the submitted form again with the refusal in it. Return None if changing the form would not help."""
+        if problem is None or problem.status not in (400, 404, 409, 422):
+            return None
+        name = request.path_params["name"]
+        try:
+            if problem.kind == "not-confirmed":
+                page = await self._confirmation_page(request, visitor, _parse_form(name, data, zone_name(request)))
+            else:
+                page = await self._layout.render_address(request, visitor, safe_path(str(data.get("back", ROOT))))
+        except (HttpProblem, ReletError):
+            return None
+        html = with_refusal(bytes(page.body).decode(), name, data, problem)
+        return None if html is None else HTMLResponse(html, problem.status)
 
     async def _undo_form(self, visitor: Visitor, form: Form) -> UndoForm | None:
         """Return the form that would undo the action, based on the state before it runs.
@@ -195,7 +243,7 @@ class FormHandler:
 
     async def _check_typed(self, visitor: Visitor, form: Form) -> None:
         if form.typed != form.verb and _needs_typed_confirmation(preview := await self._preview(visitor, form)):
-            message = f"{preview['matched']:,} jobs match. Go back and type {form.verb!r} to confirm. Nothing was done."
+            message = f"{preview['matched']:,} jobs match. Type {form.verb!r} to confirm. Nothing was done."
             raise HttpProblem("not-confirmed", 400, message)
 
     def _result_response(
@@ -207,12 +255,12 @@ class FormHandler:
             return self._layout.render_interim(request, visitor, "done.html", title="Done", form=form, answer=answer)
         if form.operation.name in ("jobs.enqueue", "jobs.run-again"):
             message = (
-                "Enqueued."
+                (f"Enqueued, due {form.time}." if form.time else "Enqueued.")
                 if answer["created"]
                 else "No job was created, because this job already has the same unique key."
             )
             return redirect_with_flash(request, f"{ROOT}/jobs/{quote(answer['id'])}", message)
-        message = result_message(form.operation, form.verb, form.fields, answer)
+        message = result_message(form.operation, form.verb, form.fields, answer, form.time)
         return redirect_with_flash(request, form.back, message, None if answer.get("why") else undo)
 
 
@@ -229,13 +277,13 @@ def _bulk_result_response(request: Request, form: Form, action: Mapping[str, Any
     if action["state"] != "done" or action["skipped"]:
         return redirect_with_flash(request, ROOT + path)
     undo = UndoForm("bulk.undo", {"id": action["id"]}) if action["undoable"] else None
-    return redirect_with_flash(
-        request, form.back, f"{plural(action['done'], 'job')} {past_tense(action['verb'])}.", undo, path
-    )
+    change = new_value(action["verb"], form.fields, form.time)
+    message = f"{plural(action['done'], 'job')} {past_tense(action['verb'])}{change}."
+    return redirect_with_flash(request, form.back, message, undo, path)
 
 
-def _clean_fields(fields: Mapping[str, Any], data: FormData) -> dict[str, Any]:
-    cleaned = {name: value.strip() if name in _TRIMMED_FIELDS else value for name, value in fields.items()}
+def _clean_fields(operation: AnyOperation, fields: Mapping[str, Any], data: FormData) -> dict[str, Any]:
+    cleaned = tidy_input(operation, fields)
     for name in _LIMIT_FIELDS:
         limit = cleaned.get(name, "").lower()
         if limit == NONE or (not limit and name in data.getlist("filled")):
@@ -259,12 +307,12 @@ def _parse_form(name: str, data: FormData, zone: str) -> Form:
         for field in (name.removeprefix(MATCHING_PREFIX) for name in data if name.startswith(MATCHING_PREFIX)):
             values = data.getlist(MATCHING_PREFIX + field)
             fields[field] = values if field in list_fields else str(values[0])
-    fields = _clean_fields(fields, data)
+    fields = _clean_fields(operation, fields, data)
     for field in ("args", "patch"):
         if field in fields and field not in list_fields:
             fields[field] = parse_json_object(fields[field], field)
     fields |= parse_event_value(data)
-    fields |= {field: with_time_zone(fields[field], zone) for field in ("due", "until") if field in fields}
+    fields |= {field: with_time_zone(fields[field], zone) for field in ("due", "until", "delay") if field in fields}
     if "edited" in data:
         fields |= argument_changes(str(data["edited"]), str(data.get("shown", "{}")), input_fields)
     return Form(

@@ -139,7 +139,8 @@ def job_history(job: JobInfo, attempts: list[AttemptInfo]) -> list[HistoryEntry]
         entries.append(HistoryEntry(at=job.run_at, state="scheduled", title="Due", detail=""))
     if job.state in ("dead", "cancelled") and job.ended_at:
         title = "Dead" if job.state == "dead" else "Cancelled"
-        entries.append(HistoryEntry(at=job.ended_at, state=job.state, title=title, detail=line(job.error)))
+        error = "" if attempts and attempts[-1].error == job.error else line(job.error)
+        entries.append(HistoryEntry(at=job.ended_at, state=job.state, title=title, detail=error))
     return entries
 
 

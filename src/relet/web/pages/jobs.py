@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
 from inspect import Signature
 from typing import Any, TypedDict
 
@@ -49,7 +48,7 @@ def search_text(request: PageRequest) -> str:
 def conditions(request: PageRequest) -> dict[str, Any]:
     """Return the search as filter parameters for `jobs.list`.
 
-    Webhook delivery jobs are excluded unless the search asks for them, or names a queue, task, worker, cause or id.
+    Relet's own jobs are excluded unless the search asks for them, or names a queue, task, worker, cause or id.
     """
     search = PageQuery.parse(search_text(request))
     params = search.conditions(request.query.get("zone", "UTC"))
@@ -140,11 +139,13 @@ def _load_state_chips(request: PageRequest) -> PageData:
 
 def _chips(request: PageRequest, search: PageQuery) -> list[Chip]:
     """Return a filter button for each state, with a count if it is available without scanning the jobs."""
-    counts: Mapping[State, int] = {}
+    counts: dict[State, int] = {}
     search = search.with_field("resolved", None)
     insights = request.call.store.insights
     if not str(search.with_field("state", None)):
         counts = insights.counts(CAP) | {State.DEAD: request.cached(count_unresolved)}
+        if 0 < (waiting := counts.get(State.WAITING, 0)) < CAP:
+            counts[State.WAITING] = max(0, waiting - insights.standby_undos(CAP))
     ended = counts.get(State.SUCCEEDED, 0) + counts.get(State.CANCELLED, 0)
     chosen = search.fields.get("state", "")
     all_states = Chip(state="", count=None, note="", q=str(search.with_field("state", None)), chosen=not chosen)

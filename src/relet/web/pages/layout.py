@@ -6,11 +6,12 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, TypeVar
-from urllib.parse import quote, unquote
+from urllib.parse import parse_qsl, quote, unquote
 
 import msgspec
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
+from starlette.routing import compile_path
 
 from relet.errors import ReletError
 from relet.job.moment import time_text
@@ -63,7 +64,25 @@ class Layout:
     def __init__(self, pool: RequestPool, auth: Auth, pages: Sequence[Page]) -> None:
         self.pool = pool
         self.auth = auth
+        self._pages = [(compile_path(page.path or "/")[0], page) for page in pages]
+        self._unused: frozenset[str] = frozenset()
+        """The pages of unused features, as last read. Pages that do not read the store show the same menu."""
         self._navigation = [entry for group in GROUPS for entry in pages if entry.key and entry.group == group]
+
+    def find_page(self, address: str) -> tuple[Page, Mapping[str, str], Mapping[str, str]]:
+        """Return the page at an address, with its path parameters and its query. Raises HttpProblem."""
+        path, _, query = address.partition("#")[0].partition("?")
+        for pattern, page in self._pages:
+            if match := pattern.match(path.removeprefix(ROOT) or "/"):
+                return page, decode_path_params(match.groupdict()), dict(parse_qsl(query))
+        raise HttpProblem("not-found", 404, "There is no page at this address.")
+
+    async def render_address(self, request: Request, visitor: Visitor, address: str) -> Response:
+        """Render the page at another address than the request's. It gets no live updates, which would undo edits."""
+        page, path_params, query = self.find_page(address)
+        data = await self.load_data(visitor, page, path_params, {**query, "zone": zone_name(request)})
+        variables = {"title": page.title, "section": page.section, "live": (), "here": address, "query": query}
+        return self.render(request, visitor, page.template, **variables, **data)
 
     def handler(self, view: View) -> Callable[[Request], Awaitable[Response]]:
         """Wrap a view so that it requires sign-in and shows errors as HTML pages."""
@@ -89,11 +108,7 @@ class Layout:
         return handle
 
     async def _render_error(self, request: Request, visitor: Visitor, problem: HttpProblem) -> Response:
-        """Render an error page with the navigation and a back link.
-
-        A form with an invalid value is shown again with its input.
-        """
-        show_form_again = request.method == "POST" and problem.status in (400, 422)
+        """Render an error page with the navigation and a back link."""
         response = self.render_interim(
             request,
             visitor,
@@ -102,7 +117,6 @@ class Layout:
             title=ERROR_TITLES.get(problem.status, "That did not work"),
             detail=redact(problem.detail),
             back=await _return_path(request) if request.method == "POST" else ROOT,
-            submitted=(await request.form()).multi_items() if show_form_again else [],
         )
         response.headers.update(problem.headers)
         return response
@@ -146,7 +160,9 @@ class Layout:
 
         def work(store: Store) -> CachedPage:
             page_request = PageRequest(Invocation(self.pool.app, store, visitor, b""), query, path_params)
+            self._unused = unused_pages(store)
             layout_data = {
+                "unused": self._unused,
                 "badges": badges(page_request),
                 "store": store_name(store.url),
                 "stale": stale_read_reason(store.url),
@@ -194,7 +210,7 @@ class Layout:
 
     def render(self, request: Request, visitor: Visitor, template: str, status: int = 200, /, **data: Any) -> Response:
         """Render a template with the layout's variables, and clear the flash message."""
-        response = render_response(request, template, status, **self.layout_variables(request, visitor), **data)
+        response = render_response(request, template, status, **{**self.layout_variables(request, visitor), **data})
         if FLASH_COOKIE in request.cookies:
             response.delete_cookie(FLASH_COOKIE, path=cookie_path(request))
         return response
@@ -209,6 +225,7 @@ class Layout:
             and COOKIE in request.cookies,
             "may": partial(may, visitor),
             "navigation": [entry for entry in self._navigation if may(visitor, entry.required_operation)],
+            "unused": self._unused,
             "origin": origin(request),
             "here": current_path(request),
             "query": dict(request.query_params),
@@ -263,6 +280,12 @@ def may(visitor: Visitor, name: str) -> bool:
 def count_unresolved(page_request: PageRequest) -> int:
     """Count the unresolved dead letters, stopping at `CAP`."""
     return page_request.call.store.insights.dead_count(DeadFilter(resolved=False), CAP)
+
+
+def unused_pages(store: Store) -> frozenset[str]:
+    """Return the names of the pages whose features have left no trace in the store."""
+    has_one_server = store.url.startswith("sqlite")
+    return store.insights.unused_features() | ({"nodes"} if has_one_server else set[str]())
 
 
 def badges(page_request: PageRequest) -> PageData:

@@ -6,14 +6,12 @@ Viewers of the same page with the same permissions share one load of its data, s
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Mapping
 from typing import Any
-from urllib.parse import parse_qsl, urlsplit
 
 import msgspec
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
-from starlette.routing import compile_path
 
 from relet.errors import ReletError
 from relet.operations.perform import check_permission
@@ -22,8 +20,7 @@ from relet.operations.visitor import Visitor
 from relet.runtime.clock import MINUTE
 from relet.web.auth import reject_cross_site
 from relet.web.pages.layout import Layout
-from relet.web.pages.page import ROOT, Page, PageData
-from relet.web.paths import decode_path_params
+from relet.web.pages.page import Page, PageData
 from relet.web.probes import Probes
 from relet.web.problem import HttpProblem, problem_of, too_many_requests
 from relet.web.render import common_variables, render_block, render_template, zone_name
@@ -57,9 +54,8 @@ class PageSource:
 class LiveUpdates:
     """Serves the server-sent event streams that keep open pages up to date."""
 
-    def __init__(self, layout: Layout, pages: Sequence[Page], probes: Probes) -> None:
+    def __init__(self, layout: Layout, probes: Probes) -> None:
         self._layout = layout
-        self._pages = [(compile_path(page.path or "/")[0], page) for page in pages if page.blocks]
         self._probes = probes
         self._sources: dict[tuple[Any, ...], PageSource] = {}
         self._open_streams = 0
@@ -74,7 +70,9 @@ class LiveUpdates:
         visitor = await self._layout.auth.visitor(request)
         if visitor is None:
             raise self._layout.auth.sign_in_required(request, "You are not signed in.")
-        page, path_params, query = self._resolve_page(request.query_params.get("at", ""))
+        page, path_params, query = self._layout.find_page(request.query_params.get("at", ""))
+        if not page.blocks:
+            raise HttpProblem("not-found", 404, "There is no page with live updates at this address.")
         check_permission(BY_NAME[page.required_operation], visitor)
         if self._open_streams >= MAX_STREAMS:
             raise too_many_requests(
@@ -83,17 +81,6 @@ class LiveUpdates:
         stream = self._stream(request, visitor, page, path_params, {**query, "zone": zone_name(request)})
         headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
         return StreamingResponse(stream, media_type="text/event-stream", headers=headers)
-
-    def _resolve_page(self, at: str) -> tuple[Page, Mapping[str, str], Mapping[str, str]]:
-        try:
-            address = urlsplit(at)
-        except ValueError:
-            raise HttpProblem("not-found", 404, "There is no page with live updates at this address.") from None
-        path = address.path.removeprefix(ROOT) or "/"
-        for pattern, page in self._pages:
-            if match := pattern.match(path):
-                return page, decode_path_params(match.groupdict()), dict(parse_qsl(address.query))
-        raise HttpProblem("not-found", 404, "There is no page with live updates at this address.")
 
     async def _stream(
         self, request: Request, visitor: Visitor, page: Page, path_params: Mapping[str, str], query: Mapping[str, str]

@@ -5,9 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
+
+from relet.job.typed_time import is_now
 from relet.operations.bulk_changes import BULK_KINDS
 from relet.operations.operation import AnyOperation
+from relet.records.admin import HoldChange
 from relet.records.formatting import plural
+from relet.records.queues import CAP
 
 _PAST_TENSES = {
     **{name: verb.past for name, verb in BULK_KINDS.items()},
@@ -23,7 +28,6 @@ _FIXED_MESSAGES = {
     "dead.retry-from": "The flow was retried from that step.",
     "flows.skip": "Skipped. The flow continues now.",
     "dead.undo": "The flow is being undone.",
-    "queues.share": "Share saved.",
     "leases.recover": "The jobs of lost workers are ready again.",
     "webhooks.test": "Test message queued.",
     "webhooks.redeliver": "Message queued again.",
@@ -41,24 +45,61 @@ def confirm_label(verb: str, preview: Mapping[str, Any] | None) -> str:
     return f"Run{jobs} again" if verb in ("again", "run") else f"{verb.capitalize()}{jobs}"
 
 
-def result_message(operation: AnyOperation, verb: str, fields: Mapping[str, Any], answer: Mapping[str, Any]) -> str:
-    """Return the flash message that describes the result of an action."""
+def result_message(
+    operation: AnyOperation, verb: str, fields: Mapping[str, Any], answer: Mapping[str, Any], time: str = ""
+) -> str:
+    """Return the flash message that describes the result of an action. `time` is its time as it was understood."""
     if why := answer.get("why"):
         return f"That did not work: {why}."
     if message := _FIXED_MESSAGES.get(operation.name) or _count_message(verb, answer):
         return message
-    name = str(fields.get("name") or fields.get("value") or "")
-    if operation.name in ("queues.limit", "queues.unlimit", "limits.set"):
-        return f"{name}: now {answer.get('limit') or answer.get('rule') or 'without a limit'}."
-    if operation.name == "customers.hold":
-        return f"{name}: now {answer['rate'] or 'paused'}."
-    noun = "job" if operation.noun == "dead" else operation.noun.removesuffix("s")
-    return " ".join(filter(None, (noun.capitalize(), name, answer.get("did") or past_tense(verb)))) + "."
+    return " ".join(filter(None, (_change(operation, verb, fields, answer, time) + ".", _reach(operation, answer))))
+
+
+def new_value(verb: str, fields: Mapping[str, Any], time: str) -> str:
+    """Return the words that name the new due time or priority of jobs, such as " to high"."""
+    if verb == "snooze" and (time or is_now(fields.get("due", ""))):
+        return f" to {time or 'now'}"
+    return f" to {fields['priority']}" if verb == "prioritize" and "priority" in fields else ""
+
+
+def _change(operation: AnyOperation, verb: str, fields: Mapping[str, Any], answer: Mapping[str, Any], time: str) -> str:
+    name = str(fields.get("name") or answer.get("value") or "")
+    until = f" until {time}" if time else ""
+    match operation.name:
+        case "queues.limit" | "queues.unlimit" | "limits.set":
+            return f"{name}: now {answer.get('limit') or answer.get('rule') or 'without a limit'}"
+        case "customers.hold":
+            return f"{name}: now {answer['rate'] or 'paused'}{until}"
+        case "queues.share":
+            ready = sum(share["ready"] for share in answer["shares"] if share["tenant"] == fields["tenant"])
+            return f"Tenant {fields['tenant']} now has weight {fields['weight']}. It has {plural(ready, 'ready job')}"
+        case "budgets.set":
+            return f"Budget {name} saved: {answer['rule']}"
+        case "jobs.snooze" | "jobs.prioritize":
+            return f"Job {past_tense(verb)}{new_value(verb, fields, time)}"
+        case _:
+            noun = "job" if operation.noun == "dead" else operation.noun.removesuffix("s")
+            return " ".join(filter(None, (noun.capitalize(), name, answer.get("did") or past_tense(verb)))) + until
+
+
+def _reach(operation: AnyOperation, answer: Mapping[str, Any]) -> str:
+    """Return a sentence that says how many jobs a change to a customer, a queue or a limit affects."""
+    if operation.noun == "customers":
+        return msgspec.convert(answer, HoldChange).summary
+    if operation.noun == "queues" and "ready" in answer:
+        counts = [answer[state] for state in ("ready", "scheduled", "waiting")]
+        return f"It has {'at least ' if max(counts) >= CAP else ''}{plural(sum(counts), 'pending job')}."
+    if operation.noun == "limits" and "waiting" in answer:
+        return f"It has {plural(answer['waiting'], 'waiting job')}."
+    return ""
 
 
 def _count_message(verb: str, answer: Mapping[str, Any]) -> str:
     if "matched" in answer:
         return f"{plural(answer['done'], 'job')} {past_tense(verb)}."
+    if answer.get("answered") == 0:
+        return f"Emitted {answer['event']}, but no flow was waiting for it. A flow that already has an answer keeps it."
     if "answered" in answer:
         return f"Emitted {answer['event']}, which reached {plural(answer['answered'], 'waiting flow')}."
     if "causes" in answer:

@@ -44,6 +44,7 @@ from relet.web.pages.job_lookup import redirect_to_job
 from relet.web.pages.layout import Layout, redirect_with_flash
 from relet.web.pages.live import LiveUpdates
 from relet.web.pages.page import ROOT, Page
+from relet.web.pages.query_completion import serve_completions
 from relet.web.paths import cookie_path
 from relet.web.probes import Probes
 from relet.web.problem import HttpProblem
@@ -92,8 +93,9 @@ def routes(pool: RequestPool, auth: Auth, probes: Probes) -> list[Route]:
         Route(f"{ROOT}/", root),
         Route(f"{ROOT}/static/{{name}}", assets.serve),
         Route(f"{ROOT}/places", layout.handler(partial(palette.serve_entries, layout))),
+        Route(f"{ROOT}/completions", layout.handler(partial(serve_completions, layout))),
         Route(f"{ROOT}/looks", save_preferences, methods=["POST"]),
-        Route(f"{ROOT}/events", LiveUpdates(layout, ALL_PAGES, probes).answer),
+        Route(f"{ROOT}/events", LiveUpdates(layout, probes).answer),
         Route(f"{ROOT}/do/{{name}}", layout.handler(FormHandler(layout).answer), methods=["POST"]),
         *(
             Route(f"{ROOT}{path}", layout.handler(partial(full_text.serve_text, layout, text)))

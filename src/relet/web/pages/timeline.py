@@ -62,6 +62,7 @@ class Timeline(NamedTuple):
 
     rows: list[tuple[TimelineRow, list[tuple[float, float, str, str]]]]
     axis: list[str]
+    start_at: int
 
 
 def timeline(rows: Sequence[TimelineRow], now: int) -> Timeline:
@@ -76,7 +77,9 @@ def timeline(rows: Sequence[TimelineRow], now: int) -> Timeline:
         width = max(0.6, 100 * duration_us / total_us)
         return round(x, 2), round(width, 2), span.state, f"{span.title}: {format_us(duration_us)}"
 
-    return Timeline([(row, [*map(bar, row.spans)]) for row in rows], [format_us(total_us * n // 2) for n in range(3)])
+    return Timeline(
+        [(row, [*map(bar, row.spans)]) for row in rows], [format_us(total_us * n // 4) for n in range(5)], first
+    )
 
 
 def job_row(insights: Insights, job: JobRow) -> TimelineRow:

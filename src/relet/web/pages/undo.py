@@ -94,7 +94,10 @@ def _undo_hold(request: PageRequest, fields: Fields) -> UndoForm | None:
     """
     customer = {"field": str(fields.get("field", "customer")), "value": str(fields["value"])}
     for previous in to_output(request.read("customers.holds").holds):
-        if customer.items() <= previous.items():
+        if previous["field"] == customer["field"] and previous["value"] in (
+            customer["value"],
+            customer["value"].strip(),
+        ):
             return UndoForm(
                 "customers.hold", customer | {name: previous[name] or "" for name in ("rate", "until", "reason")}
             )

@@ -25,7 +25,7 @@ from relet.errors import UsageError, Verdict
 from relet.job.job import Claim, Counters
 from relet.job.outcome import Ended, Outcome
 from relet.job.settlement import Policy, Settle, SettleAnswer
-from relet.job.steps import StepKey, StepRow, StepState
+from relet.job.steps import LOG_FIELD, StepKey, StepRow, StepState
 from relet.runtime.clock import SECOND, Rng
 from relet.store.connections.blocking_calls import end_in_own_thread
 from relet.store.connections.caller import loop_runs_here
@@ -304,6 +304,10 @@ class _StepContext(Context):
     def __init__(self, info: RunInfo, backend: StepTry, key: Callable[[], str]) -> None:
         super().__init__(info, backend)
         self._key = key
+        self._row = backend.row
+
+    def log(self, message: str, *, level: str = "info", **fields: object) -> None:
+        super().log(message, level=level, **{LOG_FIELD: self._row.label, **fields})
 
     @property
     def idempotency_key(self) -> str:

@@ -21,3 +21,17 @@ from found f cross join lateral (
 -- name: insight_ids_ending
 -- Do the same as the portable version, for ids of the type uuid.
 select id from relet.job where id >= :least and id < :before and id::text like :text_like order by id desc limit 100;
+
+-- name: customer_older_jobs
+-- Do the same as the portable version. The lateral subquery makes the planner look up each job by its primary key.
+with found(job_id) as (
+    select job_id from (select job_id from relet.waiting where :state = 'waiting' and job_id <= :job_id order by job_id limit :n) w
+    union all
+    select job_id from (select job_id from relet.scheduled where :state = 'scheduled' and job_id <= :job_id order by job_id limit :n) s
+    union all
+    select job_id from (select job_id from relet.ready where :state = 'ready' and job_id <= :job_id order by job_id limit :n) r
+)
+select j.task, j.args, j.options
+from found f cross join lateral (select j.task, j.args, j.options from relet.job j where j.id = f.job_id offset 0) j
+where j.args not like :text_like escape '!' and coalesce(j.options, '') not like :text_like escape '!'
+limit :cap;
