@@ -51,7 +51,7 @@ def test_ls_can_filter_jobs_and_list_them_page_by_page(cli: Cli, shop: SampleSto
 def test_error_for_an_invalid_time_shows_an_example_duration_and_an_example_timestamp(
     cli: Cli, shop: SampleStore
 ) -> None:
-    ran = cli("jobs", "ls", "--since", "yesterday")
+    ran = cli("jobs", "ls", "--since", "lately")
     assert ran.status == 2
     assert '"2h"' in ran.err
     assert "2030-12-31T18:00" in ran.err

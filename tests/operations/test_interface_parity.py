@@ -248,7 +248,7 @@ INVALID_CALLS = (
         "queues share mail gold 0",
         ("POST", "/queues/mail/share", {"tenant": "gold", "weight": 0}),
     ),
-    (lambda app: app.dead.list(since="yesterday"), "dead ls --since yesterday", ("GET", "/dead?since=yesterday", {})),
+    (lambda app: app.dead.list(since="lately"), "dead ls --since lately", ("GET", "/dead?since=lately", {})),
     (
         lambda app: app.schedules.upsert_by_name("x", "report", {}, cron="often"),
         "schedules upsert x report --by-name --cron often",

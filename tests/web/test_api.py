@@ -257,7 +257,7 @@ def test_each_kind_of_invalid_request_returns_the_right_http_status_and_error_ty
         ("GET", "/jobs?colour=red", None, 400, "usage"),
         ("GET", "/jobs?limit=1&limit=2", None, 400, "usage"),
         ("GET", "/jobs?before=7", None, 400, "usage"),
-        ("GET", "/jobs?since=yesterday", None, 400, "usage"),
+        ("GET", "/jobs?since=lately", None, 400, "usage"),
         ("GET", f"/jobs/{missing}", None, 404, "not-found"),
         ("POST", "/jobs", {"task": "mail.send", "args": {"nobody": 1}}, 422, "payload"),
         ("POST", "/jobs", {"task": "mail.send", "args": {"to": "x"}, "delay": "soon"}, 400, "usage"),

@@ -1,5 +1,6 @@
 """Check that the OpenAPI document covers every operation, and that the API conforms to it for generated input."""
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +38,14 @@ def test_every_endpoint_is_in_openapi_document_with_description():
     assert found == {(operation.path, operation.method.lower()) for operation in OPERATIONS}
     for operation in OPERATIONS:
         assert operation.description, f"{operation.name} has no docstring"
+
+
+def test_objects_without_declared_properties_say_that_they_accept_any():
+    objects: list[dict[str, Any]] = []
+    json.loads(json.dumps(describe(OPERATIONS)), object_hook=lambda node: objects.append(node) or node)
+    free_form = [node for node in objects if node.get("type") == "object" and "properties" not in node]
+    assert free_form
+    assert [node for node in free_form if not node.get("additionalProperties")] == []
 
 
 @pytest.mark.slow

@@ -55,7 +55,8 @@ def run_ls(host: CommandHost, args: Namespace, out: Output) -> None:
     out.records("customers", page.customers, columns, empty, total=page.total, capped=page.capped)
     if page.capped:
         out.info(
-            f"only the newest {customers.MAX_COUNTED:,} jobs, and some of the oldest, were counted in these states: {', '.join(page.capped)}"
+            f"only the newest {customers.MAX_COUNTED:,} jobs, and some of the oldest, were counted "
+            f"in these states: {', '.join(page.capped)}"
         )
 
 

@@ -453,8 +453,9 @@ def _hold(run: BulkRun, jobs: Jobs) -> list[str]:
     hold = next((candidate for candidate in run.store.insights.holds() if candidate.name == run.request.hold), None)
     if hold is None:
         return ["the customer was resumed"] * len(jobs)
-    parked = set(run.store.park([row.id for row, _ in jobs if hold.blocks_job(row.args, row.options)], hold.name))
-    return ["" if row.id in parked else "it was not about to start" for row, _ in jobs]
+    run.store.park([row.id for row, _ in jobs if hold.blocks_job(row.args, row.options)], hold.name)
+    # A pending job that was not parked is held all the same: a worker has postponed it, or will when it claims it.
+    return [_refusal_unless(row.state, *PENDING_STATES) for row, _ in jobs]
 
 
 class BulkKind(NamedTuple):

@@ -11,6 +11,7 @@ from relet.job.ids import id_text
 from relet.job.outcome import Ended
 from relet.job.settlement import DeadReason
 from relet.job.state import State
+from relet.job.steps import StepState
 from relet.job.textsafe import one_line
 from relet.job.why.flows import explain_undo, explain_waits
 from relet.job.why.jobs import JobSituation, explain
@@ -44,7 +45,8 @@ def _explain_job(insights: Insights, job: JobSituation) -> list[str]:
         command = f"relet why {id_text(flow.undoes)}"
         return [f"This is an undo job, which runs only if its flow is abandoned. Check the flow: {command}"]
     rows = [row for row in insights.steps(job.job_id, only_open=not job.state.ended) if row.round == flow.round]
-    if job.dead_reason == DeadReason.REJECTED and (failed := [row for row in rows if row.fatal]):
+    failed = [row for row in rows if row.state is StepState.FAILED and row.label in job.error]
+    if failed and job.dead_reason == DeadReason.REJECTED:
         job = replace(job, dead_reason=f"step {one_line(failed[-1].label)} failed")
     if job.state.ended and flow.undo_id and flow.undo_state:
         return [*explain(job), *explain_undo(job.id, flow.undo_id, flow.undo_state, rows)]

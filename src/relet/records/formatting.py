@@ -114,6 +114,8 @@ def parse_future_time(text: str | float, now: int, *, name: str) -> int:
         raise UsageError(
             f"{name}: {text!r} is not a time. Write a duration such as 15m, 2h or 1d, or {_TIME_EXAMPLES}."
         )
+    if at < now and {"ago", "yesterday"} & {*str(text).lower().split()}:
+        raise UsageError(f"{name}: {text!r} is in the past. Give a later time.")
     return at
 
 

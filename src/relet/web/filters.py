@@ -9,7 +9,7 @@ from decimal import Decimal
 from typing import Any, cast
 from urllib.parse import quote, urlsplit
 
-from relet.job.costs import money_text
+from relet.job.costs import is_money, money_text
 from relet.job.customer import CUSTOMER_ARGUMENTS
 from relet.job.duration import format_us
 from relet.job.ids import SHOWN_DIGITS
@@ -228,6 +228,19 @@ def amount(used: Mapping[str, str]) -> str:
     return money_text(Decimal(used["amount"]), used["unit"])
 
 
+def total_text(total: Decimal, unit: str) -> str:
+    """Format a sum for a table. Money has two decimals from 1 upward, and at most four below, so that rows compare."""
+    if not is_money(unit):
+        return money_text(total, unit)
+    rounded = Decimal(f"{total:.{2 if total >= 1 else 4}f}")
+    return money_text(rounded, unit) if rounded or not total else f"<{money_text(Decimal('0.0001'), unit)}"
+
+
+def total_amount(cost: Mapping[str, str]) -> str:
+    """Format a cost record as `total_text` does."""
+    return total_text(Decimal(cost["amount"]), cost["unit"])
+
+
 def cpu(worker: Mapping[str, Any]) -> str:
     """Format a worker's average CPU use since it started, as a percentage of one processor."""
     lifetime_s = (formatting.to_epoch_us(worker["renewed_at"]) - formatting.to_epoch_us(worker["started_at"])) / SECOND
@@ -281,6 +294,7 @@ FILTERS: dict[str, Callable[..., Any]] = {
     "span": span,
     "seconds": seconds,
     "amount": amount,
+    "total_amount": total_amount,
     "between": between,
     "ago": ago,
     "estimate": estimate,

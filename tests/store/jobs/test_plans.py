@@ -21,6 +21,8 @@ STATEMENTS = {
     if name in LOADED
 } | {"schedule_row": LOADED["schedule_row"]}
 
+FEATURE_TABLES = "flow batch order_line order_arrival schedule breaker gate limit_rule"
+FEATURE_TABLES += " webhook delivery spend budget usage bulk_action"
 ALLOWED_SCANS = {
     # These tables have few rows: sessions, queue settings, cancel requests and running jobs.
     "insight_jobs": {"w"},
@@ -48,6 +50,8 @@ ALLOWED_SCANS = {
     "budget_take_alerts": {"relet_budget_use"},
     # These statements stop at a cap.
     "count_pointers": {"relet_waiting", "relet_scheduled", "relet_ready", "relet_running", "relet_dead"},
+    "count_standby_undos": {"relet_waiting"},
+    "unused_features": {f"relet_{table}" for table in FEATURE_TABLES.split()},
     "count_finished": {"relet_finished"},
     "queue_scheduled": {"relet_scheduled"},
     "queue_waiting": {"relet_waiting"},

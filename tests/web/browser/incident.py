@@ -43,7 +43,8 @@ def make_shop(path: Path, let_go: threading.Event, clock: ManualClock | None = N
         return "paid"
 
     @app.task(name="shop.send_receipt", queue="mail", retry=1)
-    def send_receipt(customer: str, order: int) -> None:
+    def send_receipt(ctx: Context, customer: str, order: int) -> None:
+        ctx.log(f"sending receipt {order} to {customer}")
         if order % 7 == 0:
             raise LookupError("the mailbox does not exist")
 

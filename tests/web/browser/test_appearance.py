@@ -69,6 +69,7 @@ def test_pages_shown_in_the_documentation_pictures_render_without_errors(
         ("overview", "dark", 1_400, 1_000),
         ("customers", "light", 1_400, 720),
         ("cause", "dark", 1_400, 720),
+        ("flow", "light", 1_400, 720),
         ("job", "light", 820, 760),
         ("dead", "dark", 390, 760),
     ):

@@ -434,7 +434,7 @@ def test_user_can_change_display_settings_undo_an_action_and_close_the_help_dial
     page.goto(f"{served}/queues")
     send(page, "queues_table:queues.pause")
     send(page, "base:form#6")  # Undo
-    assert page.inner_text(".said").endswith("resumed.")
+    assert page.inner_text(".said").partition(". ")[0].endswith("resumed")
     page.keyboard.press("?")
     form(page, "base:form#7").locator("button").click()
     assert not page.is_visible("#help")
@@ -486,8 +486,9 @@ def test_rejected_form_can_be_corrected_and_the_escape_key_cancels_a_confirmatio
     page.press("[name=amount]", "Enter")
     assert "twenty" in page.inner_text("[role=alert]")
     assert page.is_visible("nav")
-    send(page, "refused:form", amount="20 USD/day")
-    assert page.inner_text(".said") == "Budget models saved."
+    page.wait_for_selector("[name=amount][aria-invalid]:focus")
+    send(page, "costs:budgets.set", amount="$20 per day")
+    assert page.inner_text(".said") == "Budget models saved: $20.00/day."
     page.click("[aria-label='Remove models']")
     page.wait_for_url("**/do/*")
     page.keyboard.press("Escape")

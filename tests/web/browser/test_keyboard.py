@@ -134,3 +134,26 @@ def test_undo_after_postponing_a_job_restores_its_original_run_time(new_page: Ne
     page.click("text=Undo")
     until(lambda: app.job(job_id).info().run_at == due)
     app.job(job_id).cancel()
+
+
+def test_search_bar_completes_a_field_and_its_value_by_keyboard(new_page: NewPage, served: str):
+    page = new_page()
+    page.goto(f"{served}/queues")
+    page.keyboard.press("/")
+    for typed, offered in (("ann -que", "queue:"), ("ema", "email")):
+        page.keyboard.type(typed)
+        page.wait_for_selector(f"#completions li:only-child:text-is('{offered}')")
+        page.keyboard.press("ArrowDown")
+        page.keyboard.press("Enter")
+    with page.expect_navigation():
+        page.keyboard.press("Enter")
+    assert page.input_value("#q") == "ann -queue:email"
+
+
+def test_menu_unfolds_on_a_phone_without_scripts(new_page: NewPage, served: str):
+    page = new_page(java_script_enabled=False, viewport={"width": 390, "height": 844})
+    page.goto(served)
+    assert page.locator(".links a:visible").count() == 0
+    page.press(".fold summary", "Enter")
+    assert page.is_visible(".links [data-k=jobs]")
+    assert not page.is_visible(".links [data-k=nodes]")

@@ -367,7 +367,7 @@ select (select count(*) from (select 1 from relet.waiting limit :cap) w),
        (select count(*) from (select 1 from relet.dead limit :cap) d);
 
 -- name: unused_features
--- Name the optional features whose tables are empty. At most one row of each table is read.
+-- Name the optional features whose tables are empty. Each scan stops at its first match.
 select 'flows' where not exists (select 1 from relet.flow)
 union all
 select 'batches' where not exists (select 1 from relet.batch)
@@ -379,7 +379,7 @@ select 'routines' where not exists (select 1 from relet.schedule)
 union all
 select 'limits' where not exists (select 1 from relet.breaker)
     and not exists (select 1 from relet.gate)
-    and not exists (select 1 from relet.limit_rule)
+    and not exists (select 1 from relet.limit_rule where name not like 'queue:%')
 union all
 select 'webhooks' where not exists (select 1 from relet.webhook)
     and not exists (select 1 from relet.delivery)

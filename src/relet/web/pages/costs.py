@@ -13,6 +13,7 @@ from relet.records.formatting import to_epoch_us
 from relet.records.output import RedactedText
 from relet.records.record import Record
 from relet.runtime.clock import DAY
+from relet.web.filters import total_text
 from relet.web.pages.bar_charts import Chart, Series, chart
 from relet.web.pages.charts import round_ticks
 from relet.web.pages.page import Page, PageData, PageRequest
@@ -73,7 +74,7 @@ def _amounts(request: PageRequest) -> dict[str, Decimal]:
 
 
 def _load_totals(request: PageRequest) -> PageData:
-    return {"totals": [Total(unit, money_text(total, unit)) for unit, total in _amounts(request).items()]}
+    return {"totals": [Total(unit, total_text(total, unit)) for unit, total in _amounts(request).items()]}
 
 
 def _load_tables(request: PageRequest) -> PageData:
@@ -146,7 +147,7 @@ def _table_rows(costs: Sequence[Cost], by: str, units: Sequence[str]) -> list[Co
     return [
         CostRow(
             name,
-            [money_text(amounts[unit], unit).removesuffix(f" {unit}") if unit in amounts else "" for unit in units],
+            [total_text(amounts[unit], unit).removesuffix(f" {unit}") if unit in amounts else "" for unit in units],
         )
         for name, amounts in ranked
     ]
@@ -155,7 +156,7 @@ def _table_rows(costs: Sequence[Cost], by: str, units: Sequence[str]) -> list[Co
 def _spent(budget: BudgetInfo) -> BudgetSpent:
     spent = budget.spent
     amount = budget.amount
-    return BudgetSpent(budget, money_text(spent, budget.unit), round(100 * spent / amount) if amount else 100)
+    return BudgetSpent(budget, total_text(spent, budget.unit), round(100 * spent / amount) if amount else 100)
 
 
 PAGES = (

@@ -1,0 +1,68 @@
+"""Commands accept shortened ids and typed times, and report what they understood."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import nullcontext
+
+import pytest
+
+from relet.cli import top
+from tests.cli.conftest import Cli, SampleStore, text
+
+
+def test_commands_accept_the_last_digits_of_an_id(cli: Cli, shop: SampleStore) -> None:
+    dead = text(shop.die())
+    shop.add(3)
+    for command in (("why",), ("jobs", "show"), ("dead", "show")):
+        for typed in (f"…{dead[-12:]}", f"...{dead[-12:]} ", dead[-11:]):
+            assert dead in cli(*command, typed).out
+
+
+def test_snooze_repeats_its_time_and_refuses_the_past(cli: Cli, shop: SampleStore) -> None:
+    job = text(shop.add()[0])
+    assert "(in 2h)" in cli("jobs", "snooze", job, "--due", "in 2 hours").err
+    refused = cli("jobs", "snooze", job, "--due", "2020-01-01 10:00:00 UTC")
+    assert (refused.status, "is in the past" in refused.err) == (2, True)
+    assert cli("jobs", "ls").rows[0][1] == "scheduled"
+
+
+def test_why_explains_a_queue_and_a_task(cli: Cli, shop: SampleStore) -> None:
+    shop.add(queue="slow")
+    cli("queues", "pause", "slow")
+    for name in ("slow", cli("jobs", "ls", "--json").json["jobs"][0]["task"]):
+        assert "Queue slow is paused" in cli("why", name).out
+    assert "Did you mean 'slow'?" in cli("why", "slwo").err
+
+
+def test_state_name_of_another_system_gets_a_suggestion(cli: Cli) -> None:
+    assert "Did you mean 'dead'?" in cli("jobs", "ls", "--state", "failed").err
+
+
+class ScriptedTerminal:
+    """A terminal that presses the given keys, and keeps the last frame."""
+
+    size = (130, 20)
+
+    def __init__(self, keys: str) -> None:
+        self._keys = iter(keys)
+        self.frame = ""
+
+    def draw(self, lines: Sequence[str]) -> None:
+        self.frame = "\n".join(lines)
+
+    def key(self, _timeout: float) -> str:
+        return next(self._keys)
+
+
+def test_top_shows_the_result_of_an_action(cli: Cli, shop: SampleStore, monkeypatch: pytest.MonkeyPatch) -> None:
+    job = text(shop.add()[0])
+    terminal = ScriptedTerminal("gjcyq")
+
+    def open_terminal(*_streams: object) -> nullcontext[ScriptedTerminal]:
+        return nullcontext(terminal)
+
+    monkeypatch.setattr(top, "can_draw", open_terminal)
+    monkeypatch.setattr(top, "full_screen", open_terminal)
+    cli("top")
+    assert f"cancel {job}: done" in terminal.frame
