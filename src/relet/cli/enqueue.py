@@ -16,8 +16,8 @@ from relet.cli.target import resolve_settings
 from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout, UsageError
 from relet.job.suggest import find_task
 from relet.operations.jobs import enqueue, show
-from relet.records.formatting import plural
 from relet.operations.short_ids import resolve_batch_id, resolve_job_id
+from relet.records.formatting import plural
 from relet.records.output import compact, safe_text, to_output
 from relet.settings import Settings
 from relet.store.port.store import Store
