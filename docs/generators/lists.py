@@ -99,13 +99,13 @@ def _format_default(name: str, default: object) -> str:
 # ── states and errors ──────────────────────────────────────────────────────────────────────────────────────────────────
 def states() -> str:
     """Render states.md, which lists job states, run outcomes and dead-letter reasons."""
-    diagram = _extract_diagram(inspect.getdoc(relet.job.state) or "")
     rows = [(f"`{state.value}`", description) for state, description in _STATE_MEANINGS.items()]
     ended = ", ".join(f"`{state.value}`" for state in State if state in ENDED)
     return page(
         "States and outcomes",
         f"A job has exactly one state at any time. {ended} are final, unless a person retries a dead job.",
-        f"```text\n{diagram}\n```",
+        "![The states of a job, and the usual changes between them](../images/job-states.svg)",
+        "You can also cancel a job that is waiting, scheduled or ready. A waiting job with a delay becomes scheduled.",
         table(("State", "Meaning"), rows),
         "## Outcomes\n\nHow one run of a job ended, as shown in `job.attempts` and in `relet jobs show`.",
         table(("Outcome", "Meaning", "Costs"), [(f"`{ended.value}`", *_OUTCOME_MEANINGS[ended]) for ended in Ended]),
