@@ -79,6 +79,13 @@ def test_secrets_of_the_url_are_neither_printed_nor_stored(cli: Cli, source: str
     assert "hunter2" not in f"{moved}{stored}"
 
 
+@pytest.mark.slow
+def test_dry_run_reports_a_role_that_does_not_own_the_tables(cli: Cli, new_store: NewStore):
+    url = new_store("postgres")
+    refused = cli("move", f"{url}{'&' if '?' in url else '?'}options=-crole%3Dpg_read_all_data", NEW, "--dry-run")
+    assert (refused.status, "does not own" in refused.err) == (Exit.REFUSED, True), refused.err
+
+
 @pytest.mark.parametrize("content", ["", "[relet-cluster]"])
 def test_creating_a_local_store_beside_a_cluster_file_warns(tmp_path: Path, content: str):
     (tmp_path / "cluster.toml").write_text(content)

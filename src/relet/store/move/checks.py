@@ -17,13 +17,22 @@ def refuse(obstacle: str) -> None:
 
 
 def running_workers(url: str, tx: Transaction) -> str:
-    """A job that is running during a move could not save its result, and would run again."""
+    """Check for workers, because a job that runs during a move could not save its result, and would run again."""
     workers = tx.live_workers()
     if not workers:
         return ""
     return (
         f"Workers are running on {url}: {', '.join(workers)}. No job was moved. Stop them, and run the command "
         "again. A worker that was killed counts until its lease has lapsed."
+    )
+
+
+def not_owner(url: str, tx: Transaction) -> str:
+    if tx.owns_tables():
+        return ""
+    return (
+        f"The role in {url} does not own Relet's tables, so it cannot close the store. No job was moved. "
+        "Use the role that runs relet migrate."
     )
 
 
@@ -39,7 +48,7 @@ def target_in_use(url: str, tx: Transaction) -> str:
 
 
 def target_taken(target: Database, origin: str) -> str:
-    """A target that has a record may only be overwritten with the store that the record is about."""
+    """Check that a target with a record is overwritten only by the store that the record is about."""
     record = target.record
     if record is None:
         return ""

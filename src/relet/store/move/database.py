@@ -115,6 +115,10 @@ class Transaction(ABC):
     def make_portable(self) -> None:  # noqa: B027  only PostgreSQL needs it
         """Complete the deferred work of this engine that another engine would not do."""
 
+    def owns_tables(self) -> bool:
+        """Return whether this connection may add and remove triggers on Relet's tables."""
+        return True
+
     def count(self, table: str, condition: str = "true", **params: Any) -> int:
         return self.execute(f"select count(*) from relet.{table} where {condition}", **params)[0][0]
 

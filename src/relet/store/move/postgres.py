@@ -182,6 +182,11 @@ class PostgresTransaction(Transaction):
         while self.has_rows("retired"):
             self._tx.all("sweep_retired", limit=100_000)
 
+    def owns_tables(self) -> bool:
+        return self.execute("select pg_has_role(relowner, 'usage') from pg_class where oid = 'relet.job'::regclass")[0][
+            0
+        ]
+
     def set_fence(self, refusal: str) -> None:
         present = self.table_names()  # A move can be rolled back by a newer Relet, which knows more tables.
         self._lock_order[:] = [table for table in self._lock_order if table in present]

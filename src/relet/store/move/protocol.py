@@ -166,11 +166,11 @@ class Move:
         target = self.target
         found = [checks.schema_too_old(source), checks.schema_too_new(source), checks.schema_too_new(target)]
         with source.read() as tx:
-            found.append(checks.running_workers(source.url, tx))
+            found += [checks.not_owner(source.url, tx), checks.running_workers(source.url, tx)]
         found.append(checks.target_taken(target, self._origin))
         if target.version and target.record is None:
             with target.read() as tx:
-                found.append(checks.target_in_use(target.url, tx))
+                found += [checks.not_owner(target.url, tx), checks.target_in_use(target.url, tx)]
         return list(filter(None, found))
 
     def run(self, report: Report, *, wait_for_history: bool = False) -> None:
