@@ -77,3 +77,59 @@ groups:
         annotations:
           summary: "Circuit breaker {{ $labels.name }} is open."
           description: "Run relet breakers ls to see why."
+
+      - alert: ReletScheduleDisabled
+        expr: max by (schedule) (relet_schedule_disabled) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Repeated failures have disabled the routine or schedule {{ $labels.schedule }}."
+          description: "Run relet why {{ $labels.schedule }}."
+
+      - alert: ReletScheduleFails
+        expr: max by (schedule) (relet_schedule_failures) > 0 unless max by (schedule) (relet_schedule_disabled) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last run of {{ $labels.schedule }} failed permanently."
+          description: "Run relet status to see the error."
+
+      - alert: ReletScheduleOverdue
+        expr: max by (schedule) (relet_schedule_overdue_seconds) > 60
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.schedule }} was due {{ $value | humanizeDuration }} ago."
+          description: "Run relet why {{ $labels.schedule }}."
+
+      - alert: ReletLinesBlocked
+        expr: max(relet_lines_blocked) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Dead jobs block {{ $value }} order keys."
+          description: "Run relet lines ls --blocked, and then retry or skip those jobs."
+
+      - alert: ReletUndoFailed
+        expr: max(relet_undos_failed) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The undo of {{ $value }} flows has failed, so some of their steps are still in effect."
+          description: "Run relet status to find the undo job, and retry it."
+
+      - alert: ReletFlowsHeld
+        expr: max(relet_flows_held) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} dead flows are neither finished nor undone."
+          description: "Run relet status to find them, and then retry or undo them."
+
+      - alert: ReletCriticalProblem
+        expr: max by (kind, subject) (relet_problem{severity="critical", kind!~"no_worker|undo_failed|schedule_overdue"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Work has stopped: {{ $labels.kind }} {{ $labels.subject }}"
+          description: "Run relet status to see the next step."

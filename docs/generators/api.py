@@ -75,6 +75,7 @@ PUBLIC_OBJECTS = (
     PublicObject("app.costs", type(_APP.costs), "Costs and budgets", "costs"),
     PublicObject("app.budgets", type(_APP.budgets), ""),
     PublicObject("budget", type(_APP.budgets["a"]), ""),
+    PublicObject("app.alerts", type(_APP.alerts), "Alerts", "alerts"),
     PublicObject("app.webhooks", type(_APP.webhooks), "Webhooks", "webhooks"),
     PublicObject("webhook", type(_APP.webhooks["a"]), ""),
     PublicObject("app.figures", type(_APP.figures), "Figures"),

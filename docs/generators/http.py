@@ -24,6 +24,7 @@ COMMAND_NAMES = {
     "leases.list": "leases",
     "leases.recover": "recover",
     "schedules.put": "schedules upsert",
+    "alerts.put": "alerts add",
     "webhooks.put": "webhooks add",
     "webhooks.delivery": "webhooks deliveries ID",
     "costs.sum": "costs",

@@ -93,6 +93,8 @@ COMMAND_OUTPUTS = (
     ("relet limits ls, set, pause, resume, forget", '{"limits": [Limit]}'),
     ("relet limits show", '{"limit": Limit, "keys": [LimitKey]}'),
     ("relet breakers ls, open, close, reset", '{"breakers": [Breaker]}'),
+    ("relet alerts ls", '{"channels": [AlertChannel]}'),
+    ("relet alerts add, test, rm", "AlertChannel"),
     ("relet webhooks ls, enable, disable, rm", '{"webhooks": [Webhook]}'),
     ("relet webhooks show", "Webhook"),
     ("relet webhooks add, rotate", '{"webhook": Webhook, "secret": str | null}'),

@@ -84,3 +84,21 @@ def test_dying_workers_alert_does_not_fire_when_two_servers_report_the_same_deat
 def test_dying_workers_trigger_alert(tmp_path: Path) -> None:
     assert alerts(tmp_path, {GONE % "a": "500x5 504x20"}, "ReletWorkersDie", "12m")
     assert alerts(tmp_path, {GONE % "a": "500x5 400x2 404x20"}, "ReletWorkersDie", "12m"), "also after a fall"
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("name", "series", "values"),
+    [
+        ("ReletScheduleDisabled", 'relet_schedule_disabled{schedule="backup"}', "0x5 1x9"),
+        ("ReletScheduleFails", 'relet_schedule_failures{schedule="backup"}', "0x5 1x9"),
+        ("ReletScheduleOverdue", 'relet_schedule_overdue_seconds{schedule="backup"}', "1x5 60+60x9"),
+        ("ReletLinesBlocked", "relet_lines_blocked", "0x5 2x9"),
+        ("ReletUndoFailed", "relet_undos_failed", "0x5 1x9"),
+        ("ReletFlowsHeld", "relet_flows_held", "0x5 1x9"),
+        ("ReletCriticalProblem", 'relet_problem{kind="key_missing",severity="critical"}', "_x5 1x9"),
+    ],
+)
+def test_rule_fires_only_after_work_gets_stuck(tmp_path: Path, name: str, series: str, values: str) -> None:
+    assert not alerts(tmp_path, {series: values}, name, "4m")
+    assert alerts(tmp_path, {series: values}, name, "12m")

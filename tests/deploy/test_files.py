@@ -17,6 +17,7 @@ from relet.job.duration import to_us
 from relet.settings import Settings
 from relet.settings.table import TABLE
 from relet.supervise.config import programs
+from tests.docs.pages import ROOT, blocks_of
 from tests.docs.test_commands import flaw
 from tests.support.programs import require_program
 
@@ -198,3 +199,26 @@ def test_helm_chart_accepts_image_pull_secrets_environment_variables_and_annotat
 def test_docs_link_to_tested_patroni_configuration() -> None:
     page = DEPLOY.parent / "docs" / "how-to" / "high-availability.md"
     assert "](../../deploy/patroni/patroni.yml)" in page.read_text("utf-8")
+
+
+@pytest.mark.system
+def test_documented_ingress_and_service_monitor_lead_to_the_web_server(tmp_path: Path) -> None:
+    (values,) = [one for one in blocks_of(ROOT / "docs/how-to/deploy.md") if "serviceMonitor:" in one.text]
+    (tmp_path / "values.yaml").write_text(values.text, "utf-8")
+    made = {
+        one["kind"]: one for one in rendered("-f", tmp_path / "values.yaml") if one["metadata"]["name"] == "relet-web"
+    }
+    (port,) = made["Service"]["spec"]["ports"]
+    (route,) = made["Ingress"]["spec"]["rules"][0]["http"]["paths"]
+    assert (route["path"], route["backend"]["service"]) == (
+        "/relet",
+        {"name": "relet-web", "port": {"name": port["name"]}},
+    )
+    assert made["Ingress"]["spec"]["tls"] == [{"hosts": ["tools.example"], "secretName": "tools-tls"}]
+    monitor = made["ServiceMonitor"]["spec"]
+    assert monitor["selector"]["matchLabels"] == made["Service"]["metadata"]["labels"]
+    assert monitor["endpoints"][0]["port"] == port["name"]
+    assert monitor["endpoints"][0]["authorization"]["credentials"] == {"name": "relet-metrics", "key": "token"}
+    command = " ".join(made["Deployment"]["spec"]["template"]["spec"]["containers"][0]["args"])
+    assert "--auth on --root-path /relet --sso-proxy 10.8.0.0/28" in command
+    assert command.endswith("--sso-role *=viewer --sso-role ops=operator")

@@ -50,6 +50,7 @@ COMMANDS = {
     "relet cluster health": "cluster health",
     "relet uptime": "uptime",
     "relet scale-hint": "scale-hint",
+    "relet alerts ls": "alerts ls",
     "relet webhooks ls, enable, disable, rm": "webhooks ls",
     "relet webhooks deliveries, test, redeliver": "webhooks deliveries",
     "relet migrate": "migrate status",

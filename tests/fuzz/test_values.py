@@ -12,10 +12,9 @@ from relet.job.limits import format_rates, parse_rates
 from relet.job.moment import ends_at, span_or_at, time_text
 from relet.job.recurrence import Recurrence
 from relet.job.webhook import LONGEST_WAIT_US, SHORTEST_WAIT_US
+from relet.outbound.http_post import PostResult
 from relet.records.formatting import parse_due_time, parse_past_time
 from relet.settings import kinds
-from relet.work.webhooks.delivery import _retry_after_us
-from relet.work.webhooks.http_post import PostResult
 from tests.fuzz.mutations import fuzz
 
 NOW = 1_800_000_000 * SECOND
@@ -80,7 +79,7 @@ def test_retry_after_from_a_task_is_a_delay_or_a_time() -> None:
 
 def test_retry_after_from_a_webhook_receiver_is_ignored_or_within_bounds() -> None:
     def parse(header: str) -> int | None:
-        return _retry_after_us(PostResult(0, 429, retry_after=header), NOW)
+        return PostResult(0, 429, retry_after=header).retry_after_us(NOW)
 
     for wait_us in fuzz(parse, ("120", *HTTP_DATES)):
         assert wait_us is None or SHORTEST_WAIT_US <= wait_us <= LONGEST_WAIT_US

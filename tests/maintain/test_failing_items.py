@@ -9,6 +9,7 @@ import pytest
 import relet.maintain
 from relet.clock import MINUTE
 from relet.maintain.admin import MarkRelease
+from relet.maintain.alerts import SendAlerts
 from relet.maintain.metrics import PublishCounts
 from relet.maintain.missing_keys import ReportMissingKeys
 from relet.maintain.pending_check import PendingCheck
@@ -19,6 +20,7 @@ from tests.maintain.scenarios import SCENARIOS, Scenario
 WITHOUT_ITEMS = {
     PendingCheck: "It runs one statement that only reads.",
     ReportMissingKeys: "It only reads.",
+    SendAlerts: "It only reads. Its own thread sends, and records a failure with the channel.",
     PublishCounts: "It updates only the row of this worker's session.",
     AcquireSeat: "It updates only the one seat of this worker.",
     MarkRelease: "It writes only the one release of this worker.",

@@ -21,7 +21,9 @@ from tests.operations.cases import OperationCase
 from tests.operations.dead_and_schedule_cases import DEAD, ROUTINES, SCHEDULES, bury
 from tests.operations.job_cases import JOBS, enqueued
 from tests.operations.operator_cases import OPERATING
+from tests.support.receiver import Receiver
 
+CHAT = "https://chat.invalid/hook"
 INTERFACES = ("python", "command", "request")
 
 
@@ -175,6 +177,19 @@ CASES = (
         "budgets forget ai",
         ("DELETE", "/budgets/ai", {}),
         lambda app: app.budgets["ai"].set("20 USD/day", queue="ai") or "",
+    ),
+    OperationCase(
+        "alerts.put",
+        lambda app, _: app.alerts.add("slack", CHAT),
+        f"alerts add slack {CHAT} --no-test",
+        ("PUT", "/alerts/slack", {"kind": "slack", "secret": CHAT}),
+    ),
+    OperationCase(
+        "alerts.delete",
+        lambda app, name: app.alerts.delete(name),
+        "alerts rm ID",
+        ("DELETE", "/alerts/ID", {}),
+        lambda app: app.alerts.add("slack", CHAT).name,
     ),
     OperationCase(
         "webhooks.put",
@@ -339,11 +354,16 @@ ENQUEUE = OperationCase(
     "enqueue send to=ann --by-name --queue mail --priority high --tag a=b",
     ("POST", "/jobs", {"task": "send", "args": {"to": "ann"}, "queue": "mail", "priority": "high", "tags": {"a": "b"}}),
 )
+TEST_ALERT = OperationCase(
+    "alerts.test", lambda app, _: app.alerts.test("slack"), "alerts test slack", ("POST", "/alerts/slack/test", {})
+)
 ROTATE = OperationCase("keys.rotate", lambda app, _: app.keys.rotate(), "keys rotate", ("POST", "/keys/rotate", {}))
 
 
 def test_every_operation_that_changes_data_has_a_test_case_in_this_file() -> None:
-    assert {one.name for one in OPERATIONS if one.changes} == {act.name for act in (*CASES, ENQUEUE, ROTATE)}
+    assert {one.name for one in OPERATIONS if one.changes} == {
+        act.name for act in (*CASES, ENQUEUE, ROTATE, TEST_ALERT)
+    }
 
 
 def test_python_cli_and_http_enqueue_the_same_job_but_only_cli_and_http_write_an_audit_entry(shared_url: str) -> None:
@@ -452,3 +472,14 @@ def test_a_new_token_or_webhook_secret_is_returned_but_never_written_to_the_audi
     assert len(lines) == len(told)
     assert all(secret and len(secret) > 30 for secret in told)
     assert not [secret for secret in told if secret and secret in repr(lines)]
+
+
+@pytest.mark.slow
+def test_all_interfaces_send_test_alerts(shared_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RELET_WEBHOOK_ALLOW", "127.0.0.1")
+    with App(shared_url) as app, Receiver() as chat:
+        app.alerts.add("slack", chat.url)
+        for interface in INTERFACES:
+            use(interface, app, TEST_ALERT, "")
+        assert [(row.act, row.outcome) for row in audits(app)[:3]] == [("alerts.test", "done")] * 3
+    assert len(chat.received) == 3

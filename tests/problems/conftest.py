@@ -5,12 +5,13 @@ from contextlib import closing
 
 import pytest
 
+from tests.cli.conftest import cli
 from tests.problems.incidents import Shop
 from tests.store.beds import Bed
 from tests.store.conftest import bed, postgres_bed
 from tests.web.conftest import generous_time_limits
 
-__all__ = ["bed", "generous_time_limits", "postgres_bed"]
+__all__ = ["bed", "cli", "generous_time_limits", "postgres_bed"]
 
 
 @pytest.fixture(params=["file", pytest.param("postgres", marks=pytest.mark.slow)])

@@ -1,6 +1,7 @@
 """A small shop, and a way to cause and then repair each kind of problem in it."""
 
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from relet import App, Flow, Reject
@@ -10,8 +11,10 @@ from relet.job.envelope import NEED
 from relet.job.health import HealthTally, Rules
 from relet.job.job import NewJob, Options
 from relet.job.run_stats import COLUMNS
+from relet.maintain.alert_round import AlertRound
 from relet.operations.problems.kinds import Kind
 from relet.records.status import ProblemInfo
+from relet.runtime.events import silent
 from relet.settings import Settings
 from relet.store.port.limits import BreakerReport
 from relet.store.port.metrics import PendingStats
@@ -32,6 +35,7 @@ class Shop:
         self.ids = Ids(self.clock)
         given = {"url": bed.url, "webhook_allow": "127.0.0.0/8", **settings}
         self.app = App(settings=Settings.load(given, env={}), clock=self.clock)
+        self._senders = [self.store]
         self.broken = {"refund", "bug", "post"}
         self._declare_tasks()
         self.worker = ManualWorker(bed.open, self.ids.session(), self.app.tasks, self.clock, LEASE_US, ())
@@ -91,6 +95,15 @@ class Shop:
         self.broken.discard(fault)
         self.app.dead.retry_all(task=task)
         self.run(task)
+
+    def check_alerts(self, minutes: int, processes: int = 1) -> None:
+        """Let some minutes pass. After each, several senders with their own connections check for alerts at once."""
+        self._senders += [self.bed.open() for _ in range(processes - len(self._senders))]
+        for _ in range(minutes):
+            self.advance(MINUTE)
+            rounds = [AlertRound(store, self.app.settings, self.clock, silent) for store in self._senders]
+            with ThreadPoolExecutor(processes) as threads:
+                list(threads.map(AlertRound.run, rounds))
 
     def problems(self) -> list[ProblemInfo]:
         return self.app.status().problems
@@ -334,3 +347,27 @@ def webhook_is_disabled(shop: Shop) -> Repair:
     shop.app.webhooks.add("https://hooks.invalid/in", ["job.dead"], name="crm")
     shop.store.disable_webhook("crm", "relet", "answered 410")
     return shop.app.webhooks["crm"].delete
+
+
+@causes(Kind.ALERTS_FAILING)
+def no_process_sends_alerts(shop: Shop) -> Repair:
+    shop.app.alerts.add("slack", "https://hooks.invalid/in")
+    shop.advance(6 * MINUTE)
+    return lambda: shop.app.alerts.delete("slack")
+
+
+def stage_ten_problems(shop: Shop) -> list[Repair]:
+    """Cause ten unrelated problems, in another order than that of their severity."""
+    incidents = (
+        backlog_grows_old,
+        line_is_blocked,
+        gpu_is_missing,
+        breaker_opens,
+        undo_fails,
+        flow_has_a_bug,
+        key_is_missing,
+        backup_is_disabled,
+        queue_is_paused,
+        worker_is_killed,
+    )
+    return [incident(shop) for incident in incidents]

@@ -9,6 +9,7 @@ from relet.job.why.jobs import JobSituation
 from relet.operations.doctor.tasks import check_timeouts
 from relet.operations.problems.find import MAX_PER_KIND
 from relet.operations.problems.kinds import Kind
+from tests.docs.pages import ROOT
 from tests.problems import incidents
 from tests.problems.incidents import INCIDENTS, Incident, Shop
 
@@ -118,3 +119,8 @@ def test_status_does_not_name_a_paused_customer(shop: Shop):
 def test_doctor_asks_for_no_timeout_on_the_undo_task_of_a_flow(shop: Shop):
     (finding,) = check_timeouts(shop.app.tasks)
     assert finding.found == "4 tasks have no timeout: order, post, refund, work"
+
+
+def test_guide_lists_every_kind_of_problem():
+    guide = (ROOT / "docs/how-to/problems.md").read_text("utf-8")
+    assert [kind for kind in Kind if f"`{kind}`" not in guide] == []

@@ -197,6 +197,7 @@ class PostgresBed(Bed):
             "cause",
             "hold",
             "inbox",
+            "alert_channel",
             "bulk_action",
             "bulk_item",
         )  # These extra tables are not part of a snapshot.

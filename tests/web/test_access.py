@@ -29,7 +29,7 @@ Bearer = Callable[..., dict[str, str]]
 
 ADMIN_OPERATIONS = {
     *("tokens.list", "tokens.add", "tokens.revoke", "audit.list"),
-    *("webhooks.put", "webhooks.delete", "webhooks.rotate"),
+    *("webhooks.put", "webhooks.delete", "webhooks.rotate", "alerts.put", "alerts.delete"),
     *("keys.list", "keys.rotate"),
 }
 """The operations that require the admin role: tokens, the audit log, webhook destinations and encryption keys."""

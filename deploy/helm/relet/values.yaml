@@ -32,8 +32,33 @@ web:
   # The reverse proxy's addresses as seen from the pods, for example 10.0.0.0/8. The server trusts this proxy to report
   # each client's address and use of TLS. The server runs with --auth on, so users must sign in regardless of the proxy.
   forwardedAllowIps: 127.0.0.1
+  # The path below which the dashboard is served, for example /relet. The Ingress uses it too.
+  rootPath: ""
+  sso:
+    # The addresses that may name a user. Any pod in these networks can claim to be an admin, so keep them narrow.
+    proxies: []
+    roles: {} # {ops: operator, "*": viewer}
+    userHeader: X-Forwarded-User
+    groupsHeader: X-Forwarded-Groups
   podAnnotations: {} # {prometheus.io/scrape: "true", prometheus.io/port: "8700"}
   serviceAnnotations: {}
   resources:
     requests: {cpu: 50m, memory: 128Mi}
     limits: {memory: 512Mi}
+
+ingress:
+  enabled: false
+  host: ""
+  className: ""
+  # The name of the Secret with the host's TLS certificate.
+  tlsSecret: ""
+  annotations: {}
+
+# Makes the Prometheus Operator scrape /metrics.
+serviceMonitor:
+  enabled: false
+  # The name of your Secret whose key `token` holds a viewer's token.
+  tokenSecret: ""
+  interval: 30s
+  # The labels by which your Prometheus selects ServiceMonitors, for example: {release: prometheus}
+  labels: {}

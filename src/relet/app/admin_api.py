@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from relet.app.access import ApiTokens, EncryptionKeys
     from relet.app.admin import BulkActions, Customers, Views
+    from relet.app.alerts import Alerts
     from relet.app.batch import Batches
     from relet.app.breakers import Breakers
     from relet.app.budgets import Budgets
@@ -73,5 +74,6 @@ class AdminMixin:
     schedules: Schedules = _lazy_attribute("routines", "Schedules")
     tokens: ApiTokens = _lazy_attribute("access", "ApiTokens")
     views: Views = _lazy_attribute("admin", "Views")
+    alerts: Alerts = _lazy_attribute("alerts", "Alerts")
     webhooks: Webhooks = _lazy_attribute("webhooks", "Webhooks")
     workers: Workers = _lazy_attribute("workers", "Workers")

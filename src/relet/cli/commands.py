@@ -50,6 +50,7 @@ COMMANDS: tuple[CommandEntry, ...] = (
     CommandEntry("limits", "limits", "list, set and pause the rate and concurrency limits that tasks share"),
     CommandEntry("breakers", "breakers", "list circuit breakers, and open, close and reset them"),
     CommandEntry("webhooks", "webhooks", "add, test, rotate and disable webhooks, and redeliver their messages"),
+    CommandEntry("alerts", "alerts", "send problems to Slack, e-mail or PagerDuty"),
     CommandEntry("costs", "costs", "show what jobs have consumed, by task, model, tenant and day"),
     CommandEntry("budgets", "budgets", "list, set, lift and remove spending limits"),
     CommandEntry("workers", "workers", "list, drain and stop workers"),
@@ -70,7 +71,7 @@ COMMANDS: tuple[CommandEntry, ...] = (
 GROUPS: tuple[tuple[str, tuple[str, ...]], ...] = (
     ("get started", ("demo", "init", "import")),
     ("run", ("worker", "up", "web", "mcp", "enqueue", "run")),
-    ("monitor", ("status", "top", "why", "doctor", "health", "uptime", "scale-hint")),
+    ("monitor", ("status", "top", "why", "doctor", "alerts", "health", "uptime", "scale-hint")),
     ("jobs", ("jobs", "dead", "flows", "batches", "lines", "leases", "recover")),
     ("bulk actions and reports", ("bulk", "customers", "tasks", "views")),
     ("schedules, queues and limits", ("routines", "schedules", "queues", "workers", "limits", "breakers")),

@@ -45,8 +45,45 @@ def configure(parser: Parser) -> None:
         metavar="NAME",
         help="without sign-in: also accept this Host name; may be repeated",
     )
+    _add_proxy_flags(parser)
     add_store_flags(parser)
     add_message_flags(parser.add_argument_group("output"))
+
+
+def _add_proxy_flags(parser: Parser) -> None:
+    add = parser.add_argument_group("behind a proxy").add_argument
+    add(
+        "--root-path",
+        default="",
+        metavar="PATH",
+        help="the path below which the proxy serves this site, such as /relet",
+    )
+    add(
+        "--sso-proxy",
+        action="append",
+        default=[],
+        metavar="ADDRESS",
+        help="single sign-on: trust this address or network to name users; may be repeated",
+    )
+    add(
+        "--sso-role",
+        action="append",
+        default=[],
+        metavar="GROUP=ROLE",
+        help="make a group's members viewer, operator or admin; the group * is everyone; may be repeated",
+    )
+    add(
+        "--sso-user-header",
+        default="X-Forwarded-User",
+        metavar="NAME",
+        help="the header with the user's name (X-Forwarded-User)",
+    )
+    add(
+        "--sso-groups-header",
+        default="X-Forwarded-Groups",
+        metavar="NAME",
+        help="the header with the user's groups, separated by commas (X-Forwarded-Groups)",
+    )
 
 
 def _port(text: str) -> int:
@@ -71,10 +108,12 @@ def run(args: Namespace, out: Output) -> None:
     require_web_packages()
     from relet.cli.target import load_app_or_empty
     from relet.web.serve import serve, server_options
+    from relet.web.sign_on import parse_sign_on
     from relet.work.signals import enable_stack_dumps
 
     enable_stack_dumps()
-    options = server_options(args.host, args.port, args.auth, args.allow_host)
+    sign_on = parse_sign_on(args.sso_proxy, args.sso_role, args.sso_user_header, args.sso_groups_header)
+    options = server_options(args.host, args.port, args.auth, args.allow_host, args.root_path, sign_on)
     app = load_app_or_empty(args, out)
     if not options.sign_in:
         out.info(AUTH_OFF_BANNER if options.trusts_proxy else AUTH_AUTO_BANNER)

@@ -188,13 +188,14 @@ def checked_url(url: str) -> str:
 
     Only the text is checked here. The IP address that it resolves to is checked when connecting.
     """
-    flaw = _url_problem(url)
+    flaw = url_problem(url)
     if flaw:
         raise UsageError(f"The webhook address {shown(url)} cannot be used: {flaw}.")
     return url
 
 
-def _url_problem(url: str) -> str | None:
+def url_problem(url: str) -> str | None:
+    """Return why messages cannot be sent to this URL, or None if they can."""
     if not isinstance(url, str) or not url.isascii() or not url.isprintable() or " " in url:  # pyright: ignore[reportUnnecessaryIsInstance]  callers may not use a type checker
         return "it is not ASCII text, or contains spaces or control characters"
     if len(url) > URL_CHARS:

@@ -42,6 +42,20 @@ def parse_networks(texts: Iterable[str]) -> tuple[str, ...]:
     return tuple(sorted(networks))
 
 
+class Unreachable(Exception):
+    """The host name does not resolve to any address that webhooks may be sent to."""
+
+
+def allowed_addresses(host: str, addresses: list[str], allowed: Sequence[str]) -> list[str]:
+    """Return the addresses of a host that may be connected to. Raises Unreachable if there is none."""
+    if usable := [address for address in addresses if is_allowed_address(address, allowed)]:
+        return usable
+    where = host if addresses == [host] else f"{host}, which is {', '.join(addresses[:3])},"
+    raise Unreachable(
+        f"{where} is not a public address, so no message was sent. To allow it, add it to the setting webhook_allow."
+    )
+
+
 def is_allowed_address(text: str, allowed: Sequence[str] = ()) -> bool:
     """Return whether webhooks may be sent to this IP address."""
     try:

@@ -150,6 +150,8 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "budget.exceeded": (logging.ERROR, "budget {budget} is used up: {spent} of {amount}; it {does} until {until}"),
     "breaker.opened": (logging.ERROR, "circuit breaker {breaker} is open {lasts}: {reason}: {error}"),
     "breaker.closed": (logging.INFO, "circuit breaker {breaker} is closed again"),
+    "alerts.send_failed": (logging.ERROR, "an alert to channel {channel} failed: {error}"),
+    "alerts.check_failed": (logging.ERROR, "could not check for alerts to send, and will try again: {error}"),
     "webhook.disabled": (logging.ERROR, "webhook {webhook} is disabled: {reason}"),
     "health.lost": (logging.WARNING, "{who}: not healthy: {because}"),
     "health.back": (logging.INFO, "{who}: healthy again"),

@@ -171,22 +171,22 @@ class Invocation(msgspec.Struct):
 
     def enqueue(self, task: str, args: Mapping[str, Any], **options: Any) -> EnqueuedHandle:
         """Enqueue a job by task name."""
-        return self._without_connection(lambda: self.app.enqueue_by_name(task, args, **options))
+        return self.without_connection(lambda: self.app.enqueue_by_name(task, args, **options))
 
     def write_job(self, job: NewJob) -> EnqueuedHandle:
         """Enqueue a job that is already built."""
-        return self._without_connection(lambda: self.app.write_job(job))
+        return self.without_connection(lambda: self.app.write_job(job))
 
-    def _without_connection(self, enqueue: Callable[[], EnqueuedHandle]) -> EnqueuedHandle:
-        """Call `enqueue`, releasing the app's shared store connection during the call.
+    def without_connection(self, action: Callable[[], T]) -> T:
+        """Release the app's shared store connection during an action that enqueues or waits for the network.
 
-        The app defers enqueues while that connection is reserved. Without the release, this job would be delayed, and
+        The app defers enqueues while that connection is reserved. Without the release, a new job would be delayed, and
         so would any jobs that it enqueues when it runs inline.
         """
         if self.held is not None:
             self.held.close()
         try:
-            return enqueue()
+            return action()
         finally:
             self.yield_connection()
 

@@ -35,6 +35,7 @@ _MODULE_NAMES = (
     "lines",
     "breakers",
     "webhooks",
+    "alerts",
     "costs",
     "budgets",
     "batches",

@@ -306,7 +306,8 @@ TABLE: tuple[Setting, ...] = (
         "webhook_allow",
         kinds.NETWORKS,
         (),
-        "Private networks that webhooks may be sent to, such as `10.1.0.0/16`. Otherwise only public addresses are allowed.",
+        "Private networks that webhooks and alerts may be sent to, such as `10.1.0.0/16`. "
+        "Otherwise only public addresses are allowed.",
         example=("10.1.0.0/16",),
         default_description="none",
     ),

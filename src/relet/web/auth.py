@@ -101,20 +101,26 @@ class Auth:
         return visitor
 
     async def _authenticate(self, request: Request) -> Visitor | None:
-        if (text := bearer_token(request)) is not None:
+        text = bearer_token(request)
+        # A sign-on proxy may pass its own ID token as the bearer token, so only one of Relet's tokens takes precedence.
+        is_own_token = text is not None and text.startswith(tokens.PREFIX)
+        if not is_own_token and (visitor := await self._signed_in_user(request)) is not None:
+            return visitor
+        if text is not None:
             token = await self._find_credential(request, text, lambda store: store.find_token(tokens.hash_of(text)))
             return None if token is None else tokens.visitor_of(token, "token")
-        if (
-            self._identify is not None
-            and (identified := await self._identify_by_callback(request, self._identify)) is not None
-        ):
-            return identified
+        if self.is_open(request):
+            return Visitor("local", Role.ADMIN, "open", csrf=await self._csrf_token_for("local"))
+        return None
+
+    async def _signed_in_user(self, request: Request) -> Visitor | None:
+        """Return the user that the `identify` callback or the sign-in cookie names."""
+        if self._identify is not None and (visitor := await self._identify_by_callback(request, self._identify)):
+            return visitor
         if cookie := request.cookies.get(COOKIE):
             visit = await self._pool.run(lambda store: store.find_visit(tokens.hash_of(cookie)))
             if visit is not None:
                 return tokens.visitor_of(visit.token, "browser", visit.csrf)
-        if self.is_open(request):
-            return Visitor("local", Role.ADMIN, "open", csrf=await self._csrf_token_for("local"))
         return None
 
     async def authorize(self, request: Request, operation: AnyOperation) -> Visitor:

@@ -2,7 +2,7 @@
 
 Counters come from totals that workers accumulate in the store, so they survive restarts and are the same on every
 server. No label identifies a single job. Labels are names that code or users chose, for queues, tasks, workers,
-breakers and models.
+breakers, schedules and models.
 """
 
 from __future__ import annotations
@@ -25,7 +25,9 @@ from relet.job.health import Rules
 from relet.job.run_stats import BOUNDS_US, DurationHistogram, RunResult
 from relet.job.webhook import TASK
 from relet.operations.demand import DemandSnapshot
+from relet.operations.problems.snapshot import read_snapshot
 from relet.operations.registry import BY_NAME
+from relet.records.queues import QueueInfo
 from relet.runtime.clock import SECOND
 from relet.runtime.version import __version__
 from relet.store.metrics.costs import ALL_TIME
@@ -34,6 +36,7 @@ from relet.store.port.metrics import RunStatsTotal
 from relet.store.port.rows import BreakerRow, QueueRow, SessionRow
 from relet.store.port.store import Store
 from relet.web.auth import Auth
+from relet.web.problem_metrics import problem_metrics
 from relet.web.request_pool import RequestPool
 from relet.web.rising import Rising
 
@@ -55,16 +58,18 @@ BREAKER_STATES = (BreakerState.CLOSED, BreakerState.HALF_OPEN, BreakerState.OPEN
 """Circuit breaker states in the order of their gauge values: 0, 1 and 2."""
 
 
-def exposition(store: Store, rules: Rules, accept: str = "", rising: Rising | None = None) -> tuple[bytes, str]:
+def exposition(
+    store: Store, rules: Rules, accept: str = "", rising: Rising | None = None, url: str = ""
+) -> tuple[bytes, str]:
     """Return the metrics as (body, content type), in the format that the Accept header `accept` requests.
 
     `rising` remembers earlier counter values. Pass the same object on every call to keep counters from decreasing, for
-    example after a database failover.
+    example after a database failover. With the store's `url`, its nodes are checked too.
     """
     encode, content_type = choose_encoder(accept)
     rising = Rising() if rising is None else rising
     with rising.lock:
-        families = list(rising.adjust(limit_samples(metrics(store, rules))))
+        families = list(rising.adjust(limit_samples(metrics(store, rules, url))))
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_Snapshot(families))
     return encode(registry), content_type
@@ -102,7 +107,7 @@ class _Snapshot(Collector):
         return self._families
 
 
-def metrics(store: Store, rules: Rules) -> Iterator[Metric]:
+def metrics(store: Store, rules: Rules, url: str = "") -> Iterator[Metric]:
     """Yield all metrics, using a few bounded queries."""
     insights = store.insights
     now = store.now()
@@ -117,6 +122,8 @@ def metrics(store: Store, rules: Rules) -> Iterator[Metric]:
     yield from _health_metrics(store, rules)
     yield from _webhook_metrics(sums)
     yield from _model_metrics(store)
+    queues = [QueueInfo.of(row) for row in outlook.queues]
+    yield from problem_metrics(read_snapshot(store, url, queues=queues, schedules=MAX_SAMPLES))
     info = GaugeMetricFamily("relet_build_info", "The Relet version of this server.", labels=["version"])
     info.add_metric([__version__], 1)
     yield info
@@ -252,7 +259,9 @@ def routes(pool: RequestPool, auth: Auth) -> list[Route]:
         accept = request.headers.get("accept", "")
         rules = pool.app.settings.health_rules
         cache_key = "metrics", choose_encoder(accept)[1]
-        text, content_type = await pool.run_shared(cache_key, lambda store: exposition(store, rules, accept, rising))
+        text, content_type = await pool.run_shared(
+            cache_key, lambda store: exposition(store, rules, accept, rising, pool.app.settings.url)
+        )
         return Response(text, headers={"content-type": content_type})
 
     return [Route("/metrics", scrape)]

@@ -6,7 +6,8 @@ import asyncio
 import os
 import signal
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from math import ceil
 from threading import Event
@@ -17,11 +18,16 @@ from uvicorn.protocols.http.h11_impl import H11Protocol, RequestResponseCycle
 
 from relet.app import App
 from relet.errors import Refused, StoreError
+from relet.maintain.alerts import SendAlerts
+from relet.maintain.runner import MaintenanceRunner
 from relet.operations import tokens
 from relet.operations.visitor import Role
-from relet.runtime.clock import SECOND
+from relet.runtime.clock import SECOND, jitter
 from relet.runtime.events import Emitter
+from relet.store.connections.connectivity import Connectivity
 from relet.web.forwarding import is_loopback
+from relet.web.proxy import ProxyMiddleware, parse_root_path
+from relet.web.sign_on import ProxySignOn
 from relet.web.site import make_site
 from relet.work.supervised.client import SupervisorClient, inherited_supervisor_socket
 from relet.work.supervised.protocol import Died, Drain, Order, Phase, Report
@@ -56,9 +62,19 @@ class ServerOptions:
     """Whether to skip sign-in for requests from a reverse proxy, which then has to authenticate users
     (`--auth off`).
     """
+    root_path: str = ""
+    """The path below which a proxy serves the site, such as "/relet"."""
+    sign_on: ProxySignOn | None = None
 
 
-def server_options(host: str, port: int, auth: str, allowed: Sequence[str] = ()) -> ServerOptions:
+def server_options(
+    host: str,
+    port: int,
+    auth: str,
+    allowed: Sequence[str] = (),
+    root_path: str = "",
+    sign_on: ProxySignOn | None = None,
+) -> ServerOptions:
     """Validate the options of `relet web` and return the server's configuration.
 
     `auth` is "on", "off" (allowed only on loopback) or "auto", which requires sign-in except for direct requests to a
@@ -70,7 +86,10 @@ def server_options(host: str, port: int, auth: str, allowed: Sequence[str] = ())
             f"{host} can be reached from other hosts, so without sign-in anyone there could run and delete your jobs. "
             "Nothing was started. Remove --auth off, or listen on 127.0.0.1 behind a proxy that authenticates users."
         )
-    return ServerOptions(host, port, auth == "on" or public, allowed, trusts_proxy=auth == "off")
+    if auth == "off" and sign_on:
+        raise Refused("--auth off would make everyone an admin despite single sign-on. Nothing was started. Remove it.")
+    sign_in = auth == "on" or public or sign_on is not None
+    return ServerOptions(host, port, sign_in, allowed, auth == "off", parse_root_path(root_path), sign_on)
 
 
 def serve(
@@ -82,16 +101,24 @@ def serve(
     redacted or truncated. Raises StoreUnavailable if the port is in use.
     """
     hosts = () if options.sign_in else (*LOOPBACK, *options.allowed)
-    site = make_site(app, open_to_all=options.trusts_proxy, open_to_local=not options.sign_in, hosts=hosts, emit=emit)
+    site = make_site(
+        app,
+        open_to_all=options.trusts_proxy,
+        open_to_local=not options.sign_in,
+        identify=options.sign_on.identify if options.sign_on else None,
+        hosts=hosts,
+        emit=emit,
+    )
     listening = inherited_listener(os.environ) or listen(options.host, options.port)
     port = listening.getsockname()[1]
     url_host = f"[{options.host}]" if ":" in options.host else options.host
-    root = f"http://{'localhost' if options.host in ('0.0.0.0', '::') else url_host}:{port}"
+    root = f"http://{'localhost' if options.host in ('0.0.0.0', '::') else url_host}:{port}{options.root_path}"
     log(f"serving {root}/admin/workers")
-    if options.sign_in:
+    if options.sign_in and not options.sign_on:
         _offer_link(app, root, log, print_link)
     config = uvicorn.Config(
-        site.asgi,
+        ProxyMiddleware(site.asgi, site.routes, options.root_path),
+        proxy_headers=False,  # `ProxyMiddleware` applies them, after it has recorded the real peer.
         log_config=None,
         log_level="error",  # Invalid HTTP requests are rejected, and should not fill the log with warnings.
         access_log=False,
@@ -105,9 +132,23 @@ def serve(
     if supervisor_socket is not None:
         server.supervisor = SupervisorClient(supervisor_socket, server)
         server.supervisor.start()
-    server.run([listening])
+    with _sending_alerts(app, emit):
+        server.run([listening])
     if server.supervisor is not None:
         server.supervisor.close()
+
+
+@contextmanager
+def _sending_alerts(app: App, emit: Emitter) -> Generator[None]:
+    """Send alerts in the background, as workers do, so that "no worker is running" reaches a person too."""
+    clock = app.clock
+    task = SendAlerts(app.open_store, app.settings, clock, emit, polls=True)
+    runner = MaintenanceRunner([task], app.open_store, clock, jitter(), Connectivity(clock, emit), emit)
+    runner.start()
+    try:
+        yield
+    finally:
+        runner.finish(SECOND)
 
 
 def _offer_link(app: App, root: str, log: Callable[[str], None], print_link: Callable[[str], None]) -> None:

@@ -51,6 +51,7 @@ class Site:
     pool: RequestPool
     auth: Auth
     probes: Probes
+    routes: list[BaseRoute]
 
 
 def make_site(
@@ -94,7 +95,7 @@ def make_site(
         request_context=trace_request,
         emit=emit,
     )
-    return Site(guarded, pool, auth, probes)
+    return Site(guarded, pool, auth, probes, inner.routes)
 
 
 def _routes(pool: RequestPool, auth: Auth, probes: Probes, emit: Emitter) -> list[BaseRoute]:

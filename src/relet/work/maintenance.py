@@ -9,6 +9,7 @@ import msgspec
 from relet.app.inbox import InboxJobs
 from relet.job.health import Rules
 from relet.maintain.admin import AdvanceBulk, MarkRelease, PruneAdminRecords, TrackCauses, WakeHeldJobs
+from relet.maintain.alerts import SendAlerts
 from relet.maintain.downtime import DowntimeTracker
 from relet.maintain.due_times import CorrectRetries, CorrectSchedules
 from relet.maintain.flows import DeliverToFlows, SweepFlows
@@ -39,6 +40,7 @@ from relet.runtime.clock import FAR_PAST, Clock, Ids, slept
 from relet.runtime.events import Emitter
 from relet.settings import Settings
 from relet.store.connections.connectivity import Connectivity
+from relet.store.port.store import Store
 from relet.store.port.values import SessionStats
 from relet.work.heartbeat_thread import HeartbeatThread
 from relet.work.registry import Registry
@@ -74,6 +76,7 @@ class WorkerParts(msgspec.Struct, frozen=True):
     downtime: DowntimeTracker
     declared_tasks: Registry
     """All tasks of the app, including the tasks of remote workers."""
+    open_store: Callable[[], Store]
     fired_once: set[str] | None = None
     """In a burst, the schedules that have fired and must not fire again."""
 
@@ -107,6 +110,8 @@ def maintenance_tasks(parts: WorkerParts) -> list[MaintenanceTask]:
         ReportMissingKeys(tuple(settings.queues), emit),
         PublishCounts(lambda: parts.heartbeat_thread.session_id, parts.beat),
     ]
+    if parts.fired_once is None:  # A burst might exit in the middle of a message.
+        tasks.append(SendAlerts(parts.open_store, settings, parts.clock, emit))
     if settings.release:
         tasks.append(MarkRelease(settings.release))
     if settings.seat:

@@ -213,28 +213,32 @@ class Worker(WorkerContextManager):
         if settings.hold_lease_us:
             self._heartbeat_thread.use_lease_process(LeaseProcess(lease_process_config(settings)))
         self._watchdog = Watchdog(runner, heartbeat, self._loop, self._threads, clock, emit)
-        parts = WorkerParts(
-            settings,
+        parts = self._parts_for_maintenance()
+        self._watchdog.beat = parts.downtime.beat
+        self._maintenance = MaintenanceRunner(
+            self._make_maintenance_tasks(parts), app.open_store, clock, rng, self._connectivity, emit
+        )
+        self._wire_callbacks()
+
+    def _parts_for_maintenance(self) -> WorkerParts:
+        return WorkerParts(
+            self.settings,
             self._heartbeat_thread,
             self._locks,
-            runner,
-            clock,
-            emit,
+            self._runner,
+            self._clock,
+            self._emit,
             notify_work=self._notify_work,
             causes=self._exit_causes,
             is_leaving=lambda: self._drain_deadline is not None,
             on_seat_change=self._on_seat_change,
             start_webhook_sender=self._webhook_sender.start,
             beat=self._beat,
-            downtime=downtime_tracker(settings.worker, self._connectivity, clock),
-            declared_tasks=app.tasks,
+            downtime=downtime_tracker(self.settings.worker, self._connectivity, self._clock),
+            declared_tasks=self._app.tasks,
+            open_store=self._app.open_store,
             fired_once=None if self._burst is None else self._burst.fired,
         )
-        self._watchdog.beat = parts.downtime.beat
-        self._maintenance = MaintenanceRunner(
-            self._make_maintenance_tasks(parts), app.open_store, clock, rng, self._connectivity, emit
-        )
-        self._wire_callbacks()
 
     def _wire_callbacks(self) -> None:
         """Wire up the callbacks between the worker's threads."""

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from relet.clock import SECOND, SystemClock
-from relet.work.webhooks import http_post
-from relet.work.webhooks.http_post import MAX_RESPONSE_BYTES, PostResult, WebhookPoster
+from relet.outbound import http_post
+from relet.outbound.http_post import MAX_RESPONSE_BYTES, PostResult, WebhookPoster
 from tests.support.receiver import Receiver, Reply, dripping, silent, status
 
 LOOPBACK = ("127.0.0.0/8", "::1/128")

@@ -20,7 +20,23 @@ spec:
       {{- include "relet.pod" . | nindent 6 }}
       containers:
         - name: web
-          args: [web, --host, 0.0.0.0, --auth, "on"]
+          {{- $args := list "web" "--host" "0.0.0.0" "--auth" "on" }}
+          {{- with .Values.web.rootPath }}
+          {{- $args = concat $args (list "--root-path" .) }}
+          {{- end }}
+          {{- with .Values.web.sso }}
+          {{- if ne (empty .proxies) (empty .roles) }}
+          {{- fail "Single sign-on needs both web.sso.proxies and web.sso.roles." }}
+          {{- end }}
+          {{- if .proxies }}
+          {{- $args = concat $args (list "--sso-proxy" (join "," .proxies)) }}
+          {{- $args = concat $args (list "--sso-user-header" .userHeader "--sso-groups-header" .groupsHeader) }}
+          {{- end }}
+          {{- range $group, $role := .roles }}
+          {{- $args = concat $args (list "--sso-role" (printf "%s=%s" $group $role)) }}
+          {{- end }}
+          {{- end }}
+          args: {{ toJson $args }}
           {{- include "relet.container" . | nindent 10 }}
           resources: {{- toYaml .Values.web.resources | nindent 12 }}
           ports:

@@ -8,6 +8,9 @@ from relet.job.webhook import QUEUE
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
 from relet.records.formatting import plural, to_epoch_us
+from relet.runtime.clock import MINUTE
+
+UNCHECKED_CHANNEL_US = 5 * MINUTE
 
 
 def webhook_problems(snapshot: Snapshot) -> Problems:
@@ -30,3 +33,19 @@ def webhook_problems(snapshot: Snapshot) -> Problems:
         advice = "pip install 'relet[web]' where a worker runs; webhook_slots must not be 0"
         since_at = to_epoch_us(queue.oldest_ready_at)
         yield Problem(Kind.WEBHOOKS_UNSENT, "", "critical", what, advice, since_at, "/webhooks", (Kind.NO_WORKER,))
+
+
+def failing_alerts(snapshot: Snapshot) -> Problems:
+    """Report alert channels that refuse messages, and channels that no process serves."""
+    for channel in snapshot.store.alert_channels():
+        name = channel.name
+        if channel.error:
+            what = f"alerts to channel {name} are failing: {channel.error}"
+            advice = f"relet alerts test {quote(name)}"
+            yield Problem(Kind.ALERTS_FAILING, name, "warning", what, advice, channel.failing_since, "/health")
+        elif snapshot.now - channel.next_at > UNCHECKED_CHANNEL_US:
+            what = f"no process sends alerts to channel {name}"
+            advice = "upgrade a worker and give it relet[web] and the encryption keys, or run: relet web"
+            yield Problem(
+                Kind.ALERTS_FAILING, name, "warning", what, advice, channel.next_at, "/health", (Kind.NO_WORKER,)
+            )

@@ -36,6 +36,7 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
     schedules.schedule_problems,
     inbox.stalled_inbox,
     deliveries.webhook_problems,
+    deliveries.failing_alerts,
     store.node_problems,
     store.jobs_left_behind,
 )

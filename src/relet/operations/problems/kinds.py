@@ -47,6 +47,7 @@ class Kind(StrEnum):
     WEBHOOK_FAILING = auto()
     OLD_STORE = auto()
     MOVE_UNFINISHED = auto()
+    ALERTS_FAILING = auto()
     DEAD_LETTERS = auto()
     CUSTOMER_HELD = auto()
     FLOW_WAITING = auto()
@@ -54,6 +55,12 @@ class Kind(StrEnum):
     def key(self, subject: str = "") -> str:
         """Return the key of the problem of this kind about `subject`."""
         return f"{self}:{subject}" if subject else self.value
+
+
+SEEN_ONLY_WITH_WORKERS = frozenset(
+    (Kind.KEY_MISSING, Kind.NO_CAPABLE_WORKER, Kind.SCHEDULE_UNRUNNABLE, Kind.BACKLOG, Kind.SEAT_AT_RISK)
+)
+"""The kinds that cannot be detected while no worker is running. Their absence then does not mean that they have ended."""
 
 
 class Problem(msgspec.Struct, frozen=True):

@@ -15,11 +15,14 @@ from relet.job.settlement import Settle
 from relet.store.db.keyring import keyring_of
 from relet.store.db.secret_columns import READ_MEMBERS, TABLES, SecretColumn
 
-_ALWAYS_DECRYPTED = frozenset(("claim_lane", "claim_wide", "session_claim", "once_row", "bulk_rows", "bulk_lease"))
+_ALWAYS_DECRYPTED = frozenset(
+    ("claim_lane", "claim_wide", "session_claim", "once_row", "bulk_rows", "bulk_lease", "alert_destination")
+)
 """The SQL statements whose rows are decrypted even for a user who may not see encrypted values (`Cipher.concealing`).
 
 A worker that claims a job needs its arguments. A repeated HTTP request must get its original response. All users may
 see which operation a bulk action performs, and the rest of that action's request is hidden later, for display.
+An alert channel's credentials are read only to send to it.
 """
 
 

@@ -127,6 +127,7 @@ TABLES = (
     Table("breaker", "name", SecretColumn("error", "breaker_write")),
     Table("delivery", "id", SecretColumn("body", "delivery_body"), _DETAILS),
     Table("delivery_attempt", "delivery_id n", SecretColumn("answer", "delivery_tried")),
+    Table("alert_channel", "name", SecretColumn("destination", "alert_channel_put")),
     Table("once", "scope key", SecretColumn("answer", "once_end")),
     Table(
         "audit",

@@ -13,7 +13,7 @@ WHOLE = (
     *("spend", "budget", "budget_use"),
     *("figure", "event_count", "ran", "uncounted", "depth", "done_last"),
     *("health", "health_change", "watched", "outage", "muted", "cause", "saved_view", "deployment"),
-    *("token", "visit", "once", "common_secret", "origin", "outbox", "webhook"),
+    *("token", "visit", "once", "common_secret", "origin", "alert_channel", "outbox", "webhook"),
 )
 """The tables that are copied completely before the switch, in this order.
 

@@ -52,6 +52,8 @@ class PendingWork(Enum):
     """A budget is used up or nearly so, and the alert has not been emitted yet."""
     WEBHOOKS = auto()
     """An event has not been turned into webhook deliveries yet, or a delivery is ready to be sent."""
+    ALERTS = auto()
+    """An alert channel is due for a check of the problems."""
     INBOX = auto()
     """The inbox has a row of one of this worker's tasks that does not wait for a closed queue."""
     SESSION_CHANGED = auto()

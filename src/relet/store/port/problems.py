@@ -55,3 +55,7 @@ class ProblemInsights(Protocol):
         Up to `schedules` schedules are returned: first the failing ones, and then the ones that are due soonest.
         """
         ...
+
+    def failing_queues(self) -> set[str]:
+        """Return the names of the queues with too many failed runs."""
+        ...

@@ -24,6 +24,7 @@ from relet.job.settlement import Settle, SettleAnswer
 from relet.job.state import State
 from relet.store.port.access import AccessPort
 from relet.store.port.admin import AdminPort
+from relet.store.port.alerts import AlertPort
 from relet.store.port.encryption import EncryptionPort
 from relet.store.port.flows import FlowPort
 from relet.store.port.inbox import InboxPort
@@ -162,6 +163,7 @@ class Store(
     LeadershipPort,
     WebhookPort,
     InboxPort,
+    AlertPort,
     AccessPort,
     AdminPort,
     MetricsPort,

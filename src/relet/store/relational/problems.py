@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from relet.store.db.contention import StoreMethods
 from relet.store.db.db_connection import Row
-from relet.store.metrics.health import read_all_health
+from relet.store.metrics.health import QUEUE, read_all_health
 from relet.store.port.metrics import ALL
 from relet.store.port.problems import MAX_STUCK_JOBS, ProblemFacts, StuckJobs, StuckReason
 from relet.store.schedules.reading import read_schedule_rows
@@ -24,6 +24,13 @@ class ProblemReading(StoreMethods):
             failing = {name: row for name, row in read_all_health(tx).items() if row.standing.failing and name != ALL}
             names = [name for (name,) in tx.all("problem_schedules", limit=schedules)]
             return ProblemFacts(worker_seen_at, oldest_dead_at, stuck, failing, read_schedule_rows(tx, names))
+
+    def failing_queues(self) -> set[str]:
+        with self._db.single_read() as tx:
+            rows = read_all_health(tx)
+        return {
+            name.removeprefix(QUEUE) for name, row in rows.items() if name.startswith(QUEUE) and row.standing.failing
+        }
 
 
 def _by_name(rows: Iterable[Row]) -> list[StuckJobs]:

@@ -39,6 +39,7 @@ from relet.store.port.store import EffectsTransaction, Notifier, StoreTransactio
 from relet.store.port.values import ClaimRequest, Enqueued, JobUpdates, Lane, LimitedQueue, TurnResult, WhileWaiting
 from relet.store.relational.access import AccessMethods
 from relet.store.relational.admin import AdminMethods
+from relet.store.relational.alerts import AlertMethods
 from relet.store.relational.encryption import EncryptionMethods
 from relet.store.relational.flows import FlowMethods
 from relet.store.relational.insights import RelationalInsights
@@ -68,6 +69,7 @@ class RelationalStore(
     BudgetMethods,
     WebhookMethods,
     InboxMethods,
+    AlertMethods,
     RunStatsMethods,
     HealthMethods,
     OutageMethods,

@@ -53,6 +53,7 @@ def queue_table(request: PageRequest, queues: Sequence[QueueInfo], workers: Sequ
         "queues": queues,
         "slots": {queue.name: slots_for(workers, queue.name) for queue in queues},
         "hours": hours,
+        "failing": request.call.store.insights.failing_queues(),
         "tripped": {queue.name for queue in queues if queue_breaker(queue.name) in tripped},
     }
 

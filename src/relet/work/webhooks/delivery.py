@@ -10,20 +10,18 @@ from urllib.parse import urlsplit
 import msgspec
 
 from relet.app import App
-from relet.errors import ReletError, UsageError
+from relet.errors import ReletError
 from relet.job.breaker import Breaker
 from relet.job.envelope import key_of
 from relet.job.limits import QueueRule
-from relet.job.moment import ends_at, time_text
+from relet.job.moment import time_text
 from relet.job.outcome import Cancel, RetryLater, Snooze
 from relet.job.redact import redact_json
 from relet.job.webhook import (
     LIMIT,
-    LONGEST_WAIT_US,
     MAX_CONCURRENT_DELIVERIES,
     QUEUE,
     RETRY,
-    SHORTEST_WAIT_US,
     TASK,
     Format,
     Secret,
@@ -33,6 +31,7 @@ from relet.job.webhook import (
     headers,
     live_secrets,
 )
+from relet.outbound.http_post import PostResult, WebhookPoster
 from relet.records.jobs import JobInfo
 from relet.records.output import to_output
 from relet.runtime.clock import Clock
@@ -40,7 +39,6 @@ from relet.runtime.events import Emitter
 from relet.settings import Settings
 from relet.store.port.store import Store
 from relet.store.port.webhooks import DeliveryResult, DeliveryRow, WebhookHealth
-from relet.work.webhooks.http_post import PostResult, WebhookPoster
 
 T = TypeVar("T")
 BREAKER = Breaker(failures=5, cool="1m")
@@ -173,18 +171,8 @@ def _failure(answer: PostResult, now: int) -> Exception:
     """Return the exception that determines whether and when a failed delivery is retried."""
     if answer.status == GONE:
         return Cancel(answer.error)
-    wait_us = _retry_after_us(answer, now) if answer.status in (429, 503) else None
+    wait_us = answer.retry_after_us(now) if answer.status in (429, 503) else None
     return DeliveryFailed(answer.error) if wait_us is None else RetryLater(wait_us / 1e6, answer.error)
-
-
-def _retry_after_us(answer: PostResult, now: int) -> int | None:
-    """Return the receiver's Retry-After delay, clamped to the allowed range, or None if it is missing or invalid."""
-    text = answer.retry_after.strip()
-    try:
-        wait_us = int(text[:12]) * 1_000_000 if text.isdecimal() else ends_at(text, now, name="Retry-After") - now
-    except UsageError:
-        return None
-    return max(SHORTEST_WAIT_US, min(LONGEST_WAIT_US, wait_us))
 
 
 def _snooze_if_encrypted(*values: str | None) -> None:

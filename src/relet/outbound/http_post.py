@@ -15,8 +15,11 @@ from typing import Any, NamedTuple, cast
 
 import httpcore2
 
+from relet.errors import UsageError
+from relet.job.moment import ends_at
 from relet.job.textsafe import describe
-from relet.job.webhook_address import is_allowed_address
+from relet.job.webhook import LONGEST_WAIT_US, SHORTEST_WAIT_US
+from relet.job.webhook_address import Unreachable, allowed_addresses
 from relet.runtime.clock import SECOND, Clock
 from relet.runtime.version import __version__
 
@@ -37,9 +40,14 @@ class PostResult(NamedTuple):
     error: str = ""
     """The reason for the failure, or empty if the message was delivered."""
 
-
-class Unreachable(Exception):
-    """The host name does not resolve to any address that webhooks may be sent to."""
+    def retry_after_us(self, now: int) -> int | None:
+        """Return the receiver's Retry-After delay, clamped to the allowed range, or None if it is missing or invalid."""
+        text = self.retry_after.strip()
+        try:
+            wait_us = int(text[:12]) * 1_000_000 if text.isdecimal() else ends_at(text, now, name="Retry-After") - now
+        except UsageError:
+            return None
+        return max(SHORTEST_WAIT_US, min(LONGEST_WAIT_US, wait_us))
 
 
 class AllowedAddressBackend(httpcore2.AsyncNetworkBackend):
@@ -59,14 +67,7 @@ class AllowedAddressBackend(httpcore2.AsyncNetworkBackend):
         socket_options: Iterable[Any] | None = None,
     ) -> httpcore2.AsyncNetworkStream:
         """Connect to the first allowed address of the host that accepts the connection."""
-        addresses = await self._addresses(host, port)
-        allowed = [address for address in addresses if is_allowed_address(address, self._allowed)]
-        if not allowed:
-            where = host if addresses == [host] else f"{host}, which is {', '.join(addresses[:3])},"
-            raise Unreachable(
-                f"{where} is not a public address, so no message was sent. "
-                "To allow it, add it to the setting webhook_allow."
-            )
+        allowed = allowed_addresses(host, await self._addresses(host, port), self._allowed)
         for address in allowed[:-1]:
             with suppress(httpcore2.ConnectError, httpcore2.ConnectTimeout):
                 return await self._connect(address, port, timeout, local_address, socket_options)

@@ -1,0 +1,99 @@
+"""Decide which alerts and recoveries a channel gets, from the problems that exist now. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from relet.job.severity import RANKS, Severity
+from relet.runtime.clock import HOUR, MINUTE, SECOND
+
+ALERT_AFTER_US = 30 * SECOND
+"""How long a problem must last before it is announced, so that restarting a worker alerts no one."""
+RECOVER_AFTER_US = MINUTE
+RECOVER_FLAPPING_AFTER_US = 30 * MINUTE
+"""How long a problem must stay away before its recovery is sent, if it has come back within an hour before."""
+MAX_ALERTS_PER_HOUR = 20
+"""The limit for each severity, so that a flood of warnings cannot hold back a critical alert."""
+MAX_UNSENT = 200
+FLOOD_KEY = "too_many_alerts"
+
+
+class Alert(msgspec.Struct, frozen=True):
+    """The news that a problem has begun or ended. Its fields are those of `ProblemInfo`."""
+
+    key: str
+    severity: Severity
+    what: str
+    next: str
+    page: str
+    since_at: int
+    effects: tuple[str, ...] = ()
+    noticed_at: int = 0
+    """The time of the check that raised the alert, which distinguishes two alerts about the same problem."""
+    ended_at: int | None = None
+    """The time at which the problem was first seen to be gone. A message with this time is a recovery."""
+
+
+class AlertState(msgspec.Struct):
+    """What one channel has been told, and what it still has to be told. It is stored as JSON with the channel."""
+
+    first_seen: dict[str, int] = {}
+    """The time at which each problem that has not been announced yet was first seen, by key."""
+    announced: dict[str, Alert] = {}
+    recovered: dict[str, int] = {}
+    """The time of each recent recovery, by key. A problem that is also in `announced` is flapping."""
+    recent: list[tuple[int, Severity]] = []
+    """The time and severity of each alert of the last hour."""
+    unsent: list[Alert] = []
+    """The alerts and recoveries that the channel has not accepted yet, in order."""
+
+    def observe(self, problems: Sequence[Alert], ongoing: Collection[str], threshold: Severity, now: int) -> None:
+        """Compare the current problems with the announced ones, and add the differences to `unsent`.
+
+        `problems` are sorted by urgency. `ongoing` has the keys of further problems, which get neither an alert nor a
+        recovery. Only problems that are at least as serious as `threshold` are announced.
+        """
+        if len(self.unsent) >= MAX_UNSENT:
+            return
+        self.recent = [(at, severity) for at, severity in self.recent if 0 <= now - at < HOUR]
+        self.recovered = {key: at for key, at in self.recovered.items() if now - at < HOUR or key in self.announced}
+        present = {*ongoing, *(problem.key for problem in problems)}
+        wanted = [problem for problem in problems if RANKS[problem.severity] <= RANKS[threshold]]
+        if held_back := self._announce_new(wanted, now):
+            present.add(FLOOD_KEY)
+            if FLOOD_KEY not in self.announced:
+                what = f"more than {MAX_ALERTS_PER_HOUR} problems began within an hour, so further alerts are delayed"
+                self._announce(Alert(FLOOD_KEY, held_back[0].severity, what, "relet status", "", now))
+        self._recover_absent(present, now)
+
+    def _announce_new(self, problems: Sequence[Alert], now: int) -> list[Alert]:
+        """Announce the problems that have lasted long enough, and return the ones that exceed the hourly limit."""
+        new = [problem for problem in problems if problem.key not in self.announced]
+        self.first_seen = {problem.key: min(now, self.first_seen.get(problem.key, now)) for problem in new}
+        held_back: list[Alert] = []
+        for problem in new:
+            if now - self.first_seen[problem.key] < ALERT_AFTER_US:
+                continue
+            if sum(severity == problem.severity for _, severity in self.recent) >= MAX_ALERTS_PER_HOUR:
+                held_back.append(problem)
+            else:
+                self.recent.append((now, problem.severity))
+                self._announce(problem)
+        return held_back
+
+    def _announce(self, alert: Alert) -> None:
+        self.announced[alert.key] = alert
+        self.unsent.append(alert)
+
+    def _recover_absent(self, present: Collection[str], now: int) -> None:
+        for key, alert in list(self.announced.items()):
+            if key in present:
+                self.announced[key] = replace(alert, ended_at=None)
+            elif alert.ended_at is None or alert.ended_at > now:  # The clock may have been set back.
+                self.announced[key] = replace(alert, ended_at=now)
+            elif now - alert.ended_at >= (RECOVER_FLAPPING_AFTER_US if key in self.recovered else RECOVER_AFTER_US):
+                self.recovered[key] = now
+                self.unsent.append(self.announced.pop(key))

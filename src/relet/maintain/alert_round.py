@@ -1,0 +1,94 @@
+"""Compare the list of problems with what each due alert channel has been told, and send the differences."""
+
+from __future__ import annotations
+
+from relet.job.alerts import Alert, AlertState
+from relet.job.redact import redact
+from relet.job.textsafe import clip
+from relet.operations.problems.find import describe_problem, find_problems
+from relet.operations.problems.kinds import SEEN_ONLY_WITH_WORKERS, Kind, Problem
+from relet.operations.problems.snapshot import read_snapshot
+from relet.outbound.alert_messages import Source
+from relet.outbound.alerts import AlertSender, can_send
+from relet.runtime.clock import MINUTE, SECOND, Clock, Ids
+from relet.runtime.events import Emitter
+from relet.runtime.forksafe import cached_property
+from relet.settings import Settings
+from relet.store.port.alerts import AlertChannelRow
+from relet.store.port.store import Store
+
+CHECK_INTERVAL_US = 15 * SECOND
+HOLD_US = 2 * MINUTE
+"""How long a process may take for one message. If it dies, another process takes the channel over after this time."""
+MAX_RETRY_US = 2 * MINUTE
+COUNT_CAP = 10_000
+MAX_TEXT_CHARS = 1_000
+
+
+class AlertRound:
+    """One pass over the channels that are due. Any number of processes may run one at the same time."""
+
+    def __init__(self, store: Store, settings: Settings, clock: Clock, emit: Emitter) -> None:
+        """`store` must be a connection for this round alone, because it stops decrypting the errors of jobs."""
+        self._store = store
+        self._settings = settings
+        self._clock = clock
+        self._emit = emit
+        self._token = Ids(clock).session()
+        if store.encryption is not None:
+            store.encryption.concealing = True
+
+    def run(self) -> None:
+        """Serve each due channel. Failing channels come last, so that their timeouts do not delay the others."""
+        for channel in sorted(self._store.alert_channels(), key=lambda channel: bool(channel.error)):
+            if channel.is_due and can_send(channel.kind):
+                self._serve(channel)
+
+    def _serve(self, channel: AlertChannelRow) -> None:
+        store = self._store
+        destination = store.alert_destination(channel.name)
+        if destination is None or (state := store.claim_alert_channel(channel.name, self._token, HOLD_US)) is None:
+            return
+        now = store.now()
+        state.observe(
+            [_alert_of(problem, now) for problem in self._problems], self._ongoing(state), channel.severity, now
+        )
+        source = Source(store.insights.origin(), channel.dashboard)
+        sender = AlertSender(destination, source, self._settings.webhook_allow, self._clock)
+        delay_us = self._send_unsent(channel, state, sender, now)
+        store.save_alert_state(channel.name, self._token, state, delay_us)
+
+    @cached_property
+    def _problems(self) -> list[Problem]:
+        return find_problems(read_snapshot(self._store, self._settings.url, COUNT_CAP))
+
+    def _ongoing(self, state: AlertState) -> set[str]:
+        """Return the keys of the problems that are not listed, but are not known to have ended either."""
+        keys = {effect.key for problem in self._problems for effect in problem.effects}
+        if any(problem.kind is Kind.NO_WORKER for problem in self._problems):
+            keys |= {key for key in state.announced if key.partition(":")[0] in SEEN_ONLY_WITH_WORKERS}
+        return keys
+
+    def _send_unsent(self, channel: AlertChannelRow, state: AlertState, sender: AlertSender, now: int) -> int:
+        """Send messages in order until one fails, and return the delay until the channel's next check.
+
+        The state is saved before each message, which also proves that this process still holds the channel.
+        """
+        while state.unsent and self._store.save_alert_state(channel.name, self._token, state, HOLD_US):
+            result = sender.send(state.unsent)
+            self._store.record_alert_attempt(channel.name, result.error)
+            if result.error:
+                self._emit("alerts.send_failed", channel=channel.name, error=result.error)
+            if not result.accepted:
+                failing_us = now - (channel.failing_since or now)
+                return max(CHECK_INTERVAL_US, min(failing_us, MAX_RETRY_US), result.retry_after_us)
+            del state.unsent[: result.accepted]
+        return CHECK_INTERVAL_US
+
+
+def _alert_of(problem: Problem, now: int) -> Alert:
+    info = describe_problem(problem)
+    what, advice, *effects = (clip(text, MAX_TEXT_CHARS) for text in (info.what, redact(info.next), *info.effects))
+    return Alert(
+        info.key, info.severity, what, advice, info.page, problem.since_at or now, tuple(effects), noticed_at=now
+    )

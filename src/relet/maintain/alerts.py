@@ -1,0 +1,51 @@
+"""The maintenance task that sends alerts. Workers and `relet web` run it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from threading import Thread
+
+from relet.job.textsafe import describe
+from relet.runtime.clock import SECOND, Clock
+from relet.runtime.events import Emitter
+from relet.settings import Settings
+from relet.store.port.pending_work import PendingWork
+from relet.store.port.store import Store
+
+
+class SendAlerts:
+    """Check for problems whenever an alert channel is due.
+
+    The work has its own thread and connection, so that a slow mail server cannot delay other maintenance.
+    """
+
+    name = "send alerts"
+    every_us = 5 * SECOND
+
+    def __init__(
+        self, open_store: Callable[[], Store], settings: Settings, clock: Clock, emit: Emitter, *, polls: bool = False
+    ) -> None:
+        """Pass `polls=True` in a process that has no `PendingCheck` to wake this task."""
+        self.runs_when = None if polls else PendingWork.ALERTS
+        self._open_store = open_store
+        self._settings = settings
+        self._clock = clock
+        self._emit = emit
+        self._thread: Thread | None = None
+
+    def run(self, store: Store) -> int | None:
+        is_sending = self._thread is not None and self._thread.is_alive()
+        if not is_sending and any(channel.is_due for channel in store.alert_channels()):
+            self._thread = Thread(target=self._send, name="relet-alerts", daemon=True)
+            self._thread.start()
+        return None
+
+    def _send(self) -> None:
+        from relet.maintain.alert_round import AlertRound  # A worker without channels never loads the detectors.
+
+        try:
+            with closing(self._open_store()) as store:
+                AlertRound(store, self._settings, self._clock, self._emit).run()
+        except Exception as error:  # noqa: BLE001  the channels become due again, so the next round retries
+            self._emit("alerts.check_failed", error=describe(error))

@@ -1,0 +1,125 @@
+"""Operations on alert channels. Changing where alerts go requires the admin role."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from typing import Annotated
+
+import msgspec
+from msgspec.structs import replace
+
+from relet.errors import Refused
+from relet.job.alert_destination import DEFAULT_DASHBOARD, ChannelKind, Destination, checked_dashboard, destination_of
+from relet.job.alerts import Alert
+from relet.job.names import checked_name
+from relet.job.severity import Severity
+from relet.job.textsafe import one_line
+from relet.job.webhook import NAME_BYTES
+from relet.operations.not_found import Missing
+from relet.operations.operation import Input, Invocation, Name, act, query
+from relet.operations.visitor import Role
+from relet.records.alerts import AlertChannel
+from relet.records.record import Record
+
+Address = Annotated[str, msgspec.Meta(max_length=2_000)]
+
+
+class AlertChannelList(Record, frozen=True):
+    """All alert channels, ordered by name."""
+
+    channels: list[AlertChannel]
+
+
+@query("alerts.list", "/alerts")
+def ls(call: Invocation, _params: Input) -> AlertChannelList:
+    """List the channels that alerts are sent to."""
+    return AlertChannelList([AlertChannel.of(row) for row in call.store.alert_channels()])
+
+
+class OneAlertChannel(Input):
+    """The name of one alert channel."""
+
+    name: Name
+
+
+class PutAlertChannel(OneAlertChannel):
+    """An alert channel to add or replace."""
+
+    kind: ChannelKind
+    secret: Address
+    """The chat webhook's URL, the mail server's URL, or PagerDuty's integration key."""
+    severity: Severity = "warning"
+    """The least serious problems to send."""
+    dashboard: Address = DEFAULT_DASHBOARD
+    """The address at which people reach the web server. Alerts link to it."""
+    to: Annotated[list[Address], msgspec.Meta(max_length=50)] = msgspec.field(default_factory=list[str])
+    """The recipients of e-mail."""
+    sender: Address = ""
+    """The sender of e-mail. By default it is the first recipient."""
+    events_url: Address = ""
+    """The address of PagerDuty's Events API, if the account is not in the US region."""
+
+
+@act("alerts.put", "/alerts/{name}", method="PUT", role=Role.ADMIN)
+def put(call: Invocation, params: PutAlertChannel) -> AlertChannel:
+    """Add an alert channel, or replace the settings of the channel with this name."""
+    name = checked_name("channel name", params.name, NAME_BYTES)
+    destination = destination_of(params.kind, params.secret, params.to, params.sender, params.events_url)
+    dashboard = checked_dashboard(params.dashboard)
+    return call.change(
+        lambda: _read(call, name),
+        lambda: call.store.put_alert_channel(name, destination, params.severity, dashboard, call.by),
+    )
+
+
+@act("alerts.delete", "/alerts/{name}", method="DELETE", role=Role.ADMIN)
+def delete(call: Invocation, params: OneAlertChannel) -> AlertChannel:
+    """Delete an alert channel. It gets no recovery for its open alerts."""
+    return call.remove(lambda: _read(call, params.name), lambda: call.store.delete_alert_channel(params.name))
+
+
+@act("alerts.test", "/alerts/{name}/test")
+def test(call: Invocation, params: OneAlertChannel) -> AlertChannel:
+    """Send a test alert to a channel now, and fail if the service does not accept it."""
+    from relet.outbound.alerts import can_send
+
+    channel = _read(call, params.name)
+    if not can_send(channel.kind):
+        raise Refused("No test alert was sent, because a library is missing. Install it: pip install 'relet[web]'")
+    if (destination := call.store.alert_destination(channel.name)) is None:
+        raise Refused("No test alert was sent, because the channel is encrypted with a key that is not in RELET_KEYS.")
+    error = _send_test(call, channel, destination)
+    call.store.record_alert_attempt(channel.name, error)
+    if error:
+        raise Refused(
+            f"The test alert to channel {channel.name} failed: {error.rstrip('.')}. To correct the channel, add it again."
+        )
+    call.audit.done = 1
+    return _read(call, channel.name)
+
+
+def _send_test(call: Invocation, channel: AlertChannel, destination: Destination) -> str:
+    """Send a test alert and return the error, if any. In PagerDuty it is resolved at once, so that no incident stays open."""
+    from relet.outbound.alert_messages import Source
+    from relet.outbound.alerts import AlertSender
+
+    now = call.store.now()
+    alert = Alert(
+        f"test:{now}", "info", f"this is a test alert from {one_line(call.by)}", "check that the link works", "", now
+    )
+    source = Source(call.store.insights.origin(), channel.dashboard)
+    sender = AlertSender(destination, source, call.app.settings.webhook_allow, call.app.clock)
+
+    def send() -> str:
+        error = sender.send([alert]).error
+        return error if error or channel.kind != "pagerduty" else sender.send([replace(alert, ended_at=now)]).error
+
+    with ThreadPoolExecutor(1) as thread:  # The caller's thread may be running an event loop.
+        return call.without_connection(thread.submit(send).result)
+
+
+def _read(call: Invocation, name: str) -> AlertChannel:
+    rows = {row.name: row for row in call.store.alert_channels()}
+    if name not in rows:
+        raise Missing("alert channel", name, rows)
+    return AlertChannel.of(rows[name])

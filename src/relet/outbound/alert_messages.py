@@ -1,0 +1,117 @@
+"""Format alerts for Slack's incoming webhooks, for e-mail, and for PagerDuty's Events API v2."""
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Sequence
+from email.message import EmailMessage
+from email.utils import format_datetime
+from hashlib import sha256
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
+
+from relet.job.alert_destination import OVERVIEW_PATH, Destination
+from relet.job.alerts import Alert
+from relet.job.duration import format_us
+from relet.job.moment import from_at
+
+CHAT_CHARS = 2_000
+"""The length of a chat message. Discord's Slack-compatible endpoint has the lowest limit."""
+_TEXT_CHARS = 400
+_EFFECT_CHARS = 120
+_MENTION = re.compile(r"(?<!\w)@(?=\w)")
+
+
+class Source(NamedTuple):
+    """The deployment that alerts come from."""
+
+    store_id: str
+    dashboard: str
+
+    @property
+    def name(self) -> str:
+        """The dashboard's host name, by which readers distinguish deployments."""
+        return urlsplit(self.dashboard).hostname or ""
+
+    def link(self, alert: Alert) -> str:
+        """Return the address of the page about the alert's problem."""
+        return f"{self.dashboard}{OVERVIEW_PATH}{alert.page}"
+
+
+def chat_message(alerts: Sequence[Alert], source: Source) -> tuple[dict[str, Any], int]:
+    """Return one message with as many of the alerts as fit, and their number.
+
+    It has only `text`, because the services that imitate Slack's webhooks do not understand its blocks.
+    """
+    text = _chat_entry(alerts[0], source)
+    count = 1
+    while count < len(alerts) and len(longer := f"{text}\n\n{_chat_entry(alerts[count], source)}") <= CHAT_CHARS:
+        text = longer
+        count += 1
+    return {"text": text}, count
+
+
+def _chat_entry(alert: Alert, source: Source) -> str:
+    link = f"\n<{source.link(alert)}|Open on {source.name}>"
+    text = "\n".join((f"*{_label(alert)}:* {_shorten(alert.what)}", *_details(alert)))
+    # An error text must not become a link or a mention. A zero-width space defuses "@channel" outside Slack.
+    escaped = _MENTION.sub("@\u200b", html.escape(text, quote=False))
+    return _shorten(escaped, max(_TEXT_CHARS, CHAT_CHARS - len(link))) + link
+
+
+def email_message(alerts: Sequence[Alert], source: Source, destination: Destination, now: int) -> EmailMessage:
+    """Return one e-mail with all the alerts. A repeated attempt has the same Message-ID."""
+    headline = next((alert for alert in alerts if alert.ended_at is None), alerts[0])
+    more = f" (and {len(alerts) - 1} more)" if len(alerts) > 1 else ""
+    message = EmailMessage()
+    message["Subject"] = f"[Relet {source.name}] {_label(headline)}: {_shorten(headline.what, _EFFECT_CHARS)}{more}"
+    message["From"] = destination.sender
+    message["To"] = ", ".join(destination.recipients)
+    message["Date"] = format_datetime(from_at(now))
+    message["Message-ID"] = f"<{_digest(source, repr(alerts))}@{destination.sender.partition('@')[2]}>"
+    message["Auto-Submitted"] = "auto-generated"  # RFC 3834: this prevents out-of-office replies.
+    entries = ((f"{_label(alert)}: {_shorten(alert.what)}", *_details(alert), source.link(alert)) for alert in alerts)
+    message.set_content("\n\n".join(map("\n".join, entries)), cte="quoted-printable")
+    return message
+
+
+def pagerduty_event(alert: Alert, source: Source, destination: Destination) -> dict[str, Any]:
+    """Return the event that triggers or resolves the problem's alert. PagerDuty matches the two by `dedup_key`."""
+    event = {"routing_key": destination.routing_key, "dedup_key": f"relet-{_digest(source, alert.key)}"}
+    if alert.ended_at is not None:
+        return {**event, "event_action": "resolve"}
+    return {
+        **event,
+        "event_action": "trigger",
+        "payload": {
+            "summary": _shorten(alert.what),
+            "source": source.name,
+            "severity": alert.severity,
+            "timestamp": from_at(alert.since_at).isoformat(timespec="seconds"),
+            "class": alert.key.partition(":")[0],
+            "custom_details": {"problem": alert.key, "next_step": alert.next, "effects": alert.effects},
+        },
+        "client": "Relet",
+        "client_url": source.dashboard + OVERVIEW_PATH,
+        "links": [{"href": source.link(alert), "text": "Open in the dashboard"}],
+    }
+
+
+def _label(alert: Alert) -> str:
+    return alert.severity.capitalize() if alert.ended_at is None else "Resolved"
+
+
+def _details(alert: Alert) -> list[str]:
+    if alert.ended_at is not None:
+        return [f"It lasted {format_us(max(0, alert.ended_at - alert.since_at))}."]
+    effects = [f"- {_shorten(effect, _EFFECT_CHARS)}" for effect in alert.effects]
+    return [*effects, f"Since: {from_at(alert.since_at):%Y-%m-%d %H:%M:%S} UTC", f"Next: {_shorten(alert.next)}"]
+
+
+def _shorten(text: str, limit: int = _TEXT_CHARS) -> str:
+    return text if len(text) <= limit else f"{text[: limit - 1]}…"
+
+
+def _digest(source: Source, text: str) -> str:
+    return sha256(f"{source.store_id} {text}".encode()).hexdigest()[:32]

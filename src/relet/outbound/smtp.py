@@ -1,0 +1,63 @@
+"""Send one e-mail through a mail server. As for webhooks, its address must be public or explicitly allowed."""
+
+from __future__ import annotations
+
+import smtplib
+import socket
+import ssl
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from email.message import EmailMessage
+from urllib.parse import unquote, urlsplit
+
+from relet.job.alert_destination import PLAIN_SMTP, SMTP_PORTS
+from relet.job.webhook_address import allowed_addresses
+
+
+def send_email(url: str, message: EmailMessage, allowed: Sequence[str], timeout_s: float) -> list[str]:
+    """Send the message, and return the recipients that the server refused while it accepted others.
+
+    Raises OSError, which includes the errors of SMTP and TLS, or Unreachable.
+    """
+    parts = urlsplit(url)
+    address = (parts.hostname or "", parts.port or SMTP_PORTS[parts.scheme])
+    with closing(_Connection(address, allowed, timeout_s, starts_encrypted=parts.scheme == "smtps")) as server:
+        if parts.scheme == "smtp":
+            server.ehlo_or_helo_if_needed()
+            if not server.has_extn("starttls"):
+                raise smtplib.SMTPException(
+                    f"the server offers no STARTTLS; to send unencrypted, use the scheme {PLAIN_SMTP}"
+                )
+            server.starttls(context=ssl.create_default_context())
+        if parts.username:
+            server.login(unquote(parts.username), unquote(parts.password or ""))
+        refused = server.send_message(message)
+        with suppress(OSError):  # The message was accepted, so a failure now must not cause it to be sent again.
+            server.quit()
+    return sorted(refused)
+
+
+class _Connection(smtplib.SMTP):
+    """An SMTP connection to an address that was checked after DNS resolution."""
+
+    def __init__(
+        self, address: tuple[str, int], allowed: Sequence[str], timeout_s: float, *, starts_encrypted: bool
+    ) -> None:
+        self._allowed = allowed
+        self._starts_encrypted = starts_encrypted
+        super().__init__(*address, timeout=timeout_s)
+
+    def _get_socket(self, host: str, port: int, timeout: float) -> socket.socket:
+        """Open the socket. `smtplib.SMTP_SSL` overrides the same method."""
+        plain = self._connect_to_allowed_address(host, port, timeout)
+        return (
+            ssl.create_default_context().wrap_socket(plain, server_hostname=host) if self._starts_encrypted else plain
+        )
+
+    def _connect_to_allowed_address(self, host: str, port: int, timeout: float) -> socket.socket:
+        resolved = [str(row[4][0]) for row in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
+        *others, last = allowed_addresses(host, resolved, self._allowed)
+        for address in others:
+            with suppress(OSError):
+                return socket.create_connection((address, port), timeout)
+        return socket.create_connection((last, port), timeout)

@@ -1,0 +1,36 @@
+"""The record of an alert channel."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from relet.job.alert_destination import ChannelKind
+from relet.job.severity import Severity
+from relet.records.output import RedactedText
+from relet.records.record import Record
+from relet.store.port.alerts import AlertChannelRow
+
+
+class AlertChannel(Record, frozen=True):
+    """One channel that alerts are sent to. Its URL and credentials are never shown."""
+
+    name: str
+    kind: ChannelKind
+    sends_to: str
+    """The recipients of an e-mail channel, or the host name of another service."""
+    severity: Severity
+    """The least serious problems that the channel is alerted of."""
+    dashboard: str
+    """The address of the web server, which alerts link to."""
+    delivered_at: datetime | None
+    """The time of the last successful delivery."""
+    failing_since: datetime | None
+    error: RedactedText
+    """The error of the last message. Empty if that message was delivered."""
+    changed_by: RedactedText
+    changed_at: datetime
+
+    @classmethod
+    def of(cls, row: AlertChannelRow) -> AlertChannel:
+        """Build the record from a store row."""
+        return cls._from(row)

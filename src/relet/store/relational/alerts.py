@@ -1,0 +1,65 @@
+"""Alert channels in SQL. `relet.store.port.alerts` documents each method."""
+
+from __future__ import annotations
+
+import msgspec
+
+from relet.job.alert_destination import Destination
+from relet.job.alerts import AlertState
+from relet.job.envelope import key_of
+from relet.job.severity import Severity
+from relet.job.textsafe import storable
+from relet.store.db.contention import StoreMethods, retry_transient
+from relet.store.port.alerts import MAX_DELAY_US, AlertChannelRow
+
+
+class AlertMethods(StoreMethods):
+    """The SQL implementation of `relet.store.port.alerts.AlertPort`."""
+
+    @retry_transient
+    def put_alert_channel(
+        self, name: str, destination: Destination, severity: Severity, dashboard: str, by: str
+    ) -> None:
+        with self._db.write() as tx:
+            tx.run(
+                "alert_channel_put",
+                channel=name,
+                kind=destination.kind,
+                sends_to=destination.summary,
+                destination=msgspec.json.encode(destination).decode(),
+                severity=severity,
+                dashboard=dashboard,
+                by=storable(by),
+            )
+
+    @retry_transient
+    def delete_alert_channel(self, name: str) -> bool:
+        with self._db.write() as tx:
+            return tx.run("alert_channel_delete", channel=name) > 0
+
+    def alert_channels(self) -> list[AlertChannelRow]:
+        return [AlertChannelRow(*row) for row in self._read_rows("alert_channels", max_delay_us=MAX_DELAY_US)]
+
+    def alert_destination(self, name: str) -> Destination | None:
+        rows = self._read_rows("alert_destination", channel=name)
+        return msgspec.json.decode(rows[0][0], type=Destination) if rows and not key_of(rows[0][0]) else None
+
+    @retry_transient
+    def claim_alert_channel(self, name: str, token: bytes, hold_us: int) -> AlertState | None:
+        with self._db.write() as tx:
+            rows = tx.all("alert_channel_claim", channel=name, token=token, hold_us=hold_us, max_delay_us=MAX_DELAY_US)
+        return msgspec.json.decode(rows[0][0], type=AlertState) if rows else None
+
+    @retry_transient
+    def save_alert_state(self, name: str, token: bytes, state: AlertState, delay_us: int) -> bool:
+        text = msgspec.json.encode(state).decode()
+        with self._db.write() as tx:
+            return (
+                tx.run("alert_state_save", channel=name, token=token, state=text, delay_us=min(delay_us, MAX_DELAY_US))
+                > 0
+            )
+
+    @retry_transient
+    def record_alert_attempt(self, name: str, error: str) -> None:
+        with self._db.write() as tx:
+            tx.run("alert_attempt_record", channel=name, error=storable(error))

@@ -1,0 +1,52 @@
+"""The metrics about problems, schedules, blocked lines and undos."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from prometheus_client.core import GaugeMetricFamily, Metric
+
+from relet.job.severity import RANKS
+from relet.operations.problems.find import find_problems
+from relet.operations.problems.snapshot import Snapshot
+from relet.runtime.clock import SECOND
+from relet.store.port.problems import StuckReason
+
+MAX_BLOCKED_LINES = 100
+
+
+def problem_metrics(snapshot: Snapshot) -> Iterator[Metric]:
+    """Yield the list of problems as metrics, and the numbers behind some of them."""
+    problems = find_problems(snapshot)
+    counts = GaugeMetricFamily("relet_problems", "Problems that relet status lists.", labels=["severity"])
+    for severity in RANKS:
+        counts.add_metric([severity], sum(problem.severity == severity for problem in problems))
+    each = GaugeMetricFamily("relet_problem", "1 for each current problem.", labels=["kind", "subject", "severity"])
+    for problem in problems:
+        each.add_metric([problem.kind, problem.subject, problem.severity], 1)
+    yield from (counts, each)
+    yield from _schedule_metrics(snapshot)
+    lines = snapshot.store.insights.lines(limit=MAX_BLOCKED_LINES, blocked=True)
+    yield GaugeMetricFamily("relet_lines_blocked", "Order keys that a dead job blocks, up to 100.", value=len(lines))
+    for name, reason, help_text in (
+        ("relet_undos_failed", StuckReason.FAILED_UNDO, "Flows whose undo has failed, up to 1,000."),
+        ("relet_flows_held", StuckReason.HELD_FLOW, "Dead flows that are neither finished nor undone, up to 1,000."),
+    ):
+        yield GaugeMetricFamily(name, help_text, value=sum(group.jobs for group in snapshot.facts.stuck[reason]))
+
+
+def _schedule_metrics(snapshot: Snapshot) -> Iterator[Metric]:
+    def gauge(name: str, help_text: str) -> GaugeMetricFamily:
+        return GaugeMetricFamily(name, help_text, labels=["schedule"])
+
+    success = gauge("relet_schedule_last_success_timestamp_seconds", "When a run last succeeded, or 0 if none has.")
+    disabled = gauge("relet_schedule_disabled", "1 if repeated failures have disabled a routine or schedule.")
+    failures = gauge("relet_schedule_failures", "Consecutive runs that ended in the dead letters.")
+    overdue = gauge("relet_schedule_overdue_seconds", "How long a due run has not been enqueued.")
+    for row in snapshot.facts.schedules:
+        labels = [row.definition.name]
+        success.add_metric(labels, (row.success_at or 0) / SECOND)
+        disabled.add_metric(labels, int(row.disabled_at is not None))
+        failures.add_metric(labels, row.failures)
+        overdue.add_metric(labels, max(0, snapshot.now - (row.due_at or snapshot.now)) / SECOND)
+    yield from (success, disabled, failures, overdue)

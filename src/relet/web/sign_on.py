@@ -1,0 +1,92 @@
+"""Single sign-on: identify users by the headers of a proxy that has authenticated them, such as oauth2-proxy."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+
+from starlette.requests import Request
+
+from relet.errors import UsageError
+from relet.job.textsafe import shown
+from relet.job.webhook_address import parse_networks
+from relet.operations.visitor import Role, Visitor
+from relet.web.problem import forbidden
+from relet.web.proxy import PEER_ADDRESS
+
+EVERYONE = "*"
+MAX_NAME_CHARS = 200
+_HEADER_NAME = re.compile(r"[A-Za-z0-9-]+")
+
+
+@dataclass(frozen=True, slots=True)
+class ProxySignOn:
+    """The proxies that may name a user, the headers in which they do so, and the role of each group."""
+
+    proxies: tuple[IPv4Network | IPv6Network, ...]
+    roles: Mapping[str, Role]
+    user_header: str
+    groups_header: str
+
+    def identify(self, request: Request) -> Visitor | None:
+        """Return the user that a trusted proxy names, with the highest role of their groups.
+
+        Returns None if no trusted proxy names a user. Raises HttpProblem (403) if the user has no role.
+        """
+        names = _header_values(request, self.user_header)
+        if not any(names) or not self._is_trusted(request.scope.get(PEER_ADDRESS, "")):
+            return None
+        name = names[0]
+        if len(names) > 1 or len(name) > MAX_NAME_CHARS or not name.isprintable():
+            raise forbidden(
+                f"The header {self.user_header} must name one user. Make the proxy replace the client's value."
+            )
+        groups = {group.strip() for value in _header_values(request, self.groups_header) for group in value.split(",")}
+        role = max((self.roles[group] for group in {EVERYONE, *groups} if group in self.roles), default=None)
+        if role is None:
+            raise forbidden(
+                f"You are signed in as {name}, but none of your groups has a role here. "
+                "An administrator can grant one with: relet web --sso-role GROUP=viewer"
+            )
+        return Visitor(name, role, "browser")
+
+    def _is_trusted(self, peer: str) -> bool:
+        try:
+            address = ip_address(peer.removeprefix("::ffff:"))
+        except ValueError:
+            return False
+        return any(address in network for network in self.proxies)
+
+
+def _header_values(request: Request, name: str) -> list[str]:
+    """Return all values of a header. Proxies write UTF-8, which Starlette has decoded as Latin-1."""
+    return [value.encode("latin-1").decode(errors="replace").strip() for value in request.headers.getlist(name)]
+
+
+def parse_sign_on(
+    proxies: Sequence[str], roles: Sequence[str], user_header: str, groups_header: str
+) -> ProxySignOn | None:
+    """Validate the `--sso-…` flags of `relet web`. Returns None if single sign-on is not used. Raises UsageError."""
+    if not proxies and not roles:
+        return None
+    if not proxies or not roles:
+        raise UsageError(
+            "Single sign-on needs both the proxy's address and a role, for example: "
+            "--sso-proxy 127.0.0.1 --sso-role ops=operator"
+        )
+    networks = tuple(map(ip_network, parse_networks(part for text in proxies for part in text.split(","))))
+    if any(network.prefixlen == 0 for network in networks):
+        raise UsageError("--sso-proxy covers every address, so anyone could claim to be an admin. Name only the proxy.")
+    for header in (user_header, groups_header):
+        if not _HEADER_NAME.fullmatch(header):
+            raise UsageError(f"{shown(header)} is not a header name. Write it like X-Forwarded-User.")
+    return ProxySignOn(networks, dict(map(_parse_role, roles)), user_header, groups_header)
+
+
+def _parse_role(text: str) -> tuple[str, Role]:
+    group, _, role = text.rpartition("=")
+    if not group.strip() or "," in group:
+        raise UsageError(f"--sso-role {shown(text)} must name one group, without commas, and its role: ops=operator")
+    return group.strip(), Role.read(role.strip())

@@ -1,0 +1,164 @@
+"""When alerts are sent, and what happens when a service or a sender fails."""
+
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+
+from relet.clock import DAY, MINUTE, SECOND
+from relet.job.alerts import FLOOD_KEY, MAX_ALERTS_PER_HOUR, Alert, AlertState
+from relet.job.severity import Severity
+from relet.maintain.alert_round import HOLD_US, AlertRound
+from relet.runtime.events import silent
+from relet.store.port.pending_work import PendingWork
+from tests.problems import incidents
+from tests.problems.incidents import Shop
+from tests.problems.services import chat_entries
+from tests.store.beds import Bed
+from tests.support.receiver import Receiver, first, status
+
+
+@pytest.fixture
+def chat(shop: Shop) -> Iterator[Receiver]:
+    with Receiver() as receiver:
+        shop.app.alerts.add("slack", receiver.url)
+        yield receiver
+
+
+def labels(chat: Receiver) -> list[str]:
+    return [entry.split()[0].strip("*:") for entry in chat_entries(chat)]
+
+
+def problem(key: str, severity: Severity = "warning") -> Alert:
+    return Alert(key, severity, key, "", "", 0)
+
+
+def test_problem_that_ends_within_half_a_minute_sends_nothing():
+    state = AlertState()
+    for seconds in range(0, 600, 15):
+        state.observe([problem("a")] if seconds % 60 < 30 else [], (), "warning", seconds * SECOND)
+    assert state.unsent == []
+
+
+@pytest.mark.parametrize("period", [3, 10, 25])
+def test_problem_that_flaps_for_a_day_sends_two_alerts(period: int):
+    state = AlertState()
+    for minute in range(25 * 60):
+        is_present = minute // period % 2 == 0 and minute < 24 * 60
+        state.observe([problem("a")] * is_present, (), "warning", minute * MINUTE)
+    assert [alert.ended_at is None for alert in state.unsent] == [True, False, True, False]
+
+
+def test_flood_is_delayed_but_does_not_delay_a_critical_alert():
+    state = AlertState()
+    flood = [problem(f"w{number}") for number in range(MAX_ALERTS_PER_HOUR + 5)]
+    for minute in range(59):
+        state.observe([problem("c", "critical")] * (minute > 9) + flood, (), "warning", minute * MINUTE)
+    assert [alert.key for alert in state.unsent[MAX_ALERTS_PER_HOUR:]] == [FLOOD_KEY, "c"]
+    state.unsent.clear()
+    for minute in range(60, 65):
+        state.observe(flood, {"c"}, "warning", minute * MINUTE)
+    assert [alert.key for alert in state.unsent] == [*(alert.key for alert in flood[-5:]), FLOOD_KEY]
+
+
+def test_channel_for_critical_problems_is_alerted_when_a_warning_gets_worse(shop: Shop, chat: Receiver):
+    shop.app.alerts.add("slack", chat.url, severity="critical")
+    shop.stop_worker()
+    shop.check_alerts(3)
+    assert labels(chat) == []
+    shop.add()
+    shop.check_alerts(3)
+    assert labels(chat) == ["Critical"]
+
+
+def test_problem_that_a_larger_one_hides_sends_no_recovery(shop: Shop, chat: Receiver):
+    incidents.gpu_is_missing(shop)
+    incidents.worker_is_killed(shop)
+    shop.check_alerts(2)
+    shop.stop_worker()
+    shop.check_alerts(4)
+    assert labels(chat) == ["Critical", "Warning", "Critical"]
+
+
+def test_alert_and_recovery_arrive_in_order_after_an_outage_of_the_service(shop: Shop, chat: Receiver):
+    shop.app.alerts.add("slack", chat.url, severity="critical")
+    chat.reply = status(500, text="rollup_error")
+    repair = incidents.queue_is_paused(shop)
+    shop.check_alerts(2)
+    repair()
+    shop.check_alerts(4)
+    assert [one.what for one in shop.problems()] == ["alerts to channel slack are failing: answered 500 rollup_error"]
+    chat.reply = status(200)
+    chat.received.clear()
+
+    shop.check_alerts(3)
+
+    assert labels(chat) == ["Critical", "Resolved"]
+    assert shop.problems() == []
+
+
+def test_retry_after_is_obeyed(shop: Shop, chat: Receiver):
+    chat.reply = first(429, "retry-after: 180")
+    incidents.breaker_opens(shop)
+    shop.check_alerts(4)
+    assert len(chat.received) == 1
+    shop.check_alerts(1)
+    assert len(chat.received) == 2
+
+
+def test_channel_of_a_stalled_sender_is_taken_over_and_its_late_write_is_refused(shop: Shop, chat: Receiver):
+    incidents.breaker_opens(shop)
+    shop.check_alerts(1)
+    shop.advance(MINUTE)
+    token = shop.ids.session()
+    stale = shop.store.claim_alert_channel("slack", token, HOLD_US)
+    assert stale is not None
+    assert shop.store.claim_alert_channel("slack", shop.ids.session(), HOLD_US) is None
+
+    shop.check_alerts(2)
+
+    assert labels(chat) == ["Warning"]
+    assert not shop.store.save_alert_state("slack", token, stale, 0)
+
+
+def test_alerts_go_on_after_the_clock_is_set_back(shop: Shop, chat: Receiver):
+    incidents.breaker_opens(shop)
+    shop.check_alerts(1)
+    shop.bed.jump(-DAY)
+    assert PendingWork.ALERTS in shop.store.pending_work(0, 0)
+    shop.check_alerts(2)
+    assert labels(chat) == ["Warning"]
+
+
+def test_worker_is_woken_only_while_a_channel_is_due(shop: Shop, chat: Receiver):
+    assert PendingWork.ALERTS in shop.store.pending_work(0, 0)
+    shop.check_alerts(1)
+    assert PendingWork.ALERTS not in shop.store.pending_work(0, 0)
+    shop.app.alerts.delete("slack")
+    shop.advance(DAY)
+    assert PendingWork.ALERTS not in shop.store.pending_work(0, 0)
+
+
+def test_error_text_neither_leaks_a_password_nor_mentions_anyone(shop: Shop, chat: Receiver):
+    incidents.breaker_opens(shop, error="OSError: <!channel> @here postgresql://shop:hunter2@db/shop")
+    shop.check_alerts(2)
+    (entry,) = chat_entries(chat)
+    assert "&lt;!channel&gt; @\u200bhere" in entry
+    assert "hunter2" not in entry
+
+
+def test_with_encryption_the_credentials_are_encrypted_and_errors_of_jobs_are_not_sent(bed: Bed):
+    with closing(Shop(bed, keys="A" * 43)) as shop, Receiver() as chat, closing(shop.app.open_store()) as with_key:
+        without_key, shop.store = shop.store, with_key
+        shop.app.alerts.add("slack", chat.url)
+        incidents.breaker_opens(shop, error="LookupError: patient Ann")
+        assert "patient Ann" in shop.problems()[0].what
+        for _ in range(2):
+            shop.advance(MINUTE)
+            for store in (without_key, with_key):
+                AlertRound(store, shop.app.settings, shop.clock, silent).run()
+
+    (entry,) = chat_entries(chat)
+    stored = str(bed.rows("select * from relet.alert_channel"))
+    assert "patient Ann" not in entry + stored
+    assert chat.url not in stored

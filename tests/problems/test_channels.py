@@ -1,0 +1,125 @@
+"""Set up alert channels with `relet alerts`, and receive alerts from a real worker and a real web server."""
+
+import io
+import threading
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from relet import App
+from relet.job.alerts import AlertState
+from tests.cli.conftest import Cli
+from tests.problems.services import ROUTING_KEY, bodies, chat_entries, mail_server, self_signed
+from tests.support.receiver import Receiver, status
+from tests.support.sqlite import put_database
+from tests.support.waiting import until
+from tests.web.test_behind_proxy import relet_web
+
+SECRET = "Xk29sPq81LmZa77TrUe0"
+TO = ("--to", "ops@example.com")
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    put_database(tmp_path / "relet.db")
+    monkeypatch.setenv("RELET_WEBHOOK_ALLOW", "127.0.0.1")
+
+
+def test_one_command_adds_a_chat_channel_and_sends_a_test_alert(cli: Cli, monkeypatch: pytest.MonkeyPatch):
+    with Receiver() as chat:
+        monkeypatch.setattr("sys.stdin", io.StringIO(f"{chat.url}\n"))
+        assert cli("alerts", "add", "slack", "-", "--dashboard", "https://jobs.example/admin/workers/").status == 0
+    (entry,) = chat_entries(chat)
+    assert "<https://jobs.example/admin/workers|" in entry
+    assert cli("alerts", "ls").rows[0][:4] == ["slack", "slack", "127.0.0.1", "warning"]
+    assert "slack" in cli("alerts", "rm", "slak").err
+    assert cli("alerts", "rm", "slack").status == 0
+    assert cli("alerts", "ls", "--json").json == {"channels": []}
+
+
+def test_failed_test_alert_shows_the_reply_but_never_the_secret(cli: Cli):
+    with Receiver(status(404, text=f"no_service at /hook/{SECRET}")) as chat:
+        added = cli("alerts", "add", "slack", f"{chat.url}/{SECRET}")
+    assert added.status == 4
+    assert "answered 404 no_service" in added.err
+    outputs = [cli(*command.split(), "--json").out for command in ("alerts ls", "audit", "status")]
+    assert all("slack" in output and SECRET not in output for output in (added.err, *outputs))
+
+
+def test_pagerduty_test_alert_has_the_required_fields_and_is_resolved(cli: Cli):
+    with Receiver(status(202)) as pagerduty:
+        assert cli("alerts", "add", "pagerduty", ROUTING_KEY, "--events-url", pagerduty.url).status == 0
+    trigger, resolve = bodies(pagerduty)
+    assert (trigger["routing_key"], trigger["event_action"]) == (ROUTING_KEY, "trigger")
+    assert all(trigger["payload"][field] for field in ("summary", "source", "severity"))
+    assert resolve == {"routing_key": ROUTING_KEY, "dedup_key": trigger["dedup_key"], "event_action": "resolve"}
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:Session.login_data is deprecated")
+@pytest.mark.parametrize(("scheme", "mode"), [("smtp", "starttls"), ("smtps", "tls")])
+def test_email_needs_a_trusted_certificate_and_the_right_password(
+    cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, scheme: str, mode: str
+):
+    with mail_server(**{mode: self_signed(tmp_path / "mail.pem")}) as mail:
+        added = cli(
+            "alerts", "add", "email", f"{scheme}://ann:p%40ss%2Fword@{mail.address}", *TO, "--from", "relet@example.com"
+        )
+        assert "CERTIFICATE_VERIFY_FAILED" in added.err
+        monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "mail.pem"))
+        assert cli("alerts", "test", "email").status == 0
+        assert "535" in cli("alerts", "add", "email", f"{scheme}://ann:wrong@{mail.address}", *TO).err
+    (message,) = mail.messages
+    assert (message["From"], message["To"]) == ("relet@example.com", "ops@example.com")
+    assert message["Subject"].startswith("[Relet localhost] Info: this is a test alert")
+
+
+def test_email_is_not_sent_unencrypted_unless_asked_and_refused_recipients_are_reported(cli: Cli):
+    with mail_server() as mail:
+        assert "offers no STARTTLS" in cli("alerts", "add", "email", f"smtp://{mail.address}", *TO).err
+        partly = cli("alerts", "add", "email", f"smtp+insecure://{mail.address}", *TO, "--to", "gone@example.com")
+    assert "refused gone@example.com" in partly.err
+    assert len(mail.messages) == 1
+
+
+def test_private_address_is_not_contacted_unless_it_is_allowed(cli: Cli, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.delenv("RELET_WEBHOOK_ALLOW")
+    with Receiver() as service:
+        assert "webhook_allow" in cli("alerts", "add", "slack", service.url).err
+        assert "webhook_allow" in cli("alerts", "add", "email", f"smtp://127.0.0.1:{service.port}", *TO).err
+    assert service.connections == 0
+
+
+@pytest.mark.parametrize(
+    ("arguments", "complaint"),
+    [
+        (f"slack hooks.invalid/{SECRET}", "must begin with https://"),
+        (f"pagerduty {SECRET}", "32 letters and digits"),
+        ("email smtp://mail.invalid", "needs a recipient"),
+        ("email smtp://mail.invalid --to ops", "not an e-mail address"),
+        (f"email smtp://ann:{SECRET}/x@mail.invalid --to a@b", "percent-encode"),
+        (f"email smtp+insecure://ann:{SECRET}@mail.invalid --to a@b", "unencrypted"),
+        ("slack https://hooks.invalid --to a@b", "an e-mail channel has recipients"),
+        ("slack https://hooks.invalid --dashboard jobs.example", "dashboard address"),
+    ],
+)
+def test_invalid_channel_is_refused(cli: Cli, arguments: str, complaint: str):
+    refused = cli("alerts", "add", *arguments.split(), "--no-test")
+    assert (refused.status, complaint in refused.err, SECRET in refused.err) == (2, True, False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("process", "key"), [("worker", "queue_paused:mail"), ("web", "no_worker")])
+def test_worker_and_web_server_each_send_alerts_on_their_own(tmp_path: Path, process: str, key: str):
+    with App(f"sqlite:///{tmp_path}/relet.db") as app, Receiver() as chat, closing(app.open_store()) as store:
+        app.task(name="work", queue="mail")(lambda: None).enqueue()
+        app.queues["mail"].pause()
+        app.alerts.add("slack", chat.url)
+        # Record the problem as seen long ago, to skip the wait before its alert.
+        store.claim_alert_channel("slack", bytes(16), 0)
+        store.save_alert_state("slack", bytes(16), AlertState(first_seen={key: 0}), 0)
+        with app.worker() if process == "worker" else relet_web(app, tmp_path):
+            until(lambda: app.alerts.list()[0].delivered_at, 120)
+            until(lambda: all(thread.name != "relet-alerts" for thread in threading.enumerate()), 120)
+    assert ("queue mail is paused" if process == "worker" else "no worker is running") in chat_entries(chat)[0]

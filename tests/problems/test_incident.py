@@ -1,0 +1,89 @@
+"""An incident with ten different problems, as every interface and every alert channel reports it."""
+
+import html
+import re
+
+from starlette.testclient import TestClient
+
+from relet.web.site import make_site
+from tests.problems.incidents import Shop, queue_fails, stage_ten_problems
+from tests.problems.services import ROUTING_KEY, bodies, chat_entries, mail_server
+from tests.support.receiver import Receiver, status
+
+DASHBOARD = "https://tools.example/relet"
+EXPECTED = [
+    ("undo_failed:order", "critical"),
+    ("queue_paused:mail", "critical"),
+    ("key_missing:8d315d8a", "critical"),
+    ("no_capable_worker:ai/work", "critical"),
+    ("schedule_failing:nightly-backup", "warning"),
+    ("breaker_open:stripe", "warning"),
+    ("lines_blocked", "warning"),
+    ("flow_held:order", "warning"),
+    ("backlog:imports", "warning"),
+    ("worker_lost:worker-3", "warning"),
+]
+
+
+def test_overview_status_doctor_and_metrics_name_all_ten_problems_with_the_most_serious_first(shop: Shop):
+    stage_ten_problems(shop)
+    expected = [*EXPECTED, ("dead_letters", "info")]
+    problems = shop.problems()
+    with TestClient(make_site(shop.app, open_to_all=True).asgi) as site:
+        page = html.unescape(site.get("/admin/workers").text)
+        findings = site.get("/api/v1/doctor").json()["findings"]
+        metrics = site.get("/metrics").text.splitlines()
+        assert {site.get(f"/admin/workers{problem.page}").status_code for problem in problems} == {200}
+
+    assert [(problem.key, problem.severity) for problem in problems] == expected
+    assert re.findall(r'data-k="([^"]+)"><span class="severity"><span[^>]*>(\w+)', page) == expected
+    assert all(problem.what[1:] in page for problem in problems)
+    assert [finding["problem"] for finding in findings if finding["problem"]] == [key for key, _ in expected]
+    assert sum(line.startswith("relet_problem{") for line in metrics) == len(expected)
+    assert set(metrics) >= {
+        'relet_problems{severity="critical"} 4.0',
+        'relet_schedule_disabled{schedule="nightly-backup"} 1.0',
+        "relet_lines_blocked 1.0",
+        "relet_undos_failed 1.0",
+        "relet_flows_held 1.0",
+    }
+
+
+def test_each_of_ten_problems_sends_one_alert_and_one_recovery_to_each_channel(shop: Shop):
+    with Receiver() as chat, Receiver(status(202)) as pagerduty, mail_server() as mail:
+        shop.app.alerts.add("slack", chat.url, dashboard=DASHBOARD)
+        shop.app.alerts.add("pagerduty", ROUTING_KEY, events_url=pagerduty.url, dashboard=DASHBOARD)
+        shop.app.alerts.add("email", f"smtp+insecure://{mail.address}", to="ops@example.com", dashboard=DASHBOARD)
+        repairs = stage_ten_problems(shop)
+        shop.check_alerts(2, processes=3)
+        problems = shop.problems()[:10]
+        shop.check_alerts(2, processes=3)
+        assert len(pagerduty.received) == 10
+        for repair in repairs:
+            repair()
+        shop.check_alerts(4, processes=3)
+
+    links = [f"{DASHBOARD}/admin/workers{problem.page}" for problem in problems]
+    events = bodies(pagerduty)
+    assert [event["event_action"] for event in events] == ["trigger"] * 10 + ["resolve"] * 10
+    assert [
+        (one["payload"]["custom_details"]["problem"], one["payload"]["severity"]) for one in events[:10]
+    ] == EXPECTED
+    assert [event["links"][0]["href"] for event in events[:10]] == links
+    assert [event["dedup_key"] for event in events[:10]] == [event["dedup_key"] for event in events[10:]]
+    assert len({event["dedup_key"] for event in events}) == 10
+
+    headlines = [f"{problem.severity.capitalize()}: {problem.what}" for problem in problems]
+    headlines += [f"Resolved: {problem.what}" for problem in problems]
+    mailed = [entry for message in mail.messages for entry in message.get_content().split("\n\n")]
+    for entries in (chat_entries(chat), mailed):
+        assert [entry.splitlines()[0].replace("*", "") for entry in entries] == headlines
+        assert all(link in entry for link, entry in zip(links * 2, entries, strict=True))
+    assert len(mail.messages) == 2
+    assert max(len(body["text"]) for body in bodies(chat)) <= 2_000
+
+
+def test_failing_queue_is_not_shown_as_open(shop: Shop):
+    queue_fails(shop)
+    with TestClient(make_site(shop.app, open_to_all=True).asgi) as site:
+        assert re.findall(r"<b>sms</b>.*?</span> (\w+)", site.get("/admin/workers").text) == ["failing"]

@@ -1,0 +1,150 @@
+"""Test `--root-path` and single sign-on, in this process and behind a real nginx."""
+
+import re
+import socket
+from pathlib import Path
+
+import httpx2
+import pytest
+from starlette.testclient import TestClient
+
+from relet import App
+from relet.errors import Refused, UsageError
+from relet.web.proxy import ProxyMiddleware, parse_root_path
+from relet.web.serve import server_options
+from relet.web.sign_on import parse_sign_on
+from relet.web.site import make_site
+from tests.docs.pages import ROOT, blocks_of
+from tests.support.programs import require_program
+from tests.support.receiver import Receiver, status
+from tests.web.test_behind_proxy import PAGES, WHOAMI, proxied, relet_web
+
+PROXY = "10.1.0.7"
+USER = "x-forwarded-user"
+GROUPS = "x-forwarded-groups"
+ANN = {USER: "ann", GROUPS: "staff, ops"}
+ID_TOKEN = {"authorization": "Bearer eyJhbGciOiJSUzI1NiJ9.e30.c2ln"}
+
+
+def client_of(app: App, peer: str = PROXY, root_path: str = "", *roles: str) -> TestClient:
+    sign_on = parse_sign_on(["10.1.0.0/24"], ["staff=viewer", "ops=operator", *roles], USER, GROUPS)
+    assert sign_on is not None
+    site = make_site(app, identify=sign_on.identify)
+    return TestClient(ProxyMiddleware(site.asgi, site.routes, root_path), client=(peer, 4711), follow_redirects=False)
+
+
+def test_user_gets_the_highest_role_of_their_groups(app: App):
+    with client_of(app) as client:
+        assert client.get(WHOAMI, headers=ANN).json() == {"name": "ann", "role": "operator", "scopes": ["*"]}
+        assert (
+            client.get(WHOAMI, headers={USER.encode(): "Zoë".encode(), GROUPS.encode(): b"staff"}).json()["name"]
+            == "Zoë"
+        )
+        assert client.get(WHOAMI, headers={GROUPS: "ops"}).status_code == 401
+        assert client.get(WHOAMI, headers=[(USER, "eve"), *ANN.items()]).status_code == 403
+        refused = client.get(PAGES, headers={USER: "bob", GROUPS: "sales"})
+        assert (refused.status_code, refused.headers["content-type"][:9]) == (403, "text/html")
+        assert "none of your groups has a role" in refused.text
+    with client_of(app, PROXY, "", "*=viewer") as client:
+        assert client.get(WHOAMI, headers={USER: "bob"}).json()["role"] == "viewer"
+
+
+def test_only_the_address_of_the_connection_makes_a_proxy_trusted(app: App, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setenv("FORWARDED_ALLOW_IPS", "*")
+    with client_of(app, "10.2.0.9") as stranger, client_of(app) as proxy:
+        assert stranger.get(WHOAMI, headers={**ANN, "x-forwarded-for": PROXY}).status_code == 401
+        assert proxy.get(WHOAMI, headers={**ANN, "x-forwarded-for": "10.2.0.9"}).status_code == 200
+
+
+def test_id_token_of_the_proxy_is_ignored_but_a_token_of_relet_takes_precedence(app: App):
+    with client_of(app) as client:
+        assert client.get(WHOAMI, headers=ANN | ID_TOKEN).json()["name"] == "ann"
+        assert client.get(WHOAMI, headers=ID_TOKEN).status_code == 401
+        assert client.post("/api/v1/queues/email/pause", headers=ANN | ID_TOKEN).status_code == 403, "no CSRF token"
+        own = f"Bearer {app.tokens.add('ci').token}"
+        assert client.get(WHOAMI, headers={**ANN, "authorization": own}).json()["name"] == "ci"
+        assert client.get(WHOAMI, headers={**ANN, "authorization": own + "x"}).status_code == 401
+
+
+@pytest.mark.parametrize("root", ["/tools/relet", "/admin", "/api"])
+def test_root_path_may_be_kept_or_removed_by_the_proxy(app: App, root: str):
+    with client_of(app, PROXY, root) as client:
+        for prefix in (root, ""):
+            assert client.get(prefix + WHOAMI, headers=ANN).status_code == 200
+            assert client.get(prefix + "/livez").status_code == 200
+            assert client.get(prefix or "/", headers=ANN).headers["location"] == root + PAGES
+            assert client.get(prefix + PAGES).headers["location"] == f"{root}/sign-in?to={PAGES}"
+
+
+@pytest.mark.parametrize(
+    ("proxies", "roles", "complaint"),
+    [
+        ([], ["ops=admin"], "needs both"),
+        ([PROXY], [], "needs both"),
+        (["0.0.0.0/0"], ["ops=admin"], "every address"),
+        (["proxy"], ["ops=admin"], "not a network"),
+        ([PROXY], ["ops"], "one group"),
+        ([PROXY], ["ops=root"], "not one of viewer"),
+    ],
+)
+def test_invalid_sign_on_flags_are_refused(proxies: list[str], roles: list[str], complaint: str):
+    with pytest.raises(UsageError, match=complaint):
+        parse_sign_on(proxies, roles, USER, GROUPS)
+
+
+def test_sign_on_cannot_be_combined_with_auth_off():
+    with pytest.raises(Refused):
+        server_options("127.0.0.1", 0, "off", sign_on=parse_sign_on([PROXY], ["ops=admin"], USER, GROUPS))
+
+
+def test_root_path_is_normalized_or_refused():
+    assert [parse_root_path(text) for text in ("relet/", "/", "/a/b")] == ["/relet", "", "/a/b"]
+    for text in ("https://tools.example/relet", "/a/../b", "/a b"):
+        with pytest.raises(UsageError):
+            parse_root_path(text)
+
+
+def oauth2_proxy() -> Receiver:
+    """Imitate the endpoint /oauth2/auth of oauth2-proxy. Ann is in the group ops, and Bob is in no group."""
+    sessions = {
+        "session=ann": status(202, "X-Auth-Request-Email: ann@example.com", "X-Auth-Request-Groups: staff,ops"),
+        "session=bob": status(202, "X-Auth-Request-Email: bob@example.com"),
+    }
+
+    def reply(connection: socket.socket, index: int) -> None:
+        sessions.get(server.received[index].headers.get("cookie", ""), status(401))(connection, index)
+
+    server = Receiver(reply)
+    return server
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("shared_url", ["sqlite"], indirect=True)
+@pytest.mark.parametrize("suffix", ["", "/"], ids=["prefix kept", "prefix removed"])
+def test_user_signs_on_below_a_path_behind_the_documented_nginx_config(app: App, tmp_path: Path, suffix: str):
+    (config,) = [one.text for one in blocks_of(ROOT / "docs/how-to/single-sign-on.md") if "auth_request" in one.text]
+    flags = ["--root-path", "/relet", "--sso-proxy", "127.0.0.1", "--sso-role", "ops=operator"]
+    pages = f"/relet{PAGES}"
+    app.tasks["mail.send"].enqueue("ann")
+    with (
+        oauth2_proxy() as sign_on,
+        relet_web(app, tmp_path, *flags) as address,
+        proxied(
+            require_program("nginx"), config.replace(":4180", f":{sign_on.port}"), address + suffix, tmp_path
+        ) as browser,
+    ):
+        assert httpx2.get(address + WHOAMI, timeout=120, trust_env=False).status_code == 401
+        assert "/oauth2/start" in browser.get(pages, headers=ANN).headers["location"]
+        assert browser.get(pages, headers={**ANN, "cookie": "session=bob"}).status_code == 403
+
+        browser.headers.update({"cookie": "session=ann", "origin": str(browser.base_url), **ID_TOKEN})
+        page = browser.get(browser.get("/relet/").headers["location"]).text
+        links = set(re.findall(r'(?:href|src|action)="(/[^"]*)"', page))
+        assert [link for link in links if not link.startswith("/relet/")] == []
+        assert {browser.get(link).status_code for link in links if ".css" in link or ".js" in link} == {200}
+        form = dict(re.findall(r'name="(csrf|back)" value="([^"]+)"', browser.get(f"{pages}/queues/email").text))
+        paused = browser.post(f"{pages}/do/queues.pause", data={**form, "name": "email"})
+        assert paused.headers["location"].startswith(f"{pages}/queues/email")
+        with browser.stream("GET", re.findall(r'data-events="([^"]+)"', page)[0]) as stream:
+            assert "event: patch" in stream.iter_lines()
+    assert app.queues["email"].status().paused_by == "ann@example.com"
