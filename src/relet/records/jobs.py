@@ -227,7 +227,7 @@ class EnqueuedJob(Record, frozen=True):
 
 
 class EnqueuedFile(Record, frozen=True):
-    """The result of `relet enqueue --file`."""
+    """The result of `relet enqueue TASK --file FILE`."""
 
     task: str
     rows: int
