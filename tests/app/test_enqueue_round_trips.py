@@ -104,3 +104,9 @@ def test_enqueue_in_asyncpg_transaction(app: App, proxy: PostgresProxy) -> None:
 def test_enqueue_in_app_transaction(app: App, proxy: PostgresProxy, kinds: dict[str, Enqueue]) -> None:
     with app.transaction():
         assert {kind: traffic_of(proxy, kinds[kind]) for kind in EVERYDAY} == dict.fromkeys(EVERYDAY, ONE)
+
+
+def test_whole_app_transaction(app: App, proxy: PostgresProxy, kinds: dict[str, Enqueue]) -> None:
+    round_trips, _ = traffic_of(proxy, app.transaction()(kinds["plain"]))
+
+    assert round_trips == 5, "begin, the job, Relet's timeouts, commit, and the reset of the session"

@@ -45,6 +45,7 @@ class KeptConnections:
         closed.
         """
         conninfo, connect, prepare = Address.parse(url).conninfo, DeadlineConnection.connect, Wire._prepare
+        hand_over = DeadlineConnection.hand_over
 
         def lend(wanted: str, **how: Any) -> DeadlineConnection:
             if wanted != conninfo or how != {"autocommit": True, "prepare_threshold": None} or self._pid != os.getpid():
@@ -64,9 +65,16 @@ class KeptConnections:
                 plans[statement.name] = statement.sql
             wire._prepared_names.add(statement.name)
 
+        def keep_plans(connection: DeadlineConnection) -> DeadlineConnection:
+            successor = hand_over(connection)
+            if connection in self._lent:
+                self._lent[successor] = self._lent.pop(connection)
+            return successor
+
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(DeadlineConnection, "connect", lend)
             patch.setattr(DeadlineConnection, "close", partialmethod(_close, self))
+            patch.setattr(DeadlineConnection, "hand_over", keep_plans)
             patch.setattr(Wire, "_prepare", prepare_once)
             yield
         self._lent.clear()

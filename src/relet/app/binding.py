@@ -163,15 +163,14 @@ class AppTransaction(ContextDecorator):
         await end_in_own_thread(lambda: self._end(error))
 
     def _begin(self, thread: int) -> StoreTransaction:
-        """Begin the transaction on a new connection, or nest it in the transaction that is already open.
+        """Begin the transaction on a connection of its own, or nest it in the transaction that is already open.
 
         `thread` is the id of the thread that will commit it or roll it back.
         """
         outer = self._app.shared.transaction
         with ExitStack() as closing:
             if outer is None:
-                store = self._app.open_store()
-                closing.callback(store.close)
+                store = closing.enter_context(self._app.shared.borrow())
                 transaction = store.begin()
             else:
                 with outer.use() as store:

@@ -126,7 +126,14 @@ class ConnectionMixin:
         """Open a new store connection for the exclusive use of the caller, such as one thread of a worker."""
         settings = self.settings
         self._folder = self._folder or working_folder()
-        return open_store(settings.url, self.clock, self._reconnect_window, self._folder, settings.keys)
+        return open_store(
+            settings.url,
+            self.clock,
+            self._reconnect_window,
+            self._folder,
+            settings.keys,
+            listen_url=settings.listen_url,
+        )
 
     def cluster_health(self) -> ClusterHealth:
         """Return which cluster nodes answer, which is the leader, and how many more may fail. It also works when no node

@@ -192,6 +192,7 @@ class StoreUnderTest(SharedStore):
         Other methods first switch back to the program's real store if the tests have finished. This method does not.
         """
         (super() if self._next is None else self._next)._process_connection().close(patience)
+        self._close_pool()
 
 
 def remove_rolled_back_jobs(store: Store, job_ids: Sequence[bytes]) -> None:

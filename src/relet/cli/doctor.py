@@ -149,7 +149,7 @@ def _check_store(settings: Settings, clock: Clock, checklist: str | None, tasks:
     if not state.usable:
         yield schema_finding(state)
         return
-    with closing(open_store(settings.url, keys=settings.keys)) as store:
+    with closing(open_store(settings.url, keys=settings.keys, listen_url=settings.listen_url)) as store:
         if checklist:
             yield from run_checklist(checklist, store, settings, clock)
         else:

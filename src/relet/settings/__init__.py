@@ -32,6 +32,7 @@ class Settings(msgspec.Struct, frozen=True):
     """The values of all settings. `table()` returns a description of each."""
 
     url: str
+    listen_url: str
     app: str
     worker: str
     queues: Mapping[str, int]

@@ -143,6 +143,11 @@ def check_url_scheme(url: str) -> str | None:
     return "is not the URL of a store that Relet knows (sqlite, sqlite+stdlib, postgresql or cluster)"
 
 
+def check_listen_url(url: str) -> str | None:
+    """Return the reason to reject the URL if it is set but does not name PostgreSQL, otherwise None."""
+    return None if not url or url.startswith(("postgresql://", "postgres://")) else "is not a postgresql:// URL"
+
+
 def suggest_url(url: str) -> str | None:
     """Suggest the URL without its driver name, for SQLAlchemy-style schemes such as postgresql+psycopg://.
 

@@ -15,6 +15,7 @@ from relet.settings.setting import (
     Setting,
     at_least,
     between,
+    check_listen_url,
     check_url_scheme,
     default_worker_name,
     poll_within_lease,
@@ -32,6 +33,15 @@ TABLE: tuple[Setting, ...] = (
         "`cluster:///cluster.toml`. A `cluster.toml` in the project overrides the other files.",
         check_url_scheme,
         suggest_url,
+    ),
+    Setting(
+        "listen_url",
+        kinds.URL,
+        "",
+        "A direct URL of the same PostgreSQL database, on which workers listen for new jobs if `url` leads to a pooler.",
+        check_listen_url,
+        example="postgresql://app@db.example.com:5432/shop",
+        default_description="none: behind a pooler in transaction mode, workers poll",
     ),
     Setting(
         "app",

@@ -24,6 +24,8 @@ def open_store(
     reconnect_window: ReconnectWindow | None = None,
     folder: Path | None = None,
     keys: str = "",
+    *,
+    listen_url: str = "",
 ) -> Store:
     """Open a new connection to the store at `url`.
 
@@ -32,11 +34,12 @@ def open_store(
     `clock` replaces the clocks of a SQLite store in tests. `reconnect_window` limits how long calls wait for a server
     that has become unreachable, and may be shared by several connections. `folder` is the base for relative SQLite
     paths (default: the working directory). `keys` is the `keys` setting, which holds the encryption keys.
+    `listen_url` is the setting of that name, which only PostgreSQL uses.
 
     Raises SettingsError, StoreUnavailable or SchemaMismatch.
     """
     with open_transactions().opening():
-        store = _open_engine(url, clock, reconnect_window, folder)
+        store = _open_engine(url, clock, reconnect_window, folder, listen_url)
     if keys:
         try:
             store.use_keys(keys)
@@ -46,7 +49,9 @@ def open_store(
     return store
 
 
-def _open_engine(url: str, clock: Clock | None, reconnect_window: ReconnectWindow | None, folder: Path | None) -> Store:
+def _open_engine(
+    url: str, clock: Clock | None, reconnect_window: ReconnectWindow | None, folder: Path | None, listen_url: str
+) -> Store:
     scheme = urlsplit(url).scheme
     if scheme in ("sqlite", "sqlite+stdlib"):
         from relet.store.sqlite.open import open_sqlite
@@ -56,7 +61,7 @@ def _open_engine(url: str, clock: Clock | None, reconnect_window: ReconnectWindo
         require_psycopg()
         from relet.store.postgres.open import open_postgres
 
-        return open_postgres(url, reconnect_window)
+        return open_postgres(url, reconnect_window, listen_url)
     if is_cluster(url):
         from relet.store.cluster.open import open_cluster
 

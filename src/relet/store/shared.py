@@ -17,6 +17,7 @@ from relet.job.job import NewBatch, NewJob
 from relet.store.connections.current import scoped_connection, using_connection
 from relet.store.connections.group_commit import EnqueueTicket
 from relet.store.connections.shared_connection import SharedConnection
+from relet.store.connections.transaction_pool import TransactionPool
 from relet.store.open import store_location
 from relet.store.port.store import Store
 from relet.store.port.values import Enqueued
@@ -47,6 +48,7 @@ class SharedStore:
         self._open = open_store
         self._url = url
         self._connection_by_pid: dict[int, SharedConnection] = {}
+        self._pool_by_pid: dict[int, TransactionPool] = {}
 
     @contextmanager
     def through(self, store: Store) -> Generator[None]:
@@ -105,6 +107,10 @@ class SharedStore:
         """
         return self._current_connection().use()
 
+    def borrow(self) -> AbstractContextManager[Store]:
+        """Lend a connection other than the shared one, for a transaction that may stay open for long."""
+        return self._pool_by_pid.setdefault(os.getpid(), TransactionPool(self._open)).borrow()
+
     def enqueue(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
         """Write the jobs, possibly in one commit with the jobs of other threads.
 
@@ -130,6 +136,11 @@ class SharedStore:
         `patience` is the number of seconds to wait for a thread that is using the connection (-1: no limit).
         """
         self._process_connection().close(patience)
+        self._close_pool()
+
+    def _close_pool(self) -> None:
+        if (pool := self._pool_by_pid.pop(os.getpid(), None)) is not None:
+            pool.close()
 
     def _current_connection(self) -> SharedConnection:
         return self._scoped_connection() or self._process_connection()

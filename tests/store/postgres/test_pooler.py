@@ -9,17 +9,20 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit, urlunsplit
 
 import psycopg
 import pytest
 
+from relet import App
 from relet.job.limits import QueueRule, parse_rates
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
+from relet.settings import Settings
 from relet.store.db.migrate import newest
+from relet.store.postgres import listener
 from relet.store.postgres.db_connection import prepare
 from relet.store.postgres.open import migrate_postgres, open_postgres
 from relet.store.postgres.store import PostgresStore
@@ -27,6 +30,8 @@ from tests.store.helpers import Worker, decide, ids, new, news, put, put_new
 from tests.store.postgres.conftest import Raw
 from tests.store.postgres.test_notifier import Sleeper
 from tests.support.programs import require_program
+from tests.support.proxy import PostgresProxy
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
 
@@ -55,10 +60,17 @@ def pgbouncer() -> str:
     return require_program("pgbouncer")
 
 
+@pytest.fixture(params=[0, 200], ids=["unprepared", "prepared"])
+def kept_statements(request: pytest.FixtureRequest) -> int:
+    """Return the number of prepared statements that the pooler keeps."""
+    return request.param
+
+
 @pytest.fixture
-def pooled_url(pgbouncer: str, url: str, tmp_path: Path) -> Iterator[str]:
+def pooled_url(url: str, tmp_path: Path, kept_statements: int) -> Iterator[str]:
     """Provide the database's URL through a pooler in transaction mode."""
-    with pooler(pgbouncer, url, tmp_path, "transaction") as found:
+    settings = f"max_prepared_statements = {kept_statements}\n"
+    with pooler(require_program("pgbouncer-recent"), url, tmp_path, "transaction", settings) as found:
         yield found
 
 
@@ -70,20 +82,20 @@ def session_url(pgbouncer: str, url: str, tmp_path: Path) -> Iterator[str]:
 
 
 @contextmanager
-def pooler(pgbouncer: str, url: str, tmp_path: Path, mode: str) -> Iterator[str]:
+def pooler(pgbouncer: str, url: str, tmp_path: Path, mode: str, settings: str = "") -> Iterator[str]:
     """Run PgBouncer in the given mode and yield the database's URL through it."""
     direct = urlsplit(url)
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         listen = probe.getsockname()[1]
     config = tmp_path / "pgbouncer.ini"
-    config.write_text(CONFIG.format(host=direct.hostname, port=direct.port, listen=listen, mode=mode))
+    config.write_text(CONFIG.format(host=direct.hostname, port=direct.port, listen=listen, mode=mode) + settings)
     with (tmp_path / "pgbouncer.log").open("wb") as log:
         # PgBouncer refuses to run as root. The config is passed on stdin so that the unprivileged user can read it.
-        user = "nobody" if os.geteuid() == 0 else None
+        user = ["-u", "nobody"] if os.geteuid() == 0 else []
         with config.open("rb") as readable:
             process = subprocess.Popen(
-                [pgbouncer, "/dev/stdin"], stdin=readable, stdout=log, stderr=log, user=user, cwd="/"
+                [pgbouncer, *user, "/dev/stdin"], stdin=readable, stdout=log, stderr=log, cwd="/"
             )
     try:
         await_port(listen)
@@ -153,7 +165,7 @@ def test_no_settings_or_prepared_statements_leak_to_server_connections(
     with psycopg.connect(pooled_url, autocommit=True, prepare_threshold=None) as client:
         for _ in range(8):
             sql = """select current_setting('enable_seqscan'), current_setting('statement_timeout'), count(*)
-                     from pg_prepared_statements"""
+                     from pg_prepared_statements where name not like 'PGBOUNCER%'"""
             assert client.execute(sql).fetchone() == ("on", "0", 0)
 
 
@@ -257,3 +269,65 @@ def test_pooler_in_transaction_mode_is_detected_while_other_clients_are_using_it
     for _ in range(8):
         with psycopg.connect(pooled_url, autocommit=True, prepare_threshold=None) as client:
             assert client.execute("select count(*) from pg_listening_channels()").fetchone() == (0,)
+
+
+def test_plans_are_kept_if_the_pooler_keeps_statements(stores: Callable[[], PostgresStore], kept_statements: int):
+    store = stores()
+    for _ in range(9):
+        put_new(store)
+
+    with store._db.read() as tx:
+        sql = "select coalesce(max(generic_plans), 0) from pg_prepared_statements where statement like '%copy_of%'"
+        assert tx.connection.execute(sql).fetchone() == (9 if kept_statements else 0,)
+
+
+def test_worker_behind_pooler_is_woken_on_listen_url_also_after_its_outage(
+    pooled_url: str, url: str, open_store: Open, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+):
+    monkeypatch.setattr(listener, "RETRY_US", 0)
+    monkeypatch.setattr(listener, "PAUSE_FACTOR", 0)
+    producer = open_store(pooled_url)
+    with PostgresProxy(url) as direct, closing(open_postgres(pooled_url, None, f"{direct.url}?password=hush")) as store:
+        sleeper = Sleeper(store)
+        put_new(producer)
+        assert sleeper.is_woken()
+
+        direct.refuse()
+        until(lambda: not sleeper.notifier.take() and store._db.listening_wire is None)
+        assert len(sleeper.claim()) == 1, "the worker goes on without notifications"
+        assert sleeper.claim() == ()
+        sleeper.notifier.take()
+        assert caplog.text.count("Cannot listen on listen_url") == 1
+        assert "hush" not in caplog.text
+
+        direct.restore()
+        assert sleeper.notifier.take(), "it may have missed a job"
+        put_new(producer)
+        assert sleeper.is_woken()
+
+
+def test_listen_url_of_another_database_is_noticed(pooled_url: str, url: str):
+    other_database = urlunsplit(urlsplit(url)._replace(path="/postgres"))
+    for listen_url, works in ((url, True), (other_database, False)):
+        settings = Settings.load({"url": pooled_url}, env={"RELET_LISTEN_URL": listen_url})
+        with closing(App(settings=settings).open_store()) as store:
+            assert store.insights.engine_facts()["listen"] is works
+
+
+def test_app_transaction_keeps_its_connection_only_if_the_pooler_is_known_to_share_sessions(
+    pooled_url: str, kept_statements: int
+):
+    with App(pooled_url) as app:
+        with app.transaction() as db:
+            first = db.pgconn
+        with app.transaction() as db:
+            assert (db.pgconn is first) == bool(kept_statements)
+
+
+def test_app_transaction_leaves_no_setting_behind_in_session_mode(url: str, tmp_path: Path):
+    program = require_program("pgbouncer-recent")
+    with pooler(program, url, tmp_path, "session", "max_prepared_statements = 200\n") as through, App(through) as app:
+        for _ in range(2):
+            with app.transaction() as db:
+                assert db.execute("show work_mem").fetchone() != ("77kB",)
+                db.execute("set work_mem = 77")

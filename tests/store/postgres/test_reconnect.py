@@ -24,7 +24,7 @@ Open = Callable[..., PostgresStore]
 
 METHODS: dict[str, Callable[[PostgresStore, bytes], object]] = {
     "enqueue": lambda store, _: store.enqueue([new()]),
-    "enqueue with a key": lambda store, _: store.enqueue([new(unique="k")]),
+    "enqueue with keys": lambda store, _: store.enqueue([new(unique="k"), new(unique="l")]),
     "read a job": lambda store, job: store.insights.job(job),
     "list jobs": lambda store, _: store.insights.jobs(JobFilter()),
     "count": lambda store, _: store.insights.counts(),
@@ -187,3 +187,10 @@ def test_read_only_server_serves_reads_while_no_primary_exists(own_pg: PostgresS
 def test_migration_rejects_too_old_server_and_names_its_version(url: str):
     with PostgresProxy(url, version="13.4") as old, pytest.raises(SettingsError, match="PostgreSQL 13; Relet needs 14"):
         migrate_postgres(old.url)
+
+
+def test_store_reconnects_when_its_prepared_statements_are_lost(store: PostgresStore):
+    before = store.now()
+    store.db.wire.command(b"deallocate all")
+
+    assert store.now() >= before

@@ -109,11 +109,7 @@ def check_postgres(context: DoctorInput) -> Findings:
     for privilege in health.get("missing_privileges", ()):
         yield bad("privileges", f"missing: {privilege}", "grant it to the user of the URL")
     if health.get("pooled"):
-        yield note(
-            "pooler",
-            "a transaction-mode pooler is in use: no wake-ups by LISTEN",
-            "workers poll instead; for faster job starts, connect workers directly",
-        )
+        yield from _check_pooler(context)
     elif "listen" in health:
         yield (
             ok("wake-ups", "LISTEN works")
@@ -137,6 +133,30 @@ def check_postgres(context: DoctorInput) -> Findings:
             "replication",
             "logical replication covers Relet's tables, so daily partitions are neither created nor dropped",
             "old jobs are deleted row by row, which is slower; if the subscriber needs no jobs, publish only your tables",
+        )
+
+
+def _check_pooler(context: DoctorInput) -> Findings:
+    health = context.health
+    if not health.get("has_listen_url"):
+        yield note(
+            "pooler",
+            "a transaction-mode pooler is in use: no wake-ups by LISTEN",
+            "workers poll instead; for faster job starts, set RELET_LISTEN_URL to a direct URL of the database",
+        )
+    elif health["listen"]:
+        yield ok("wake-ups", "LISTEN works on listen_url")
+    else:
+        yield warning(
+            "wake-ups",
+            "no notification arrives on listen_url, so idle workers find jobs by polling only",
+            "check that it is reachable, names the same database as url, and bypasses the pooler",
+        )
+    if not health.get("keeps_statements", True):
+        yield note(
+            "statements",
+            "the pooler keeps no prepared statements, so the server plans each statement again",
+            "use PgBouncer 1.21 or newer with max_prepared_statements = 200",
         )
 
 

@@ -270,6 +270,13 @@ class Store(
         """Open a transaction for a running task's own writes. All calls to this store are part of it until it ends."""
         ...
 
+    def reset_for_reuse(self) -> bool:
+        """Undo what user code has changed on the connection during a transaction that has ended.
+
+        Returns False if the connection must be closed instead.
+        """
+        ...
+
     def begin(self) -> StoreTransaction:
         """Open a general-purpose transaction.
 

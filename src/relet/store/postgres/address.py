@@ -47,6 +47,8 @@ class Address(msgspec.Struct, frozen=True):
     """The URL without its secrets."""
     schema: str = "relet"
     pooler: bool | None = None
+    listen: Address | None = None
+    """The direct address on which to listen for notifications if this one leads to a pooler."""
 
     def split_secrets(self) -> tuple[dict[str, str], dict[str, str]]:
         """Split `conninfo` into two dicts: the options that are safe to display, and the secrets."""
@@ -83,7 +85,7 @@ class Address(msgspec.Struct, frozen=True):
         )
 
     @classmethod
-    def parse(cls, url: str) -> Address:
+    def parse(cls, url: str, listen_url: str = "") -> Address:
         """Parse a store URL. Raises SettingsError if it is invalid."""
         parts = urlsplit(url)
         # libpq does not decode "+" as a space.
@@ -107,7 +109,13 @@ class Address(msgspec.Struct, frozen=True):
         except ProgrammingError as error:
             raise SettingsError(f"Store URL {shown} is not one that PostgreSQL's client library accepts.") from error
         with_defaults = {**_DEFAULTS, **{key: str(value) for key, value in options.items() if value is not None}}
-        return cls(make_conninfo("", **with_defaults), shown, schema, _POOLER[pooler])
+        return cls(
+            make_conninfo("", **with_defaults),
+            shown,
+            schema,
+            _POOLER[pooler],
+            cls.parse(listen_url) if listen_url else None,
+        )
 
 
 def _without_secrets(url: str) -> str:

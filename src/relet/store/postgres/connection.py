@@ -7,9 +7,11 @@ from contextlib import closing, contextmanager, suppress
 from typing import Any, Literal, NamedTuple, TypeVar
 
 import psycopg
-from psycopg import Notify
+from psycopg import Notify, generators
 from psycopg.abc import PQGen
 from psycopg.errors import Diagnostic
+from psycopg.pq import ExecStatus, PGconn
+from psycopg.rows import tuple_row
 
 from relet.errors import SettingsError
 from relet.runtime.clock import MS, SECOND, SystemClock, pause, secret
@@ -65,6 +67,13 @@ USE_DEFAULT_SETTINGS = "; ".join(f"set local {name} to default" for name in (TIM
 """SQL that restores the server's default timeouts and planner settings for the current transaction."""
 USE_RELET_SETTINGS = "; ".join(f"set local {name} = '{value}'" for name, value in RELET_SETTINGS.items()).encode()
 """SQL that applies Relet's timeouts and planner settings to the current transaction."""
+_SET_SESSION_SETTINGS = "; ".join(
+    f"set {name} = '{value}'" for name, value in (RELET_SETTINGS | ISOLATION).items()
+).encode()
+_RESET_SESSION = (
+    b"select count(*), pg_advisory_unlock_all() from pg_prepared_statement(); close all; unlisten *; discard temp; "
+    b"discard sequences; reset session authorization; reset role; reset all; " + _SET_SESSION_SETTINGS
+)
 _CLOCK = SystemClock()
 
 
@@ -97,6 +106,19 @@ class DeadlineConnection(psycopg.Connection[tuple[Any, ...]]):
             result: T = done.value
             return result
 
+    def hand_over(self) -> DeadlineConnection:
+        """Move the libpq connection to a new object with psycopg's defaults, and leave this one closed.
+
+        Code that has kept this object therefore cannot write into a later transaction. Its row factory, adapters and
+        handlers stay behind too.
+        """
+        successor = DeadlineConnection(self.pgconn, tuple_row)
+        self.pgconn = PGconn.connect_start(b"=")  # These options are invalid, so libpq contacts no server.
+        self.pgconn.finish()
+        successor.autocommit = True
+        successor.prepare_threshold = None
+        return successor
+
     @contextmanager
     def extended_deadline(self, us: int) -> Generator[None]:
         """Allow each statement in the block to take `us` microseconds."""
@@ -112,6 +134,8 @@ class OpenedConnection(NamedTuple):
 
     connection: DeadlineConnection
     pooled: bool
+    keeps_statements: bool
+    """Whether a transaction-mode pooler keeps the client's prepared statements."""
     must_set_isolation: bool
     """Whether each autocommit statement must set READ COMMITTED itself.
 
@@ -136,12 +160,15 @@ def connect(
             )
         # Detect a pooler: the process id that it reports on connect differs from the real server process's.
         pooled = pid != connection.info.backend_pid if address.pooler is None else address.pooler
+        keeps_statements = pooled and pooler_keeps_statements(connection)
         if not pooled:
             apply_session_settings(connection)
     except BaseException:
         connection.close()
         raise
-    return OpenedConnection(connection, pooled, pooled and isolation != ISOLATION["default_transaction_isolation"])
+    return OpenedConnection(
+        connection, pooled, keeps_statements, pooled and isolation != ISOLATION["default_transaction_isolation"]
+    )
 
 
 def probe(address: Address, wanted: Literal["any", "read-write"]) -> DeadlineConnection:
@@ -158,9 +185,30 @@ def probe(address: Address, wanted: Literal["any", "read-write"]) -> DeadlineCon
 
 def apply_session_settings(connection: DeadlineConnection) -> None:
     """Apply Relet's timeouts, planner settings and isolation level to a server session that no other client shares."""
-    connection.execute(
-        "; ".join(f"set {name} = '{value}'" for name, value in (RELET_SETTINGS | ISOLATION).items()).encode()
-    )
+    connection.execute(_SET_SESSION_SETTINGS)
+
+
+def reset_session(connection: DeadlineConnection) -> int:
+    """Reset a server session as `discard all` does, but keep its prepared statements and return their number."""
+    cursor = connection.execute(_RESET_SESSION)
+    return int((cursor.fetchone() or (0,))[0])
+
+
+def pooler_keeps_statements(connection: DeadlineConnection) -> bool:
+    """Return whether the pooler prepares a client's named statements on whichever server session it uses.
+
+    PgBouncer does that in transaction mode from version 1.21, if `max_prepared_statements` is set. It gives the
+    statements names of its own, so the server does not know the client's name. The test leaves no name behind.
+    """
+    pg = connection.pgconn
+    with connection.transaction():
+        pg.send_prepare(b"relet_probe", b"select from pg_prepared_statements where name = 'relet_probe'")
+        connection.wait(generators.execute(pg))
+        pg.send_query_prepared(b"relet_probe", [])
+        result = connection.wait(generators.execute(pg))[0]
+        if result.ntuples:
+            connection.execute("deallocate relet_probe")
+    return result.status == ExecStatus.TUPLES_OK and not result.ntuples
 
 
 def _refuse_old_server(version: int, shown: str) -> None:

@@ -27,7 +27,7 @@ from relet.store.postgres.connection import (
     USE_RELET_SETTINGS,
     DeadlineConnection,
 )
-from relet.store.postgres.failures import READ_ONLY, DeadlinePassed, is_connection_lost, translate
+from relet.store.postgres.failures import READ_ONLY, STATEMENTS_LOST, DeadlinePassed, is_connection_lost, translate
 from relet.store.postgres.reconnect import ReconnectingConnection
 from relet.store.postgres.sets import SET_STATEMENTS, bind_set
 from relet.store.postgres.wire import ENCODE, Bound, Prepared, StatementResult, Wire
@@ -373,6 +373,8 @@ class PostgresDbConnection(ReconnectingConnection):
         """Update the connection's state after an error: close it if it is lost, or mark its server as read-only."""
         if is_connection_lost(error):
             self.suspect_failover()
+            self.close()
+        elif error.sqlstate in STATEMENTS_LOST:
             self.close()
         elif error.sqlstate == READ_ONLY and self.connected is not None:
             self.connected.rejected_write = True

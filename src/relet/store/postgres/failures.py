@@ -28,6 +28,12 @@ The connection is closed and nothing was written, even if the commit had been se
 READ_ONLY = "25006"
 """The SQLSTATE of a read-only server: a standby, or a primary before a switchover. Nothing was written."""
 
+STATEMENTS_LOST = ("26000", "42P05")
+"""SQLSTATEs for a missing or duplicate prepared statement, for example after a pooler has stopped keeping them.
+
+Nothing was written, and a new connection will work.
+"""
+
 
 class AlreadyThere(StoreError):
     """An inserted row already exists, and nothing was written. The store handles this error internally."""
@@ -54,6 +60,7 @@ _ERRORS_BY_SQLSTATE: dict[str, type[StoreError]] = {
     "25P02": Contended,  # an earlier statement of the transaction failed
     "53100": StoreFull,  # disk full
     "53200": StoreFull,  # out of memory
+    **dict.fromkeys(STATEMENTS_LOST, Contended),
     READ_ONLY: StoreUnavailable,
     "53300": StoreUnavailable,  # too many connections
     "55000": StoreUnavailable,  # not in the prerequisite state, such as during recovery

@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
+import psycopg
+
 from relet.errors import Contended
 from relet.store.postgres.db_connection import PostgresDbConnection
 from relet.store.postgres.migrate import version as schema_version
@@ -30,7 +32,8 @@ class PostgresInsights(RelationalInsights):
         The keys are `engine`, `version`, `durable`, `durability`, `size_bytes`, `connections`, `max_connections`,
         `oldest_transaction_us`, `missing_privileges`, `pooled`, `listen` (whether notifications reach this connection),
         `notifications_percent` (how full the server's notification queue is), `logical_replication` (whether it covers
-        the jobs) and `has_alembic` (whether Alembic's version table is in the same database).
+        the jobs) and `has_alembic` (whether Alembic's version table is in the same database). For a pooler,
+        `keeps_statements` and `has_listen_url` tell whether statements stay prepared and whether `listen_url` is set.
         """
         can_listen = self._receives_notifications()
         with self._postgres.read() as tx:
@@ -53,6 +56,8 @@ class PostgresInsights(RelationalInsights):
             "oldest_transaction_us": oldest_us,
             "missing_privileges": missing_privileges,
             "pooled": self._postgres.pooled,
+            "keeps_statements": self._postgres.wire.keeps_statements,
+            "has_listen_url": self._postgres.address.listen is not None,
             "listen": can_listen,
             "notifications_percent": queue_percent,
             "logical_replication": bool(is_replicated),
@@ -67,4 +72,7 @@ class PostgresInsights(RelationalInsights):
         channel = f"relet_{db.address.schema}"
         with suppress(Contended), db.translating_errors():  # The server's notification queue may be full.
             db.wire.command(f"notify \"{channel}\", '{_PROBE}'".encode())
+        if db.pooled and (listening := db.listening_wire) is not None:
+            with suppress(psycopg.Error):  # The server delivers pending notifications before it ends a reply.
+                listening.command(b"select")
         return db.take_notified()

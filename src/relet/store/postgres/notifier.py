@@ -1,4 +1,4 @@
-"""Wake an idle worker with LISTEN/NOTIFY, on the connection that it uses to claim jobs."""
+"""Wake an idle worker with LISTEN/NOTIFY, on the connection that it uses to claim jobs or on `listen_url`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class PostgresNotifier:
         self._idle_sockets = socket.socketpair()  # A pipe would not do, because Windows can wait only for sockets.
 
     def fileno(self) -> int:
-        wire = self._db.connected
+        wire = self._db.listening_wire
         return self._idle_sockets[0].fileno() if wire is None else wire.connection.fileno()
 
     def take(self) -> bool:

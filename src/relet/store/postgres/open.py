@@ -14,9 +14,9 @@ from relet.store.postgres.migrate import migrate, verify
 from relet.store.postgres.store import PostgresStore
 
 
-def open_postgres(url: str, reconnect_window: ReconnectWindow | None = None) -> PostgresStore:
+def open_postgres(url: str, reconnect_window: ReconnectWindow | None = None, listen_url: str = "") -> PostgresStore:
     """Connect and check the schema. Raises SettingsError, StoreUnavailable or SchemaMismatch (run `relet migrate`)."""
-    db = PostgresDbConnection(Address.parse(url), reconnect_window)
+    db = PostgresDbConnection(Address.parse(url, listen_url), reconnect_window)
     try:
         db.ready(writes=False)  # Connect first, so that an unreachable server is not tried twice.
         retry_after_disconnect(SystemClock(), verify, db)

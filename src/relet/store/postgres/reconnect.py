@@ -7,13 +7,21 @@ import os
 import psycopg
 from psycopg import Notify
 from psycopg.errors import Diagnostic
+from psycopg.pq import TransactionStatus
 
 from relet.runtime.clock import MS, SECOND, SystemClock, jitter, pause
 from relet.store.connections.connectivity import ReconnectWindow
 from relet.store.postgres.address import Address
-from relet.store.postgres.connection import OpenedConnection, apply_session_settings, connect, has_dedicated_session
+from relet.store.postgres.connection import (
+    OpenedConnection,
+    apply_session_settings,
+    connect,
+    has_dedicated_session,
+    reset_session,
+)
 from relet.store.postgres.failures import translate
 from relet.store.postgres.hosts import UNKNOWN, Hosts, hosts_of, restart_leases, timeline_of
+from relet.store.postgres.listener import DirectListener
 from relet.store.postgres.wire import Wire
 
 PRIMARY_SEARCH_US = 2 * SECOND
@@ -56,6 +64,7 @@ class ReconnectingConnection:
         self._rng = jitter()
         self._listening = self._is_terminating = False
         self._wire: Wire | None = None
+        self._direct_listener: DirectListener | None = None
         self._pid = 0
         self._next_search_at = self._timeline_checked_at = 0
         self._hosts: Hosts | None = None
@@ -146,10 +155,13 @@ class ReconnectingConnection:
         self.close()
         self.pooled = opened.pooled
         self._is_terminating = False
-        self._wire, self._pid = (
-            Wire(opened.connection, dedicated=not opened.pooled, must_set_isolation=opened.must_set_isolation),
-            os.getpid(),
+        self._wire = Wire(
+            opened.connection,
+            dedicated=not opened.pooled,
+            keeps_statements=opened.keeps_statements,
+            must_set_isolation=opened.must_set_isolation,
         )
+        self._pid = os.getpid()
         if self._listening:
             self._listen(self._wire)
         return self._wire
@@ -179,15 +191,32 @@ class ReconnectingConnection:
     def listen(self) -> bool:
         """Listen for notifications on this connection and its replacements.
 
-        Returns False behind a transaction-mode pooler.
+        Behind a pooler, `listen_url` is used if it is set. Without it, this returns False in transaction mode.
         """
         self._listening = self._listen(self.wire)
         return self._listening
 
+    @property
+    def listening_wire(self) -> Wire | None:
+        """The open connection on which notifications arrive, or None."""
+        return self.connected if self._direct_listener is None else self._direct_listener.wire
+
+    def _is_transaction_pooled(self, wire: Wire) -> bool:
+        """Return whether the connection is known to go through a pooler in transaction mode."""
+        return self.pooled and (self.address.pooler or wire.keeps_statements)
+
     def _listen(self, wire: Wire) -> bool:
+        if self.pooled and self.address.listen is not None:
+            if self._direct_listener is None:
+                self._direct_listener = DirectListener(
+                    self.address.listen, self.address.schema, self._on_notify, _CLOCK
+                )
+            self._direct_listener.receive()
+            self.notified = True
+            return True
         try:
             if self.pooled:
-                if self.address.pooler or not has_dedicated_session(self._server, wire.connection):
+                if self._is_transaction_pooled(wire) or not has_dedicated_session(self._server, wire.connection):
                     return False
                 apply_session_settings(wire.connection)
                 self._wire = Wire(wire.connection, dedicated=True)
@@ -207,6 +236,8 @@ class ReconnectingConnection:
         wire = self.connected
         if wire is not None and not self._is_alive(wire):
             self.close()
+            self.notified = True
+        if self._direct_listener is not None and self._direct_listener.receive():
             self.notified = True
         notified, self.notified = self.notified, False
         return notified
@@ -234,8 +265,31 @@ class ReconnectingConnection:
         if self.committing and warning and notice.source_function != "quickdie":
             self.unreplicated = notice.message_primary or "a warning during the commit"
 
+    def reset_for_reuse(self) -> bool:
+        """Undo what user code has changed on the connection. Returns False if the connection must be closed instead.
+
+        A transaction-mode pooler has already given the server session to others, so that is not reset. If the pooler's
+        mode is unknown, only disconnecting is safe.
+        """
+        wire = self.connected
+        if wire is None or self._listening or wire.connection.pgconn.transaction_status != TransactionStatus.IDLE:
+            return False
+        try:
+            wire.replace_connection_object()
+            wire.connection.add_notify_handler(self._on_notify)
+            wire.connection.add_notice_handler(self._on_notice)
+            if self.pooled:
+                return self._is_transaction_pooled(wire)
+            # The numbers differ if user code has prepared statements of its own, or has deallocated Relet's.
+            return reset_session(wire.connection) == wire.prepared_count
+        except psycopg.Error:
+            return False
+
     def close(self) -> None:
         """Close the connection. The next use opens a new one."""
+        if self._direct_listener is not None:
+            self._direct_listener.close()
+            self._direct_listener = None
         if self._wire is not None and self._pid == os.getpid():
             self._wire.connection.close()
         self._wire = None

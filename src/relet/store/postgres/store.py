@@ -167,6 +167,9 @@ class PostgresStore(RelationalStore):
     def begin_effects(self, session_id: bytes) -> EffectsTransaction:
         return PostgresEffects(self._db, session_id, self)
 
+    def reset_for_reuse(self) -> bool:
+        return self._db.reset_for_reuse()
+
     def begin(self) -> StoreTransaction:
         return PostgresEffects(self._db, b"", self)
 

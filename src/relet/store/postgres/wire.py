@@ -43,8 +43,6 @@ _SET_LOCAL_SETTINGS = (
     "select " + ", ".join(f"set_config('{name}', '{value}', true)" for name, value in RELET_SETTINGS.items())
 ).encode()
 
-_SET_ISOLATION = b"set transaction_isolation = 'read committed'"
-"""SQL that sets the isolation level for the current transaction only."""
 
 _FAILED = frozenset({ExecStatus.FATAL_ERROR, ExecStatus.BAD_RESPONSE})
 
@@ -74,6 +72,10 @@ APPLY_RELET_SETTINGS: Bound = (Prepared(b"relet_apply_settings", _SET_LOCAL_SETT
 """The statement that applies Relet's timeouts and planner settings to the current transaction."""
 
 
+_SET_ISOLATION: Bound = (Prepared(b"relet_set_isolation", b"set transaction_isolation = 'read committed'", (), ()), ())
+"""The statement that sets the isolation level for the current transaction only."""
+
+
 class StatementResult(msgspec.Struct, frozen=True):
     """The rows that a statement returned, and the number of rows that it changed."""
 
@@ -94,15 +96,23 @@ class Wire:
     """Low-level access to one open connection, bypassing psycopg's cursors.
 
     `dedicated` means that prepared statements and settings stay on the server session. That is false behind a
-    transaction-mode pooler.
+    transaction-mode pooler, and `keeps_statements` then tells whether the pooler itself keeps prepared statements.
     """
 
-    def __init__(self, connection: DeadlineConnection, *, dedicated: bool, must_set_isolation: bool = False) -> None:
+    def __init__(
+        self,
+        connection: DeadlineConnection,
+        *,
+        dedicated: bool,
+        keeps_statements: bool = False,
+        must_set_isolation: bool = False,
+    ) -> None:
         self.connection = connection
-        self._setup_statements = [_SET_ISOLATION] * must_set_isolation + [_SET_LOCAL_SETTINGS]
+        self._setup_statements = [_SET_ISOLATION] * must_set_isolation + [APPLY_RELET_SETTINGS]
         """The settings to send before each autocommit statement when a pooler shares the server session."""
         self._pg = connection.pgconn
         self._dedicated = dedicated
+        self.keeps_statements = dedicated or keeps_statements
         self._prepared_names: set[bytes] = set()
         self._decode = Transformer(_DecodingContext(connection))
         self.meanwhile: WhileWaiting = None
@@ -112,7 +122,7 @@ class Wire:
 
     def execute(self, statement: Prepared, values: Sequence[bytes | None]) -> StatementResult:
         """Run one statement. Raises psycopg.Error."""
-        if self._dedicated and statement.name not in self._prepared_names:
+        if self.keeps_statements and statement.name not in self._prepared_names:
             self._prepare(statement)
         self._send(statement, values)
         self._run_pending_work()
@@ -128,7 +138,7 @@ class Wire:
         """Run one statement for `count` lazily produced rows, sending each while the server executes the
         earlier ones.
         """
-        if self._dedicated and statement.name not in self._prepared_names:
+        if self.keeps_statements and statement.name not in self._prepared_names:
             self._prepare(statement)
         commands: deque[Callable[[], None]] = deque([partial(self._send_next, statement, rows)] * count)
         commands.append(self._pg.pipeline_sync)
@@ -139,29 +149,33 @@ class Wire:
 
     def execute_autocommit(self, statement: Prepared, values: Sequence[bytes | None]) -> StatementResult:
         """Run one statement as its own transaction. Behind a pooler, the settings are sent in the same round trip."""
-        return (
-            self.execute(statement, values)
-            if self._dedicated
-            else self._run_autocommit(partial(self._send, statement, values))[-1]
-        )
+        if self._dedicated:
+            return self.execute(statement, values)
+        return self.execute_together([(statement, values)], autocommit=True)[0]
 
     def execute_together(self, statements: Sequence[Bound], *, autocommit: bool) -> list[StatementResult]:
         """Run statements in one round trip and return their results. With `autocommit`, they form one transaction.
 
         Each statement sees everything that was committed before the earlier ones acquired their locks.
         """
-        for statement, _ in statements:
-            if self._dedicated and statement.name not in self._prepared_names:
+        setup = self._setup_statements if autocommit and not self._dedicated else []
+        commands: deque[Callable[[], None]] = deque()
+        for statement, values in (*setup, *statements):
+            if self.keeps_statements and statement.name not in self._prepared_names:
                 self._prepare(statement)
-        sends = [partial(self._send, statement, values) for statement, values in statements]
-        if autocommit:
-            return self._run_autocommit(*sends)[-len(sends) :]
-        return [self._result(answer) for answer in self._pipeline(deque([*sends, self._pg.pipeline_sync]))]
+            commands.append(partial(self._send, statement, values))
+        commands.append(self._pg.pipeline_sync)
+        return [self._result(answer) for answer in self._pipeline(commands)][len(setup) :]
 
-    def _run_autocommit(self, *sends: Callable[[], None]) -> list[StatementResult]:
-        first = () if self._dedicated else self._setup_statements
-        settings = [partial(self._pg.send_query_params, sql, [], None, [], Format.BINARY) for sql in first]
-        return [self._result(answer) for answer in self._pipeline(deque([*settings, *sends, self._pg.pipeline_sync]))]
+    @property
+    def prepared_count(self) -> int:
+        """The number of statements that have been prepared."""
+        return len(self._prepared_names)
+
+    def replace_connection_object(self) -> None:
+        """Continue with a new psycopg object on the same server connection. See `DeadlineConnection.hand_over`."""
+        self.connection = self.connection.hand_over()
+        self._decode = Transformer(_DecodingContext(self.connection))
 
     def begin(self, sql: str, timeout_sql: str = "") -> None:
         """Open a transaction. `timeout_sql` is an extra setting for this transaction only.
@@ -224,7 +238,7 @@ class Wire:
 
     def _send(self, statement: Prepared, values: Sequence[bytes | None]) -> None:
         formats = [Format.BINARY] * len(values)
-        if self._dedicated:
+        if self.keeps_statements:
             self._pg.send_query_prepared(statement.name, values, formats, Format.BINARY)
         else:
             self._pg.send_query_params(statement.sql, values, None, formats, Format.BINARY)

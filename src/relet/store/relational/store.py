@@ -189,6 +189,10 @@ class RelationalStore(
     def begin_effects(self, session_id: bytes) -> EffectsTransaction:
         return RelationalEffects(self._db, session_id, self)
 
+    def reset_for_reuse(self) -> bool:
+        """Decline, because opening a file is cheap, and its pragmas and functions cannot be reset."""
+        return False
+
     def begin(self) -> StoreTransaction:
         return RelationalEffects(self._db, b"", self)
 

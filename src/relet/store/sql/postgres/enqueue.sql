@@ -73,8 +73,9 @@ select c.name, c.closed_by, c.close_reason from closed c;
 
 -- name: enqueue_single
 -- Enqueue one job with a unique key or keyed limits, or in the caller's transaction. See `jobs/single_enqueue.py`.
-select * from relet.enqueue_single(:id, :task, :queue, :priority, :args, :options, :needs, :trace, :flags, :run_at, :delay_us,
-                                   :key, cast(:limits as jsonb), :head_start_us, :admit = 1, :hold = 1);
+select outcome, holder, holder_options, notifications
+from relet.enqueue_single(:id, :task, :queue, :priority, :args, :options, :needs, :trace, :flags, :run_at, :delay_us,
+                          :key, cast(:limits as jsonb), :head_start_us, :admit = 1, :hold = 1);
 
 -- name: enqueue_single_exists
 select exists (

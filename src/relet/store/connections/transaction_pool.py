@@ -1,0 +1,47 @@
+"""Reuse the connections of `app.transaction()`, because connecting costs far more than a short transaction."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Generator
+from contextlib import ExitStack, contextmanager, suppress
+
+from relet.store.port.store import Store
+
+MAX_IDLE = 4
+"""The maximum number of idle connections that are kept open. Any number of them can be in use."""
+
+
+class TransactionPool:
+    """The idle connections of one process. Thread-safe."""
+
+    def __init__(self, open_store: Callable[[], Store]) -> None:
+        self._open_store = open_store
+        self._idle: deque[Store] = deque()
+        self._capacity = MAX_IDLE
+
+    @contextmanager
+    def borrow(self) -> Generator[Store]:
+        """Lend a connection for the block. One that has died while it was idle reconnects by itself."""
+        store = self._pop_idle() or self._open_store()
+        with ExitStack() as closing:
+            closing.callback(store.close)
+            yield store
+            if store.reset_for_reuse():
+                closing.pop_all()
+                self._idle.append(store)
+                self._close_surplus()
+
+    def close(self) -> None:
+        """Close the idle connections now, and the others when they are returned."""
+        self._capacity = 0
+        self._close_surplus()
+
+    def _close_surplus(self) -> None:
+        while len(self._idle) > self._capacity and (store := self._pop_idle()) is not None:
+            store.close()
+
+    def _pop_idle(self) -> Store | None:
+        with suppress(IndexError):
+            return self._idle.pop()
+        return None

@@ -1,0 +1,96 @@
+"""`app.transaction()` reuses its PostgreSQL connections, and no block sees what an earlier one has changed on them."""
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from threading import Barrier
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg.rows import dict_row
+
+from relet import App
+from relet.store.connections.transaction_pool import MAX_IDLE
+
+STATE = """
+select pg_backend_pid(), current_user, current_setting('search_path'), to_regclass('pg_temp.scratch'),
+       (select count(*) from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()),
+       (select count(*) from pg_cursors where name = 'kept'), (select count(*) from pg_listening_channels())
+"""
+
+
+@pytest.fixture
+def app(migrated_pg_url: str) -> Iterator[App]:
+    with App(migrated_pg_url) as made:
+        yield made
+
+
+def server_pid(app: App) -> int:
+    with app.transaction() as db:
+        return db.info.backend_pid
+
+
+def test_next_block_gets_the_same_session_without_its_changes(app: App) -> None:
+    with app.transaction() as db:
+        before = db.execute(STATE).fetchone()
+        db.execute("create temp table scratch (); declare kept cursor with hold for select 1; listen news")
+        db.execute("select pg_advisory_lock(7); set search_path = tenant; set role pg_monitor")
+        db.row_factory = dict_row
+
+    with app.transaction() as db:
+        assert db.execute(STATE).fetchone() == before
+
+
+def test_connection_object_of_an_ended_block_cannot_write_into_the_next_block(app: App) -> None:
+    with app.transaction() as old:
+        cursor = old.cursor()
+
+    with app.transaction() as db:
+        for stale in (old, cursor):
+            with pytest.raises(psycopg.OperationalError, match="closed"):
+                stale.execute("select 1")
+        old.close()
+        assert db.execute("select 1").fetchone() == (1,)
+
+
+def test_connection_is_reused_after_a_rollback(app: App) -> None:
+    pid = server_pid(app)
+    with pytest.raises(psycopg.errors.DivisionByZero), app.transaction() as db:
+        db.execute("select 1 / 0")
+
+    assert server_pid(app) == pid
+
+
+@pytest.mark.parametrize("sql", ["prepare mine as select 1", "deallocate all"])
+def test_block_may_change_the_prepared_statements(app: App, sql: str) -> None:
+    for _ in range(2):
+        with app.transaction() as db:
+            app.enqueue_by_name("ship", {})
+            db.execute(sql)
+
+    assert len(app.jobs.list()) == 2
+
+
+def test_connection_that_died_while_idle_is_replaced(app: App) -> None:
+    pid = server_pid(app)
+    with psycopg.connect(app.url) as admin:
+        admin.execute("select pg_terminate_backend(%s, 30000)", [pid])
+
+    assert server_pid(app) != pid
+
+
+def test_few_connections_stay_open_until_the_app_is_closed(app: App) -> None:
+    together = Barrier(MAX_IDLE + 2)
+
+    def use(_: int) -> Any:
+        with app.transaction() as db:
+            together.wait(30)
+            return db.pgconn
+
+    with ThreadPoolExecutor(together.parties) as threads:
+        used = list(threads.map(use, range(together.parties)))
+    assert 0 < sum(pgconn.status == psycopg.pq.ConnStatus.OK for pgconn in used) <= MAX_IDLE
+
+    with app.transaction():
+        app.close()
+    assert {pgconn.status for pgconn in used} == {psycopg.pq.ConnStatus.BAD}
