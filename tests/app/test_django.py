@@ -490,3 +490,27 @@ def test_enqueue_joins_atomic_block_by_the_database_and_not_by_its_address(
                 transaction.set_rollback(True)
             use_database(ENGINE="django.db.backends.dummy")
             assert len(app.jobs.list()) == jobs_left
+
+
+def test_aenqueue_asks_the_orm_thread_only_while_a_transaction_may_be_open(
+    app: App, add: Task[[int], int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def enqueue_and_roll_back() -> None:
+        block = transaction.atomic()
+        await sync_to_async(block.__enter__)()
+        await add.aenqueue(0)
+        await sync_to_async(block.__exit__)(ValueError, ValueError(), None)
+
+    async def request() -> None:
+        async with ThreadSensitiveContext():
+            await enqueue_and_roll_back()
+            with monkeypatch.context() as patch:
+                patch.delattr("asgiref.sync.sync_to_async")
+                await add.aenqueue(1)
+            await enqueue_and_roll_back()
+            await sync_to_async(connections.close_all)()
+
+    asyncio.run(request())  # This request's thread is older than the app's first enqueue.
+    asyncio.run(request())
+
+    assert len(app.jobs.list()) == 2

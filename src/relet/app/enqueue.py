@@ -32,9 +32,11 @@ from relet.job.envelope import require_decrypted
 from relet.job.job import After, NewBatch, NewJob
 from relet.job.state import State
 from relet.runtime.clock import Clock, Ids
+from relet.runtime.forksafe import cached_property
 from relet.settings import Settings
 from relet.store.connections.caller import loop_runs_here
 from relet.store.external_tx.django import (
+    OrmConnections,
     find_django_transaction,
     has_django,
     has_orm_transaction,
@@ -407,7 +409,13 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         location = StoreLocation(self._program_url or self.url) if self._is_overridden else self.transactions.location
         # An enqueue that cannot join also goes through the ORM's thread once, where it issues the warning.
         may_warn = not (self._warned_in_atomic or self._is_overridden)
-        return await has_orm_transaction(location, in_test=self._is_overridden, anywhere=may_warn)
+        return await has_orm_transaction(
+            location, self._orm_connections, in_test=self._is_overridden, anywhere=may_warn
+        )
+
+    @cached_property
+    def _orm_connections(self) -> OrmConnections:
+        return OrmConnections()
 
     def warn_on_loop(self, said: str, better: str, level: int) -> None:
         """Warn, once per app, if a blocking call is made in a thread that runs an event loop.

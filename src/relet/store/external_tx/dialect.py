@@ -67,7 +67,9 @@ def postgres_dialect(schema: str) -> Dialect:
         return rename(for_postgres(text, schema), lambda name: f"cast(:{name} as {type_of(name)})")
 
     def bind(params: Params) -> Params:
-        return {name: _ids_as_text(value) for name, value in params.items()}
+        return {
+            name: _ids_as_text(value) if isinstance(value, (bytes, list)) else value for name, value in params.items()
+        }
 
     texts = load("postgres")
     texts.update((name, "\n".join(texts[part] for part in parts)) for name, parts in PARTS.items())
@@ -83,7 +85,7 @@ def postgres_dialect(schema: str) -> Dialect:
 def _ids_as_text(value: Any) -> Any:
     if isinstance(value, list):
         return [_ids_as_text(item) for item in cast("list[Any]", value)]
-    return str(UUID(bytes=value)) if isinstance(value, bytes) else value
+    return value.hex() if isinstance(value, bytes) else value
 
 
 def normalize_rows(rows: Iterable[Iterable[Any]]) -> list[Row]:

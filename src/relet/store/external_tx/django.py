@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import sys
+import threading
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from threading import Thread, current_thread
 from traceback import walk_stack
 from typing import Any, TypeVar, cast
+from weakref import WeakSet
 
 from relet.errors import UsageError
 from relet.logs import get_logger
+from relet.runtime.forksafe import ProcessLock
 from relet.store.connections.proxies import without_proxies
 from relet.store.external_tx.identity import IDENTITY_SQL, endpoint_of, read_identity
 from relet.store.external_tx.location import StoreLocation, libpq_keywords
@@ -81,7 +84,49 @@ def open_atomic_block() -> str | None:
     return None
 
 
-async def has_orm_transaction(location: StoreLocation, *, in_test: bool = False, anywhere: bool = False) -> bool:
+class OrmConnections:
+    """Keeps track of the Django connections of all threads, so that async code can rule out an open transaction.
+
+    Asking the ORM's thread instead costs more than the enqueue itself. Django reports each new connection. The
+    connections of a thread that is older than this object are known only after `add_current_thread`.
+    """
+
+    def __init__(self) -> None:
+        from django.db.backends.signals import connection_created
+
+        self._lock = ProcessLock()
+        self._wrappers: WeakSet[Any] = WeakSet()
+        cast("Any", connection_created).connect(self._add)
+        self._unknown_threads = WeakSet(threading.enumerate())
+
+    def _add(self, connection: Any, **_signal: object) -> None:
+        with self._lock.here():
+            self._wrappers.add(connection)
+
+    def add_current_thread(self) -> None:
+        """Record the connections of the calling thread."""
+        for wrapper in sys.modules["django.db"].connections.all(initialized_only=True):
+            self._add(wrapper)
+        self._unknown_threads.discard(current_thread())
+
+    def may_have_transaction(self, loop: object) -> bool:
+        """Return False only if the ORM's thread for this event loop is certain to have no transaction."""
+        threads = getattr(_orm_executor(loop), "_threads", None)
+        if threads is None or any(thread in self._unknown_threads for thread in tuple(threads)):
+            return True
+        if not all(database["AUTOCOMMIT"] for database in sys.modules["django.db"].connections.settings.values()):
+            return True
+        with self._lock.here():
+            wrappers = list(self._wrappers)
+        return any(
+            wrapper.in_atomic_block or (wrapper.connection is not None and not wrapper.autocommit)
+            for wrapper in wrappers
+        )
+
+
+async def has_orm_transaction(
+    location: StoreLocation, known: OrmConnections, *, in_test: bool = False, anywhere: bool = False
+) -> bool:
     """Return whether Django's ORM has a transaction open on the store's database for this async code.
 
     Django runs the ORM calls of async code in a separate thread. Returns False if that thread is blocked, because it
@@ -89,9 +134,13 @@ async def has_orm_transaction(location: StoreLocation, *, in_test: bool = False,
     """
     import asyncio
 
+    loop = asyncio.get_running_loop()
+    if not known.may_have_transaction(loop):
+        return False
     anywhere = anywhere and _is_called_by_sync_code()  # Only synchronous code opens atomic() blocks.
 
     def find() -> object | None:
+        known.add_current_thread()
         return (anywhere and open_atomic_block()) or find_django_transaction(lambda: location, in_test=in_test)
 
     if not anywhere and not any(
@@ -99,7 +148,7 @@ async def has_orm_transaction(location: StoreLocation, *, in_test: bool = False,
         for wrapper in sys.modules["django.db"].connections.all()
     ):
         return False
-    if _orm_is_blocked(loop := asyncio.get_running_loop()):
+    if _orm_is_blocked(loop):
         return False
     check = loop.create_task(run_in_orm_thread(find))
     try:
@@ -127,23 +176,27 @@ def _is_called_by_sync_code() -> bool:
     return getattr(cast("Any", AsyncToSync).executors, "current", None) is not None
 
 
-def _orm_is_blocked(loop: object) -> bool:
-    """Return whether the thread for Django ORM calls is unavailable.
-
-    That is the case if it is running this event loop, or if application code has blocked it on a future, event or
-    thread. asgiref has no API for this, so the function picks the executor as `SyncToAsync` does and inspects its
-    thread's stack.
-    """
+def _orm_executor(loop: object) -> object:
+    """Return the executor that `SyncToAsync` would pick for an ORM call, or None if it would create one."""
     from asgiref.sync import AsyncToSync, SyncToAsync
 
     sync_to_async_class = cast("Any", SyncToAsync)
     async_to_sync_class = cast("Any", AsyncToSync)
     request = sync_to_async_class.thread_sensitive_context.get(None)
-    executor = getattr(async_to_sync_class.executors, "current", None) or (
+    return getattr(async_to_sync_class.executors, "current", None) or (
         sync_to_async_class.context_to_thread_executor.get(request)
         if request
         else async_to_sync_class.loop_thread_executors.get(loop, sync_to_async_class.single_thread_executor)
     )
+
+
+def _orm_is_blocked(loop: object) -> bool:
+    """Return whether the thread for Django ORM calls is unavailable.
+
+    That is the case if it is running this event loop, or if application code has blocked it on a future, event or
+    thread. asgiref has no API for this, so the function inspects the thread's stack.
+    """
+    executor = _orm_executor(loop)
     # A thread that waits inside asgiref's `async_to_sync` still runs ORM calls, so it is not blocked.
     if caller := getattr(executor, "_work_thread", None):
         return _is_blocked(caller, (*_NEVER_WAIT_FOR_US, "asgiref"))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -94,6 +95,7 @@ def libpq_keywords(settings: Mapping[str, Any]) -> dict[str, str]:
     return keywords | {keyword: str(settings[key]) for keyword, key in keys.items() if settings.get(key)}
 
 
+@lru_cache(64)
 def _servers(url: str) -> tuple[str, set[tuple[str, str]]]:
     """Return the database name in a PostgreSQL URL, and the (host, port) of each of its servers."""
     from psycopg.conninfo import conninfo_to_dict

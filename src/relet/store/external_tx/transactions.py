@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from threading import RLock
 from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakValueDictionary
@@ -440,7 +440,12 @@ def kind_of(tx: object) -> str:
 
     Only class names are compared, so that no database library has to be imported.
     """
-    names = ((cls.__module__.partition(".")[0], cls.__name__) for cls in type(tx).__mro__)
+    return _kind_of_class(type(tx))
+
+
+@lru_cache(64)
+def _kind_of_class(tx_class: type) -> str:
+    names = ((cls.__module__.partition(".")[0], cls.__name__) for cls in tx_class.__mro__)
     return next((_KINDS[name] for name in names if name in _KINDS), "")
 
 
