@@ -267,7 +267,7 @@ def parse_task_options(task: str, signature: inspect.Signature, given: TaskOptio
     except DefinitionError:
         raise
     except UsageError as error:
-        raise DefinitionError(f"task {task!r}: {error}") from None
+        raise DefinitionError(f"Task {task!r} has an invalid option: {error}") from None
     _check_task_spec(task, spec)
     return spec
 

@@ -179,7 +179,7 @@ def build_routine_definition(task: Task[..., Any], name: str | None, given: Rout
     except DefinitionError:
         raise
     except UsageError as error:
-        raise DefinitionError(f"routine {routine_name!r}: {error}") from error
+        raise DefinitionError(f"Routine {routine_name!r} has an invalid option: {error}") from error
 
 
 def _build_routine_schedule(task: Task[..., Any], name: str, given: RoutineOptions) -> Schedule:

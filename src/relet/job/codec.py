@@ -132,7 +132,7 @@ class Codec:
         try:
             signature, result = hints_of(function)
         except HintError as flaw:
-            raise DefinitionError(f"task {name!r}: {flaw}.") from None
+            raise DefinitionError(f"The type hints of task {name!r} cannot be read: {flaw}.") from None
         injected = injected_parameters(payload_signature(signature, skip_first, leave_out))
         stored = payload_signature(signature, skip_first, {*leave_out, *injected})
         return cls(name, stored, _result_hint(result), max_bytes, injected)
@@ -461,7 +461,7 @@ def _required_checks(task: str, subject: str, hint: Any) -> RequiredChecks:
     try:
         return required_checks(with_int64_bounds(hint))
     except HintError as flaw:
-        raise DefinitionError(f"task {task!r}, {subject}: {flaw}.") from None
+        raise DefinitionError(f"Task {task!r} has an unsupported type hint for {subject}: {flaw}.") from None
 
 
 def _path_and_problem(error: BaseException) -> tuple[str, str]:

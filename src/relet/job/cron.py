@@ -120,7 +120,9 @@ def parse(text: str) -> Cron:
         raise UsageError(f"cron: the expression is longer than {_LONGEST_TEXT} characters. {_EXAMPLE}")
     fields = list(re.finditer(r"\S+", _expand_macro(text)))
     if len(fields) != len(_FIELDS):
-        raise UsageError(f"cron {shown(text)}: {_field_count_problem(len(fields))} {_EXAMPLE}")
+        raise UsageError(
+            f"cron {shown(text)} is not a valid cron expression: {_field_count_problem(len(fields))} {_EXAMPLE}"
+        )
     for field_index, field in enumerate(fields):
         _check_field(text, field_index, field)
     sim = _checked_cronsim(text, " ".join(field[0] for field in fields))

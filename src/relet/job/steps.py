@@ -164,7 +164,7 @@ def checked_name(name: object, what: str) -> str:
     if not isinstance(name, str) or not name:
         raise UsageError(f"{what} must be a non-empty string, not {shown(name)}.")
     if not name.isprintable() and (violation := find_violation(name)):
-        raise UsageError(f"{what} cannot be stored: {violation[1]}.")
+        raise UsageError(f"{what} contains a character that cannot be stored: {violation[1]}.")
     if len(name.encode()) > NAME_BYTES:
         raise UsageError(f"{what} is longer than {NAME_BYTES:,} bytes: {shown(name)}. Use an id or a hash instead.")
     return name

@@ -43,7 +43,7 @@ def check_permission(operation: AnyOperation, visitor: Visitor) -> None:
         why = f"{operation.name} requires the role {operation.role.word}, but you have the role {visitor.role.word}"
     else:
         why = f"{operation.name} is not covered by the scopes of your token ({', '.join(visitor.scopes)})"
-    raise Forbidden(f"{why}. Nothing was done.")
+    raise Forbidden(f"Permission denied: {why}. Nothing was done.")
 
 
 def convert_input(values: Mapping[str, Any], input_type: type[Input]) -> Input:

@@ -83,7 +83,7 @@ def _parse_limits(path: object, memory: int | str, fuel: int | None) -> tuple[in
     try:
         return to_bytes(memory, name="memory"), fuel
     except UsageError as error:
-        raise DefinitionError(f"app.wasm(): {error}") from None
+        raise DefinitionError(f"app.wasm() has an invalid memory limit: {error}") from None
 
 
 def _tasks_by_function_name(task: AnyTask, tasks: Sequence[AnyTask]) -> dict[str, AnyTask]:

@@ -400,7 +400,7 @@ def _check_backfill(row: ScheduleRow, start_at: int, end_at: int, now: int) -> N
             f"{title}: a backfill must start before it ends, and must not end in the future. Nothing was enqueued."
         )
     if row.disabled_at is not None:
-        raise Refused(f"{title}: {_disabled_refusal(row)}. Nothing was enqueued.")
+        raise Refused(f"{title} cannot be backfilled: {_disabled_refusal(row)}. Nothing was enqueued.")
 
 
 def _reduce_missed_count(tx: Tx, row: ScheduleRow, times: Sequence[int]) -> None:

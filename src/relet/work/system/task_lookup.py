@@ -66,7 +66,7 @@ def check_tasks(tasks: Iterable[AnyTask]) -> None:
         if task.spec.executor != "process":
             continue
         if message := refusal("executor='process'", "give the task executor='thread' there"):
-            raise DefinitionError(f"task {task.name!r}: {message}")
+            raise DefinitionError(f"Task {task.name!r} cannot run on this platform: {message}")
         if import_location(task) is None:
             raise DefinitionError(
                 f"task {task.name!r}: a child process cannot import its function, because it is defined inside "
