@@ -1,6 +1,7 @@
 """Run many sequences, and print their seeds. See the package docstring for usage."""
 
 import argparse
+import gc
 import logging
 import random
 import sys
@@ -28,6 +29,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=random.randrange(10**9), help="the seed of the first sequence")
     args = parser.parse_args()
     logging.disable(logging.WARNING)
+    gc.set_threshold(50_000)  # Frequent collections would slow down a long run.
     failures = 0
     for engine in SEQUENCES if args.engine == "all" else [args.engine]:
         with ExitStack() as stack:

@@ -193,8 +193,11 @@ class Player:
     def work(self, most: int = MAX_RUNS) -> None:
         """Run jobs until none can start, and then check the reasons of those that are left."""
         for _ in range(most):
-            self.harness.maintain()
-            if (run := self._start_next()) is None:
+            # During the recovery, maintenance waits until no job is ready, as it may in a busy worker.
+            if not self.model.is_recovering or (run := self._start_next()) is None:
+                self.harness.maintain()
+                run = self._start_next()
+            if run is None:
                 self.harness.check_nothing_to_repair()
                 if self.model.is_sequential and not self.model.is_recovering:
                     self.observe()
