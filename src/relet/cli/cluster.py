@@ -15,10 +15,14 @@ from pathlib import Path
 from threading import Event, Thread
 from typing import TYPE_CHECKING
 
+from msgspec.structs import asdict
+
 from relet.cli import cluster_health
 from relet.cli.exits import CommandError, Exit
 from relet.cli.output import Output
-from relet.cli.parser import Parser, Subcommands, add_message_flags, add_output_flags
+from relet.cli.parser import Parser, Subcommands, add_message_flags, add_output_flags, positive_int
+from relet.errors import StoreUnavailable
+from relet.records.output import safe_text
 from relet.runtime.cluster_file import FILE, TABLE
 from relet.runtime.version import __version__
 from relet.settings import Settings
@@ -92,6 +96,8 @@ def _add_node_subcommands(subcommands: Subcommands) -> None:
     compare = subcommands.add("compare", "check that all three replicas are equal; exit status 6 if not").set_handler(
         run_compare
     )
+    logs = subcommands.add("logs", "show the latest messages of all nodes and their etcd, in order of time")
+    _configure_logs(logs)
     for subparser in (init, node):
         subparser.add_argument(
             "--node",
@@ -99,10 +105,19 @@ def _add_node_subcommands(subcommands: Subcommands) -> None:
             choices=_NODE_NUMBERS,
             help="this machine's node number, if it cannot be inferred from the addresses (RELET_NODE)",
         )
-    for subparser in (node, replace, compare):
+    for subparser in (node, replace, compare, logs):
         subparser.add_argument("--url", metavar="URL", help=f"cluster:///PATH, if {FILE} is not in this project")
-    for subparser in (init, replace, compare):
+    for subparser in (init, replace, compare, logs):
         add_output_flags(subparser)
+
+
+def _configure_logs(parser: Parser) -> None:
+    parser.add_argument(
+        "-n", "--lines", type=positive_int, default=20, metavar="N", help="the number of lines from each log file (20)"
+    )
+    parser.add_argument("--node", type=int, choices=_NODE_NUMBERS, help="show only this node")
+    parser.add_argument("--source", choices=("node", "etcd"), help="show only the node's own messages, or only etcd's")
+    parser.set_handler(run_logs)
 
 
 def run_init(args: Namespace, out: Output) -> None:
@@ -197,7 +212,10 @@ def run_replace(args: Namespace, out: Output) -> None:
     out.record({"node": args.number, "address": address}, lambda: [f"node {args.number} can now rejoin at {address}"])
     if args.address:
         out.info(f"{cluster.file} has changed: copy it to both other machines")
-    out.info("next: relet up on that machine; if its node is waiting already, it joins by itself")
+    out.info(
+        f"next: on that machine, run relet up without the old {cluster.folder(args.number).path}; "
+        "a node that is waiting with an empty folder joins by itself"
+    )
 
 
 def run_compare(args: Namespace, out: Output) -> int:
@@ -220,6 +238,35 @@ def run_compare(args: Namespace, out: Output) -> int:
     if differ:
         out.info("if two replicas match, the third node now replaces its replica; otherwise nothing is changed")
     return Exit.OK if is_equal else Exit.UNHEALTHY
+
+
+def run_logs(args: Namespace, out: Output) -> None:
+    from relet.store.cluster.certificates import client_tls_context
+    from relet.store.cluster.log import NoAnswer
+    from relet.store.cluster.log_files import SOURCES, LogLine, LogQuery
+    from relet.store.cluster.peers import fetch_logs
+
+    cluster = _load_cluster(args)
+    context = client_tls_context(cluster)
+    query = LogQuery(args.lines, (args.source,) if args.source else SOURCES)
+    nodes = (args.node,) if args.node else _NODE_NUMBERS
+    lines: list[LogLine] = []
+    missing: list[int] = []
+    for node in nodes:
+        try:
+            lines += fetch_logs(cluster, context, node, query)
+        except NoAnswer as failure:
+            missing.append(node)
+            out.info(f"warning: node {node} is left out ({failure}); run this command on its machine")
+    if len(missing) == len(nodes):
+        raise StoreUnavailable("No node has sent its logs. See: relet cluster health")
+    lines.sort(key=lambda line: line.at)
+    if out.form != "text":
+        out.records("lines", [asdict(line) for line in lines], (), missing_nodes=missing)
+        return
+    for line in lines:
+        at = line.at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        out.line(f"{out.style.dim(at)}  {line.source} {line.node}  {safe_text(line.message)}")
 
 
 def _load_cluster(args: Namespace) -> Cluster:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Container, Mapping
 from contextlib import ExitStack, suppress
-from functools import cache
+from functools import cache, wraps
 from typing import TYPE_CHECKING, Annotated, Any, Generic, Protocol, TypeVar, get_type_hints
 from uuid import UUID
 
@@ -296,7 +296,22 @@ def query(
     name: str, path: str, *, role: Role = Role.VIEWER, shared: bool = False
 ) -> Callable[[Callable[[Invocation, Any], T]], Operation[T]]:
     """Decorate a function as a read-only operation, served as `GET path`."""
-    return lambda run: Operation(name, "GET", path, role, run, shared=shared)
+    return lambda run: Operation(name, "GET", path, role, _confirming_misses(run), shared=shared)
+
+
+def _confirming_misses(run: Callable[[Invocation, Any], T]) -> Callable[[Invocation, Any], T]:
+    """Wrap a query so that it never raises NotFound merely because a cluster node's replica is out of date."""
+
+    @wraps(run)
+    def run_confirmed(call: Invocation, params: Any) -> T:
+        try:
+            return run(call, params)
+        except NotFound:
+            if not call.store.insights.catch_up():
+                raise
+        return run(call, params)
+
+    return run_confirmed
 
 
 def act(

@@ -41,6 +41,8 @@ class NodeInfo(Record, frozen=True):
     """
     problem: RedactedText
     """A description of the node's problem, or empty if it has none."""
+    etcd_version: str = ""
+    """The version of etcd on a cluster node."""
 
     @classmethod
     def of(cls, row: NodeRow, head: int | None) -> NodeInfo:
@@ -126,6 +128,7 @@ def node_statistics(kind: Kind, node: NodeInfo) -> dict[str, str]:
             "lag": _count(node.lag),
             "workers": _count(node.workers),
             "jobs in the last minute": _count(node.jobs_last_minute),
+            "etcd": node.etcd_version,
         }
     return {}
 

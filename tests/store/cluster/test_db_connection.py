@@ -6,6 +6,7 @@ After each test, the fixture checks that all replicas are equal.
 import ast
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from itertools import chain, repeat
 from pathlib import Path
 from random import Random
 
@@ -14,12 +15,22 @@ import pytest
 
 import relet.store
 from relet.clock import HOUR, SECOND, ManualClock
-from relet.errors import Contended, OutcomeUnknown, Refused, StoreFull, StoreUnavailable, Unstorable, UsageError
+from relet.errors import (
+    Contended,
+    OutcomeUnknown,
+    Refused,
+    StoreError,
+    StoreFull,
+    StoreUnavailable,
+    Unstorable,
+    UsageError,
+)
 from relet.job.state import State
 from relet.operations.status import read_status
-from relet.store.cluster.folder import NodeState
+from relet.runtime.clock import secret
+from relet.store.cluster.folder import STARTING, NodeState
 from relet.store.cluster.leases import LeaseWatch
-from relet.store.cluster.log import Entry, LoggedEntry, NoAnswer, NotSent
+from relet.store.cluster.log import REPLAY_FORMAT, SPLIT_FORMAT, Entry, LoggedEntry, NoAnswer, NotSent
 from relet.store.cluster.maintenance import run_step
 from relet.store.cluster.replica import Replica, connect
 from relet.store.cluster.store import ClusterStore
@@ -138,6 +149,7 @@ def test_a_lagging_replica_catches_up_before_it_reports_a_missing_job_or_a_close
         "create table u (id integer primary key autoincrement, n, twice as (2 * n)); insert into u (n) values (3)",
         "create table u (id integer primary key, n default 'on conflict ignore'); replace into u (id) values (1)",
         "delete from t",
+        "pragma user_version = 7",
     ],
 )
 def test_application_tables_are_replicated(bed: ClusterBed, sql: str):
@@ -147,6 +159,55 @@ def test_application_tables_are_replicated(bed: ClusterBed, sql: str):
     other.follow()
     assert other.copy.checked_position() == one.copy.checked_position()
     assert other.copy.digest() == one.copy.digest() != before
+
+
+@pytest.mark.parametrize(
+    ("sql", "next_id"),
+    [
+        ("insert into ticket default values; delete from ticket", 7),
+        ("update sqlite_sequence set seq = 1000", 1001),
+        ("delete from ticket; delete from sqlite_sequence", 1),
+        ("insert into ticket values (9); update sqlite_sequence set seq = 2", 10),
+        ("update ticket set id = 50", 51),
+        ("savepoint s; insert into ticket values (9); rollback to s", 6),
+        ("drop table ticket; create table ticket (id integer primary key autoincrement)", 1),
+        (
+            """drop table ticket; create table ticket (id integer primary key autoincrement);
+            insert into sqlite_sequence values ('ticket', 5)""",
+            6,
+        ),
+        ("""alter table ticket rename to "it's"; create table ticket (id integer primary key autoincrement)""", 1),
+    ],
+)
+def test_autoincrement_continues_on_another_node(bed: ClusterBed, sql: str, next_id: int):
+    bed.rows("create table ticket (id integer primary key autoincrement); insert into ticket values (5)")
+    run(writer := bed.db(), sql)
+    assert bed.db().copy.digest() == writer.copy.digest()
+    assert bed.rows("insert into ticket default values returning id") == [(next_id,)]
+
+
+def test_the_schema_table_cannot_be_edited_directly(bed: ClusterBed):
+    with pytest.raises(StoreError, match="may not be modified"):
+        run(bed.db(), "pragma writable_schema = on; delete from sqlite_master where name = 't'")
+
+
+def test_a_write_waits_until_a_starting_node_has_compared_its_clock(bed: ClusterBed):
+    db = bed.db()
+    states = chain([NodeState(obstacle=STARTING)] * 3, repeat(NodeState(obstacle="has a wrong clock")))
+    db.state = lambda: next(states)
+    with pytest.raises(StoreUnavailable, match="has a wrong clock"):
+        count_up(db)
+
+
+def test_key_rotation_limits_its_transactions_by_size(bed: ClusterBed):
+    store = bed.open()
+    for _ in range(45):
+        put_new(store, args=f'{{"text":"{"x" * 100_000}"}}')
+    store.use_keys(secret(32))
+    pages = [store.scan_values("", rotate=True)]
+    while pages[-1].next is not None:
+        pages.append(store.scan_values(pages[-1].next, rotate=True))
+    assert [page.rewritten for page in pages if page.rewritten] == [20, 20, 5]
 
 
 def test_swapping_unique_values_between_rows_is_replicated(bed: ClusterBed):
@@ -174,6 +235,8 @@ def test_failed_schema_statement_is_not_replicated(bed: ClusterBed):
         ("create virtual table u using fts5(n)", "table u"),
         ("update t set n = 1; create unique index i on t (n)", "before the first row"),
         ("update t set n = 1; alter table t add column m", "before the first row"),
+        ("pragma application_id = 5", "application_id"),
+        ("attach ':memory:' as other; create table other.u (id integer primary key)", "attached database other"),
         ("update t set n = 1; rollback", "has ended"),
         ("update t set n = 1; commit", "has ended"),
     ],
@@ -226,9 +289,15 @@ def test_another_program_cannot_insert_into_the_inbox_of_a_replica(bed: ClusterB
         outside.execute(insert)
 
 
-def test_transaction_above_8_mb_is_rejected(bed: ClusterBed):
-    with pytest.raises(Unstorable, match="smaller transactions"), bed.db().long_transaction() as tx:
-        tx.connection.execute("update t set n = ?", (Random(1).randbytes(8_000_001),))
+@pytest.mark.slow
+@pytest.mark.parametrize(("common_format", "megabytes"), [(REPLAY_FORMAT, 8), (SPLIT_FORMAT, 64)])
+def test_a_transaction_is_limited_to_the_size_that_all_nodes_can_read(
+    bed: ClusterBed, common_format: int, megabytes: int
+):
+    db = bed.db()
+    db.node_state = NodeState(barrier=2, format=common_format)
+    with pytest.raises(Unstorable, match=f"at most {megabytes} MB.*smaller transactions"), db.long_transaction() as tx:
+        tx.connection.execute("update t set n = ?", (Random(1).randbytes(1_000_000) * megabytes,))
 
 
 @pytest.mark.parametrize(("took_us", "error"), [(SECOND, Contended), (11 * SECOND, Unstorable)])

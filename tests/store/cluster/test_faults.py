@@ -9,67 +9,47 @@ import signal
 import ssl
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from threading import Event
-from typing import Any
+from uuid import uuid4
 
 import pytest
 
+from relet import App
+from relet.cli import main
 from relet.clock import HOUR, SECOND
 from relet.errors import Refused, SettingsError, StoreError, StoreFull, StoreUnavailable
 from relet.store.backup import backup
 from relet.store.cluster.certificates import client_tls_context
 from relet.store.cluster.channel import Channel
 from relet.store.cluster.config import NODES
-from relet.store.cluster.etcd import Etcd
-from relet.store.cluster.etcd_log import MEAN_BYTES, EtcdLog
+from relet.store.cluster.etcd import prefix_range
+from relet.store.cluster.etcd_log import MEAN_BYTES, PAGE_REVISIONS, PART_PREFIX, EtcdLog
 from relet.store.cluster.local import LocalCluster
-from relet.store.cluster.log import FORMAT, NoAnswer, Trimmed, WriterTicket
+from relet.store.cluster.log import FORMAT, PART_BYTES, Entry, LoggedEntry, NoAnswer, Trimmed, WriterTicket
 from relet.store.cluster.members import remove_member
+from relet.store.cluster.open import local_connection
 from relet.store.cluster.replica import connect
 from relet.store.open import open_store
+from tests.store.cluster.helpers import (
+    advice,
+    are_equal,
+    enqueue,
+    etcd_of,
+    eventually,
+    others,
+    rows,
+    run_commands,
+)
 from tests.store.helpers import Worker, new, put_new
 from tests.support.up import alive
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
-
-
-def eventually(call: Callable[[], Any]) -> Any:
-    """Retry `call` until it returns a truthy value. On a loaded machine, any call may fail during a leader election."""
-
-    def attempt() -> Any:
-        with suppress(StoreError, NoAnswer):
-            return call()
-
-    return until(attempt, 100, 0.2)
-
-
-def others(node: int) -> list[int]:
-    return [other for other in NODES if other != node]
-
-
-def rows(file: Path, sql: str) -> list[Any]:
-    with closing(connect(file)) as driver:
-        return [row[0] for row in driver.execute(sql)]
-
-
-def obstacle(nodes: LocalCluster, node: int) -> str:
-    state = nodes.folder(node).state()
-    return state.obstacle if state else ""
-
-
-def are_equal(nodes: LocalCluster) -> bool:
-    digests = eventually(lambda: found if len(found := nodes.compare()) == 3 else None)
-    return len(set(digests.values())) == 1
-
-
-def etcd_of(nodes: LocalCluster, node: int) -> closing[Etcd]:
-    return closing(Etcd(nodes.cluster.addresses[node], client_tls_context(nodes.cluster)))
 
 
 class Traffic:
@@ -176,6 +156,13 @@ def test_node_without_majority_rejects_writes_and_serves_reads(nodes: LocalClust
     for url in (nodes.url(1), f"sqlite:///{tmp_path}/backup.db"):
         with closing(open_store(url)) as store:
             assert store.insights.job(traffic.acknowledged[1][0]) is not None
+    with closing(App(nodes.url(1))) as app:
+        for look_up in (lambda: app.job(uuid4()).state, lambda: app.why(uuid4()), lambda: app.dead.get(uuid4())):
+            with pytest.raises(StoreUnavailable, match=r"sees no majority.*may be out of date"):
+                look_up()
+    for words in (["jobs", "show", "0123456789"], ["why", "nightly"], ["batches", "show", "0123456789"]):
+        assert main([*words, "--url", nodes.url(1)]) == 5
+    advice(nodes, 1, "sees no majority", "Start the other nodes")
     with pytest.raises(Refused, match="init --from"):
         remove_member(nodes.cluster, 3)
     nodes.thaw(2)
@@ -232,10 +219,10 @@ def test_log_is_trimmed_once_all_nodes_have_synced(nodes: LocalCluster, traffic:
 def test_a_node_that_lost_its_disk_does_not_rejoin_until_an_operator_replaces_it(nodes: LocalCluster, traffic: Traffic):
     nodes.lose_disk(1)
     nodes.start(1)
-    eventually(lambda: "relet cluster replace 1" in obstacle(nodes, 1))
+    step = advice(nodes, 1, "has lost its data", "join as a new member")
     traffic.wait_for_writes(2, 3)
     assert not nodes.folder(1).etcd_pid.exists()
-    nodes.replace(1)
+    run_commands(nodes, step)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="limits of another process can be set only on Linux")
@@ -244,6 +231,7 @@ def test_node_with_full_disk_rejects_writes_while_others_continue(nodes: LocalCl
     before = resource.prlimit(pid, resource.RLIMIT_FSIZE)
     resource.prlimit(pid, resource.RLIMIT_FSIZE, (4096, before[1]))
     traffic.wait_for_error(StoreFull, "Node 2")
+    advice(nodes, 2, "cannot write to its replica", "Free space")
     traffic.wait_for_writes(1, 3)
     resource.prlimit(pid, resource.RLIMIT_FSIZE, before)
 
@@ -278,21 +266,47 @@ def test_a_process_that_died_while_queued_to_write_does_not_block_writes_on_othe
     traffic.wait_for_writes(1, 3)
 
 
-def test_transaction_of_nearly_8_mb_replicates_and_survives_restart(nodes: LocalCluster):
+def test_a_transaction_in_parts_reaches_running_and_absent_nodes_and_survives_a_restart(nodes: LocalCluster):
     def write() -> bool:
         with closing(open_store(nodes.url(1))) as store:
             own = store.begin()
             own.connection.execute("create table if not exists large (id integer primary key, data)")
-            own.connection.execute("replace into large values (1, ?)", (Random(1).randbytes(7_950_000),))
+            own.connection.execute("replace into large values (1, ?)", (Random(1).randbytes(9_500_000),))
             own.commit()
         return True
 
+    eventually(lambda: nodes.folder(1).state().format == FORMAT)
+    nodes.kill(3)
     eventually(write)
+    for _ in range(2 * PAGE_REVISIONS):
+        enqueue(nodes, 2)
+    nodes.start(3)
+    with etcd_of(nodes, 1) as etcd:
+        assert eventually(lambda: etcd.call("kv/range", prefix_range(PART_PREFIX))).kvs == ()
     assert are_equal(nodes)
     nodes.kill(2)
     nodes.start(2)
     nodes.wait()
-    assert rows(nodes.folder(2).replica, "select length(data) from large") == [7_950_000]
+    assert rows(nodes.folder(2).replica, "select length(data) from large") == [9_500_000]
+
+
+def test_a_writer_that_repeats_an_append_in_parts_finds_its_own_entry(nodes: LocalCluster):
+    nodes.kill(3)  # This keeps the log from being trimmed.
+    with local_connection(nodes.cluster) as db:
+
+        def append_twice() -> bool:
+            db.catch_up()
+            after = db.position()
+            data = Entry(1, Random(after.number).randbytes(PART_BYTES + 1), after.layout).encode()
+            if not isinstance(first := db.writer.append(after, data, SECOND), LoggedEntry):
+                return False
+            assert db.writer.resolve(after, data, NoAnswer("the reply was lost")) == first
+            return True
+
+        eventually(append_twice)
+        db.writer.leave()
+    nodes.start(3)
+    assert are_equal(nodes)
 
 
 def test_a_large_write_is_followed_by_empty_requests_that_make_etcd_free_its_memory(nodes: LocalCluster):
@@ -321,11 +335,16 @@ relet.cli.main(sys.argv[sys.argv.index("cluster"):])
 """
 
 
-def test_node_with_wrong_clock_rejects_writes(nodes: LocalCluster, traffic: Traffic):
+def test_node_with_wrong_clock_rejects_writes_from_its_start(nodes: LocalCluster, traffic: Traffic):
     nodes.kill(3)
+    traffic.refused.clear()
+    traffic.wait_for_error(StoreUnavailable, "Node 3 is not running")
+    accepted = len(traffic.acknowledged[3])
     nodes.start(3, [sys.executable, "-c", TEN_MINUTES_AHEAD])
     traffic.wait_for_error(StoreUnavailable, "Node 3 has a clock that is more than 10 s ahead")
+    advice(nodes, 3, "has a clock", "Correct the clock")
     traffic.wait_for_writes(1, 2)
+    assert len(traffic.acknowledged[3]) == accepted
     nodes.kill(3)
     nodes.start(3)
 

@@ -1,6 +1,7 @@
 """Check how the status replies of three nodes are combined into the cluster's health report."""
 
 from datetime import date, timedelta
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -9,17 +10,18 @@ from msgspec.structs import replace
 from relet.records.cluster import ClusterHealth
 from relet.store.cluster.config import Cluster, Config
 from relet.store.cluster.node_status import build_status_report
+from relet.store.cluster.obstacles import Obstacle, next_step
 from relet.store.cluster.peers import NodeStatus
 
 EXPIRES = date(2040, 1, 1)
+CLUSTER = Cluster(Path("/srv/cluster.toml"), Config("0a", ("a", "b", "c"), "data", EXPIRES, ""))
 FOLLOWS = NodeStatus(has_majority=True, head=20, applied=20, synced=17)
 LEADS = replace(FOLLOWS, is_leader=True)
 ALONE = replace(FOLLOWS, has_majority=False)
 
 
 def health(*found: NodeStatus, days_left: int = 61) -> ClusterHealth:
-    cluster = Cluster(Path("/srv/cluster.toml"), Config("0a", ("a", "b", "c"), "data", EXPIRES, ""))
-    return ClusterHealth.of(build_status_report(cluster, dict(enumerate(found, 1)), {}, EXPIRES - timedelta(days_left)))
+    return ClusterHealth.of(build_status_report(CLUSTER, dict(enumerate(found, 1)), {}, EXPIRES - timedelta(days_left)))
 
 
 @pytest.mark.parametrize(
@@ -54,5 +56,28 @@ def test_the_health_report_suggests_a_command_to_run_for_a_missing_or_diverged_n
     assert health(LEADS, hashed, replace(hashed, compared=5, digest="y")).advice == ()
     assert "relet cluster compare" in health(LEADS, hashed, replace(hashed, digest="y")).advice[0]
     assert "relet cluster replace 3" in health(LEADS, FOLLOWS).advice[0]
-    assert "init --from /srv/data/0a-1/copy.db" in health(ALONE).advice[1]
+    assert "init --from /srv/data/0a-1/copy.db" in health(ALONE).advice[-1]
     assert "valid until 2040-01-01" in health(LEADS, FOLLOWS, FOLLOWS, days_left=60).advice[0]
+
+
+@pytest.mark.parametrize("kind", Obstacle)
+def test_every_reason_to_refuse_writes_has_a_next_step(kind: Obstacle):
+    step = next_step(kind, CLUSTER, 3)
+    assert health(LEADS, FOLLOWS, replace(FOLLOWS, obstacle="has failed", next_step=step)).advice == (step,)
+
+
+def test_a_cluster_that_cannot_lose_a_node_always_has_advice():
+    states = (LEADS, FOLLOWS, ALONE, replace(FOLLOWS, synced=None), replace(FOLLOWS, obstacle="runs an older version"))
+    for count in range(4):
+        for found in product(states, repeat=count):
+            report = health(*found)
+            assert bool(report.advice) == (report.may_fail == 0), found
+
+
+def test_replace_is_not_suggested_while_it_would_be_refused():
+    assert "cluster replace" not in str(health(ALONE, ALONE).advice)
+
+
+def test_a_restore_starts_from_the_replica_with_the_most_entries():
+    just_started = NodeStatus(opened_at_entry=21)
+    assert "--from /srv/data/0a-2/copy.db a b c` on node 2" in health(ALONE, just_started).advice[-1]

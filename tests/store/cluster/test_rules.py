@@ -4,7 +4,8 @@ import pytest
 
 from relet.clock import HOUR, SECOND, ManualClock
 from relet.store.cluster.etcd import KeyEvent, KeyValue
-from relet.store.cluster.node.periodic import ClockWatch
+from relet.store.cluster.etcd_versions import MemberVersions, Version, version_conflict
+from relet.store.cluster.node.clock_check import ClockWatch
 from relet.store.cluster.node.writer_queue import WriterQueue
 from relet.store.cluster.reports import KEEP_BYTES, NodeReport, common_format, is_outvoted, trim_point
 
@@ -29,23 +30,66 @@ def test_a_replica_counts_as_wrong_only_if_both_others_agree_on_a_checksum_at_th
     assert [node for node in reports if is_outvoted(node, reports)] == outvoted
 
 
+def compare(watch: ClockWatch, *ahead: int) -> None:
+    watch.compare({node: seconds * SECOND for node, seconds in enumerate(ahead, 2)}, watch.offset())
+
+
 @pytest.mark.parametrize(
-    ("ahead", "error"), [((0, 0), 0), ((9, 9), 0), ((60, 61), -60), ((-60, -60), 60), ((60, 0), 0), ((60, 600), 0)]
+    ("ahead", "at_start", "once_confirmed"),
+    [
+        ((), False, True),
+        ((0,), True, True),
+        ((60,), False, True),
+        ((9, 9), True, True),
+        ((60, 0), True, True),
+        ((60, 61), False, False),
+        ((-60, -60), False, False),
+        ((60, 600), False, True),
+    ],
 )
-def test_the_clock_of_a_node_counts_as_wrong_only_if_both_other_nodes_disagree_with_it(
-    ahead: tuple[int, int], error: int
+def test_one_node_confirms_a_clock_and_only_two_overrule_it(
+    ahead: tuple[int, ...], at_start: bool, once_confirmed: bool
 ):
-    watch = ClockWatch(clock := ManualClock())
-    watch.error_us({})
-    assert watch.error_us({node: clock.now() + s * SECOND for node, s in enumerate(ahead)}) == error * SECOND
+    watch = ClockWatch(ManualClock())
+    compare(watch, *ahead)
+    assert watch.is_trusted == at_start
+    compare(watch, 0)
+    compare(watch, *ahead)
+    assert (watch.is_trusted, watch.error == "") == (once_confirmed, once_confirmed)
 
 
-def test_old_clock_readings_from_other_nodes_do_not_make_the_local_clock_look_wrong():
+def test_a_clock_that_jumps_must_be_confirmed_again():
     watch = ClockWatch(clock := ManualClock())
-    for _ in ("at the start", "after a freeze"):
-        readings = dict.fromkeys((2, 3), clock.now())
-        clock.advance(HOUR)
-        assert (watch.error_us(readings), watch.error_us(readings)) == (0, 0)
+    compare(watch, 0)
+    clock.advance(HOUR)
+    assert watch.is_trusted
+    clock.jump(HOUR)
+    assert not watch.is_trusted
+    compare(watch, -3600)
+    assert watch.error == "has a clock that is more than 10 s ahead of node 2"
+
+
+@pytest.mark.parametrize(
+    ("program", "server", "cluster", "conflict"),
+    [
+        ((3, 7, 5), (), (), ""),
+        ((3, 4, 22), (3, 4, 30), (3, 4, 0), ""),
+        ((3, 5, 9), (3, 4, 23), (3, 4, 0), ""),
+        ((3, 4, 23), (3, 5, 9), (3, 4, 0), ""),
+        ((3, 7, 5), (3, 6, 11), (3, 6, 0), ""),
+        ((3, 4, 23), (3, 5, 9), (3, 5, 0), "cannot be downgraded"),
+        ((3, 6, 0), (3, 5, 30), (3, 4, 0), "one minor version at a time"),
+        ((3, 7, 5), (3, 4, 23), (), "one minor version at a time"),
+        ((4, 0, 0), (), (3, 7, 0), "one minor version at a time"),
+        ((3, 6, 0), (3, 5, 25), (3, 5, 0), "3.5.26 or a later 3.5"),
+        ((3, 7, 5), (3, 6, 10), (3, 6, 0), "3.6.11 or a later 3.6"),
+    ],
+)
+def test_etcd_may_change_its_version_only_as_its_upgrade_rules_allow(
+    program: Version, server: Version, cluster: Version, conflict: str
+):
+    found = version_conflict(program, MemberVersions(server, cluster))
+    assert conflict in found if conflict else not found
 
 
 def ticket(node: int, position: int) -> KeyValue:

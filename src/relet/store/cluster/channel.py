@@ -6,7 +6,7 @@ import os
 import select
 import ssl
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from http.client import HTTPException, HTTPResponse, HTTPSConnection
 
@@ -30,6 +30,16 @@ def tls_context(folder: NodeFolder, *, server: bool = False) -> ssl.SSLContext:
     return context
 
 
+class ErrorResponse(NoAnswer):
+    """The server responded with an error. A write may still take effect, because etcd also reports timeouts this way."""
+
+
+def is_from_other_cluster(failure: NoAnswer) -> bool:
+    """Return whether a request failed because the server's certificate was not signed with this cluster's key."""
+    cause = failure.__cause__
+    return isinstance(cause, ssl.SSLCertVerificationError) and "expired" not in cause.verify_message
+
+
 class Channel:
     """An HTTPS connection that stays open between requests.
 
@@ -42,20 +52,28 @@ class Channel:
         self._http = self._new_connection()
         self._pid = os.getpid()
 
-    @contextmanager
-    def post(self, path: str, body: bytes, timeout_us: int) -> Generator[HTTPResponse]:
+    def get(self, path: str, timeout_us: int) -> bytes:
+        """Send a GET request and return the response's body. Raises the same errors as `post`."""
+        with self._request("GET", path, None, timeout_us) as response:
+            return response.read()
+
+    def post(self, path: str, body: bytes, timeout_us: int) -> AbstractContextManager[HTTPResponse]:
         """Send a POST request and yield the response, which must be read inside the `with` block.
 
         The timeout applies to each socket operation. Raises NotSent if no connection could be made, and NoAnswer if the
         request fails after that.
         """
+        return self._request("POST", path, body, timeout_us)
+
+    @contextmanager
+    def _request(self, method: str, path: str, body: bytes | None, timeout_us: int) -> Generator[HTTPResponse]:
         self._connect(timeout_us / SECOND)
         reusable = False
         try:
-            self._http.request("POST", path, body)
+            self._http.request(method, path, body)
             with self._http.getresponse() as response:
                 if response.status != 200:
-                    raise NoAnswer(
+                    raise ErrorResponse(
                         f"{self._address} responded with an HTTP error: {response.read(300).decode(errors='replace')}"
                     )
                 yield response

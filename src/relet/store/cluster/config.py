@@ -46,6 +46,12 @@ class NodeAddress(NamedTuple):
             )
         return address
 
+    @staticmethod
+    def of_peer_url(url: str) -> NodeAddress:
+        """Return the address of the node whose etcd has this peer URL."""
+        host, _, port = url.removeprefix("https://").rpartition(":")
+        return NodeAddress(host.strip("[]"), int(port) - 2)
+
     def __str__(self) -> str:
         return self.url.removeprefix("https://").removesuffix(f":{PORT}")
 

@@ -10,10 +10,10 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TypeVar
 
-from relet.errors import Contended, ReletError, StoreError, Unstorable, UsageError
+from relet.errors import Contended, ReletError, StoreError, StoreFull, StoreUnavailable, Unstorable, UsageError
 from relet.runtime.clock import SECOND, Clock, Ids
 from relet.store.cluster.folder import NodeState
-from relet.store.cluster.log import FORMAT, Entry, LoggedEntry, NoAnswer, Queued
+from relet.store.cluster.log import REPLAY_FORMAT, SPLIT_FORMAT, Entry, LoggedEntry, NoAnswer, Queued
 from relet.store.cluster.recorder import ChangeRecorder
 from relet.store.cluster.replica import Damaged, Position, Replica
 from relet.store.cluster.writer import Writer
@@ -43,7 +43,8 @@ READ_CATCH_UP_US = 2 * SECOND
 class _Attempt:
     """The progress of one attempt to run a write transaction and append its changes to the log."""
 
-    def __init__(self, after: Position, began_at: int) -> None:
+    def __init__(self, after: Position, began_at: int, common_format: int) -> None:
+        self.common_format = common_format
         self.after = after
         self.began_at = began_at
         self.data = b""
@@ -151,6 +152,25 @@ class ClusterDbConnection(SqliteDbConnection):
         """Wait until the replica contains every write that was acknowledged before this call. Raises StoreError."""
         self._await_turn(Queued(self.writer.head(), -1))
 
+    def confirm_reads(self) -> None:
+        """Catch up with the log so that a read can prove that something is missing, or raise StoreUnavailable."""
+        if self._is_current:
+            return
+        with suppress(StoreError, NoAnswer):
+            try:
+                self.catch_up()
+            except StoreFull:  # A full log can still be read.
+                if self.writer.log.head() > self.position().number:
+                    raise
+            self._is_current = self._depth > 0
+            return
+        state = self.writer.node.state()
+        reason = "is not running" if state is None else state.obstacle or "is behind the other nodes"
+        raise StoreUnavailable(
+            f"Node {self.writer.node.number} {reason}. Its replica does not have what you asked for, but may be out of "
+            "date. Try again later or on another node. See: relet cluster health"
+        )
+
     def _await_turn(self, queued: Queued) -> None:
         def is_ready(state: NodeState) -> bool:
             if self.should_give_way is not None and self.should_give_way():
@@ -221,14 +241,14 @@ class ClusterDbConnection(SqliteDbConnection):
 
     @contextmanager
     def _replicated_write(self, *, compare: bool = False) -> Generator[SqliteTx]:
-        replays = self.writer.state().format >= FORMAT
+        common_format = self.writer.state().format
         attempt: _Attempt | None = None
         try:
             with super().write() as tx:
-                attempt = _Attempt(self._writable_position(), self._real.steady())
-                with self._recorder.recording(replays=replays):
+                attempt = _Attempt(self._writable_position(), self._real.steady(), common_format)
+                with self._recorder.recording(replays=common_format >= REPLAY_FORMAT):
                     yield tx
-                    entry = self._build_entry(tx, attempt.after, compare)
+                    entry = self._build_entry(tx, attempt, compare)
                 self._publish(attempt, entry)
         except _RollBack:
             assert attempt is not None
@@ -256,16 +276,23 @@ class ClusterDbConnection(SqliteDbConnection):
             raise self.writer.refusal("is waiting for a second node to join the cluster")
         return position
 
-    def _build_entry(self, tx: SqliteTx, after: Position, compare: bool) -> Entry:
+    def _build_entry(self, tx: SqliteTx, attempt: _Attempt, compare: bool) -> Entry:
         if not tx.driver.in_transaction():
             raise UsageError(ENDED_EARLY)
         statements, earlier, patchset = self._recorder.changes()
-        if not (statements or earlier or patchset or compare):
+        counters = self._recorder.counter_changes(statements)
+        if not (statements or counters or earlier or patchset or compare):
             raise _RollBack
-        layout = self._recorder.replica.layout() if statements else after.layout
-        wakes = tx.made_work or bool(tx.freed)
         return Entry(
-            self.writer.node.number, self._ids.session(), layout, statements, patchset, wakes, compare, earlier
+            node=self.writer.node.number,
+            token=self._ids.session(),
+            layout=self._recorder.replica.layout() if statements else attempt.after.layout,
+            statements=(*statements, *counters),
+            patchset=patchset,
+            wakes=tx.made_work or bool(tx.freed),
+            compare=compare,
+            earlier=earlier,
+            compare_counters=compare and attempt.common_format >= SPLIT_FORMAT,
         )
 
     def _publish(self, attempt: _Attempt, entry: Entry) -> None:
@@ -274,7 +301,7 @@ class ClusterDbConnection(SqliteDbConnection):
         An entry that requests a comparison of the replicas is not committed here. The node's follower thread applies it
         instead, because that thread has to hash the replica at exactly this entry.
         """
-        attempt.data = entry.encode()
+        attempt.data = entry.encode(attempt.common_format)
         hold_us = SECOND + 2 * (self._real.steady() - attempt.began_at) + len(attempt.data)
         try:
             attempt.answer = self.writer.append(attempt.after, attempt.data, min(hold_us, WRITE_LOCK_TIMEOUT_US))

@@ -5,13 +5,14 @@ It uses etcd's JSON gateway, which encodes bytes as base64 and integers as strin
 
 from __future__ import annotations
 
+import re
 from collections.abc import Generator, Sequence
 from ssl import SSLContext
 
 import msgspec
 
 from relet.runtime.clock import SECOND
-from relet.store.cluster.channel import Channel
+from relet.store.cluster.channel import Channel, ErrorResponse
 from relet.store.cluster.config import NodeAddress
 from relet.store.cluster.log import NoAnswer, Trimmed
 
@@ -20,6 +21,8 @@ TIMEOUTS_US = (SECOND, SECOND, SECOND, 3 * SECOND)
 
 The first ones are short, because a request that was forwarded to a dead leader is never answered.
 """
+HISTORY_TIMEOUT_US = 30 * SECOND
+QUOTA_BYTES = 4 * 2**30
 
 Request = dict[str, object]
 
@@ -49,6 +52,13 @@ class Member(msgspec.Struct, frozen=True, rename={"id": "ID", "urls": "peerURLs"
     urls: tuple[str, ...] = ()
 
 
+class Alarm(msgspec.Struct, frozen=True, rename={"member_id": "memberID", "kind": "alarm"}):
+    """An alarm that one member has raised. It stops the writes of all members until it is cleared."""
+
+    member_id: str = "0"
+    kind: str = ""
+
+
 class Header(msgspec.Struct, frozen=True):
     """The header of an etcd reply, with the id of the replying member and its current revision."""
 
@@ -56,7 +66,7 @@ class Header(msgspec.Struct, frozen=True):
     revision: int = 0
 
 
-class Reply(msgspec.Struct, frozen=True, rename={"bytes_in_use": "dbSizeInUse"}):
+class Reply(msgspec.Struct, frozen=True, rename={"bytes_in_use": "dbSizeInUse", "file_bytes": "dbSize"}):
     """Any etcd reply, with all the fields that Relet reads. The gateway omits fields that are empty or zero."""
 
     header: Header = Header()
@@ -66,13 +76,16 @@ class Reply(msgspec.Struct, frozen=True, rename={"bytes_in_use": "dbSizeInUse"})
     members: tuple[Member, ...] = ()
     leader: str = ""
     bytes_in_use: int = 0
+    file_bytes: int = 0
+    errors: tuple[str, ...] = ()
+    alarms: tuple[Alarm, ...] = ()
     result: Reply | None = None
     events: tuple[KeyEvent, ...] = ()
     compact_revision: int = 0
 
-    def pairs_by_key(self) -> dict[bytes, KeyValue]:
-        """Return the key-value pairs that the reads of an etcd transaction found, by key."""
-        return {pair.key: pair for response in self.responses for reply in response.values() for pair in reply.kvs}
+    def pairs(self) -> list[KeyValue]:
+        """Return the key-value pairs that the reads of an etcd transaction found, in the order of the reads."""
+        return [pair for response in self.responses for reply in response.values() for pair in reply.kvs]
 
 
 _REPLIES = msgspec.json.Decoder(Reply, strict=False)
@@ -124,6 +137,25 @@ class Etcd:
     def transact(self, *then: Request, when: Sequence[Request] = (), otherwise: Sequence[Request] = ()) -> Reply:
         """Run an etcd transaction: the `then` requests if all `when` conditions hold, else the `otherwise` requests."""
         return self.call("kv/txn", {"compare": when, "success": then, "failure": otherwise})
+
+    def read_history(self, *ranges: Request) -> list[KeyValue]:
+        """Read keys at earlier revisions, which this member must have reached.
+
+        Raises Trimmed if etcd has compacted one of the revisions.
+        """
+        reads = [{"request_range": keys | {"serializable": True}} for keys in ranges]
+        try:
+            return self.call("kv/txn", {"success": reads}, HISTORY_TIMEOUT_US).pairs()
+        except ErrorResponse as error:
+            if "has been compacted" in str(error):
+                raise Trimmed from None
+            raise
+
+    def quota_bytes(self) -> int:
+        """Return the file size at which etcd raises its space alarm. Before etcd 3.6, only its metrics report this."""
+        metrics = self._channel.get("/metrics", TIMEOUTS_US[-1])
+        match = re.search(rb"^etcd_server_quota_backend_bytes (\S+)", metrics, re.M)
+        return int(float(match[1])) if match else QUOTA_BYTES
 
     def watch(self, keys: Request, after: int, quiet_us: int) -> Generator[Sequence[KeyEvent]]:
         """Yield the changes to `keys` after the revision `after`, in order. Changes of one revision are yielded

@@ -2,15 +2,31 @@
 
 The log's entries are the successive versions of one etcd key. Writers wait for their turn to append in the writer
 queue, which has one etcd key (a "ticket") for each of them.
+
+A large entry is first written to several keys, its parts. The etcd transaction that appends the entry stores only a
+list of these keys, and deletes the parts. Readers find them in etcd's history, one revision before the entry. So a
+large transaction is still atomic, and trimming the log also frees its parts.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import closing, suppress
+from hashlib import blake2b
 
 from relet.runtime.clock import SECOND
-from relet.store.cluster.etcd import Etcd, KeyValue, Reply, Request, delete, get_metadata, has_version, put
-from relet.store.cluster.log import LoggedEntry, NoAnswer, Queued, WriterTicket
+from relet.store.cluster.etcd import (
+    Etcd,
+    KeyValue,
+    Reply,
+    Request,
+    delete,
+    get_metadata,
+    has_version,
+    prefix_range,
+    put,
+)
+from relet.store.cluster.log import PART_BYTES, SPLIT_FORMAT, LoggedEntry, NoAnswer, Queued, WriterTicket
 
 LOG_KEY = b"log"
 QUEUE_PREFIX = b"line/"
@@ -18,6 +34,9 @@ QUEUE_PREFIX = b"line/"
 
 These keys sort just before the key of the replicated log, so one etcd watch delivers the changes of both in order.
 """
+PART_PREFIX = b"part/"
+PAGE_REVISIONS = 8
+"""The number of etcd revisions, and so the most log entries, that one request for a backlog reads."""
 MEAN_BYTES = 24_000
 """The target for the mean size of etcd requests, which bounds etcd's memory.
 
@@ -26,9 +45,24 @@ sent to lower the mean.
 """
 
 
-def to_logged_entry(pair: KeyValue) -> LoggedEntry:
-    """Convert one version of the etcd key that holds the replicated log into a log entry."""
-    return LoggedEntry(pair.version, pair.mod_revision, pair.value)
+def load_entry(etcd: Etcd, pair: KeyValue) -> LoggedEntry:
+    """Return the log entry in one version of the log's etcd key, and read its parts if it has any. Raises Trimmed."""
+    data = pair.value
+    if data[0] == SPLIT_FORMAT:
+        reads: list[Request] = [{"key": key, "revision": pair.mod_revision - 1} for key in data[1:].split()]
+        data = b"".join(etcd.read_history(read)[0].value for read in reads)
+    return LoggedEntry(pair.version, pair.mod_revision, data)
+
+
+def read_backlog(etcd: Etcd, after: int, last: int) -> Iterator[KeyValue]:
+    """Yield the versions of the log's key from after the revision `after` up to the revision `last`. Raises Trimmed.
+
+    This needs little memory, whereas a watch sends up to 1,000 revisions in one message, whatever their size.
+    """
+    for first in range(after + 1, last + 1, PAGE_REVISIONS):
+        page = range(first, min(first + PAGE_REVISIONS, last + 1))
+        reads: list[Request] = [{"key": LOG_KEY, "revision": number, "min_mod_revision": number} for number in page]
+        yield from etcd.read_history(*reads)
 
 
 def node_of(key: bytes) -> int:
@@ -55,23 +89,51 @@ class EtcdLog:
             has_version(QUEUE_PREFIX, 0, own),
             has_version(own + b"\xff", 0, QUEUE_PREFIX + b"\xff"),
         )
+        self._stored_parts: set[bytes] = set()
+        """The keys of the parts that etcd has confirmed, which are not sent again after a lost reply."""
+        self._unpadded_bytes = 0
 
     def append(self, after: int, data: bytes, ticket: WriterTicket) -> LoggedEntry | Queued:
-        key = self._ticket_key(ticket)
-        still_queued: Request = {"key": key, "target": "CREATE", "create_revision": ticket.join_revision}
-        when = (has_version(LOG_KEY, after), *((still_queued,) if ticket.join_revision else self._no_other_node_queued))
-        reply = self._etcd.transact(put(LOG_KEY, data), delete(key), when=when, otherwise=self._join_requests(ticket))
+        leave = delete(self._ticket_key(ticket))
+        if data[0] == SPLIT_FORMAT:
+            reply = self._append_in_parts(after, data, ticket, leave)
+        else:
+            reply = self._put_if_next(after, ticket, LOG_KEY, data, leave)
+        padding, self._unpadded_bytes = self._unpadded_bytes // MEAN_BYTES, 0
         with suppress(NoAnswer):
-            for _ in range(len(data) // MEAN_BYTES):
+            for _ in range(padding):
                 self._etcd.transact(delete(b"nothing"))
         return LoggedEntry(after + 1, reply.header.revision, data) if reply.succeeded else self._queued(reply, ticket)
+
+    def _append_in_parts(self, after: int, data: bytes, ticket: WriterTicket, leave: Request) -> Reply:
+        prefix = PART_PREFIX + f"{after}/{blake2b(data, digest_size=16).hexdigest()}/".encode()
+        starts = {prefix + b"%d" % start: start for start in range(0, len(data), PART_BYTES)}
+        self._stored_parts.intersection_update(starts)
+        for key, start in starts.items():
+            if key not in self._stored_parts:
+                reply = self._put_if_next(after, ticket, key, data[start : start + PART_BYTES])
+                if not reply.succeeded:
+                    return reply
+                self._stored_parts.add(key)
+        # This also deletes the parts of other writers, whose position in the log is now taken.
+        delete_parts: Request = {"request_delete_range": prefix_range(PART_PREFIX)}
+        return self._put_if_next(after, ticket, LOG_KEY, data[:1] + b" ".join(starts), leave, delete_parts)
+
+    def _put_if_next(self, after: int, ticket: WriterTicket, key: bytes, value: bytes, *more: Request) -> Reply:
+        """Write a key if this writer may append the entry that follows `after`. Otherwise join the writer queue."""
+        queued: Request = {"key": self._ticket_key(ticket), "target": "CREATE", "create_revision": ticket.join_revision}
+        when = (has_version(LOG_KEY, after), *((queued,) if ticket.join_revision else self._no_other_node_queued))
+        reply = self._etcd.transact(put(key, value), *more, when=when, otherwise=self._join_requests(ticket))
+        self._unpadded_bytes += len(value)
+        return reply
 
     def head(self) -> int:
         return read_head(self._etcd)
 
     def entry_after(self, revision: int) -> LoggedEntry:
         with closing(self._etcd.watch({"key": LOG_KEY}, revision, 10 * SECOND)) as changes:
-            return to_logged_entry(next(changes)[0].kv)
+            pair = next(changes)[0].kv
+        return load_entry(self._etcd, pair)
 
     def join(self, ticket: WriterTicket) -> Queued:
         return self._queued(self._etcd.transact(*self._join_requests(ticket)), ticket)
@@ -93,7 +155,7 @@ class EtcdLog:
         )
 
     def _queued(self, reply: Reply, ticket: WriterTicket) -> Queued:
-        pairs = reply.pairs_by_key()
+        pairs = {pair.key: pair for pair in reply.pairs()}
         return Queued(
             pairs[LOG_KEY].version if LOG_KEY in pairs else 0, pairs[self._ticket_key(ticket)].create_revision
         )

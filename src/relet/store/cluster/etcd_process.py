@@ -15,13 +15,30 @@ from typing import NamedTuple
 
 from relet.errors import SettingsError
 from relet.store.cluster.config import Cluster
+from relet.store.cluster.etcd import QUOTA_BYTES
 from relet.store.cluster.folder import NodeFolder
+from relet.store.cluster.log_files import LogFile, readable
+from relet.store.cluster.obstacles import Obstacle
 
 ETCD_VARIABLE = "RELET_ETCD"
 
 DIE_WITH_PARENT = 'exec 3<&0; (read _ <&3; kill -9 0) >/dev/null 2>&1 & exec "$@" 3<&- </dev/null'
 """A shell script that executes its arguments and kills their process group when the parent closes stdin or dies."""
 _INSTALL_HINT = f"Install etcd (apt install etcd-server, brew install etcd), or set {ETCD_VARIABLE} to its path."
+_EXIT_CAUSES = {
+    Obstacle.PORTS: "listen tcp .*",
+    Obstacle.ETCD_DISK_FULL: "no space left on device",
+    Obstacle.REPLACED: "permanently removed from the cluster",
+    Obstacle.ETCD_EXITS: "^(?:fatal|panic): .{0,300}",
+}
+"""The patterns that find the cause of an exit in etcd's last lines. The first one that matches applies."""
+
+
+class EtcdExit(NamedTuple):
+    """The reason why etcd exited."""
+
+    kind: Obstacle
+    cause: str
 
 
 class EtcdProgram(NamedTuple):
@@ -101,22 +118,25 @@ class EtcdProcess:
         with suppress(OSError):
             folder.etcd_pid.write_text(f"{self._process.pid}\n")
         self._folder = folder
-        self._lines = deque[bytes](maxlen=200)
+        self._lines = deque[str](maxlen=200)
         self._reader = Thread(target=self._read_output, daemon=True)
         self._reader.start()
 
     def _read_output(self) -> None:
-        for line in self._process.stdout or ():
+        log = LogFile(self._folder, "etcd")
+        for data in self._process.stdout or ():
+            line = data.decode(errors="replace").rstrip()
+            log.write(line)
             self._lines.append(line)
 
     @property
     def is_running(self) -> bool:
         return self._process.poll() is None
 
-    def stop(self) -> str:
-        """Stop etcd, and return a description of why it exited.
+    def stop(self) -> EtcdExit:
+        """Stop etcd, and return why it exited.
 
-        It gets 3 seconds to hand over leadership before it is killed. Its last output lines are saved in `etcd.log`.
+        It gets 3 seconds to hand over leadership before it is killed.
         """
         with self._process as process:
             process.terminate()
@@ -124,17 +144,13 @@ class EtcdProcess:
                 process.wait(3)
             process.kill()
             self._reader.join()
-        output = b"".join(self._lines)
-        file = self._folder.path / "etcd.log"
         with suppress(OSError):
             self._folder.etcd_pid.unlink(missing_ok=True)
-            file.write_bytes(output)
-        known_cause = re.search(
-            rb"listen tcp [^\"\n]*|no space left on device|permanently removed from the cluster", output
-        )
-        return (
-            known_cause[0].decode(errors="replace") if known_cause else f"exit status {process.returncode}, see {file}"
-        )
+        output = "\n".join(map(readable, self._lines))
+        for kind, pattern in _EXIT_CAUSES.items():
+            if match := re.search(pattern, output, re.M):
+                return EtcdExit(kind, match[0])
+        return EtcdExit(Obstacle.ETCD_EXITS, f"exit status {process.returncode}")
 
 
 def _flags(program: EtcdProgram, cluster: Cluster, folder: NodeFolder) -> dict[str, object]:
@@ -159,7 +175,7 @@ def _flags(program: EtcdProgram, cluster: Cluster, folder: NodeFolder) -> dict[s
         f"{'experimental-' if program.version < (3, 6) else ''}peer-skip-client-san-verification": "true",
         "pre-vote": "true",  # With pre-vote, a node that rejoins does not force the leader to step down.
         "snapshot-count": 500,  # etcd keeps this many of its Raft log entries in memory, plus a fixed 5,000.
-        "quota-backend-bytes": 4 * 2**30,
+        "quota-backend-bytes": QUOTA_BYTES,
         "max-request-bytes": 9_000_000,
         "logger": "zap",
         "log-level": "warn",

@@ -24,6 +24,9 @@ _FORMAT_BYTES = 1
 The fields are overwritten in place, which works on a full disk too.
 """
 
+STARTING = "has not compared its clock with another node yet"
+"""The first obstacle of every node. Writers wait for it to end, whereas any other obstacle makes them fail at once."""
+
 
 class NodeState(NamedTuple):
     """The state that a running node process publishes to the writers on its machine."""
@@ -53,6 +56,7 @@ class NodeFolder:
         self.replica = path / "copy.db"
         self.etcd = path / "etcd"
         self.etcd_pid = path / "etcd.pid"
+        self.etcd_versions = self.etcd / "versions.json"
         self.certificate = path / "node.pem"
         self.authority = path / "authority.pem"
         self.notifier_name = f"cluster:{path.name}"
@@ -108,7 +112,9 @@ class StateWriter:
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        os.pwrite(descriptor, bytes(_BARRIER_BYTES + _OBSTACLE_BYTES + _FORMAT_BYTES), 0)
+        self.set_obstacle(STARTING, is_full=False)
+        self.set_barrier(0)
+        self.set_format(0)
 
     def set_barrier(self, barrier: int) -> None:
         os.pwrite(self._descriptor, barrier.to_bytes(_BARRIER_BYTES), 0)

@@ -20,7 +20,7 @@ from relet.runtime.clock import MS, SECOND, SystemClock, jitter, pause
 from relet.runtime.cluster_file import FILE, TABLE
 from relet.store.cluster import maintenance, members
 from relet.store.cluster.certificates import client_tls_context
-from relet.store.cluster.config import NODES, locate
+from relet.store.cluster.config import NODES, locate, read
 from relet.store.cluster.peers import NodeStatus, fetch_statuses
 
 T = TypeVar("T")
@@ -77,11 +77,9 @@ class LocalCluster:
         self.cluster = members.plan(folder / FILE, free_addresses(), TABLE)
         members.create_first_node(self.cluster, source)
         self.cluster.write()
-        self.url = self.cluster.url
-        self.folder = self.cluster.folder
+        self.reload()
         self.running: dict[int, NodeProcess] = {}
         self._on_line = on_line
-        self._tls = client_tls_context(self.cluster)
 
     def __enter__(self) -> Self:
         try:
@@ -95,6 +93,13 @@ class LocalCluster:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def reload(self) -> None:
+        """Read `cluster.toml` again, for example after `relet cluster init` has replaced the cluster."""
+        self.cluster = read(self.cluster.file, NODES[0])
+        self.url = self.cluster.url
+        self.folder = self.cluster.folder
+        self._tls = client_tls_context(self.cluster)
 
     def close(self) -> None:
         """Kill all nodes. Their folders are kept."""

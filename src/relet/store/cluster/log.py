@@ -10,15 +10,21 @@ from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
-from relet.errors import SchemaMismatch, Unstorable
+from relet.errors import SchemaMismatch, StoreUnavailable, Unstorable
 
-FORMAT = 2
-"""The newest log entry format that this version can read.
+REPLAY_FORMAT = 2
+"""The format of log entries that use the field `Entry.earlier`."""
+SPLIT_FORMAT = 3
+"""The format of log entries that are stored in several parts. Nodes that read it also know `Entry.compare_counters`."""
+FORMAT = SPLIT_FORMAT
+"""The newest log entry format that this version can read. Each entry is written in the oldest format that fits it."""
 
-Format 2 is written only for entries that use the field `Entry.earlier`, and format 1 for all others.
-"""
+PART_BYTES = 1_000_000
+"""The size above which an entry is stored in parts, because etcd is designed for small values."""
 MAX_ENTRY_BYTES = 8_000_000
-"""The maximum size of an encoded entry. etcd accepts larger ones, but then cannot read its own write-ahead log."""
+"""The maximum size of an entry in one piece. etcd accepts larger ones, but then cannot read its own write-ahead log."""
+MAX_SPLIT_ENTRY_BYTES = 64_000_000
+"""The maximum size of an entry in parts. All other writes wait while the parts are sent."""
 
 
 class Replayed(msgspec.Struct, frozen=True, array_like=True):
@@ -54,16 +60,28 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 
     Each element is either a set of encoded row changes or a SQL statement that every node executes itself.
     """
+    compare_counters: bool = False
+    """True if the hash that `compare` requests includes SQLite's counters (see `counters.py`)."""
 
-    def encode(self) -> bytes:
-        """Serialize and compress the entry. Raises Unstorable if it is too large for the log."""
-        data = bytes([FORMAT if self.earlier else 1]) + zlib.compress(msgspec.msgpack.encode(self), 1)
-        if len(data) > MAX_ENTRY_BYTES:
+    def encode(self, common_format: int = FORMAT) -> bytes:
+        """Serialize and compress the entry. Raises Unstorable if it is too large for the log.
+
+        `common_format` is the newest format that all nodes can read, or 0 if that is not known yet.
+        """
+        body = zlib.compress(msgspec.msgpack.encode(self), 1)
+        may_split = common_format >= SPLIT_FORMAT
+        limit = MAX_SPLIT_ENTRY_BYTES if may_split else MAX_ENTRY_BYTES
+        if len(body) >= limit:
+            if not common_format:
+                raise StoreUnavailable("This node of the cluster is starting. Nothing was written; repeat the call.")
+            condition = "" if may_split else " until all three nodes have run this version of Relet"
             raise Unstorable(
-                f"This transaction is {len(data) / 1e6:.1f} MB after compression, and a cluster accepts at most "
-                f"{MAX_ENTRY_BYTES / 1e6:.0f} MB. Nothing was written. Split it into smaller transactions."
+                f"This transaction is {len(body) / 1e6:.1f} MB after compression, and a cluster accepts at most "
+                f"{limit / 1e6:.0f} MB{condition}. Nothing was written. Split it into smaller transactions."
             )
-        return data
+        if may_split and len(body) >= PART_BYTES:
+            return bytes([SPLIT_FORMAT]) + body
+        return bytes([REPLAY_FORMAT if self.earlier else 1]) + body
 
     @staticmethod
     def decode(data: bytes) -> Entry:

@@ -117,7 +117,7 @@ def _register_first_member(cluster: Cluster, folder: NodeFolder, process: EtcdPr
             claim = put(_claim_key(folder.number), _folder_token(folder))
             started = _retry_until_reply(lambda: process.is_running and etcd.transact(claim).succeeded)
     finally:
-        cause = process.stop()
+        cause = process.stop().cause
     if not started:
         raise StoreUnavailable(
             f"etcd did not start: {cause}. Nothing was changed. To use other ports, write the addresses as HOST:PORT."
@@ -164,8 +164,8 @@ def remove_member(cluster: Cluster, node: int, address: str | None = None) -> Cl
         )
     if not all(other in node_statuses and node_statuses[other].has_majority for other in others):
         raise Refused(
-            f"Node {node} can be replaced only while nodes {others[0]} and {others[1]} are running. "
-            "Nothing was changed. If two disks are lost, create a new cluster from the remaining replica: "
+            f"Node {node} can be replaced only while nodes {others[0]} and {others[1]} are running and form a majority. "
+            "Nothing was changed. See `relet cluster health`. If they cannot form one, create a new cluster: "
             "relet cluster init --from FILE"
         )
     with closing(Etcd(cluster.addresses[others[0]], context)) as etcd:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from datetime import date
 
@@ -11,15 +11,17 @@ from msgspec.structs import replace
 from relet.errors import SettingsError, StoreError
 from relet.job.moment import from_at
 from relet.runtime.clock import MINUTE, SystemClock
+from relet.store.cluster.advice import advise
 from relet.store.cluster.certificates import client_tls_context
+from relet.store.cluster.channel import is_from_other_cluster
 from relet.store.cluster.config import NODES, Cluster, locate
+from relet.store.cluster.log import NoAnswer
 from relet.store.cluster.open import open_connection
-from relet.store.cluster.peers import NodeStatus, fetch_statuses
+from relet.store.cluster.peers import NodeStatus, poll_nodes
 from relet.store.cluster.store import host_prefix
 from relet.store.port.nodes import NodeRow, NodeStatusReport
 
 MAJORITY = 2
-KEY_WARNING_DAYS = 60
 NEWEST_JOBS = 100_000
 """The number of newest jobs that are scanned to count the last minute's jobs. No index orders jobs by finish time."""
 
@@ -35,19 +37,28 @@ def read_cluster_status(url: str) -> NodeStatusReport:
     """
     cluster = locate(url)
     now = SystemClock().now()
-    responding = fetch_statuses(cluster, client_tls_context(cluster))
-    return build_status_report(cluster, responding, _read_activity(cluster, responding, now), from_at(now).date())
+    replies = poll_nodes(cluster, client_tls_context(cluster))
+    responding = {node: reply for node, reply in replies.items() if isinstance(reply, NodeStatus)}
+    foreign = [node for node, reply in replies.items() if isinstance(reply, NoAnswer) and is_from_other_cluster(reply)]
+    work = _read_activity(cluster, responding, now)
+    return build_status_report(cluster, responding, work, from_at(now).date(), foreign)
 
 
-def build_status_report(cluster: Cluster, responding: Statuses, work: Activity, today: date) -> NodeStatusReport:
-    """Build the cluster's status report from the statuses of the nodes that replied."""
+def build_status_report(
+    cluster: Cluster, responding: Statuses, work: Activity, today: date, foreign: Sequence[int] = ()
+) -> NodeStatusReport:
+    """Build the cluster's status report from the statuses of the nodes that replied.
+
+    `foreign` lists the nodes at whose address a node of another cluster responded.
+    """
     if len(responding) < MAJORITY:  # A leader needs a second or two to notice that it has lost its majority.
         responding = {node: replace(status, is_leader=False) for node, status in responding.items()}
     problems = {node: _node_problem(responding.get(node)) for node in NODES}
+    problems |= dict.fromkeys(foreign, f"uses a different {cluster.file.name}")
     healthy = [node for node in NODES if not problems[node]]
     nodes = tuple(_row(cluster, node, responding.get(node), problems[node], work) for node in NODES)
     head = max((max(status.head, status.applied or 0) for status in responding.values()), default=None)
-    advice = tuple(_advice(cluster, responding, today))
+    advice = advise(cluster, responding, foreign, today)
     obstacle = _cluster_obstacle(responding, bool(healthy))
     return NodeStatusReport("cluster", nodes, obstacle, int(len(healthy) == len(NODES) and not obstacle), head, advice)
 
@@ -82,32 +93,11 @@ def _row(cluster: Cluster, node: int, status: NodeStatus | None, problem: str, w
         position=status.synced,
         clock_offset_us=status.skew_us,
         version=status.version,
+        etcd_version=status.etcd_version,
         workers=workers,
         jobs_last_minute=jobs,
         problem=problem,
     )
-
-
-def _advice(cluster: Cluster, responding: Statuses, today: date) -> Iterator[str]:
-    down = [node for node in NODES if node not in responding]
-    if len(down) == 1:
-        yield f"Start node {down[0]} with relet up. If its disk is lost, first run: relet cluster replace {down[0]}"
-    elif down:
-        replica = cluster.folder(min(responding)).replica if responding else "FILE"
-        yield "Work resumes once two nodes are running and can reach each other. Start them with relet up."
-        yield (
-            "Only if two disks are lost, create a new cluster from the third: "
-            f"relet cluster init --from {replica} ADDRESSES"
-        )
-    hashed = {(status.compared, status.digest) for status in responding.values() if status.digest}
-    if len(hashed) > len({entry for entry, _ in hashed}):
-        yield "The replicas differed when they were last compared. Compare them again: relet cluster compare"
-    if (cluster.config.expires - today).days <= KEY_WARNING_DAYS:
-        yield (
-            f"The key in {cluster.file.name} is valid until {cluster.config.expires}. "
-            "To get a new one, stop the nodes and create a new cluster from a replica: "
-            "relet cluster init --from FILE ADDRESSES"
-        )
 
 
 def _read_activity(cluster: Cluster, responding: Statuses, now: int) -> Activity:

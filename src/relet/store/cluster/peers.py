@@ -1,4 +1,4 @@
-"""Request a node's status or a snapshot of its replica from the node's own server. Neither needs a majority."""
+"""Request a node's status, its logs or a snapshot of its replica from the node's own server, without a majority."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import Path
 from shutil import copyfileobj
 from ssl import SSLContext
 from threading import Thread
+from typing import TypeVar
 
 import msgspec
 
@@ -15,8 +16,12 @@ from relet.runtime.clock import MINUTE, SECOND, SystemClock
 from relet.store.cluster.channel import Channel
 from relet.store.cluster.config import NODES, Cluster, NodeAddress
 from relet.store.cluster.log import NoAnswer
+from relet.store.cluster.log_files import LogLine, LogQuery, read_logs
+
+T = TypeVar("T")
 
 STATUS_TIMEOUT_US = 2 * SECOND
+REQUEST_TIMEOUT_US = 10 * SECOND
 SNAPSHOT_TIMEOUT_US = 10 * MINUTE
 """The time that a node may take to write a snapshot of its replica before it starts sending it."""
 
@@ -31,6 +36,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
     Messages show it after the node's name, as in "node 2 sees no majority".
     """
+    next_step: str = ""
+    """What an operator should do about the obstacle."""
     head: int = 0
     applied: int | None = None
     synced: int | None = None
@@ -38,9 +45,18 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
     Both fields are None if the node has no usable replica.
     """
+    synced_revision: int = 0
+    opened_at_entry: int = -1
+    """The replica's last entry when the node opened it, or -1. Unlike `applied`, this is known without a majority."""
     compared: int = 0
     digest: str = ""
     log_bytes: int = 0
+    etcd_file_bytes: int = 0
+    has_space_alarm: bool = False
+    has_etcd_error: bool = False
+    etcd_version: str = ""
+    peer_urls: dict[int, str] = {}
+    """The URL at which this node's etcd calls each member, by node number."""
     version: str = ""
     now: int = 0
     skew_us: int = 0
@@ -53,14 +69,21 @@ class NodeStatus(msgspec.Struct, frozen=True):
 
 def fetch_statuses(cluster: Cluster, context: SSLContext, nodes: Sequence[int] = NODES) -> dict[int, NodeStatus]:
     """Query the nodes in parallel, and return the status of each one that replies within `STATUS_TIMEOUT_US`."""
-    replies: dict[int, NodeStatus] = {}
+    return {node: reply for node, reply in poll_nodes(cluster, context, nodes).items() if isinstance(reply, NodeStatus)}
+
+
+def poll_nodes(cluster: Cluster, context: SSLContext, nodes: Sequence[int] = NODES) -> dict[int, NodeStatus | NoAnswer]:
+    """Do the same as `fetch_statuses`, but also return the errors of the requests that failed in time."""
+    replies: dict[int, NodeStatus | NoAnswer] = {}
     clock = SystemClock()
 
     def query(node: int) -> None:
         requested_at = clock.now()
-        with suppress(NoAnswer, msgspec.DecodeError), closing(Channel(cluster.addresses[node], context)) as channel:
-            with channel.post("/status", b"", STATUS_TIMEOUT_US) as response:
-                status = msgspec.json.decode(response.read(), type=NodeStatus)
+        try:
+            status = _call(cluster.addresses[node], context, "/status", None, NodeStatus, STATUS_TIMEOUT_US)
+        except NoAnswer as failure:
+            replies[node] = failure
+        else:
             replies[node] = msgspec.structs.replace(
                 status, skew_us=status.now - min(max(status.now, requested_at), clock.now())
             )
@@ -73,6 +96,29 @@ def fetch_statuses(cluster: Cluster, context: SSLContext, nodes: Sequence[int] =
     for thread in threads:
         thread.join(max(0, deadline - clock.steady()) / SECOND)
     return {node: replies[node] for node in nodes if node in replies}
+
+
+def fetch_logs(cluster: Cluster, context: SSLContext, node: int, query: LogQuery) -> list[LogLine]:
+    """Return a node's last log lines. A node on this machine need not be running. Raises NoAnswer."""
+    if cluster.addresses[node].is_local():
+        with suppress(OSError):
+            if lines := read_logs(cluster.folder(node), query):
+                return lines
+    return _call(cluster.addresses[node], context, "/logs", query, list[LogLine], REQUEST_TIMEOUT_US)
+
+
+def request_port_check(address: NodeAddress, context: SSLContext, target: NodeAddress) -> list[int]:
+    """Ask the node at `address` which ports of the node at `target` it cannot reach. Raises NoAnswer."""
+    return _call(address, context, "/ports", target, list[int], REQUEST_TIMEOUT_US)
+
+
+def _call(address: NodeAddress, context: SSLContext, path: str, request: object, reply: type[T], timeout_us: int) -> T:
+    body = b"" if request is None else msgspec.json.encode(request)
+    with closing(Channel(address, context)) as channel, channel.post(path, body, timeout_us) as response:
+        try:
+            return msgspec.json.decode(response.read(), type=reply)
+        except msgspec.DecodeError as error:
+            raise NoAnswer(f"the reply of {address} cannot be read: {error}") from None
 
 
 def download_replica(address: NodeAddress, context: SSLContext, target: Path) -> None:

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import apsw
 
 from relet.errors import UsageError
+from relet.store.cluster.counters import Counters, counter_statements, read_counters
 from relet.store.cluster.log import Replayed
 from relet.store.cluster.replica import Replica
 from relet.store.db.db_connection import ENDED_EARLY
@@ -25,6 +26,8 @@ REPLAYABLE = "/* replayable */"
 _COMMENTS = r"(?:[\s;]+|--[^\n]*|/\*.*?\*/)*+"
 _SCHEMA = re.compile(rf"{_COMMENTS}(?:create|alter|drop)\b", re.I | re.S)
 _SAVEPOINT = re.compile(rf"{_COMMENTS}savepoint\b", re.I | re.S)
+_REMOVES_TABLE = re.compile(rf"{_COMMENTS}(?:drop|alter(?=.*rename)){_COMMENTS}table\b", re.I | re.S)
+_ATTACH = re.compile(rf"{_COMMENTS}attach\b", re.I | re.S)
 _INDEPENDENT_OF_ROWS = re.compile(
     rf"{_COMMENTS}(?:create\s+(?:table|trigger|view)\b|drop\s+(?:trigger|view|index)\b|create\s+index[^(]*\([^()]*\)[\s;]*$)",
     re.I | re.S,
@@ -55,6 +58,7 @@ class ChangeRecorder:
         """
         self._session = self._idle_session
         self._cookie = 0
+        self._counters: Counters
         self._traced: list[_TracedStatement] = []
         self._script: Sequence[str] = ()
         self._earlier: list[bytes | Replayed] = []
@@ -70,6 +74,8 @@ class ChangeRecorder:
         """
         self.may_commit = False
         replica.raw.set_commit_hook(self._guard_commit)
+        # This disables `pragma writable_schema`, whose changes would not be recorded.
+        replica.raw.config(apsw.SQLITE_DBCONFIG_DEFENSIVE, 1)
 
     def _guard_commit(self) -> bool:
         """Reject a commit whose changes are not in the log.
@@ -89,6 +95,7 @@ class ChangeRecorder:
         """
         raw = self.replica.raw
         self._cookie = self.replica.cookie()
+        self._counters = read_counters(self.replica.driver)
         self._traced = []
         self._script = ()
         self._earlier, self._replays, self._running = [], None if replays else False, None
@@ -126,6 +133,12 @@ class ChangeRecorder:
             self.replica.refuse_unreplicable()
         return statements, tuple(self._earlier), b"" if self._session.is_empty else self._session.patchset()
 
+    def counter_changes(self, statements: Sequence[str]) -> list[str]:
+        """Return the SQL that sets the changed counters after these schema statements. Raises UsageError."""
+        return counter_statements(
+            self.replica.driver, self._counters, removed_table=any(map(_REMOVES_TABLE.match, statements))
+        )
+
     def _trace(self, _cursor: apsw.Cursor, sql: str, values: Any) -> bool:
         self._end_replayed()
         if sql.startswith(REPLAYABLE):
@@ -138,6 +151,8 @@ class ChangeRecorder:
         # After a savepoint, replicate row changes only. A rollback to it could not undo recorded SQL text.
         elif _SAVEPOINT.match(sql):
             self._replays = False
+        elif _ATTACH.match(sql):  # An authorizer slows down every new statement, so it is set only when needed.
+            self.replica.raw.authorizer = _refuse_attached_writes
         return True
 
     def _begin_replayed(self, sql: str, values: Any) -> None:
@@ -185,3 +200,14 @@ class ChangeRecorder:
                 "In a cluster, only create, alter and drop statements may change the schema. Nothing was written."
             )
         return effective
+
+
+def _refuse_attached_writes(
+    action: int, _table: object, _column: object, database: str | None, _trigger: object
+) -> int:
+    if action in (apsw.SQLITE_INSERT, apsw.SQLITE_UPDATE, apsw.SQLITE_DELETE) and database not in ("main", "temp"):
+        raise UsageError(
+            f"A cluster does not replicate the attached database {database}, so a transaction may only read it. "
+            "Keep the table in the store, or write to that database through a connection of your own."
+        )
+    return apsw.SQLITE_OK

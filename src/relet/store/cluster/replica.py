@@ -17,6 +17,7 @@ import apsw
 import msgspec
 
 from relet.errors import UsageError
+from relet.store.cluster.counters import read_counters
 from relet.store.cluster.log import Entry, LoggedEntry, Replayed
 from relet.store.sqlite.driver import ApswDriver, Driver
 from relet.store.sqlite.open import REPLICA_APPLICATION_ID
@@ -195,9 +196,11 @@ class Replica:
             self._sql.run("copy_sync")
             return self.checked_position()
 
-    def digest(self) -> str:
-        """Return a hash of all rows of all tables. Call this within a transaction."""
+    def digest(self, *, with_counters: bool = True) -> str:
+        """Return a hash of all rows of all tables, and of SQLite's counters. Call this within a transaction."""
         total = blake2b(digest_size=16)
+        if with_counters:
+            total.update(msgspec.msgpack.encode(read_counters(self.driver)))
         for (table,) in self._sql.all("copy_tables"):
             total.update(table.encode())
             for row in self._rows(table):

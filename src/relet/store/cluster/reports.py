@@ -29,7 +29,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     revision: int
     """The etcd revision of the last log entry that the node has synced to disk. `number` is that entry's number."""
     now: int = 0
-    """The node's wall-clock time when it wrote the report."""
+    """The node's wall-clock time when it wrote the report. Older versions of Relet compare their clocks with it."""
     schema: int = 0
     """The newest schema version that the node's version of Relet knows."""
     compared: int = 0

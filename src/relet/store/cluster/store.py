@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from relet.store.cluster.db_connection import ClusterDbConnection
 from relet.store.port.insights import Insights
+from relet.store.port.rows import JobRow
 from relet.store.port.values import SessionInfo
 from relet.store.sqlite.insights import SqliteInsights
 from relet.store.sqlite.store import SqliteStore
@@ -83,6 +84,18 @@ class ClusterInsights(SqliteInsights):
     def __init__(self, db: ClusterDbConnection) -> None:
         super().__init__(db)
         self._node = db.writer.node
+        self._replica = db
+
+    def catch_up(self) -> bool:
+        self._replica.confirm_reads()
+        return True
+
+    def job(self, job_id: bytes) -> JobRow | None:
+        """Return None only if the job does not exist on any node, because the caller may then enqueue it again."""
+        if (row := super().job(job_id)) is not None:
+            return row
+        self.catch_up()
+        return super().job(job_id)
 
     def engine_facts(self) -> dict[str, Any]:
         """Return the diagnostic details of the SQLite engine, plus the keys `node` and `obstacle`.

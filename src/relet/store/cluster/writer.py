@@ -11,7 +11,7 @@ from typing import Protocol, TypeVar
 
 from relet.errors import OutcomeUnknown, StoreError, StoreFull, StoreUnavailable
 from relet.runtime.clock import MS, SECOND, SystemClock, pause, secret
-from relet.store.cluster.folder import NodeState
+from relet.store.cluster.folder import STARTING, NodeState
 from relet.store.cluster.log import Log, LoggedEntry, NoAnswer, NotSent, Queued, Trimmed, WriterTicket
 from relet.store.cluster.replica import Position
 from relet.store.connections.open_transactions import WRITE_LOCK_TIMEOUT_US
@@ -20,6 +20,8 @@ T = TypeVar("T")
 
 NODE_RESTART_WAIT_US = 2 * SECOND
 """The time for which a write waits for the local node process if that is not running."""
+NODE_START_WAIT_US = 10 * SECOND
+"""The time for which a write waits for a starting node to compare its clock."""
 
 
 class LocalNode(Protocol):
@@ -46,12 +48,18 @@ class Writer:
 
     def state(self) -> NodeState:
         """Return the node's state if it accepts writes. Otherwise raise StoreUnavailable or StoreFull."""
-        for _ in self._polls(NODE_RESTART_WAIT_US):
-            if (state := self.node.state()) is None:
-                continue
-            if state.obstacle:
+        for _ in self._polls(NODE_START_WAIT_US):
+            state = self._state_of_running_node()
+            if not state.obstacle:
+                return state
+            if state.obstacle != STARTING:
                 raise self.refusal(state.obstacle, StoreFull if state.is_full else StoreUnavailable)
-            return state
+        raise self.refusal(STARTING)
+
+    def _state_of_running_node(self) -> NodeState:
+        for _ in self._polls(NODE_RESTART_WAIT_US):
+            if (state := self.node.state()) is not None:
+                return state
         raise StoreUnavailable(
             f"Node {self.node.number} is not running here. Nothing was written. Start it with: relet up"
         )

@@ -309,6 +309,14 @@ class Insights(
         """
         ...
 
+    def catch_up(self) -> bool:
+        """Wait until reads include every acknowledged write, and return whether earlier reads may have missed one.
+
+        Call this before reporting that something does not exist. Only a cluster node can be behind, and it raises
+        StoreUnavailable if it cannot catch up.
+        """
+        ...
+
     def health(self, cap: int = 100_000) -> dict[str, Any]:
         """Return the facts that `relet doctor` checks.
 

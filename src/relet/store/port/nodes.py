@@ -24,6 +24,7 @@ class NodeRow(msgspec.Struct, frozen=True):
     workers: int | None = None
     jobs_last_minute: int | None = None
     problem: str = ""
+    etcd_version: str = ""
 
 
 class NodeStatusReport(msgspec.Struct, frozen=True):

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
@@ -24,6 +26,8 @@ if TYPE_CHECKING:
     from relet.store.db.cipher import Cipher
 
 SCAN_PAGE_SIZE = 200
+SCAN_PAGE_BYTES = 2_000_000
+"""A page ends early once its values have this size, because other writers wait for the transaction that rewrites it."""
 
 
 class EncryptionMethods(StoreMethods):
@@ -74,7 +78,10 @@ def _scan_page(db: DbConnection, after: str, *, rotate: bool) -> Scanned:
     table = TABLES[table_index]
     cipher = db.cipher
     with db.read() as tx:
-        rows = tx.each(f"stored_{table.name}", [{**start, "limit": SCAN_PAGE_SIZE}])
+        found = tx.each(f"stored_{table.name}", [{**start, "limit": SCAN_PAGE_SIZE}])
+    sizes = accumulate(sum(len(value.encode()) for value in row if isinstance(value, str)) for row in found)
+    rows = found[: bisect_left(list(sizes), SCAN_PAGE_BYTES) + 1]
+    has_more = len(rows) < len(found) or len(found) == SCAN_PAGE_SIZE
     values = [
         _Value(dict(zip(start, row, strict=False)), column, stored, secret)
         for row in rows
@@ -88,7 +95,7 @@ def _scan_page(db: DbConnection, after: str, *, rotate: bool) -> Scanned:
             rotated = _rotate_jobs(tx, cipher, stale) if table is JOB else _rotate(tx, cipher, table, stale)
         counts.subtract(key_of(value.secret) for value in rotated)
         counts[cipher.current] += len(rotated)
-    following = (table_index, rows[-1][: len(start)]) if len(rows) == SCAN_PAGE_SIZE else (table_index + 1, ())
+    following = (table_index, rows[-1][: len(start)]) if has_more else (table_index + 1, ())
     return Scanned(
         counts, len(rotated), msgspec.msgpack.encode(following).hex() if following[0] < len(TABLES) else None
     )

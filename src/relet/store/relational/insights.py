@@ -89,6 +89,9 @@ class RelationalInsights(
         with self._db.read() as tx:
             return _read_schema_version(tx)
 
+    def catch_up(self) -> bool:
+        return False
+
     def health(self, cap: int = 100_000) -> dict[str, Any]:
         with self._db.read() as tx:
             facts = _read_health_facts(tx, cap)

@@ -11,15 +11,16 @@ import apsw
 
 from relet.errors import SchemaMismatch, StoreFull
 from relet.runtime.clock import MINUTE, SECOND, pause
-from relet.store.cluster.etcd import Etcd, KeyEvent, delete, prefix_range
-from relet.store.cluster.etcd_log import LOG_KEY, QUEUE_PREFIX, to_logged_entry
+from relet.store.cluster.etcd import Etcd, KeyEvent, KeyValue, delete, get_metadata, prefix_range
+from relet.store.cluster.etcd_log import LOG_KEY, PAGE_REVISIONS, QUEUE_PREFIX, load_entry, read_backlog
 from relet.store.cluster.etcd_process import has_etcd_data
 from relet.store.cluster.folder import move_durably
-from relet.store.cluster.log import Entry, LoggedEntry, NoAnswer, Trimmed
-from relet.store.cluster.node.state import NodeContext, Obstacle
+from relet.store.cluster.log import Entry, NoAnswer, Trimmed
+from relet.store.cluster.node.state import NodeContext
 from relet.store.cluster.node.writer_queue import WriterQueue
+from relet.store.cluster.obstacles import Obstacle
 from relet.store.cluster.peers import download_replica, fetch_statuses
-from relet.store.cluster.replica import Damaged, Replica, connect
+from relet.store.cluster.replica import Damaged, Position, Replica, connect
 from relet.store.cluster.reports import report_key
 from relet.store.sqlite.driver import translate
 from relet.store.sqlite.file_identity import identity
@@ -42,6 +43,8 @@ class Follower:
         self._node = node
         self._writer_queue = writer_queue
         self._etcd = node.etcd()
+        self._history = node.etcd()
+        """A second connection, which reads the parts of large entries while the first one carries the watch."""
         self._watch_timeout_us = WATCH_TIMEOUT_US
 
     def step(self) -> None:
@@ -62,7 +65,10 @@ class Follower:
             replace_replica(node, self._etcd, str(error) if exists else "its replica is missing", keep=exists)
         except apsw.BusyError:
             pass
-        except (apsw.Error, SchemaMismatch) as error:
+        except SchemaMismatch as error:
+            node.set_obstacle(Obstacle.RELET_VERSION, f"cannot write to its replica: {error}")
+            pause(SECOND)
+        except apsw.Error as error:
             is_full = isinstance(translate(error, "", committing=False), StoreFull)
             node.set_obstacle(Obstacle.DISK_FULL if is_full else Obstacle.COPY, f"cannot write to its replica: {error}")
             pause(SECOND)
@@ -76,6 +82,10 @@ class Follower:
             raise Damaged("this node's copy of the database belongs to another cluster")
         if node.outvoted.is_set():
             raise Damaged("this node's copy of the database differs from the copies on the other two nodes")
+        node.update_status(opened_at_entry=position.number)
+        # Turn off SQLite's own lock retries. Their growing pauses would let busy writers starve this thread.
+        replica.driver.execute("pragma busy_timeout = 0")
+        position = self._apply_backlog(replica)
         tickets = self._etcd.call("kv/range", prefix_range(QUEUE_PREFIX))
         self._writer_queue.reset(tickets.kvs, tickets.header.revision)
         if position.number >= node.status.head:
@@ -83,8 +93,6 @@ class Follower:
             self._watch_timeout_us = WATCH_TIMEOUT_US
         else:  # Double the timeout, because etcd can be slow to send a large backlog of entries.
             self._watch_timeout_us = min(2 * self._watch_timeout_us, 2 * MINUTE)
-        # Turn off SQLite's own lock retries. Their growing pauses would let busy writers starve this thread.
-        replica.driver.execute("pragma busy_timeout = 0")
         try:
             with closing(
                 self._etcd.watch(
@@ -103,6 +111,17 @@ class Follower:
             if replica.position() == position:
                 raise
 
+    def _apply_backlog(self, replica: Replica) -> Position:
+        """Apply missing log entries page by page until few enough remain for a watch, and return the new position."""
+        while True:
+            heads = self._etcd.transact(get_metadata(LOG_KEY)).pairs()
+            position = replica.position()
+            if not heads or heads[0].version - position.number <= PAGE_REVISIONS:
+                return position
+            for pair in read_backlog(self._history, position.revision, heads[0].mod_revision):
+                self._apply(replica, pair)
+                self._node.update_status(applied=pair.version)
+
     def _apply_events(self, replica: Replica, events: Sequence[KeyEvent]) -> bool:
         """Apply a batch of etcd watch events to the replica and to the local view of the writer queue.
 
@@ -114,24 +133,25 @@ class Follower:
             elif event.kv.version > replica.position().number + 1:
                 return False
             else:
-                self._apply(replica, to_logged_entry(event.kv))
+                self._apply(replica, event.kv)
         self._watch_timeout_us = WATCH_TIMEOUT_US
         self._publish_progress(replica.position().number, events[-1].kv.mod_revision)
         return True
 
-    def _apply(self, replica: Replica, logged_entry: LoggedEntry) -> None:
+    def _apply(self, replica: Replica, pair: KeyValue) -> None:
         """Apply one log entry, and retry while the replica is locked.
 
         The lock may be held by the local process that appended this entry. That process then commits the entry to the
         replica itself.
         """
-        entry = None
+        if replica.position().number >= pair.version:
+            return
+        logged_entry = load_entry(self._history, pair)
+        entry = Entry.decode(logged_entry.data)
+        if entry.compare:
+            self._start_hashing(logged_entry.number, with_counters=entry.compare_counters)
         wait_us = 200.0
         while replica.position().number < logged_entry.number:
-            if entry is None:
-                entry = Entry.decode(logged_entry.data)
-                if entry.compare:
-                    self._start_hashing(logged_entry.number)
             try:
                 replica.apply(logged_entry, entry)
             except apsw.BusyError:
@@ -148,7 +168,7 @@ class Follower:
         node.set_obstacle(Obstacle.COPY, "")
         node.set_obstacle(Obstacle.DISK_FULL, "")
 
-    def _start_hashing(self, number: int) -> None:
+    def _start_hashing(self, number: int, *, with_counters: bool) -> None:
         """Hash a snapshot of the replica in a background thread, for comparison with the other nodes.
 
         Every node takes its snapshot at log entry `number`. No writer can commit a later change before that entry is
@@ -163,7 +183,7 @@ class Follower:
         def hash_all() -> None:
             digest = f"unreadable on node {node.number}"
             with closing(snapshot), suppress(apsw.Error):
-                digest = snapshot.digest()
+                digest = snapshot.digest(with_counters=with_counters)
             with node.report_lock:
                 if node.status.compared == number:
                     node.update_status(digest=digest)
@@ -178,7 +198,7 @@ def replace_replica(node: NodeContext, etcd: Etcd, reason: str, *, keep: bool) -
     """
     node.set_obstacle(Obstacle.COPY, f"is downloading a new replica: {reason}")
     with node.report_lock:
-        node.update_status(applied=None, synced=None, compared=0, digest="")
+        node.update_status(applied=None, synced=None, synced_revision=0, opened_at_entry=-1, compared=0, digest="")
         # Delete this node's progress report, so that other nodes do not trim log entries that it will need.
         etcd.transact(delete(report_key(node.number)))
     cluster = node.cluster.reread()

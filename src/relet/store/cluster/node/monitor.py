@@ -12,11 +12,12 @@ from datetime import UTC, datetime
 import apsw
 
 from relet.runtime.clock import SECOND
-from relet.store.cluster.etcd import Request, delete
+from relet.store.cluster.etcd import Reply, Request, delete
 from relet.store.cluster.etcd_log import read_head
 from relet.store.cluster.log import NoAnswer
-from relet.store.cluster.node.state import NodeContext, Obstacle
+from relet.store.cluster.node.state import NodeContext
 from relet.store.cluster.node.writer_queue import FrontNode, WriterQueue
+from relet.store.cluster.obstacles import Obstacle
 from relet.store.cluster.peers import fetch_statuses
 from relet.store.cluster.reports import FULL_BYTES
 from relet.store.sqlite.driver import ApswDriver
@@ -53,24 +54,38 @@ class Monitor:
         requested_at = self._node.clock.steady()
         holder = self._writer_queue.holder()
         try:
-            head = read_head(self._etcd)
+            # The status comes first, because an etcd with a corruption alarm refuses to read the log.
             status = self._etcd.call("maintenance/status")
+            self._report_etcd_errors(status)
+            head = read_head(self._etcd)
         except NoAnswer:
             self._on_no_reply(requested_at)
             return
         self._no_reply_since = None
-        size = status.bytes_in_use
-        node.update_status(
-            has_majority=True, head=head, is_leader=status.leader == status.header.member_id, log_bytes=size
-        )
+        node.update_status(has_majority=True, head=head, is_leader=status.leader == status.header.member_id)
         node.set_obstacle(Obstacle.MAJORITY, "")
-        node.set_obstacle(Obstacle.MEMBERSHIP, "")
-        node.set_obstacle(
-            Obstacle.LOG_FULL, "has a full log, because two replicas lag behind" if size > FULL_BYTES else ""
-        )
+        node.set_etcd_obstacle()
         self._report_role_change()
         if holder is not None:
             self._remove_stale_tickets(holder)
+
+    def _report_etcd_errors(self, status: Reply) -> None:
+        has_space_alarm = any("NOSPACE" in error for error in status.errors)
+        # A missing leader is reported as a missing majority, after the time that an election needs.
+        errors = sorted(error.strip() for error in status.errors if "NOSPACE" not in error and "no leader" not in error)
+        full = ""
+        if has_space_alarm:
+            full = "has a full log: etcd has raised its space alarm (NOSPACE)"
+        elif status.bytes_in_use > FULL_BYTES:
+            full = "has a full log, because two replicas lag behind"
+        failed = f"has an etcd that reports an error: {', '.join(errors)}" if errors else ""
+        self._node.update_status(
+            log_bytes=status.bytes_in_use,
+            etcd_file_bytes=status.file_bytes,
+            has_space_alarm=has_space_alarm,
+            has_etcd_error=bool(errors),
+        )
+        self._node.set_obstacles({Obstacle.LOG_FULL: full, Obstacle.ETCD_ERROR: failed})
 
     def _on_no_reply(self, requested_at: int) -> None:
         node = self._node

@@ -1,7 +1,7 @@
 """The periodic tasks of a cluster node.
 
 A node reports how far its replica is synced to disk, writes the first log entry, trims the log, expires leases, and
-compares its clock and its replica with those of the other nodes.
+compares its replica with those of the other nodes.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from contextlib import closing
 
 import msgspec
 
-from relet.runtime.clock import HOUR, MINUTE, SECOND, Clock
+from relet.runtime.clock import HOUR, MINUTE, SECOND
 from relet.store.cluster.etcd import has_version, put
 from relet.store.cluster.etcd_log import LOG_KEY
 from relet.store.cluster.leases import LeaseWatch
 from relet.store.cluster.log import FORMAT, Entry
-from relet.store.cluster.node.state import NodeContext, Obstacle
+from relet.store.cluster.node.state import NodeContext
 from relet.store.cluster.open import open_connection
 from relet.store.cluster.replica import Replica, connect
 from relet.store.cluster.reports import NodeReport, common_format, is_outvoted, read_reports, report_key, trim_point
@@ -37,7 +37,8 @@ class PeriodicTasks:
         self._db = open_connection(node.cluster, node.folder, node.clock)
         self._quarantine = Quarantine("lapse leases", node.clock, node.emit)
         self._leases = LeaseWatch(self._db, node.clock.boot(), self._quarantine)
-        self._clocks = ClockWatch(node.clock)
+        self._last_reports: dict[int, NodeReport] = {}
+        """The last report of each node, which still tells its log format while its replica is being replaced."""
         self._checked_at: int | None = None
         """The time at which the previous round of periodic tasks checked the leases, or None if it did not
         check them.
@@ -50,8 +51,8 @@ class PeriodicTasks:
         node = self._node
         checked_at, self._checked_at = self._checked_at, None
         reports = read_reports(self._etcd)
-        self._check_clock(reports)
-        node.state.set_format(common_format(reports))
+        self._last_reports |= reports
+        node.state.set_format(common_format(self._last_reports))
         if node.status.applied is None:
             return
         if not node.status.obstacle:
@@ -79,6 +80,7 @@ class PeriodicTasks:
                 return {}
             with closing(Replica(connect(node.folder.replica))) as replica:
                 number, revision, *_ = replica.sync()
+            node.update_status(synced_revision=revision)
             compared = status.compared if status.digest else 0
             report = NodeReport(number, revision, node.clock.now(), newest("sqlite"), compared, status.digest, FORMAT)
             self._etcd.transact(put(report_key(node.number), msgspec.json.encode(report)))
@@ -116,52 +118,3 @@ class PeriodicTasks:
             self._last_comparison = node.status.compared, now
         elif now - self._last_comparison[1] > COMPARE_US + node.number * MINUTE:
             self._db.request_comparison()
-
-    def _check_clock(self, reports: Mapping[int, NodeReport]) -> None:
-        node = self._node
-        error_us = self._clocks.error_us({other: reports[other].now for other in node.others if other in reports})
-        side = "ahead of" if error_us > 0 else "behind"
-        text = f"has a clock that is more than {MAX_CLOCK_ERROR_US // SECOND} s {side} the other two: correct the clock"
-        node.set_obstacle(Obstacle.CLOCK, text if error_us else "")
-
-
-MAX_CLOCK_ERROR_US = 10 * SECOND
-PRECISION_US = 3 * SECOND
-"""The tolerance for comparing the nodes' clocks. Two clocks agree if they differ by no more than this.
-
-Another node's clock reading is used only if the time of its arrival is known to within this tolerance.
-"""
-MAX_READING_AGE_US = 20 * SECOND
-
-
-class ClockWatch:
-    """Compares the local clock with those of the other two nodes.
-
-    A wrong clock would run scheduled jobs early or late.
-    """
-
-    def __init__(self, clock: Clock) -> None:
-        self._clock = clock
-        self._checked_at: int | None = None
-        self._readings: Mapping[int, int] = {}
-        self._fresh: dict[int, tuple[int, int]] = {}
-        """The latest wall-clock reading of each other node, with the local monotonic time at which it was seen."""
-
-    def error_us(self, readings: Mapping[int, int]) -> int:
-        """Return how far the local clock is ahead of the other two, in microseconds.
-
-        The result is 0 unless those two agree and the error exceeds `MAX_CLOCK_ERROR_US`. `readings` holds the
-        wall-clock times from the latest reports of the other nodes.
-        """
-        steady = self._clock.steady()
-        if self._checked_at is not None and steady - self._checked_at <= PRECISION_US:
-            self._fresh |= {node: (wall, steady) for node, wall in readings.items() if wall != self._readings.get(node)}
-        self._checked_at = steady
-        self._readings = readings
-        errors = [
-            self._clock.now() - wall - (steady - at)
-            for wall, at in self._fresh.values()
-            if steady - at < MAX_READING_AGE_US
-        ]
-        agreed = len(errors) == 2 and abs(errors[0] - errors[1]) <= PRECISION_US
-        return errors[0] if agreed and min(map(abs, errors)) > MAX_CLOCK_ERROR_US else 0

@@ -1,4 +1,4 @@
-"""The node's HTTPS server, which serves its status and snapshots of its replica. `peers.py` is the client."""
+"""The node's HTTPS server, which serves its status, its logs and snapshots of its replica. `peers.py` is the client."""
 
 from __future__ import annotations
 
@@ -15,6 +15,9 @@ import msgspec
 
 from relet.errors import StoreUnavailable
 from relet.store.cluster.channel import tls_context
+from relet.store.cluster.config import NodeAddress
+from relet.store.cluster.log_files import LogQuery, read_logs
+from relet.store.cluster.node.ports import unreachable_ports
 from relet.store.cluster.node.state import NodeContext
 from relet.store.cluster.replica import connect
 
@@ -56,13 +59,23 @@ class _Handler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         node = cast("NodeServer", self.server).node
         if self.path == "/status":
-            body = msgspec.json.encode(msgspec.structs.replace(node.status, now=node.clock.now()))
-            self._send_headers(len(body))
-            self.wfile.write(body)
+            self._send_json(msgspec.structs.replace(node.status, now=node.clock.now()))
+        elif self.path == "/logs":
+            self._send_json(read_logs(node.folder, msgspec.json.decode(self._read_body(), type=LogQuery)))
+        elif self.path == "/ports":
+            self._send_json(unreachable_ports(msgspec.json.decode(self._read_body(), type=NodeAddress)))
         elif self.path == "/copy" and node.status.applied is not None:
             self._send_replica(node.folder.replica)
         else:
             self.send_error(404)
+
+    def _read_body(self) -> bytes:
+        return self.rfile.read(int(self.headers.get("Content-Length", 0)))
+
+    def _send_json(self, value: object) -> None:
+        body = msgspec.json.encode(value)
+        self._send_headers(len(body))
+        self.wfile.write(body)
 
     def _send_replica(self, file: Path) -> None:
         with NamedTemporaryFile(dir=file.parent, suffix=".part") as snapshot:

@@ -2,30 +2,21 @@
 
 from __future__ import annotations
 
-from enum import IntEnum, auto
+from collections.abc import Mapping
 from threading import Event, Lock
 
 from msgspec.structs import replace
 
+from relet.logs.messages import template_for
 from relet.runtime.clock import Clock
 from relet.runtime.events import Emitter
 from relet.store.cluster.channel import tls_context
 from relet.store.cluster.config import NODES, Cluster
 from relet.store.cluster.etcd import Etcd
-from relet.store.cluster.folder import NodeFolder, StateWriter
+from relet.store.cluster.folder import STARTING, NodeFolder, StateWriter
+from relet.store.cluster.log_files import LogFile
+from relet.store.cluster.obstacles import Obstacle, next_step
 from relet.store.cluster.peers import NodeStatus
-
-
-class Obstacle(IntEnum):
-    """The reasons for which a node refuses writes. If several apply, the first in this order is reported."""
-
-    MEMBERSHIP = auto()
-    DISK_FULL = auto()
-    MAJORITY = auto()
-    COPY = auto()
-    UNOPENED = auto()
-    LOG_FULL = auto()
-    CLOCK = auto()
 
 
 class NodeContext:
@@ -39,7 +30,7 @@ class NodeContext:
         self.state = state
         self.clock = clock
         self.tls = tls_context(folder)
-        self.status = NodeStatus()
+        self.status = NodeStatus(obstacle=STARTING, next_step=next_step(Obstacle.STARTING, cluster, self.number))
         self.report_lock = Lock()
         """A lock that keeps the node from publishing a progress report about a replica that has since been replaced.
 
@@ -50,14 +41,17 @@ class NodeContext:
         """Set when the other two replicas have the same hash and this node's replica differs."""
         self._emit = emit
         self._lock = Lock()
-        self._obstacles: dict[Obstacle, str] = {}
+        self._obstacles = {Obstacle.STARTING: STARTING}
+        self._log = LogFile(folder, "node")
 
     def etcd(self) -> Etcd:
         """Return a new connection to this node's etcd."""
         return Etcd(self.cluster.addresses[self.number], self.tls)
 
     def emit(self, event: str, **fields: object) -> None:
-        self._emit(event, node=self.number, **fields)
+        fields["node"] = self.number
+        self._log.write(template_for(event, fields).format_map(fields))
+        self._emit(event, **fields)
 
     def update_status(self, **fields: object) -> None:
         """Replace the given fields of `status`."""
@@ -69,12 +63,22 @@ class NodeContext:
 
         Messages show `text` after the node's name, as in "node 2 sees no majority".
         """
+        self.set_obstacles({kind: text})
+
+    def set_etcd_obstacle(self, kind: Obstacle = Obstacle.JOINING, text: str = "") -> None:
+        """Replace the reason why this node's etcd is not taking part in the cluster. Without arguments, clear it."""
+        self.set_obstacles({other: "" for other in Obstacle if other.prevents_etcd_start} | {kind: text})
+
+    def set_obstacles(self, texts: Mapping[Obstacle, str]) -> None:
+        """Set or clear several reasons at once, so that no write is accepted in between."""
         with self._lock:
-            self._obstacles[kind] = text
-            kind, text = min(((kind, text) for kind, text in self._obstacles.items() if text), default=(kind, ""))
+            self._obstacles.update(texts)
+            present = ((kind, text) for kind, text in self._obstacles.items() if text)
+            kind, text = min(present, default=(Obstacle.STARTING, ""))
             if text == self.status.obstacle:
                 return
-            self.status = replace(self.status, obstacle=text)
-            self.state.set_obstacle(text, kind in (Obstacle.DISK_FULL, Obstacle.LOG_FULL))
+            step = next_step(kind, self.cluster.reread(), self.number) if text else ""
+            self.status = replace(self.status, obstacle=text, next_step=step)
+            self.state.set_obstacle(text, kind.is_lack_of_space)
         if text:
-            self.emit("node.obstructed", obstacle=text)
+            self.emit("node.obstructed", obstacle=text, next_step=step)

@@ -1,0 +1,74 @@
+"""Replicate the counters that SQLite keeps outside ordinary rows, and that its session extension does not record.
+
+These are `pragma user_version` and the sequences of `autoincrement` tables. A change becomes SQL text that sets the
+new value, which nodes with an older version of Relet can run too.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import apsw
+
+from relet.errors import UsageError
+from relet.store.sqlite.driver import Driver
+
+
+class Counters(NamedTuple):
+    """The values in the database's header that SQL can set, and the last id of each `autoincrement` table."""
+
+    application_id: int
+    user_version: int
+    sequences: dict[str, Any]
+
+
+def read_counters(driver: Driver) -> Counters:
+    (application_id,), (user_version,) = driver.execute("pragma main.application_id; pragma main.user_version")
+    rows: list[Any] = []
+    if driver.raw.table_exists("main", "sqlite_sequence"):
+        rows = driver.execute("select name, seq from main.sqlite_sequence order by name, rowid desc")
+    # If a table is listed twice, SQLite uses its first row, which is the last one in this order.
+    return Counters(application_id, user_version, dict(rows))
+
+
+def counter_statements(driver: Driver, before: Counters, *, removed_table: bool) -> list[str]:
+    """Return the statements that repeat the open transaction's changes to the counters. Raises UsageError."""
+    after = read_counters(driver)
+    if after.application_id != before.application_id:
+        raise UsageError(
+            "In a cluster, `pragma application_id` marks the file as a replica, and cannot be changed. Nothing was "
+            "written. Use `pragma user_version`, or a table of your own."
+        )
+    statements = [] if after.user_version == before.user_version else [f"pragma user_version = {after.user_version}"]
+    for table in before.sequences | after.sequences:
+        value = after.sequences.get(table)
+        # Other nodes insert the rows after these statements, which raises a sequence that is below the largest id.
+        # Raise it here too. The next id stays the same, because SQLite chooses one above both values.
+        largest = _largest_id(driver, table)
+        if largest is not None and (not isinstance(value, int) or value < largest):
+            value = max(largest, _as_integer(driver, value))
+            driver.execute(_set_sequence(driver, table, value))
+        # A table that was dropped and created again has lost its sequence on the other nodes, whatever its value here.
+        if removed_table or value != before.sequences.get(table):
+            statements.append(_set_sequence(driver, table, value))
+    return statements
+
+
+def _largest_id(driver: Driver, table: str) -> int | None:
+    quoted = str(table).replace('"', '""')
+    try:
+        return driver.execute(f'select max(_rowid_) from main."{quoted}"')[0][0]
+    except apsw.SQLError:  # The table has been dropped or renamed.
+        return None
+
+
+def _as_integer(driver: Driver, value: Any) -> int:
+    return driver.execute("select cast(? as integer)", (value,))[0][0] or 0
+
+
+def _set_sequence(driver: Driver, table: str, value: Any) -> str:
+    ((name, literal),) = driver.execute("select quote(?), quote(?)", (table, value))
+    delete = f"delete from main.sqlite_sequence where name is {name}"
+    if value is None:
+        return delete
+    return f"{delete}; insert into main.sqlite_sequence values ({name}, {literal})"

@@ -1,0 +1,91 @@
+"""The files `node.log` and `etcd.log` in a node's folder, which keep the messages of the node and of its etcd."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from threading import Lock
+from typing import Annotated, Literal
+
+import msgspec
+
+from relet.job.moment import from_at
+from relet.runtime.clock import SystemClock
+from relet.store.cluster.folder import NodeFolder
+
+Source = Literal["node", "etcd"]
+SOURCES: tuple[Source, ...] = ("node", "etcd")
+MAX_FILE_BYTES = 5_000_000
+"""The size at which a file is renamed to `NAME.log.1`, which replaces the previous file of that name."""
+
+
+class LogLine(msgspec.Struct, frozen=True):
+    """One message, with the time on the clock of its node."""
+
+    at: datetime
+    node: int
+    source: Source
+    message: str
+
+
+class LogQuery(msgspec.Struct, frozen=True):
+    """A request for the last `lines` lines of each of these files."""
+
+    lines: Annotated[int, msgspec.Meta(ge=0)]
+    sources: tuple[Source, ...] = SOURCES
+
+
+class LogFile:
+    """Appends lines to one of a node's log files. Safe to use from any thread."""
+
+    def __init__(self, folder: NodeFolder, source: Source, max_bytes: int = MAX_FILE_BYTES) -> None:
+        self._previous, self._current = _paths(folder, source)
+        self._max_bytes = max_bytes
+        self._clock = SystemClock()
+        self._lock = Lock()
+
+    def write(self, message: str) -> None:
+        """Append a message with the current time. On a full disk it is dropped, so that the node keeps running."""
+        with self._lock, suppress(OSError):
+            at = from_at(self._clock.now()).isoformat(timespec="microseconds")
+            with self._current.open("a", encoding="utf-8", errors="replace") as file:
+                file.writelines(f"{at} {line}\n" for line in message.splitlines() if line)
+                size = file.tell()
+            if size > self._max_bytes:
+                self._current.replace(self._previous)
+
+
+def read_logs(folder: NodeFolder, query: LogQuery) -> list[LogLine]:
+    """Return the last lines of a node's log files. A missing file counts as empty."""
+    found: list[LogLine] = []
+    for source in query.sources:
+        for line in deque(_lines_of(_paths(folder, source)), min(query.lines, MAX_FILE_BYTES)):
+            stamp, _, message = line.rstrip().partition(" ")
+            with suppress(ValueError):  # The line was cut off, or an earlier version wrote it without a time.
+                if (at := datetime.fromisoformat(stamp)).tzinfo:
+                    found.append(LogLine(at, folder.number, source, readable(message)))
+    return found
+
+
+def readable(line: str) -> str:
+    """Turn one of etcd's JSON lines into its level, message and fields. Return any other line unchanged."""
+    try:
+        fields = msgspec.json.decode(line, type=dict[str, object])
+    except msgspec.DecodeError:
+        return line
+    head = f"{fields.pop('level', 'info')}: {fields.pop('msg', '')}"
+    details = (f"{name}={value}" for name, value in fields.items() if name not in ("ts", "caller", "stacktrace"))
+    return " ".join([head, *details])
+
+
+def _paths(folder: NodeFolder, source: Source) -> tuple[Path, Path]:
+    return folder.path / f"{source}.log.1", folder.path / f"{source}.log"
+
+
+def _lines_of(paths: Iterable[Path]) -> Iterator[str]:
+    for path in paths:
+        with suppress(FileNotFoundError), path.open(encoding="utf-8", errors="replace") as file:
+            yield from file

@@ -1,0 +1,78 @@
+"""Compare the node's clock with those of the other nodes, and refuse writes until one of them has confirmed it.
+
+A single write with a wrong clock can run next week's jobs and time out waiting flows, which cannot be undone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from relet.runtime.clock import SECOND, Clock
+from relet.store.cluster.folder import STARTING
+from relet.store.cluster.node.state import NodeContext
+from relet.store.cluster.obstacles import Obstacle
+from relet.store.cluster.peers import fetch_statuses
+
+MAX_CLOCK_ERROR_US = 10 * SECOND
+COMPARE_US = 5 * SECOND
+
+
+class ClockWatch:
+    """Decides whether the local clock can be trusted."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._confirmed_offset: int | None = None
+        """The difference between the wall clock and the monotonic clock when another node last agreed."""
+        self.error = ""
+        """How the clock differs from the other nodes, or empty if it is not known to be wrong."""
+
+    @property
+    def is_trusted(self) -> bool:
+        """Whether another node has confirmed the clock, and the clock has not jumped since."""
+        confirmed = self._confirmed_offset
+        return confirmed is not None and abs(self.offset() - confirmed) <= MAX_CLOCK_ERROR_US
+
+    def offset(self) -> int:
+        return self._clock.now() - self._clock.steady()
+
+    def compare(self, skews_us: Mapping[int, int], offset: int) -> None:
+        """Take in how far each responding node's clock is ahead. `offset` is from before these were measured.
+
+        One node that agrees confirms the clock. Only two nodes that agree with each other overrule a trusted clock, so
+        a machine that boots with a wrong clock does not stop its only peer.
+        """
+        skews = list(skews_us.values())
+        is_outvoted = len(skews) == 2 and abs(skews[0] - skews[1]) <= MAX_CLOCK_ERROR_US
+        if any(abs(skew) <= MAX_CLOCK_ERROR_US for skew in skews):
+            self._confirmed_offset = offset
+            self.error = ""
+        elif is_outvoted or (skews and not self.is_trusted):
+            self._confirmed_offset = None
+            side = "behind" if skews[0] > 0 else "ahead of"
+            others = "the other two" if is_outvoted else f"node {next(iter(skews_us))}"
+            self.error = f"has a clock that is more than {MAX_CLOCK_ERROR_US // SECOND} s {side} {others}"
+
+
+class ClockCheck:
+    """Compares the clocks every `COMPARE_US`, and at every step while the local clock is not trusted."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._watch = ClockWatch(node.clock)
+        self._compared_at = node.clock.steady()
+
+    def step(self) -> None:
+        node = self._node
+        if self._watch.is_trusted and node.clock.steady() - self._compared_at < COMPARE_US:
+            return
+        self._publish()  # After a jump of the clock, writes stop before the other nodes have replied.
+        offset = self._watch.offset()
+        statuses = fetch_statuses(node.cluster.reread(), node.tls, node.others)
+        self._watch.compare({other: status.skew_us for other, status in statuses.items()}, offset)
+        self._compared_at = node.clock.steady()
+        self._publish()
+
+    def _publish(self) -> None:
+        watch = self._watch
+        self._node.set_obstacles({Obstacle.CLOCK: watch.error, Obstacle.STARTING: "" if watch.is_trusted else STARTING})

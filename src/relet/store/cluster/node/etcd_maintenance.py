@@ -1,0 +1,99 @@
+"""Record the versions and members of the node's etcd, and clear its space alarm when there is room again."""
+
+from __future__ import annotations
+
+from contextlib import closing, suppress
+
+import msgspec
+
+from relet.runtime.clock import MINUTE, SECOND
+from relet.store.cluster.channel import Channel, ErrorResponse
+from relet.store.cluster.config import NODES
+from relet.store.cluster.etcd_process import member_name
+from relet.store.cluster.etcd_versions import MemberVersions, fetch_versions, save_versions
+from relet.store.cluster.log import NoAnswer
+from relet.store.cluster.node.state import NodeContext
+from relet.store.cluster.peers import REQUEST_TIMEOUT_US, fetch_statuses
+from relet.store.cluster.reports import NodeReport, trim_point
+
+INSPECT_US = 5 * SECOND
+SHRINK_TIMEOUT_US = 5 * MINUTE
+MAX_QUOTA_SHARE = 0.75
+"""The share of etcd's quota below which the space alarm is cleared. The margin keeps it from returning at once."""
+
+
+class _Peer(msgspec.Struct, frozen=True, rename={"urls": "peerURLs"}):
+    """A member, as etcd lists it on the peer port."""
+
+    urls: tuple[str, ...]
+    name: str = ""
+
+
+class EtcdMaintenance:
+    """Runs in its own thread, because shrinking etcd's file can take minutes."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+        self._address = node.cluster.addresses[node.number]
+        self._etcd = node.etcd()
+        self._saved = MemberVersions()
+        self._inspect_at = node.clock.steady()
+        self._shrink_at = node.clock.steady()
+
+    def step(self) -> None:
+        node = self._node
+        if node.status.has_space_alarm:
+            self._recover_space()
+        if node.clock.steady() >= self._inspect_at:
+            self._read_members()
+            if node.status.has_majority:
+                self._record_versions()
+                self._inspect_at = node.clock.steady() + INSPECT_US
+
+    def _read_members(self) -> None:
+        """Read the members' addresses from the peer port, which responds even without a majority."""
+        with closing(Channel(self._address.peer, self._node.tls)) as channel:
+            peers = msgspec.json.decode(channel.get("/members", REQUEST_TIMEOUT_US), type=list[_Peer] | None) or ()
+        urls = {number: peer.urls[0] for peer in peers for number in NODES if peer.name == member_name(number)}
+        self._node.update_status(peer_urls=urls)
+
+    def _record_versions(self) -> None:
+        versions = fetch_versions(self._address, self._node.tls)
+        if versions.cluster and versions != self._saved:
+            with suppress(OSError):  # The follower reports a full disk.
+                save_versions(self._node.folder, versions)
+                self._saved = versions
+
+    def _recover_space(self) -> None:
+        """Trim the log, shrink this member's file, and clear the alarm once every running member has room."""
+        node = self._node
+        statuses = fetch_statuses(node.cluster.reread(), node.tls, node.others) | {node.number: node.status}
+        # The reports in etcd are out of date, because the alarm also stops the nodes from writing them.
+        progress = {
+            number: NodeReport(status.synced or 0, status.synced_revision) for number, status in statuses.items()
+        }
+        if revision := trim_point(progress, node.status.log_bytes):
+            with suppress(ErrorResponse):  # The log has been trimmed this far already.
+                self._etcd.call("kv/compaction", {"revision": revision, "physical": True}, SHRINK_TIMEOUT_US)
+        max_bytes = self._etcd.quota_bytes() * MAX_QUOTA_SHARE
+        # etcd counts freed pages as used until its next write, so only shrinking the file shows what can be gained.
+        if node.status.etcd_file_bytes > max_bytes and node.clock.steady() >= self._shrink_at:
+            self._shrink_file()
+        if all(status.etcd_file_bytes <= max_bytes for status in statuses.values()):
+            self._clear_space_alarms()
+
+    def _shrink_file(self) -> None:
+        """Defragment etcd's file. That blocks the member, so it may take at most a tenth of the time."""
+        clock = self._node.clock
+        began_at = clock.steady()
+        with suppress(NoAnswer):
+            self._etcd.call("maintenance/defragment", timeout_us=SHRINK_TIMEOUT_US)
+        self._shrink_at = began_at + max(INSPECT_US, 10 * (clock.steady() - began_at))
+
+    def _clear_space_alarms(self) -> None:
+        for alarm in self._etcd.call("maintenance/alarm", {"action": "GET"}).alarms:
+            if alarm.kind == "NOSPACE":
+                self._etcd.call(
+                    "maintenance/alarm", {"action": "DEACTIVATE", "memberID": alarm.member_id, "alarm": alarm.kind}
+                )
+                self._node.emit("node.alarm_cleared")

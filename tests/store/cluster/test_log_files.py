@@ -1,0 +1,27 @@
+"""Test the files in which a node keeps its own messages and those of its etcd."""
+
+from pathlib import Path
+
+from relet.store.cluster.folder import NodeFolder
+from relet.store.cluster.log_files import LogFile, LogQuery, read_logs
+
+
+def test_a_log_has_a_bounded_size_and_its_last_lines_span_both_files(tmp_path: Path):
+    folder = NodeFolder(tmp_path, 2)
+    log = LogFile(folder, "node", max_bytes=350)
+    for number in range(103):
+        log.write(f"{number:03}")
+
+    assert [int(line.message) for line in read_logs(folder, LogQuery(5))] == [98, 99, 100, 101, 102]
+    assert len(read_logs(folder, LogQuery(1000))) == 13
+
+
+def test_etcd_lines_are_made_readable_and_lines_without_a_time_are_skipped(tmp_path: Path):
+    folder = NodeFolder(tmp_path, 2)
+    (tmp_path / "etcd.log").write_bytes(b'{"msg":"from an earlier version"}\n\xff\n2026-01-01 cut off\n')
+    log = LogFile(folder, "etcd")
+    log.write('{"level":"warn","ts":"now","caller":"wal.go:1","msg":"slow fdatasync","took":"2s"}')
+    log.write("panic: not implemented")
+
+    messages = [line.message for line in read_logs(folder, LogQuery(10))]
+    assert messages == ["warn: slow fdatasync took=2s", "panic: not implemented"]

@@ -1,0 +1,86 @@
+"""Upgrade a cluster whose folders the release with schema 21 wrote, one node at a time."""
+
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+from uuid import UUID
+
+import pytest
+
+from relet.store.cluster.config import NODES
+from relet.store.cluster.local import LocalCluster
+from relet.store.cluster.log import FORMAT
+from relet.store.cluster.maintenance import migrate
+from relet.store.cluster.open import local_connection
+from relet.store.db.migrate import newest
+from tests.store.cluster.helpers import (
+    advice,
+    are_equal,
+    enqueue,
+    eventually,
+    has_job,
+    rows,
+    wrapped_etcd,
+)
+from tests.support.waiting import until
+from tests.upgrade.sources import sources_of
+
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("etcd")]
+
+ENQUEUE = """
+import sys, relet
+@relet.App(sys.argv[1]).task(name="greet")
+def greet() -> None: ...
+print(greet.enqueue().id)
+"""
+SET_COUNTERS = """
+create table if not exists ticket (id integer primary key autoincrement);
+insert into ticket values (41); delete from ticket; pragma user_version = 3
+"""
+
+
+def test_current_nodes_take_over_the_folders_of_an_older_release_one_at_a_time(tmp_path: Path):
+    sources = sources_of("2ea93a75", tmp_path) or pytest.skip("this clone has no history down to that release")
+    old = ["env", "-u", "PYTHONDONTWRITEBYTECODE", f"PYTHONPATH={sources}"]
+
+    def run_old(*words: str) -> str:
+        command = [*old, sys.executable, *words]
+        return subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True, check=False).stdout.strip()
+
+    def enqueue_with_old_code(node: int) -> bytes:
+        return UUID(until(lambda: run_old("-c", ENQUEUE, nodes.url(node)), 100)).bytes
+
+    def set_counters() -> bool:
+        with local_connection(nodes.cluster) as db, db.long_transaction() as tx:
+            tx.connection.execute(SET_COUNTERS).fetchall()
+        return True
+
+    with closing(LocalCluster(tmp_path, print)) as nodes:
+        assert run_old("-m", "relet", "cluster", "init", "--yes", *nodes.cluster.config.nodes)
+        nodes.reload()
+        for node in NODES:
+            nodes.start(node, old)
+        nodes.wait()
+        jobs = [enqueue_with_old_code(1)]
+        assert rows(nodes.folder(1).replica, "select max(version) from relet_schema_version") == [21]
+
+        # The old release did not record etcd's version, so it has to be read from etcd's data.
+        nodes.stop(1)
+        nodes.start(1, wrapped_etcd(tmp_path / "etcd", version="3.99.0"))
+        advice(nodes, 1, "its data is at version 3.", "Install the required version")
+        wrapped_etcd(tmp_path / "etcd")
+        eventually(set_counters)
+        assert are_equal(nodes)
+        assert rows(nodes.folder(2).replica, "pragma user_version; select seq from sqlite_sequence") == [3, 41]
+
+        for node in (2, 3):
+            nodes.kill(node)
+            nodes.start(node)
+            nodes.wait()
+        eventually(lambda: all(nodes.folder(node).state().format == FORMAT for node in NODES))
+        eventually(lambda: [migrate(nodes.cluster)])
+        jobs += [enqueue(nodes, 2), enqueue_with_old_code(3)]
+        assert are_equal(nodes)
+        assert all(has_job(nodes, node, job) for node in NODES for job in jobs)
+        assert rows(nodes.folder(3).replica, "select max(version) from relet_schema_version") == [newest("sqlite")]
