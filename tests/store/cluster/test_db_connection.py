@@ -30,7 +30,7 @@ from relet.operations.status import read_status
 from relet.runtime.clock import secret
 from relet.store.cluster.folder import STARTING, NodeState
 from relet.store.cluster.leases import LeaseWatch
-from relet.store.cluster.log import REPLAY_FORMAT, SPLIT_FORMAT, Entry, LoggedEntry, NoAnswer, NotSent
+from relet.store.cluster.log import REPLAY_FORMAT, Entry, LoggedEntry, NoAnswer, NotSent
 from relet.store.cluster.maintenance import run_step
 from relet.store.cluster.replica import Replica, connect
 from relet.store.cluster.store import ClusterStore
@@ -290,14 +290,17 @@ def test_another_program_cannot_insert_into_the_inbox_of_a_replica(bed: ClusterB
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("common_format", "megabytes"), [(REPLAY_FORMAT, 8), (SPLIT_FORMAT, 64)])
-def test_a_transaction_is_limited_to_the_size_that_all_nodes_can_read(
-    bed: ClusterBed, common_format: int, megabytes: int
-):
+def test_a_transaction_above_8_mb_is_rejected_while_a_node_cannot_read_parts(bed: ClusterBed):
     db = bed.db()
-    db.node_state = NodeState(barrier=2, format=common_format)
-    with pytest.raises(Unstorable, match=f"at most {megabytes} MB.*smaller transactions"), db.long_transaction() as tx:
-        tx.connection.execute("update t set n = ?", (Random(1).randbytes(1_000_000) * megabytes,))
+    db.node_state = NodeState(barrier=2, format=REPLAY_FORMAT)
+    with pytest.raises(Unstorable, match=r"until all three.*smaller transactions"), db.long_transaction() as tx:
+        tx.connection.execute("update t set n = ?", (Random(1).randbytes(8_000_001),))
+
+
+@pytest.mark.slow
+def test_an_entry_above_64_mb_is_rejected():
+    with pytest.raises(Unstorable, match="at most 64 MB"):
+        Entry(1, b"", 0, patchset=Random(1).randbytes(1_000_000) * 64).encode()
 
 
 @pytest.mark.parametrize(("took_us", "error"), [(SECOND, Contended), (11 * SECOND, Unstorable)])
