@@ -77,6 +77,9 @@ class MemoryLog:
     def leave(self, ticket: WriterTicket) -> None:
         pass
 
+    def release_memory(self) -> None:
+        pass
+
     def close(self) -> None:
         pass
 

@@ -15,6 +15,7 @@ from relet.job.ids import SHOWN_DIGITS, ShortId
 from relet.job.state import State
 from relet.job.why.schedule import explain_schedule
 from relet.operations import jobs
+from relet.operations.not_found import look_up
 from relet.operations.short_ids import resolve_batch_id, resolve_job_id
 from relet.operations.why import why
 from relet.records.jobs import WhyJob
@@ -34,8 +35,11 @@ def configure(parser: Parser) -> None:
 
 
 def run(host: CommandHost, args: Namespace, out: Output) -> None:
-    schedule = _explain_schedule(host.store, args.id.strip())
-    explanation = schedule or _explain_name(host, args.id.strip()) or _explain_job(host, args.id)
+    name = args.id.strip()
+    explanation = look_up(
+        host.store,
+        lambda: _explain_schedule(host.store, name) or _explain_name(host, name) or _explain_job(host, args.id),
+    )
     out.record(
         explanation,
         lambda: map(out.safe_line, explanation.why if isinstance(explanation, WhyJob) else explanation["why"]),

@@ -157,7 +157,7 @@ MESSAGES: dict[str, tuple[int, str]] = {
     "health.back": (logging.INFO, "{who}: healthy again"),
     "node.started": (logging.INFO, "node {node} of 3 is starting at {address}, with its data in {folder}"),
     "node.ready": (logging.INFO, "node {node} accepts writes as {role}, at log entry {entry}"),
-    "node.obstructed": (logging.WARNING, "node {node} {obstacle}. {next_step}"),
+    "node.obstructed": (logging.WARNING, "node {node} {obstacle}. If this persists: {next_step}"),
     "node.alarm_cleared": (logging.INFO, "node {node} has cleared etcd's space alarm, because there is room again"),
     "node.copied": (logging.INFO, "node {node} has copied the database from node {source}"),
     "node.etcd_ended": (logging.WARNING, "the etcd process of node {node} exited and is being restarted: {cause}"),

@@ -2,10 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, TypeVar
 
 from relet.errors import NotFound
 from relet.job.suggest import nearest
+
+if TYPE_CHECKING:
+    from relet.store.port.store import Store
+
+T = TypeVar("T")
+
+
+def look_up(store: Store, read: Callable[[], T]) -> T:
+    """Call `read`, and let its NotFound through only if the store's data was up to date.
+
+    A cluster node catches up and reads again, or raises StoreUnavailable if it cannot.
+    """
+    try:
+        return read()
+    except NotFound:
+        if not store.insights.catch_up():
+            raise
+    return read()
 
 
 class Missing(NotFound):

@@ -17,6 +17,7 @@ from uuid import UUID
 import msgspec
 
 from relet.errors import NotFound
+from relet.operations.not_found import look_up
 from relet.operations.visitor import Role, Visitor
 from relet.store.port.page import MAX_PAGE_SIZE
 
@@ -304,12 +305,7 @@ def _confirming_misses(run: Callable[[Invocation, Any], T]) -> Callable[[Invocat
 
     @wraps(run)
     def run_confirmed(call: Invocation, params: Any) -> T:
-        try:
-            return run(call, params)
-        except NotFound:
-            if not call.store.insights.catch_up():
-                raise
-        return run(call, params)
+        return look_up(call.store, lambda: run(call, params))
 
     return run_confirmed
 

@@ -7,6 +7,7 @@ from itertools import islice
 
 from relet.errors import NotFound, UsageError
 from relet.job.ids import ID_DIGITS, MIN_DIGITS, SHOWN_DIGITS, ShortId, id_text
+from relet.operations.not_found import look_up
 from relet.store.port.insights import Insights
 from relet.store.port.page import MAX_PAGE_SIZE, next_id
 from relet.store.port.rows import DeadFilter, JobFilter
@@ -21,7 +22,7 @@ def resolve_job_id(store: Store, text: str) -> str:
 
     Raises UsageError if the text is malformed, and NotFound if no job or more than one job matches.
     """
-    return _only("job", text, find_jobs(store.insights, _parse(text)))
+    return look_up(store, lambda: _only("job", text, find_jobs(store.insights, _parse(text))))
 
 
 def resolve_dead_letter_id(store: Store, text: str) -> str:
@@ -32,7 +33,10 @@ def resolve_dead_letter_id(store: Store, text: str) -> str:
     def newest(before: bytes | None) -> list[bytes]:
         return [row.job_id for row in insights.dead(DeadFilter(resolved=None, before=before, limit=2))]
 
-    return _only("dead letter", text, _find(short, newest, filter(insights.dead_letter, _jobs_ending(insights, short))))
+    def ending() -> Iterator[bytes]:
+        return filter(insights.dead_letter, _jobs_ending(insights, short))
+
+    return look_up(store, lambda: _only("dead letter", text, _find(short, newest, ending())))
 
 
 def resolve_batch_id(store: Store, text: str) -> str:
@@ -50,7 +54,7 @@ def resolve_batch_id(store: Store, text: str) -> str:
 
     if len(short.digits) == ID_DIGITS and store.insights.batch(whole := bytes.fromhex(short.digits)):
         return id_text(whole)
-    return _only("batch", text, _find(short, newest, ending()))
+    return look_up(store, lambda: _only("batch", text, _find(short, newest, ending())))
 
 
 def find_jobs(insights: Insights, short: ShortId, has_time: Callable[[], bool] = lambda: True) -> list[bytes]:

@@ -129,6 +129,7 @@ class ClusterDbConnection(SqliteDbConnection):
             if not self._depth:
                 self._is_current = self._has_read = False
                 self.writer.leave()
+                self.writer.log.release_memory()
 
     def _catch_up_after_empty_read(self) -> bool:
         """Wait briefly for the replica to catch up after an empty read, and return whether to repeat the read.

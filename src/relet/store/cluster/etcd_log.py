@@ -91,7 +91,7 @@ class EtcdLog:
         )
         self._stored_parts: set[bytes] = set()
         """The keys of the parts that etcd has confirmed, which are not sent again after a lost reply."""
-        self._unpadded_bytes = 0
+        self._padding_requests = 0
 
     def append(self, after: int, data: bytes, ticket: WriterTicket) -> LoggedEntry | Queued:
         leave = delete(self._ticket_key(ticket))
@@ -99,10 +99,6 @@ class EtcdLog:
             reply = self._append_in_parts(after, data, ticket, leave)
         else:
             reply = self._put_if_next(after, ticket, LOG_KEY, data, leave)
-        padding, self._unpadded_bytes = self._unpadded_bytes // MEAN_BYTES, 0
-        with suppress(NoAnswer):
-            for _ in range(padding):
-                self._etcd.transact(delete(b"nothing"))
         return LoggedEntry(after + 1, reply.header.revision, data) if reply.succeeded else self._queued(reply, ticket)
 
     def _append_in_parts(self, after: int, data: bytes, ticket: WriterTicket, leave: Request) -> Reply:
@@ -124,7 +120,7 @@ class EtcdLog:
         queued: Request = {"key": self._ticket_key(ticket), "target": "CREATE", "create_revision": ticket.join_revision}
         when = (has_version(LOG_KEY, after), *((queued,) if ticket.join_revision else self._no_other_node_queued))
         reply = self._etcd.transact(put(key, value), *more, when=when, otherwise=self._join_requests(ticket))
-        self._unpadded_bytes += len(value)
+        self._padding_requests += len(value) // MEAN_BYTES
         return reply
 
     def head(self) -> int:
@@ -140,6 +136,12 @@ class EtcdLog:
 
     def leave(self, ticket: WriterTicket) -> None:
         self._etcd.transact(delete(self._ticket_key(ticket)))
+
+    def release_memory(self) -> None:
+        requests, self._padding_requests = self._padding_requests, 0
+        with suppress(NoAnswer):
+            for _ in range(requests):
+                self._etcd.transact(delete(b"nothing"))
 
     def close(self) -> None:
         self._etcd.close()

@@ -167,6 +167,10 @@ class Log(Protocol):
         """Leave the queue of waiting writers without appending to the log."""
         ...
 
+    def release_memory(self) -> None:
+        """Let the log free the memory of large entries. This can take seconds, so call it without holding a lock."""
+        ...
+
     def close(self) -> None:
         """Close the connection. The next call opens a new one."""
         ...
