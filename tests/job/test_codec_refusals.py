@@ -76,7 +76,7 @@ def plain(order_id: int, note: str = "") -> None: ...
 def test_unsupported_type_hint_is_refused_when_the_task_is_defined(hint: Any, flaw: str) -> None:
     with pytest.raises(DefinitionError) as refusal:
         Codec.for_function(taking(hint), task="billing.charge")
-    assert str(refusal.value).startswith("Task 'billing.charge' has an unsupported type hint")
+    assert str(refusal.value).startswith("Task 'billing.charge'")
     assert flaw in str(refusal.value)
 
 

@@ -262,7 +262,7 @@ def _context_class_of(name: str, fn: Callable[..., Any]) -> type | None:
     try:
         signature, _ = hints_of(fn)
     except HintError as error:
-        raise DefinitionError(f"The type hints of task {name!r} cannot be read: {error}.") from None
+        raise DefinitionError(f"Task {name!r} cannot be declared: {error}.") from None
     contexts = [n for n, p in enumerate(signature.parameters.values()) if _is_context(p.annotation)]
     if contexts and contexts != [0]:
         raise DefinitionError(f"task {name!r}: only the first parameter can be a Context.")

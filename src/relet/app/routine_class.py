@@ -164,7 +164,7 @@ def _check_run_method(cls: type[Routine]) -> Any:
     try:
         signature, result = hints_of(cls.run)
     except HintError as error:
-        raise DefinitionError(f"The type hints of routine {name!r} cannot be read: {error}.") from None
+        raise DefinitionError(f"Routine {name!r} cannot be declared: {error}.") from None
     required = [
         parameter for parameter in signature.parameters.values() if parameter.default is inspect.Parameter.empty
     ]

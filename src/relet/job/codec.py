@@ -132,7 +132,7 @@ class Codec:
         try:
             signature, result = hints_of(function)
         except HintError as flaw:
-            raise DefinitionError(f"The type hints of task {name!r} cannot be read: {flaw}.") from None
+            raise DefinitionError(f"Task {name!r} cannot be declared: {flaw}.") from None
         injected = injected_parameters(payload_signature(signature, skip_first, leave_out))
         stored = payload_signature(signature, skip_first, {*leave_out, *injected})
         return cls(name, stored, _result_hint(result), max_bytes, injected)

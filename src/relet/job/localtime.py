@@ -52,7 +52,7 @@ def zone_of(name: str) -> tzinfo:
             return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
         pass
-    raise UsageError(f"tz {shown(name)} cannot be used as a time zone: {_unknown_zone_message(str(name))}")
+    raise UsageError(f"tz {shown(name)}: {_unknown_zone_message(str(name))}")
 
 
 class Stretch(msgspec.Struct, frozen=True):

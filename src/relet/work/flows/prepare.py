@@ -267,7 +267,7 @@ def _result_hint(fn: Callable[..., Any], name: str, annotation: Any) -> Any:
     except HintError as error:
         if annotation is None:  # The function has no return hint, for example because it is a built-in.
             return inspect.Signature.empty
-        raise UsageError(f"The return type of step {name!r} cannot be read: {error}.") from None
+        raise UsageError(f"The function of step {name!r} cannot be used: {error}.") from None
 
 
 def _schema(hint: Any) -> dict[str, Any]:
