@@ -17,6 +17,7 @@ from relet.store.db.db_connection import ENDED_EARLY, EnqueueGaveWay
 from relet.store.db.moved import moved_error
 from relet.store.port.values import WhileWaiting
 from relet.store.sqlite.driver import ERRORS, Driver, is_busy, is_constraint_violation, translate
+from relet.store.sqlite.fair_lock import FairLock
 from relet.store.sqlite.file_identity import WatchedFile
 from relet.store.sqlite.library import DEADLOCK_CHECK_AFTER_US, LIBRARIES, LibraryUser
 from relet.store.sqlite.tx import ConstraintViolated, SqliteTx, statements
@@ -28,6 +29,7 @@ LONG_WAIT_US = SECOND
 MAX_RECORDED_WAITS = 100
 """The maximum number of waits for the write lock that a connection remembers until its `delays` method is called."""
 
+_BEGIN_WRITE = "begin immediate"
 _SYNCHRONOUS_NORMAL = 1
 """The value of `pragma synchronous` for NORMAL."""
 
@@ -64,7 +66,8 @@ class SqliteDbConnection:
         self._rng = jitter()
         self._real = SystemClock()
         """Measures lock waits, which take real time even if the store has a manual clock."""
-        self._begin_read = "begin immediate" if shared_memory else "begin"
+        self._fair_lock = FairLock("" if watched_file is None else self.location, self._real)
+        self._begin_read = _BEGIN_WRITE if shared_memory else "begin"
         self._in_greenlets = threads_are_greenlets()
         self._pid = 0
         self._driver: Driver | None = None
@@ -106,7 +109,7 @@ class SqliteDbConnection:
         return self._driver
 
     def write(self) -> AbstractContextManager[SqliteTx]:
-        return self._transaction("begin immediate")
+        return self._transaction(_BEGIN_WRITE)
 
     def single_read(self) -> AbstractContextManager[SqliteTx]:
         return self.read()
@@ -173,6 +176,8 @@ class SqliteDbConnection:
             driver = self.driver
             if self._read_deadline is not None:
                 driver.interrupt_when(self._is_past_read_deadline)
+            if begin == _BEGIN_WRITE:
+                self._fair_lock.let_waiter_go_first()
             self._begin(driver, begin)
             tx = SqliteTx(driver, self._statements, self.clocks(), self.cipher)
             tx.meanwhile = self.meanwhile
@@ -180,6 +185,8 @@ class SqliteDbConnection:
             self._run_pending_work()
             committing = True
             self._commit(driver)
+            if begin == _BEGIN_WRITE:
+                self._fair_lock.record_commit()
         except BaseException as error:
             if driver is not None and driver.in_transaction():
                 driver.execute("rollback")
@@ -255,6 +262,12 @@ class SqliteDbConnection:
         return ""
 
     def _begin(self, driver: Driver, begin: str) -> None:
+        try:
+            self._begin_when_free(driver, begin)
+        finally:
+            self._fair_lock.stop_waiting()
+
+    def _begin_when_free(self, driver: Driver, begin: str) -> None:
         """Begin a transaction, retrying at short, even intervals while another connection holds the lock.
 
         SQLite's own growing back-off would starve some writers when there are many.
@@ -283,6 +296,7 @@ class SqliteDbConnection:
                 if self.should_give_way is not None and self.should_give_way():
                     raise EnqueueGaveWay from None
                 waited_until = now = self._real.steady()
+                self._fair_lock.keep_waiting(now - began)
                 if now > deadlock_check_at:
                     # Check for a deadlock again later, because the lock's holder may be abandoned by then.
                     deadlock_check_at = now + (now - began)

@@ -42,7 +42,7 @@ class SqliteNotifier:
         """
         if not (_SUPPORTED and name):
             return None
-        sock = _datagram_socket()
+        sock = datagram_socket()
         if _bind_free_address(sock, name):
             return cls(sock)
         sock.close()
@@ -54,7 +54,7 @@ class SqliteNotifier:
         If all socket addresses of that channel are taken, no more notifications arrive.
         """
         self._socket.close()
-        self._socket = _datagram_socket()
+        self._socket = datagram_socket()
         _bind_free_address(self._socket, name)
 
     def fileno(self) -> int:
@@ -79,7 +79,7 @@ def notify_workers(name: str) -> None:
     """
     if not (_SUPPORTED and name):
         return
-    with closing(_datagram_socket()) as sender:
+    with closing(datagram_socket()) as sender:
         for index in range(MAX_LISTENERS):
             with suppress(OSError):
                 sender.sendto(b"!", _address(name, index))
@@ -93,7 +93,8 @@ def _bind_free_address(sock: socket, name: str) -> bool:
     return False
 
 
-def _datagram_socket() -> socket:
+def datagram_socket() -> socket:
+    """Return a new non-blocking Unix datagram socket."""
     from _socket import AF_UNIX  # Windows lacks this name.
 
     sock = socket(AF_UNIX, SOCK_DGRAM)
