@@ -238,7 +238,13 @@ TABLE: tuple[Setting, ...] = (
         example=1_000_000,
         default_description="no limit",
     ),
-    Setting("keep_finished", kinds.DURATION, 7 * DAY, "How long finished jobs and their results are kept."),
+    Setting(
+        "keep_finished",
+        kinds.DURATION,
+        7 * DAY,
+        "How long finished jobs and their results are kept. With a day or more, PostgreSQL deletes whole days, "
+        "and so keeps jobs up to a day longer.",
+    ),
     Setting(
         "keep_dead",
         kinds.DURATION,

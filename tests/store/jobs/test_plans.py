@@ -19,7 +19,7 @@ STATEMENTS = {
     for file in ("control.sql", "dead.sql", "insights.sql", "metrics.sql", "breakers.sql", "costs.sql", "budgets.sql")
     for name in parse(SQL.joinpath(file).read_text())
     if name in LOADED
-} | {"schedule_row": LOADED["schedule_row"]}
+} | {name: LOADED[name] for name in ("schedule_row", "prune_finished", "prune_dead", "undo_idle")}
 
 FEATURE_TABLES = "flow batch order_line order_arrival schedule breaker gate limit_rule"
 FEATURE_TABLES += " webhook delivery spend budget usage bulk_action"

@@ -19,6 +19,7 @@ from relet.store.db.script import run_script
 from relet.store.db.statements import load
 from relet.store.limits.shares import assign_positions, tenant_job_of
 from relet.store.port.values import ClaimRequest, Lane
+from relet.store.postgres.sets import SET_STATEMENTS, set_form
 from relet.store.postgres.store import PostgresStore
 from relet.store.postgres.turn import compose_turn
 from relet.store.postgres.wire import Prepared
@@ -174,6 +175,39 @@ def test_statements_that_compare_with_the_current_time_use_it_to_bound_their_ind
     }
 
     assert walking == set()
+
+
+SCAN = re.compile(r"(?:Seq Scan|Index (?:Only )?Scan(?: Backward)? using (\w+)) on (\w+).*(?:\n *Index Cond: (.*))?")
+"""Matches a scan of a table. Captures its index, the table, and the condition that bounds the scan."""
+JOB_TABLES = re.compile(r"(?:job|finished)_\w+|waiting|scheduled|ready|dead|edge|attempt|log_line")
+"""The tables that a burst of jobs fills at once. The size of `running` is bounded by the workers' slots."""
+JOB_PARAMETERS = {"job_id", "job_ids", "parent_id", "parent_ids", "child_id", "child_ids"}
+
+
+@pytest.mark.slow
+def test_plans_made_for_empty_tables_do_not_read_a_whole_index_for_a_lookup(store: PostgresStore, raw: Raw):
+    """A connection keeps these plans through a burst of jobs, until the tables are analyzed again."""
+    raw.execute("vacuum analyze")
+    firsts = dict(raw.execute("select indexrelid::regclass::text, pg_get_indexdef(indexrelid, 1, true) from pg_index"))
+    statements = {name: store._db._statements[name] for name in load("postgres") if not name.startswith("part_")}
+    statements |= {f"{name} as a set": set_form(statements[name]) for name in SET_STATEMENTS}
+    by_later_column: set[tuple[str, str]] = set()
+    unbounded: set[tuple[str, str]] = set()
+    for name, statement in statements.items():
+        for index, table, condition in SCAN.findall(plan_of(store, statement)):
+            first = firsts.get(f"relet.{index}")
+            if first and condition and not re.search(rf"\({first}\b", condition):
+                by_later_column.add((name, index))
+            if not condition and JOB_TABLES.fullmatch(table) and JOB_PARAMETERS.intersection(statement.names):
+                unbounded.add((name, table))
+
+    assert by_later_column == set()
+    # `edge_end_one` matches pairs of ids, which `= any(...)` cannot express. Its scan serves a whole batch of pairs.
+    assert unbounded <= {("edge_end_one", "edge")}
+
+
+def test_end_of_a_lane_is_not_searched_before_its_known_position(store: PostgresStore):
+    assert re.search(r"Index Cond: .*seq > l", plan_of(store, store._db._statements["lane_ends"]))
 
 
 def test_claiming_jobs_locks_only_the_rows_of_the_jobs_that_it_takes(

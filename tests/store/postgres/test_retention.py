@@ -303,3 +303,15 @@ def test_partition_upkeep_requests_no_lock_behind_a_long_read(calendar: Calendar
 
     raw.execute(f"reset lock_timeout; select relet.{call}".encode())
     assert calendar.partitions() != before
+
+
+def test_retention_period_below_a_day_does_not_wait_for_the_end_of_the_day(calendar: Calendar):
+    worker = Worker(calendar.store, lease_us=DAY)
+    put(calendar.store, calendar.new(), calendar.new())
+    for claim in worker.claim(2):
+        worker.end(claim)
+        calendar.clock.advance(DAY // 24)
+        calendar.set_clock()
+
+    assert calendar.store.prune(DAY // 24, WEEK, 1000) == 1
+    assert calendar.rows("job") == 1

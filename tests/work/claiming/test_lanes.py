@@ -90,7 +90,7 @@ def test_worker_always_scans_a_queue_from_the_beginning_as_long_as_scans_are_fas
     for _ in range(5):
         plan = lanes.next(0)
         assert plan.full
-        assert not plan.with_ends
+        assert not plan.to_measure
         record_claim(lanes, plan, claim(7, queue="a"), limit=1)
 
 
@@ -107,7 +107,7 @@ def test_after_slow_scans_that_find_no_job_the_worker_scans_only_newly_added_job
     lanes = Lanes({"a": 1})
     record_claim(lanes, lanes.next(0), took=300 * MS)
     second = lanes.next(10)
-    assert second.with_ends
+    assert second.to_measure
     record_claim(lanes, second, took=300 * MS, now=300 * MS, ends=[10, 20, 1_000_000, 30])
     assert [lane.after for lane in lanes.next(300 * MS).lanes] == [10, 20, 1_000_000, 30]
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from relet.errors import SchemaMismatch
 from relet.store.db.statements import folder
 
-FLOORS = {1: 1, 2: 1, 3: 3, 4: 4, 5: 5, 6: 5, 7: 7, 8: 7} | dict.fromkeys(range(9, 33), 9)
+FLOORS = {1: 1, 2: 1, 3: 3, 4: 4, 5: 5, 6: 5, 7: 7, 8: 7} | dict.fromkeys(range(9, 34), 9)
 """For each migration step, the oldest schema version that code must support in order to write after that step."""
 
 

@@ -11,13 +11,16 @@ Portable files are in `sql/`. The files in an engine's subfolder replace stateme
 Tables are written as `relet.job`, which becomes a schema on PostgreSQL and a prefix (`relet_job`) on SQLite. Parameters
 are written as `:name`. A call such as `relet.job_rows()` is replaced by the block of that name, if it is one of the
 `SHARED_BLOCKS`. An argument, as in `relet.needed_by(f.job_id)`, takes the place of `{id}` in the block.
+
+`lookup join relet.job j on ...`, optionally after `left`, is a join that looks up its table once for each row before
+it, whatever the planner estimates. Its condition extends to the end of the line.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -45,6 +48,7 @@ SHARED_BLOCKS = (
 _NAME = re.compile(r"\n-- name: (\w+)[ \t]*$", re.MULTILINE)
 _PARAM = re.compile(r"(?<![:\w]):([a-z_]\w*)")
 _COMMENT = re.compile(r"--[^\n]*")
+_LOOKUP_JOIN = re.compile(r"(left )?lookup join (\S+) (\w+) on (.*)")
 _LOCK = re.compile(
     r"\bfor (?:no key update|update|key share|share)(?: of \w+)?(?: skip locked| nowait)?", re.IGNORECASE
 )
@@ -72,7 +76,16 @@ def _read_statements(engine: str) -> Mapping[str, str]:
     for block in SHARED_BLOCKS:
         block_text = statements.pop(block)
         statements |= {name: _expand(sql, block, block_text) for name, sql in statements.items() if block in sql}
-    return statements
+    expand_lookup = partial(_lookup_join, engine)
+    return {name: _LOOKUP_JOIN.sub(expand_lookup, sql) if "lookup" in sql else sql for name, sql in statements.items()}
+
+
+def _lookup_join(engine: str, join: re.Match[str]) -> str:
+    """Return a join whose order is fixed: a cross or left join on SQLite, and a lateral subquery on PostgreSQL."""
+    left, table, alias, condition = join.groups()
+    if engine == "sqlite":
+        return f"{left or 'cross '}join {table} {alias} on {condition}"
+    return f"{left or ''}join lateral (select * from {table} {alias} where {condition} offset 0) {alias} on true"
 
 
 def _expand(sql: str, block: str, block_text: str) -> str:

@@ -11,9 +11,9 @@ import msgspec
 from relet.job.job import Flag
 from relet.job.state import State
 from relet.job.webhook import QUEUE
-from relet.runtime.clock import SECOND
+from relet.runtime.clock import MS, SECOND, id_at
 from relet.store.db.contention import BatchWork, StoreMethods, one_statement
-from relet.store.db.db_connection import Row, Tx
+from relet.store.db.db_connection import Row, Tx, now_in
 from relet.store.db.script import run_script
 from relet.store.dependencies.consequences import Moved, consequences
 from relet.store.jobs.deletion import abandon_batches, erase
@@ -100,7 +100,9 @@ class MaintenanceMethods(StoreMethods):
         return self._write_independent("prune", pieces, limit)["old jobs"]
 
     def _prune_jobs(self, finished_older_us: int, dead_older_us: int, tx: Tx, selection: Selection) -> int:
-        old = tx.all("prune_finished", older_us=finished_older_us, limit=selection.read_limit)
+        now = now_in(tx)
+        recent_ids = {"before": id_at(now - finished_older_us + MS), "past": id_at(now + MS)}
+        old = tx.all("prune_finished", **recent_ids, older_us=finished_older_us, limit=selection.read_limit)
         dead = tx.all("prune_dead", older_us=dead_older_us, limit=selection.read_limit - len(old))
         chosen = selection.take(old + dead, "job")
         abandon_batches(tx, sorted(job_id for (job_id,) in set(chosen).intersection(dead)))

@@ -285,7 +285,7 @@ class Store(
         ...
 
     def lane_ends(self, lanes: Sequence[Lane]) -> list[int]:
-        """Return the position of the current end of each lane (queue and priority).
+        """Return the position of the current end of each lane (queue and priority), or its `after` if that is later.
 
         A worker that has found no more jobs in a lane can start its next search at that position.
         """

@@ -119,7 +119,8 @@ class PostgresStore(RelationalStore):
         with self._db.single_read() as tx:
             queues = texts([lane.queue for lane in lanes])
             ranks = integers([lane.rank for lane in lanes])
-            ends = tx.all("lane_ends", queue_texts=queues, rank_integers=ranks)
+            known = integers([lane.after for lane in lanes])
+            ends = tx.all("lane_ends", queue_texts=queues, rank_integers=ranks, after_integers=known)
             return [lane.after if end is None else end for lane, (end,) in zip(lanes, ends, strict=True)]
 
     def _promote(self, tx: Tx, limit: int) -> list[Row]:

@@ -198,7 +198,7 @@ class RelationalStore(
 
     def lane_ends(self, lanes: Sequence[Lane]) -> list[int]:
         with self._db.read() as tx:
-            ends = [tx.all("lane_end", queue=lane.queue, rank=lane.rank)[0][0] for lane in lanes]
+            ends = [tx.all("lane_end", queue=lane.queue, rank=lane.rank, seq=lane.after)[0][0] for lane in lanes]
         return [lane.after if end is None else end for lane, end in zip(lanes, ends, strict=True)]
 
     def ranks(self, queues: Sequence[str]) -> list[tuple[str, int]]:

@@ -141,7 +141,7 @@ for update skip locked;
 
 -- name: hold_waits_for_limit
 -- Return the job if it is waiting for a keyed limit.
-select w.job_id from relet.waiting w where w.job_id = :job_id and w.limit_name is not null;
+select w.job_id from relet.waiting w where w.job_id = :job_id and coalesce(w.limit_name, '') <> '';
 
 -- name: hold_mark
 -- Record which hold has postponed a scheduled job. Holds share the column `breaker` with circuit breakers.
@@ -185,7 +185,8 @@ limit :cap;
 with found(job_id, at, kind, unit, amount) as materialized (
     select job_id, at, kind, unit, amount from relet.usage order by job_id desc limit :cap)
 select j.args, j.options, f.kind, f.unit, f.amount
-from found f cross join relet.job j where j.id = f.job_id and f.at >= :since_at;
+from found f lookup join relet.job j on j.id = f.job_id
+where f.at >= :since_at;
 
 -- name: cause_failures
 -- Return the latest unresolved dead letters that failed within a period (index dead_failed, backwards). Each error is

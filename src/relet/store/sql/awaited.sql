@@ -14,7 +14,7 @@ select * from (
 union all
 select * from (
     select m.job_id from relet.member m
-    where m.batch_id = :job_id and not exists (select 1 from relet.finished f where f.job_id = m.job_id)
+    where m.batch_id = :job_id and (select 1 from relet.finished f where f.job_id = m.job_id) is null
     order by m.job_id desc limit 20
 ) member
 union all

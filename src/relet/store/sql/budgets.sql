@@ -115,5 +115,5 @@ delete from relet.budget_use where until_at < (select relet.now_us()) - :older_u
 
 -- name: budget_of_limit
 -- Return the budgets that are exhausted for this key, to explain why a job waits.
-select b.name, b.rule from relet.budget b cross join relet.budget_use u
-where u.budget = b.name and u.key = :key and u.exceeded_at is not null and u.lifted_at is null and u.until_at > relet.now_us();
+select b.name, b.rule from relet.budget b lookup join relet.budget_use u on u.budget = b.name and u.key = :key
+where u.exceeded_at is not null and u.lifted_at is null and u.until_at > relet.now_us();

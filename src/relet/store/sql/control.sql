@@ -74,7 +74,8 @@ for update skip locked;
 
 -- name: purge_lock_scheduled
 -- Do the same as `purge_lock_waiting` for scheduled jobs, earliest due time first (index scheduled_due).
-select s.job_id, s.flags from relet.scheduled s where s.queue = :queue and s.flags & 1024 = 0 order by s.run_at, s.job_id limit :limit
+select s.job_id, s.flags from relet.scheduled s
+where s.run_at is not null and s.queue = :queue and s.flags & 1024 = 0 order by s.run_at, s.job_id limit :limit
 for update skip locked;
 
 -- name: purge_lock_ready
@@ -143,7 +144,7 @@ update relet.waiting set run_at = :run_at where job_id = :job_id;
 -- name: gate_waiter_leave
 -- Remove a job from the waiters of a keyed limit. Return a row if it was one of them.
 update relet.waiting set limit_name = null, limit_key = null, line_place = null
-where job_id = :job_id and limit_name is not null
+where job_id = :job_id and coalesce(limit_name, '') <> ''
 returning job_id;
 
 -- name: postpone_scheduled

@@ -62,7 +62,7 @@ where job_id = :job_id;
 -- Return a page of dead letters with their jobs, newest id first (primary key, backwards). '' matches any text.
 select d.job_id, j.task, j.queue, j.args, d.reason, d.error, d.stack, d.epoch, d.attempt, d.crashes,
        d.failed_at, d.resolved, d.resolved_at, d.resolved_by, d.notes
-from relet.dead d join relet.job j on j.id = d.job_id
+from relet.dead d lookup join relet.job j on j.id = d.job_id
 where d.job_id < :before
   and (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue) and (:reason = '' or d.reason = :reason)
   and (:failed_after < 0 or d.failed_at >= :failed_after) and (:failed_before < 0 or d.failed_at < :failed_before)
@@ -93,7 +93,7 @@ limit :limit;
 -- Return the task, error, arguments and options of the newest unresolved dead letters, from which their customer and
 -- cause are derived (primary key, backwards).
 select j.task, d.error, j.args, j.options
-from relet.dead d join relet.job j on j.id = d.job_id
+from relet.dead d lookup join relet.job j on j.id = d.job_id
 where d.job_id < :before and d.resolved = 0 and d.failed_at >= :since_at
   and (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue)
 order by d.job_id desc
@@ -129,5 +129,5 @@ order by d.job_id desc;
 -- Count all and resolved dead letters per queue, among the newest `:cap` (primary key, backwards).
 select j.queue, count(*), sum(d.resolved)
 from (select job_id, resolved from relet.dead order by job_id desc limit :cap) d
-join relet.job j on j.id = d.job_id
+lookup join relet.job j on j.id = d.job_id
 group by j.queue order by j.queue;

@@ -97,8 +97,8 @@ order by k.key desc limit 1;
 select k.job_id from relet.unique_key k
 where k.scope = :task and k.key >= :key and k.key < :key_end and k.job_id <> :job_id
   and (k.key < :own_key or coalesce((select w.told from relet.waiting w where w.job_id = k.job_id), 1) = 1)
-  and not exists (select 1 from relet.edge e where e.child_id = :job_id and e.parent_id = k.job_id)
-  and not exists (select 1 from relet.edge e where e.child_id = k.job_id and e.parent_id = :job_id);
+  and (select 1 from relet.edge e where e.child_id = :job_id and e.parent_id = k.job_id) is null
+  and (select 1 from relet.edge e where e.child_id = k.job_id and e.parent_id = :job_id) is null;
 
 -- name: unique_runs
 -- Return the jobs that have this unique key, with their stored keys, in the order in which they run.

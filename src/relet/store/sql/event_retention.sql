@@ -39,4 +39,4 @@ order by d.job_id limit :limit;
 
 -- name: dead_mark_plain
 update relet.dead set plain = 1
-where job_id in (select d.job_id from relet.dead d where d.job_id = :job_id for update skip locked);
+where job_id = (select d.job_id from relet.dead d where d.job_id = :job_id for update skip locked);

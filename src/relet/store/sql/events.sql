@@ -26,7 +26,7 @@ coalesce((select p.position from relet.event p where p.id = s.event_id), s.event
 -- set back. That serves flows without a mark, and older workers.
 insert into relet.event (id, name, value, said_at, said_by, told)
 values (:id, :name, :value, coalesce(
-    (select max(coalesce(s.said_at, f.since_at)) + 1 from relet.step s join relet.flow f on f.job_id = s.job_id
+    (select max(coalesce(s.said_at, f.since_at)) + 1 from relet.step s lookup join relet.flow f on f.job_id = s.job_id
      where s.name = :name and s.kind = 'wait' and s.state = 'open' and coalesce(s.said_at, f.since_at) > relet.now_us()),
     relet.now_us()), :by, 0)
 on conflict do nothing;
@@ -53,11 +53,11 @@ update relet.event set told = 1, delivered = 1 where id = :id and position is no
 -- name: event_waits
 -- Return the open waits that an event can answer (index step_waits). The event must not be later than the wait's timeout.
 select s.job_id, s.round, s.name, s.key
-from relet.event e
+from (select * from relet.event where id = :id limit 1) e
 join relet.step s on s.name in (e.name, '$each:' || e.name) and s.kind = 'wait' and s.state = 'open'
-join relet.flow f on f.job_id = s.job_id and f.round = s.round
-join relet.job j on j.id = s.job_id
-where e.id = :id and e.said_at <= coalesce(s.due_at, e.said_at) and f.released = 0
+lookup join relet.flow f on f.job_id = s.job_id and f.round = s.round
+lookup join relet.job j on j.id = s.job_id
+where e.said_at <= coalesce(s.due_at, e.said_at) and f.released = 0
   and (e.position is null or e.position > coalesce(s.event_position, 0)) and relet.event_is_for_wait()
   and (select x.job_id from relet.finished x where x.job_id = s.job_id) is null
 limit :limit;
@@ -171,7 +171,7 @@ update relet.step set pending = 0 where job_id = :job_id and round = :round and 
 
 -- name: flow_wake
 -- Make a scheduled flow due now.
-update relet.scheduled set run_at = relet.now_us() where job_id = :job_id and run_at > relet.now_us();
+update relet.scheduled set run_at = relet.now_us() where job_id = :job_id and coalesce(run_at, 0) > relet.now_us();
 
 -- name: flow_requirements
 update relet.job set needs = :needs where id = :job_id;

@@ -153,9 +153,9 @@ where f.job_id = :job_id and f.undoes is null and (
     f.released > 0
     or (select e.outcome from relet.finished e where e.job_id = f.job_id) = 'cancelled'
     or f.round > 1 and f.round_mark is null and not exists (
-        select 1 from relet.step s where s.job_id = f.job_id and s.round = f.round and s.child_id = :child_id)
+        select 1 from relet.step s where s.job_id = :job_id and s.round = f.round and s.child_id = :child_id)
     or f.reset_round = f.round and not exists (
-        select 1 from relet.step s where s.job_id = f.job_id and s.round > 0 and s.child_id = :child_id));
+        select 1 from relet.step s where s.job_id = :job_id and s.round > 0 and s.child_id = :child_id));
 
 -- name: flow_next_round
 -- Start a new round of a flow that was undone. The step records of earlier rounds no longer apply.
@@ -198,10 +198,10 @@ update relet.step set due_at = null, fatal = 0 where job_id = :job_id and state 
 -- name: undo_idle
 -- Return the held undo jobs of dead flows that were resolved long enough ago and have nothing to undo.
 select (select f.undo_id from relet.flow f where f.job_id = d.job_id) from relet.dead d
-where d.resolved = 1 and d.resolved_at < relet.now_us() - :older_us and (
+where d.resolved = 1 and d.resolved_at < (select relet.now_us() - :older_us) and (
     select w.job_id from relet.flow f join relet.waiting w on w.job_id = f.undo_id
     where f.job_id = d.job_id and f.released = 0 and not relet.has_steps_to_undo()) is not null
-order by d.job_id limit :limit
+order by d.resolved_at limit :limit
 for update skip locked;
 
 -- name: undo_abandoned

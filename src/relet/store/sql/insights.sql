@@ -34,7 +34,7 @@ page(id) as materialized (
         from (select job_id from relet.waiting
               where job_id < :before and job_id >= :least and (:task = '' or task = :task) and (:queue = '' or queue = :queue)
               order by job_id desc) p
-        join fitting j on j.id = p.job_id
+        lookup join fitting j on j.id = p.job_id
         where :state = 'waiting' and :worker = ''
         order by p.job_id desc limit :limit) held_back
     union all
@@ -43,7 +43,7 @@ page(id) as materialized (
         from (select job_id from relet.scheduled
               where job_id < :before and job_id >= :least and (:task = '' or task = :task) and (:queue = '' or queue = :queue)
               order by job_id desc) p
-        join fitting j on j.id = p.job_id
+        lookup join fitting j on j.id = p.job_id
         where :state = 'scheduled' and :worker = ''
         order by p.job_id desc limit :limit) due
     union all
@@ -52,14 +52,14 @@ page(id) as materialized (
         from (select job_id from relet.ready
               where job_id < :before and job_id >= :least and (:task = '' or task = :task) and (:queue = '' or queue = :queue)
               order by job_id desc) p
-        join fitting j on j.id = p.job_id
+        lookup join fitting j on j.id = p.job_id
         where :state = 'ready' and :worker = ''
         order by p.job_id desc limit :limit) queued
     union all
     select id from (
         select j.id
         from (select job_id, session_id, claimed_at from relet.running where job_id < :before and job_id >= :least order by job_id desc) p
-        join fitting j on j.id = p.job_id
+        lookup join fitting j on j.id = p.job_id
         left join relet.session w on w.id = p.session_id
         where :state = 'running'
           and (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue) and (:worker = '' or w.worker = :worker)
@@ -72,7 +72,7 @@ page(id) as materialized (
         select j.id
         from (select job_id, session_id from relet.dead
               where job_id < :before and job_id >= :least and (:resolved = -1 or resolved = :resolved) order by job_id desc) p
-        join fitting j on j.id = p.job_id
+        lookup join fitting j on j.id = p.job_id
         where :state = 'dead'
           and (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue)
           and (:worker = '' or p.session_id in (select w.id from relet.session w where w.worker = :worker))
@@ -82,7 +82,7 @@ page(id) as materialized (
         select j.id
         from (select job_id, session_id from relet.finished
               where outcome = :state and job_id < :before and job_id >= :least order by job_id desc) p
-        join fitting j on j.id = p.job_id
+        lookup join fitting j on j.id = p.job_id
         where :state in ('succeeded', 'cancelled')
           and (:task = '' or j.task = :task) and (:queue = '' or j.queue = :queue)
           and (:worker = '' or p.session_id in (select w.id from relet.session w where w.worker = :worker))
@@ -124,17 +124,16 @@ select j.id, j.task, j.queue, j.priority,
        c.reason,
        coalesce(u.ready_at, f.ready_at, case when d.job_id is not null then a.ready_at end)
 from page
-cross join relet.job j -- The cross join forces this join order on SQLite.
-left join relet.waiting h on h.job_id = j.id
-left join relet.scheduled s on s.job_id = j.id
-left join relet.ready r on r.job_id = j.id
-left join relet.running u on u.job_id = j.id
-left join relet.dead d on d.job_id = j.id
-left join relet.finished f on f.job_id = j.id
-left join relet.session w on w.id = coalesce(u.session_id, d.session_id, f.session_id)
-left join relet.attempt a on a.job_id = j.id and a.epoch = coalesce(h.epoch, s.epoch, r.epoch, d.epoch)
-left join relet.control c on c.job_id = j.id and c.verb = 'cancel' and d.job_id is null and f.job_id is null
-where j.id = page.id;
+lookup join relet.job j on j.id = page.id
+left lookup join relet.waiting h on h.job_id = j.id
+left lookup join relet.scheduled s on s.job_id = j.id
+left lookup join relet.ready r on r.job_id = j.id
+left lookup join relet.running u on u.job_id = j.id
+left lookup join relet.dead d on d.job_id = j.id
+left lookup join relet.finished f on f.job_id = j.id
+left lookup join relet.session w on w.id = coalesce(u.session_id, d.session_id, f.session_id)
+left lookup join relet.attempt a on a.job_id = j.id and a.epoch = coalesce(h.epoch, s.epoch, r.epoch, d.epoch)
+left lookup join relet.control c on c.job_id = j.id and c.verb = 'cancel' and d.job_id is null and f.job_id is null;
 
 -- name: insight_window
 -- Return the job id that comes `:n` rows after `:before`, going backwards through the table of a state or through all
@@ -194,14 +193,14 @@ select e.child_id, e.parent_id, e.need, e.hold, e.outcome, coalesce(j.task, b.la
             else f.outcome end
 from (select * from relet.edge where child_id = :job_id
       order by case when outcome is null then 0 else 1 end, parent_id limit :limit) e
-left join relet.job j on j.id = e.parent_id
-left join relet.batch b on b.id = e.parent_id
-left join relet.waiting h on h.job_id = j.id
-left join relet.scheduled s on s.job_id = j.id
-left join relet.ready r on r.job_id = j.id
-left join relet.running u on u.job_id = j.id
-left join relet.dead d on d.job_id = j.id
-left join relet.finished f on f.job_id = j.id
+left lookup join relet.job j on j.id = e.parent_id
+left lookup join relet.batch b on b.id = e.parent_id
+left lookup join relet.waiting h on h.job_id = j.id
+left lookup join relet.scheduled s on s.job_id = j.id
+left lookup join relet.ready r on r.job_id = j.id
+left lookup join relet.running u on u.job_id = j.id
+left lookup join relet.dead d on d.job_id = j.id
+left lookup join relet.finished f on f.job_id = j.id
 order by case when e.outcome is null then 0 else 1 end, e.parent_id;
 
 -- name: insight_children
@@ -214,13 +213,13 @@ select e.child_id, e.parent_id, e.need, e.hold, e.outcome, j.task, 1 = 0,
             when d.job_id is not null then 'dead'
             else f.outcome end
 from (select * from relet.edge where parent_id = :job_id order by child_id limit :limit) e
-left join relet.job j on j.id = e.child_id
-left join relet.waiting h on h.job_id = j.id
-left join relet.scheduled s on s.job_id = j.id
-left join relet.ready r on r.job_id = j.id
-left join relet.running u on u.job_id = j.id
-left join relet.dead d on d.job_id = j.id
-left join relet.finished f on f.job_id = j.id
+left lookup join relet.job j on j.id = e.child_id
+left lookup join relet.waiting h on h.job_id = j.id
+left lookup join relet.scheduled s on s.job_id = j.id
+left lookup join relet.ready r on r.job_id = j.id
+left lookup join relet.running u on u.job_id = j.id
+left lookup join relet.dead d on d.job_id = j.id
+left lookup join relet.finished f on f.job_id = j.id
 order by e.child_id;
 
 -- name: insight_edges
@@ -232,8 +231,8 @@ select count(*), count(case when e.outcome is null then 1 end) from relet.edge e
 -- the same unique key does not count as a parent here.
 select e.parent_id, e.outcome, j.task, f.result, f.outcome
 from relet.edge e
-left join relet.job j on j.id = e.parent_id
-left join relet.finished f on f.job_id = e.parent_id
+left lookup join relet.job j on j.id = e.parent_id
+left lookup join relet.finished f on f.job_id = e.parent_id
 where e.child_id = :job_id and e.place >= 0
 order by e.place;
 
@@ -301,7 +300,7 @@ select u.job_id, j.task, u.queue, u.epoch, u.attempt, coalesce(w.worker, ''), u.
        w.id is null or w.ended_at is not null or w.boot <> relet.boot() or w.lease_until <= relet.lease_clock(),
        u.percent, u.message
 from held u
-join relet.job j on j.id = u.job_id
+lookup join relet.job j on j.id = u.job_id
 left join relet.session w on w.id = u.session_id
 order by u.claimed_at, u.job_id;
 
@@ -341,7 +340,7 @@ from lane l where l.rank is not null;
 
 -- name: queue_scheduled
 -- Count the scheduled jobs per queue, among the `:cap` jobs that are due first (index scheduled_due).
-select s.queue, count(*) from (select queue from relet.scheduled order by run_at, job_id limit :cap) s group by s.queue;
+select s.queue, count(*) from (select queue from relet.scheduled where run_at is not null order by run_at, job_id limit :cap) s group by s.queue;
 
 -- name: queue_waiting
 -- Count the waiting jobs per queue, among at most `:cap` rows (primary key).
@@ -413,7 +412,7 @@ select a.outcome from relet.attempt a where a.job_id = :job_id order by a.epoch 
 
 -- name: why_postponed
 -- Return the name of the circuit breaker that has postponed a job, if any (primary key).
-select s.breaker from relet.scheduled s where s.job_id = :job_id and s.breaker is not null;
+select s.breaker from relet.scheduled s where s.job_id = :job_id and coalesce(s.breaker, '') <> '';
 
 -- name: why_dead
 select d.reason, d.resolved from relet.dead d where d.job_id = :job_id;

@@ -263,9 +263,9 @@ select w.limit_name, w.limit_key, (
         select 1 from relet.waiting o
         where o.limit_name = w.limit_name and o.limit_key = w.limit_key
           and (o.line_place, o.job_id) < (w.line_place, w.job_id) limit :cap) a)
-from relet.waiting w where w.job_id = :job_id and w.limit_name is not null;
+from relet.waiting w where w.job_id = :job_id and coalesce(w.limit_name, '') <> '';
 
 -- name: why_holders
 -- Return some of the jobs that hold a slot of a key.
-select s.job_id, j.task from relet.slot s join relet.job j on j.id = s.job_id
+select s.job_id, j.task from relet.slot s lookup join relet.job j on j.id = s.job_id
 where s.limit_name = :limit_name and s.key = :key order by s.job_id limit :limit;

@@ -1,8 +1,8 @@
 -- Queries about lanes. A lane holds the ready jobs of one queue with one priority. `rank` is the negated priority.
 
 -- name: lane_end
--- Return the position of the last ready job in a lane.
-select max(r.seq) from relet.ready r where r.queue = :queue and r.rank = :rank;
+-- Return the position of the last ready job in a lane, if it is after `:seq`.
+select max(r.seq) from relet.ready r where r.queue = :queue and r.rank = :rank and r.seq > :seq;
 
 -- name: lane_ranks
 -- Return the (queue, rank) pairs that have ready jobs, with one index probe per pair regardless of the backlog. A row

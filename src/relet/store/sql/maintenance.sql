@@ -49,20 +49,25 @@ update relet.queue set closed_at = null, closed_by = null, close_reason = null, 
 where reopen_at is not null and reopen_at <= relet.now_us();
 
 -- name: prune_finished
--- Return the jobs that finished long enough ago, oldest id first. A job that another job still needs is kept.
-select f.job_id from relet.finished f
+-- Return the jobs that finished long enough ago, oldest id first. A job that another job still needs is kept. The ids
+-- from `:before` to `:past` were made within the retention period, so their jobs are not read. Later ids were chosen by
+-- the application, or made by a wrong clock.
+select f.job_id from (
+    select job_id, finished_at from relet.finished where job_id < :before
+    union all
+    select job_id, finished_at from relet.finished where job_id > :past) f
 where f.finished_at < relet.now_us() - :older_us
   and not exists (relet.needed_by(f.job_id))
-order by f.job_id limit :limit;
+limit :limit;
 
 -- name: prune_dead
 -- Return the dead letters that were resolved long enough ago. Unresolved ones never expire. The rows stay locked until
 -- they are erased, and a job that is being retried is skipped.
 select d.job_id from relet.dead d
-where d.resolved = 1 and d.resolved_at < relet.now_us() - :older_us
+where d.resolved = 1 and d.resolved_at < (select relet.now_us() - :older_us)
   and not exists (select 1 from relet.order_line l where l.job_id = d.job_id)
   and not exists (relet.needed_by(d.job_id))
-order by d.job_id limit :limit
+order by d.resolved_at limit :limit
 for update skip locked;
 
 -- name: prune_sessions

@@ -23,14 +23,14 @@ order by d.job_id desc;
 -- Resolve a dead letter, unless it was resolved or retried meanwhile.
 update relet.dead
 set resolved = 1, resolved_at = relet.now_us(), resolved_by = :by, notes = :notes
-where job_id = :job_id and resolved = 0;
+where job_id = :job_id and resolved + 0 = 0;
 
 -- name: muted_resolved
 -- Return the newest dead letters that muting has resolved since `:since_at` (primary key, backwards).
 select d.job_id, j.task, case when d.error like '{ "$encrypted"%' then d.error else substr(d.error, 1, 400) end, d.failed_at
 from (select job_id, error, failed_at from relet.dead
       where resolved = 1 and resolved_at >= :since_at and resolved_by = :by order by job_id desc limit :cap) d
-join relet.job j on j.id = d.job_id
+lookup join relet.job j on j.id = d.job_id
 order by d.job_id desc;
 
 -- name: muted_count

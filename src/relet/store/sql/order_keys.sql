@@ -32,7 +32,8 @@ where job_id = :job_id;
 -- Return the head of an order key if it is waiting for its parents, and try to lock it. The last column is null if
 -- another transaction has locked it.
 select l.key, w.job_id, (select 1 from relet.waiting h where h.job_id = w.job_id and h.edges > 0 for update skip locked)
-from relet.order_line l cross join relet.waiting w where l.key = :key and w.job_id = l.job_id and w.edges > 0;
+from relet.order_line l lookup join relet.waiting w on w.job_id = l.job_id
+where l.key = :key and w.edges > 0;
 
 -- name: order_step_back
 -- Turn a head back into a job that waits for its order key. This undoes `order_front`.
@@ -54,8 +55,8 @@ where m.batch_id = :parent_id and w.job_id = m.job_id and w.order_key is not nul
 select w.job_id from relet.waiting w
 where w.job_id = :job_id and (
     exists (select 1 from relet.waiting o where o.order_key = w.order_key and o.order_place < w.order_place and o.epoch = 0)
-    or exists (select 1 from relet.order_line l cross join relet.waiting h
-               where l.key = w.order_key and h.job_id = l.job_id and h.edges > 0));
+    or exists (select 1 from relet.order_line l lookup join relet.waiting h on h.job_id = l.job_id
+               where l.key = w.order_key and h.edges > 0));
 
 -- name: order_lock_waiting
 -- Lock a job that waits for its order key, or skip it if another transaction has locked it.
@@ -100,4 +101,4 @@ select l.key from relet.order_line l where l.job_id = :job_id;
 select w.order_key, (
     select count(*) from (
         select 1 from relet.waiting o where o.order_key = w.order_key and o.order_place < w.order_place limit :cap) a)
-from relet.waiting w where w.job_id = :job_id and w.order_key is not null;
+from relet.waiting w where w.job_id = :job_id and coalesce(length(w.order_key), -1) >= 0;

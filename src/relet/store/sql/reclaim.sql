@@ -67,7 +67,7 @@ select h.queue, h.rank, -relet.next_seq(), h.job_id, h.task, h.needs, h.flags, h
        h.attempt, h.crashes, h.suspicions + :suspicion, h.releases + 1, relet.now_us()
 from (
     select r.queue, r.rank, r.job_id, j.task, j.needs, r.flags, r.epoch, r.attempt, r.crashes, r.suspicions, r.releases
-    from relet.running r join relet.job j on j.id = r.job_id
+    from relet.running r lookup join relet.job j on j.id = r.job_id
     where r.session_id = :session_id and r.suspicions + :suspicion < :too_many
       and not exists (select 1 from relet.control c where c.job_id = r.job_id and c.verb = 'cancel')
     order by r.job_id desc) h;
@@ -75,7 +75,7 @@ from (
 -- name: reclaim_uncounted
 -- Record the released runs for the metrics, because no worker will count them.
 insert into relet.uncounted (queue, task, came)
-select r.queue, j.task, 'released' from relet.running r join relet.job j on j.id = r.job_id
+select r.queue, j.task, 'released' from relet.running r lookup join relet.job j on j.id = r.job_id
 where r.session_id = :session_id and r.suspicions + :suspicion < :too_many
   and not exists (select 1 from relet.control c where c.job_id = r.job_id and c.verb = 'cancel');
 

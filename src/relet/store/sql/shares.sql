@@ -112,7 +112,7 @@ select m.tenant,
        (select count(*) from (select 1 from relet.ready r
                               where r.queue = m.queue and r.rank = m.rank and r.tenant = m.tenant and r.seq < m.seq
                               limit :cap) c)
-from relet.ready m where m.job_id = :job_id and m.tenant is not null;
+from relet.ready m where m.job_id = :job_id and coalesce(length(m.tenant), -1) >= 0;
 
 -- Maintenance.
 

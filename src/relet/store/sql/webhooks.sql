@@ -121,7 +121,7 @@ select d.* from (
     select d.id, d.webhook, d.url, d.event, d.job_id, d.epoch, d.at, d.details, d.sender_id, d.body, d.format, d.attempts,
            d.delivered_at, case
                when d.delivered_at is not null then 'delivered'
-               when exists (select 1 from relet.dead x where x.job_id = d.sender_id) then 'failed'
+               when (select 1 from relet.dead x where x.job_id = d.sender_id) = 1 then 'failed'
                when exists (select 1 from relet.finished x where x.job_id = d.sender_id)
                     or not exists (select 1 from relet.job j where j.id = d.sender_id) then 'dropped'
                else 'pending' end as state

@@ -53,7 +53,7 @@ class Turn(msgspec.Struct, frozen=True):
 
         A later claim can resume its scan at that position.
         """
-        return self.plan.lanes if self.plan is not None and self.plan.with_ends else ()
+        return () if self.plan is None else self.plan.to_measure
 
 
 class FetchLanes(NamedTuple):

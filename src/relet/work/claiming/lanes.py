@@ -74,8 +74,8 @@ class LanePlan(NamedTuple):
     lanes: tuple[Lane, ...]
     full: bool
     """True if every lane (queue and priority) is scanned from its start, instead of from a remembered position."""
-    with_ends: bool
-    """True if the last job position of each lane (queue and priority) should be read before claiming.
+    to_measure: tuple[Lane, ...]
+    """The lanes, at their remembered positions, if their last job positions should be read before claiming.
 
     This is done when the scan will probably be slow and find few jobs, so that the next scan can resume at that
     position.
@@ -213,9 +213,9 @@ class Lanes:
         pairs = self._pairs(blocked, lowest_first=self._count % LOWEST_FIRST_EVERY == 0)
         full = not self._expensive or now >= self.full_scan_at()
         start = -(2**63)
-        after = {} if full else self._after
-        lanes = tuple([Lane(*pair, after.get(pair, start)) for pair in pairs])
-        return LanePlan(lanes, full, self._expensive and self._short)
+        resumed = tuple([Lane(*pair, self._after.get(pair, start)) for pair in pairs])
+        lanes = tuple([Lane(*pair, start) for pair in pairs]) if full and self._after else resumed
+        return LanePlan(lanes, full, resumed if self._expensive and self._short else ())
 
     def _pairs(self, blocked: Container[str], *, lowest_first: bool) -> list[Pair]:
         """Return as many (queue, negated priority) pairs as one claim query can scan, with the queues in round-robin

@@ -16,7 +16,7 @@ on conflict do nothing;
 
 -- name: edge_known
 select e.id from unnest(:parent_ids) as e(id)
-where exists (select 1 from relet.job j where j.id = e.id) or exists (select 1 from relet.batch b where b.id = e.id);
+where coalesce((select 1 from relet.job j where j.id = e.id), (select 1 from relet.batch b where b.id = e.id)) = 1;
 
 -- name: edge_children
 select e.child_id, e.parent_id
@@ -33,15 +33,14 @@ from unnest(:job_ids) as c(id)
 cross join lateral (select w.job_id, w.flags from relet.waiting w where w.job_id = c.id limit 1 for update) w;
 
 -- name: edge_end
-update relet.edge e set outcome = case p.outcome when 'retryable' then 'failed' else p.outcome end
-from unnest(:parent_ids, :outcome_texts) as p(id, outcome)
-where e.parent_id = p.id and e.outcome is null and not (e.hold = 1 and p.outcome in ('dead', 'retryable'))
+update relet.edge e set outcome = coalesce(nullif((:outcome_texts)[array_position(:parent_ids, e.parent_id)], 'retryable'), 'failed')
+where e.parent_id = any(:parent_ids) and e.outcome is null
+  and not (e.hold = 1 and (:outcome_texts)[array_position(:parent_ids, e.parent_id)] in ('dead', 'retryable'))
 returning e.child_id, e.parent_id, e.need, e.outcome;
 
 -- name: waiting_count
-update relet.waiting w set edges = w.edges - c.done
-from unnest(:job_ids, :done_integers) as c(id, done)
-where w.job_id = c.id
+update relet.waiting w set edges = w.edges - (:done_integers)[array_position(:job_ids, w.job_id)]
+where w.job_id = any(:job_ids)
 returning w.job_id, w.edges;
 
 -- name: free_scheduled
@@ -65,7 +64,7 @@ select w.job_id, w.run_at, w.queue, w.rank, w.task, w.needs, w.flags, w.epoch, w
 from unnest(:job_ids) as c(id) cross join lateral (select w.* from relet.waiting w where w.job_id = c.id limit 1) w;
 
 -- name: free_waiting
-delete from relet.waiting w using unnest(:job_ids) as c(id) where w.job_id = c.id;
+delete from relet.waiting w where w.job_id = any(:job_ids);
 
 -- name: job_options
 select j.id, j.options
@@ -81,24 +80,28 @@ cross join lateral (
 
 -- name: parent_mark_running
 update relet.running p set flags = p.flags | 2
-from unnest(:parent_ids) as c(id)
-cross join lateral (select h.job_id from relet.running h where h.job_id = c.id limit 1 for update skip locked) h
-where p.job_id = h.job_id returning p.job_id;
+where p.job_id = any(array(
+    select h.job_id from unnest(:parent_ids) as c(id)
+    cross join lateral (select h.job_id from relet.running h where h.job_id = c.id limit 1 for update skip locked) h))
+returning p.job_id;
 -- name: parent_mark_waiting
 update relet.waiting p set flags = p.flags | 2
-from unnest(:parent_ids) as c(id)
-cross join lateral (select h.job_id from relet.waiting h where h.job_id = c.id limit 1 for update skip locked) h
-where p.job_id = h.job_id returning p.job_id;
+where p.job_id = any(array(
+    select h.job_id from unnest(:parent_ids) as c(id)
+    cross join lateral (select h.job_id from relet.waiting h where h.job_id = c.id limit 1 for update skip locked) h))
+returning p.job_id;
 -- name: parent_mark_scheduled
 update relet.scheduled p set flags = p.flags | 2
-from unnest(:parent_ids) as c(id)
-cross join lateral (select h.job_id from relet.scheduled h where h.job_id = c.id limit 1 for update skip locked) h
-where p.job_id = h.job_id returning p.job_id;
+where p.job_id = any(array(
+    select h.job_id from unnest(:parent_ids) as c(id)
+    cross join lateral (select h.job_id from relet.scheduled h where h.job_id = c.id limit 1 for update skip locked) h))
+returning p.job_id;
 -- name: parent_mark_ready
 update relet.ready p set flags = p.flags | 2
-from unnest(:parent_ids) as c(id)
-cross join lateral (select h.job_id from relet.ready h where h.job_id = c.id limit 1 for update skip locked) h
-where p.job_id = h.job_id returning p.job_id;
+where p.job_id = any(array(
+    select h.job_id from unnest(:parent_ids) as c(id)
+    cross join lateral (select h.job_id from relet.ready h where h.job_id = c.id limit 1 for update skip locked) h))
+returning p.job_id;
 
 -- name: parent_lock_batch
 select b.id, b.ended_at is not null and b.open <= 0, b.dead, b.cancelled + coalesce(b.abandoned, 0)
@@ -127,7 +130,7 @@ returning e.child_id, e.parent_id, e.need, e.outcome;
 
 -- name: resolve_done
 update relet.waiting w set told = 1, resolve_from = null
-from unnest(:job_ids) as c(id) where w.job_id = c.id returning w.job_id, w.edges;
+where w.job_id = any(:job_ids) returning w.job_id, w.edges;
 
 -- name: part_waiting
 -- A part of the bulk enqueue in `enqueue.sql`: insert the `waiting` rows of jobs with dependencies. Each row has the

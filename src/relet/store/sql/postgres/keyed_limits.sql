@@ -2,7 +2,7 @@
 -- arrays.
 
 -- name: slot_free
-delete from relet.slot s using unnest(:job_ids) as c(id) where s.job_id = c.id
+delete from relet.slot s where s.job_id = any(:job_ids)
 returning s.limit_name, s.key, s.units, coalesce(
     (select f.started_at from relet.finished f where f.job_id = s.job_id and f.epoch > greatest(s.epoch, -1 - s.epoch)),
     (select max(a.started_at) from relet.attempt a where a.job_id = s.job_id and a.epoch > greatest(s.epoch, -1 - s.epoch))),
@@ -139,9 +139,9 @@ cross join lateral (
     select w.job_id from relet.waiting w where w.job_id = c.id and w.limit_name is not null limit 1 for update skip locked) w;
 
 -- name: gate_waiter_set
-update relet.waiting w set limit_name = c.name, limit_key = c.key, line_place = c.line_place
-from unnest(:job_ids, :limit_name_texts, :key_texts, :line_place_integers) as c(id, name, key, line_place)
-where w.job_id = c.id;
+update relet.waiting w set (limit_name, limit_key, line_place) = (
+    select (:limit_name_texts)[c.n], (:key_texts)[c.n], (:line_place_integers)[c.n] from array_position(:job_ids, w.job_id) as c(n))
+where w.job_id = any(:job_ids);
 
 -- name: slot_take
 insert into relet.slot (limit_name, key, job_id, units, epoch)

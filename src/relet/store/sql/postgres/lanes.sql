@@ -1,5 +1,6 @@
 -- name: lane_ends
 -- Return the last position in each of these lanes (queue and rank), in the given order. Each takes one backward index
--- probe.
-select (select r.seq from relet.ready r where r.queue = l.queue and r.rank = l.rank order by r.seq desc limit 1)
-from unnest(:queue_texts, :rank_integers) as l(queue, rank);
+-- probe. It stops at the position that the caller already knows, because an open transaction elsewhere can keep very
+-- many deleted rows in the index before that.
+select (select r.seq from relet.ready r where r.queue = l.queue and r.rank = l.rank and r.seq > l.after order by r.seq desc limit 1)
+from unnest(:queue_texts, :rank_integers, :after_integers) as l(queue, rank, after);

@@ -47,8 +47,10 @@ select relet.sweep_retired(:limit::int4);
 -- Return the jobs that finished long enough ago, except on days whose partitions will be dropped within two days. The
 -- first query scans by id the days that should have been dropped but had too many jobs to keep. The second uses the
 -- range index to find jobs that finished before the time in their id.
+-- With a retention period below a day, jobs do not wait for their partition: all ids before `:before` are scanned.
 (select f.job_id from relet.finished f
- where f.job_id < (select relet.day_id(relet.now_us() - :older_us - 172800000000))
+ where f.job_id < (select case when :older_us < 86400000000 then :before
+                               else relet.day_id(relet.now_us() - :older_us - 172800000000) end)
    and f.finished_at < (select relet.now_us() - :older_us)
    and not exists (relet.needed_by(f.job_id))
  order by f.job_id limit :limit)

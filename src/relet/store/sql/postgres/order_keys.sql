@@ -88,7 +88,7 @@ cross join lateral (
         cross join lateral (select 1 from relet.waiting c where c.job_id = e.child_id and c.told = 1 limit 1) c
         where e.parent_id = p.id and e.outcome is null)) j
 cross join lateral (
-    select w.job_id from relet.waiting w where w.job_id = j.job_id and w.order_key is not null and w.epoch > 0 limit 1) w;
+    select w.job_id from relet.waiting w where w.job_id = j.job_id and coalesce(length(w.order_key), -1) >= 0 and w.epoch > 0 limit 1) w;
 
 -- name: part_ordered
 -- A part of the bulk enqueue in `enqueue.sql`, for jobs that wait only for their order key, in an enqueue that commits

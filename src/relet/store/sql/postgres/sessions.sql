@@ -27,7 +27,8 @@ cross join lateral (
 -- found by skipping backwards through the index from one session to the next, because the valid claims are the newest
 -- entries and the deleted ones lie behind them.
 with recursive step(session_id) as (
-    (select r.session_id from relet.running r order by r.session_id desc, r.job_id desc limit 1)
+    (select r.session_id from relet.running r where r.session_id <= 'ffffffff-ffff-ffff-ffff-ffffffffffff'
+     order by r.session_id desc, r.job_id desc limit 1)
     union all
     select (select r.session_id from relet.running r where r.session_id < step.session_id
             order by r.session_id desc, r.job_id desc limit 1)

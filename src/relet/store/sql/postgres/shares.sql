@@ -19,8 +19,7 @@ cross join lateral (select j.options from relet.job j where j.id = c.id limit 1)
 
 -- name: share_mark
 update relet.waiting w set flags = w.flags | 64
-from unnest(:job_ids) as c(id)
-where w.job_id = c.id and w.flags & 64 = 0 and exists (select 1 from relet.queue q where q.name = w.queue and q.fair = 1)
+where w.job_id = any(:job_ids) and w.flags & 64 = 0 and exists (select 1 from relet.queue q where q.name = w.queue and q.fair = 1)
 returning w.job_id;
 
 -- name: share_free
