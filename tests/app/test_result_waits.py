@@ -1,9 +1,14 @@
 """Test that waiting for the result of a triggered or retried job does not hang."""
 
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from relet import App, Reject
 from relet.errors import JobFailed, UsageError
+from relet.runtime.clock import HOUR
+from tests.support.waiting import until
 
 
 def test_asking_for_the_result_of_a_manually_triggered_or_retried_job_runs_it_in_inline_mode() -> None:
@@ -39,3 +44,20 @@ def test_waiting_for_a_result_raises_inside_the_transaction_that_triggered_or_re
         for job in (dead, app.job(schedule.trigger())):
             with pytest.raises(UsageError, match="this code has a transaction open"):
                 job.result(1)
+
+
+def test_waiting_callers_are_woken_without_polling_their_own_jobs(app: App, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("relet.app.handles.REREAD_INTERVAL_US", HOUR)
+
+    @app.task
+    def double(n: int) -> int:
+        return 2 * n
+
+    with ThreadPoolExecutor() as callers:
+        results = [
+            callers.submit(double.enqueue(1).result, 50),
+            callers.submit(asyncio.run, double.enqueue(2).aresult(50)),
+        ]
+        until(lambda: len(app.shared.end_watcher._waits) == 2)
+        with app.worker():
+            assert [result.result(30) for result in results] == [2, 4]

@@ -10,9 +10,9 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Generator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from contextvars import copy_context
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from relet.errors import StoreUnavailable
 from relet.runtime.clock import SECOND, pause
@@ -23,10 +23,18 @@ from relet.store.connections.current import in_transaction
 T = TypeVar("T")
 Polled = TypeVar("Polled")
 
-Waiting = Generator[int, Polled, T]
+
+class Pause(NamedTuple):
+    """A sleep of `us` microseconds, which ends early when the future `until` completes."""
+
+    us: int = 0
+    until: Future[None] | None = None
+
+
+Waiting = Generator[Pause, Polled, T]
 """A generator that holds the logic of a polling loop, such as waiting for a job's result.
 
-It yields the microseconds to sleep, receives the result of the next poll, and returns when the wait is over.
+It yields a `Pause`, receives the result of the next poll, and returns when the wait is over.
 """
 
 THREADS = 4
@@ -100,10 +108,14 @@ def wait(waiting: Waiting[Polled, T], poll: Callable[[], Polled]) -> T:
     poll = _tolerate_outages(poll)
     with closing(waiting):
         try:
-            pause_us = next(waiting)
+            pause_us, until = next(waiting)
             while True:
-                pause(pause_us)
-                pause_us = waiting.send(poll())
+                if until is None:
+                    pause(pause_us)
+                else:
+                    with suppress(TimeoutError):
+                        until.result(pause_us / SECOND)
+                pause_us, until = waiting.send(poll())
         except StopIteration as end:
             return end.value
 
@@ -115,9 +127,12 @@ async def await_(waiting: Waiting[Polled, T], poll: Callable[[], Polled], thread
     poll = _tolerate_outages(poll)
     with closing(waiting):
         try:
-            pause_us = next(waiting)
+            pause_us, until = next(waiting)
             while True:
-                await asyncio.sleep(pause_us / SECOND)
-                pause_us = waiting.send(await threads.run(poll))
+                if until is None:
+                    await asyncio.sleep(pause_us / SECOND)
+                else:
+                    await asyncio.wait([asyncio.wrap_future(until)], timeout=pause_us / SECOND)
+                pause_us, until = waiting.send(await threads.run(poll))
         except StopIteration as end:
             return end.value

@@ -11,7 +11,7 @@ from uuid import UUID
 
 import msgspec
 
-from relet.app.aio import Polled, Threads, Waiting, await_, wait
+from relet.app.aio import Pause, Polled, Threads, Waiting, await_, wait
 from relet.app.migration_hints import JobAdvice
 from relet.app.watch import LOG_PAGE, JobEvent, JobWatcher
 from relet.errors import JobCancelled, JobFailed, NotFound, ResultTimeout, UsageError
@@ -24,8 +24,9 @@ from relet.job.textsafe import storable
 from relet.operations import jobs
 from relet.operations.python import OperationApp, run_and_count
 from relet.records import AttemptInfo, BondInfo, JobInfo, LogEntry, UsageEntry
-from relet.runtime.clock import SECOND, Clock
+from relet.runtime.clock import FAR_FUTURE, SECOND, Clock
 from relet.store.connections.current import RUNNING, waiting_for
+from relet.store.connections.end_watcher import poll_interval_us
 from relet.store.port.rows import JobRow
 from relet.store.port.store import Store
 from relet.store.port.values import JobUsage, LogLine
@@ -33,8 +34,10 @@ from relet.store.port.values import JobUsage, LogLine
 R_co = TypeVar("R_co", covariant=True)
 Numbered = TypeVar("Numbered", LogLine, JobUsage)
 
-FIRST_POLL_INTERVAL_US = 5_000
-MAX_POLL_INTERVAL_US = 250_000
+REREAD_INTERVAL_US = 2 * SECOND
+"""How often a waiting caller reads its own job, even though the process's `EndWatcher` has not woken it."""
+OWN_POLL_SLOWDOWN = 25
+"""How much faster the poll interval grows for a caller that cannot share the watcher's cheap query."""
 MAX_DEPENDENCIES = 1_000
 
 
@@ -360,28 +363,30 @@ def poll_until_ended(
     has_ended: Callable[[Polled], bool],
     timeout_message: Callable[[Polled, str], str],
 ) -> Waiting[Polled, Polled]:
-    """Wait until a job or batch has finished, polling at growing intervals. Raises ResultTimeout.
+    """Wait until a job or batch has finished. Raises ResultTimeout.
 
     If the caller is itself a running job, the worker may use that job's slot to run another job during the wait.
     """
     clock = app.patience
-    deadline = None if timeout is None else clock.steady() + to_us(timeout, name="timeout")
-    polled = yield 0
+    began = clock.steady()
+    deadline = FAR_FUTURE if timeout is None else began + to_us(timeout, name="timeout")
+    polled = yield Pause()
     if not has_ended(polled) and app.when_enqueued is not None and app.shared.transaction is None:
         # In tests under `app.inline()` there is no worker, and jobs run only when something is enqueued.
         # A job that was triggered or retried would never start, so run the due jobs here.
         app.when_enqueued()
-        polled = yield 0
+        polled = yield Pause()
     if has_ended(polled):
         return polled
     app.shared.refuse_vain_wait(label, waited_for)
-    pause_us = FIRST_POLL_INTERVAL_US
     with waiting_for(waited_for):
-        while True:
-            left_us = pause_us if deadline is None else min(pause_us, deadline - clock.steady())
-            if left_us <= 0:
-                raise ResultTimeout(timeout_message(polled, format_us(to_us(timeout or 0, name="timeout"))))
-            polled = yield left_us
-            if has_ended(polled):
-                return polled
-            pause_us = min(pause_us * 3 // 2, MAX_POLL_INTERVAL_US)
+        while not has_ended(polled):
+            now = clock.steady()
+            if now >= deadline:
+                raise ResultTimeout(timeout_message(polled, format_us(deadline - began)))
+            if app.shared.is_brought:  # The watcher's connection may not see what the caller's own connection sees.
+                polled = yield Pause(min(deadline - now, poll_interval_us(OWN_POLL_SLOWDOWN * (now - began))))
+            else:
+                with app.shared.end_watcher.watch(waited_for, now - began) as ended:
+                    polled = yield Pause(min(deadline - now, REREAD_INTERVAL_US), ended)
+    return polled

@@ -14,7 +14,9 @@ from typing import NamedTuple
 
 from relet.errors import UsageError
 from relet.job.job import NewBatch, NewJob
+from relet.runtime.clock import SystemClock
 from relet.store.connections.current import scoped_connection, using_connection
+from relet.store.connections.end_watcher import EndWatcher
 from relet.store.connections.group_commit import EnqueueTicket
 from relet.store.connections.shared_connection import SharedConnection
 from relet.store.connections.transaction_pool import TransactionPool
@@ -49,6 +51,7 @@ class SharedStore:
         self._url = url
         self._connection_by_pid: dict[int, SharedConnection] = {}
         self._pool_by_pid: dict[int, TransactionPool] = {}
+        self._watcher_by_pid: dict[int, EndWatcher] = {}
 
     @contextmanager
     def through(self, store: Store) -> Generator[None]:
@@ -100,6 +103,18 @@ class SharedStore:
                 "task.options(after=job)."
             )
 
+    @property
+    def end_watcher(self) -> EndWatcher:
+        """The watcher of the jobs and batches for which this process waits."""
+        pid = os.getpid()
+        return self._watcher_by_pid.get(pid) or self._watcher_by_pid.setdefault(
+            pid, EndWatcher(self._ended_among, SystemClock())
+        )
+
+    def _ended_among(self, ids: Sequence[bytes]) -> set[bytes]:
+        with self._process_connection().use() as store:
+            return store.insights.ended_among(ids)
+
     def use(self) -> AbstractContextManager[Store]:
         """Give this thread exclusive use of the store until the block ends.
 
@@ -135,6 +150,7 @@ class SharedStore:
 
         `patience` is the number of seconds to wait for a thread that is using the connection (-1: no limit).
         """
+        self.end_watcher.finish_poll(patience)
         self._process_connection().close(patience)
         self._close_pool()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from relet.job.state import State
@@ -22,8 +23,12 @@ class JobReading(StoreMethods):
     """Read-only queries for jobs and their attempts, logs and usage."""
 
     def job(self, job_id: bytes) -> JobRow | None:
-        with self._db.read() as tx:
+        with self._db.single_read() as tx:
             return read_job(tx, job_id)
+
+    def ended_among(self, ids: Sequence[bytes]) -> set[bytes]:
+        with self._db.single_read() as tx:
+            return {job_id for (job_id,) in tx.each("awaited_ended", [{"job_id": job_id} for job_id in ids])}
 
     def jobs(self, wanted: JobFilter) -> list[JobRow]:
         if wanted.stuck_us is not None and wanted.state not in (None, State.RUNNING):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -60,6 +61,10 @@ class Insights(
 
     def job(self, job_id: bytes) -> JobRow | None:
         """Return one job in any state, or None if it does not exist."""
+        ...
+
+    def ended_among(self, ids: Sequence[bytes]) -> set[bytes]:
+        """Return the ids of the jobs and batches in `ids` that have ended or do not exist."""
         ...
 
     def jobs(self, wanted: JobFilter) -> list[JobRow]:

@@ -1,4 +1,4 @@
--- Queries that find the ready jobs for which a running job is waiting.
+-- Queries about the jobs for which a caller or a running job is waiting.
 
 -- name: awaited_position
 -- Return the queue position and task of a job if it is ready.
@@ -31,3 +31,12 @@ select * from (
     where s.limit_name = (select w.limit_name from relet.waiting w where w.job_id = :job_id)
       and s.key = (select w.limit_key from relet.waiting w where w.job_id = :job_id) limit 20
 ) holder;
+
+-- name: awaited_ended
+-- Return the id if no unfinished job or batch has it. This reads none of the large tables of finished jobs.
+select :job_id where coalesce(
+    (select 1 from relet.running r where r.job_id = :job_id),
+    (select 1 from relet.ready r where r.job_id = :job_id),
+    (select 1 from relet.waiting w where w.job_id = :job_id),
+    (select 1 from relet.scheduled s where s.job_id = :job_id),
+    (select 1 from relet.batch b where b.id = :job_id and b.ended_at is null)) is null;

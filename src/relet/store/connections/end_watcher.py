@@ -1,0 +1,104 @@
+"""Watch all the jobs and batches for which one process waits, with one thread and one cheap query."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator, Sequence
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from contextvars import Context
+from threading import Condition, Lock, Thread
+
+from relet.runtime.clock import MS, SECOND, Clock
+
+FIRST_INTERVAL_US = 3 * MS
+SHORT_INTERVAL_US = 10 * MS
+MAX_INTERVAL_US = 250 * MS
+INTERVAL_PER_WAIT_US = 50
+"""The least time between two queries for each waiting caller, so that thousands of them cannot occupy the connection."""
+
+
+def poll_interval_us(waited_us: int) -> int:
+    """Return the pause before the next poll. It grows quickly to 10 ms, and later to 1% of the time waited."""
+    early_us = min(max(FIRST_INTERVAL_US, waited_us // 2), SHORT_INTERVAL_US)
+    return min(max(early_us, waited_us // 100), MAX_INTERVAL_US)
+
+
+class EndWatcher:
+    """Wakes the callers whose job or batch has ended. Its thread runs only while a caller waits.
+
+    A wake-up is only a hint. Callers also read their own job from time to time, and see any store error that way.
+    """
+
+    def __init__(self, find_ended: Callable[[Sequence[bytes]], Collection[bytes]], clock: Clock) -> None:
+        self._find_ended = find_ended
+        self._clock = clock
+        self._waits: dict[Future[None], tuple[bytes, int]] = {}
+        """The awaited id of each caller, and the time at which the caller began to wait."""
+        self._changed = Condition()
+        self._polling = Lock()
+        self._is_running = False
+        self._poll_at = 0
+
+    @contextmanager
+    def watch(self, awaited_id: bytes, waited_us: int) -> Generator[Future[None]]:
+        """Yield a future that completes if the job or batch ends, or is deleted, while the block runs."""
+        ended = Future[None]()
+        ended.set_running_or_notify_cancel()
+        try:
+            self._add(ended, awaited_id, waited_us)
+            yield ended
+        finally:
+            with self._changed:
+                self._waits.pop(ended, None)
+                if not self._waits:
+                    self._changed.notify()
+
+    def finish_poll(self, timeout: float) -> None:
+        """Wait at most `timeout` seconds (-1: no limit) for a poll in progress, which could reopen a closed store."""
+        if self._polling.acquire(timeout=timeout):
+            self._polling.release()
+
+    def _add(self, ended: Future[None], awaited_id: bytes, waited_us: int) -> None:
+        with self._changed:
+            now = self._clock.steady()
+            self._waits[ended] = awaited_id, now - waited_us
+            poll_at = now + self._interval_us(waited_us)
+            if not self._is_running or poll_at < self._poll_at:
+                self._poll_at = poll_at
+                self._changed.notify()
+            if not self._is_running:
+                with suppress(RuntimeError):  # No thread can start while the interpreter exits.
+                    Thread(target=Context().run, args=(self._serve,), name="relet-results", daemon=True).start()
+                    self._is_running = True
+
+    def _interval_us(self, waited_us: int) -> int:
+        return max(poll_interval_us(waited_us), INTERVAL_PER_WAIT_US * len(self._waits))
+
+    def _serve(self) -> None:
+        while self._wait_until_due():
+            try:
+                self._poll()
+                backoff_us = 0
+            except Exception:  # noqa: BLE001  the callers' own reads report the error
+                backoff_us = MAX_INTERVAL_US
+            with self._changed:
+                now = self._clock.steady()
+                newest = max((began for _, began in self._waits.values()), default=now)
+                self._poll_at = now + max(backoff_us, self._interval_us(now - newest))
+
+    def _wait_until_due(self) -> bool:
+        """Sleep until the next poll. Return False if no caller waits any longer."""
+        with self._changed:
+            while self._waits and (left_us := self._poll_at - self._clock.steady()) > 0:
+                self._changed.wait(left_us / SECOND)
+            self._is_running = bool(self._waits)
+            return self._is_running
+
+    def _poll(self) -> None:
+        with self._polling:
+            waits = self._waits.copy()
+            ended_ids = self._find_ended(list({awaited_id for awaited_id, _ in waits.values()})) if waits else ()
+        with self._changed:
+            for ended, (awaited_id, _) in waits.items():
+                if awaited_id in ended_ids and self._waits.pop(ended, None):
+                    ended.set_result(None)

@@ -1,0 +1,54 @@
+"""Test how a process learns that the jobs and batches for which it waits have ended."""
+
+import pytest
+
+from relet.errors import StoreUnavailable
+from relet.job.job import After, NewBatch, Options
+from relet.runtime.clock import HOUR, MS, SECOND, SystemClock
+from relet.store.connections.end_watcher import EndWatcher, poll_interval_us
+from tests.store.helpers import IDS, Worker, new, news, put, put_new
+
+
+def test_only_finished_dead_and_missing_jobs_count_as_ended(store):
+    worker = Worker(store)
+    succeeded, dead, running, ready = put(store, *news(4))
+    worker.end(worker.take())
+    worker.bury(worker.take())
+    worker.take()
+    unfinished = [running, ready, put_new(store, delay_us=HOUR), put_new(store, after=(After(ready),))]
+    ended = {succeeded, dead, IDS.job()}
+
+    assert store.insights.ended_among([*unfinished, *ended]) == ended
+
+
+def test_batch_counts_as_ended_after_its_last_job(store):
+    worker, batch = Worker(store), IDS.job()
+    store.enqueue([new(options=Options(batch=batch.hex()))], [NewBatch(batch, "")])
+    assert store.insights.ended_among([batch]) == set()
+
+    worker.end(worker.take())
+
+    assert store.insights.ended_among([batch]) == {batch}
+
+
+def test_watcher_outlasts_an_outage_and_wakes_only_the_callers_of_the_ended_job():
+    errors = [StoreUnavailable("The server is down.")]
+
+    def find_ended(ids):
+        if errors:
+            raise errors.pop()
+        return {b"a"}.intersection(ids)
+
+    watcher = EndWatcher(find_ended, SystemClock())
+    for _ in range(2):
+        with watcher.watch(b"b", 0) as other, watcher.watch(b"a", 0) as first, watcher.watch(b"a", 0) as second:
+            first.result(30)
+            second.result(30)
+            assert not other.done()
+
+
+@pytest.mark.parametrize(
+    ("waited_us", "interval_us"), [(0, 3 * MS), (SECOND, 10 * MS), (5 * SECOND, 50 * MS), (HOUR, 250 * MS)]
+)
+def test_poll_interval_grows_with_the_time_waited(waited_us, interval_us):
+    assert poll_interval_us(waited_us) == interval_us
