@@ -3,13 +3,23 @@
 from queue import SimpleQueue
 from random import Random
 
-from relet.maintain.pending_check import BUSY_US, IDLE_AFTER_US, IDLE_US, PendingCheck
+from relet.maintain.pending_check import (
+    BUSY_US,
+    COUNT_PEERS_US,
+    DEPTH_US,
+    IDLE_AFTER_US,
+    IDLE_US,
+    RESERVE_SLOWDOWN,
+    WATCHERS,
+    PendingCheck,
+)
 from relet.maintain.runner import MaintenanceRunner
 from relet.runtime.clock import MS, SECOND, ManualClock, SystemClock, jitter
 from relet.store.connections.connectivity import Connectivity
 from relet.store.open import open_store
 from relet.store.port.pending_work import PendingWork
 from relet.work.claiming.poll_timer import FIRST_POLL_US, FIRST_POLL_WITH_NOTIFIER_US, PollTimer
+from tests.store.helpers import Worker, put_new
 
 
 def test_worker_checks_for_maintenance_work_less_often_when_idle_and_more_often_when_busy():
@@ -60,3 +70,25 @@ def test_worker_that_is_notified_of_new_jobs_polls_once_soon_after_going_idle_an
     assert FIRST_POLL_WITH_NOTIFIER_US // 2 < timer.due_at() <= MS + FIRST_POLL_WITH_NOTIFIER_US
     timer.notify()
     assert timer.due_at() == MS
+
+
+def test_worker_in_reserve_checks_rarely_until_it_is_needed():
+    clock = ManualClock()
+    store = open_store("sqlite:///:memory:", clock)
+    worker = Worker(store)
+    clock.advance(1)
+    peers = [Worker(store) for _ in range(WATCHERS)]
+    check = PendingCheck(2 * SECOND, clock, lambda: 0, lambda: worker.id)
+    store.record_depths(DEPTH_US)
+    assert check.run(store) == RESERVE_SLOWDOWN * IDLE_US
+
+    clock.advance(2 * DEPTH_US)
+    assert check.run(store) == IDLE_US, "the other workers have stopped recording the queue depths"
+    store.record_depths(DEPTH_US)
+    put_new(store, delay_us=RESERVE_SLOWDOWN * IDLE_US)
+    assert check.run(store) == IDLE_US, "a job is due by the time of the next check"
+
+    peers[0].leave()
+    clock.advance(COUNT_PEERS_US)
+    assert check.run(store) == BUSY_US
+    store.close()

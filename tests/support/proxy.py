@@ -138,6 +138,10 @@ class PostgresProxy:
         replies = self.kinds(BACKEND)
         return replies.count(b"Z"), replies.count(b"C")
 
+    def open_connections(self) -> int:
+        """Return the number of connections that have not ended yet."""
+        return sum(connection.alive() for connection in self._standing())
+
     def forget(self) -> None:
         """Forget the messages recorded so far."""
         with self._lock:

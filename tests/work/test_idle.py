@@ -21,6 +21,7 @@ from tests.store import helpers
 from tests.store.beds import BEGINNING, PostgresBed
 from tests.support.postgres import Databases
 from tests.support.proxy import FRONTEND, PostgresProxy
+from tests.support.waiting import until
 
 TICK_US = 100 * MS
 
@@ -109,3 +110,26 @@ def test_idle_worker_sends_under_300_statements_per_minute_and_stays_responsive(
     idler.idle(SECOND + LATE_US + TICK_US)
     assert "worker.asked" in idler.events
     assert not {"worker.defect", "chore.failed"}.intersection(idler.events)
+
+
+@pytest.mark.slow
+def test_worker_opens_more_than_two_connections_only_while_it_needs_them(idler: IdleWorker):
+    worker = idler.worker
+    heartbeat_us = worker.settings.heartbeat_us
+    until(lambda: idler.proxy.open_connections() == 2)
+
+    with worker._maintenance.lend_store(0):  # A maintenance task occupies the shared connection.
+        idler.clock.advance(heartbeat_us)
+        worker._heartbeat_thread._step()
+    assert worker._heartbeat_thread.heartbeat.accepted_at == idler.clock.steady()
+    assert idler.proxy.open_connections() == 3
+
+    for _ in range(2):
+        for effects in [worker._effect_connections.begin(worker.status().session_id) for _ in range(6)]:
+            effects.roll_back()
+    assert idler.proxy.open_connections() == 9
+
+    for _ in range(2):
+        idler.clock.advance(heartbeat_us)
+        worker._heartbeat_thread._step()
+    until(lambda: idler.proxy.open_connections() == 2)

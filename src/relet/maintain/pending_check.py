@@ -28,6 +28,17 @@ IDLE_AFTER_US = 30 * SECOND
 DEPTH_US = 5 * SECOND
 """The interval at which one of the workers records the queue depths and evaluates health."""
 
+WATCHERS = 3
+"""Among identical workers, only this many check for pending work at the full rate. The others are in reserve.
+
+They are the newest ones, so that a restarted worker never relies on its dead predecessors.
+"""
+RESERVE_SLOWDOWN = 4
+"""How many times longer than an idle worker a worker in reserve waits between two checks."""
+COUNT_PEERS_US = 6 * SECOND
+_TIME_CRITICAL = frozenset((PendingWork.DUE, PendingWork.SCHEDULES, PendingWork.WEBHOOKS, PendingWork.DEPTH))
+"""The kinds of pending work that make a worker in reserve check as often as an idle worker."""
+
 
 class PendingCheck:
     """Finds out which kinds of maintenance work are pending.
@@ -55,7 +66,7 @@ class PendingCheck:
         self.skip_polls_until = FAR_PAST
         """The time until which the heartbeat thread can skip polling the store for commands to this worker.
 
-        `PendingCheck` also detects those commands. It found none in its last run, and runs again by this time.
+        `PendingCheck` also detects those commands. It found none in its last run.
         """
         self._session = session
         self._tasks = tasks
@@ -63,15 +74,27 @@ class PendingCheck:
         self._progress = progress
         self._seen = progress()
         self._busy_at = clock.steady()
+        self._in_reserve = False
+        self._count_peers_at = FAR_PAST
 
     def run(self, store: Store) -> int | None:
         session_id = self._session()
-        # Report the queue depths as due `IDLE_US` early, because this result may be that old when it is used.
-        self.pending = store.pending_work(SOON_US, DEPTH_US - IDLE_US, session_id, list(self._tasks))
+        if session_id is not None and self._clock.steady() >= self._count_peers_at:
+            self._in_reserve = store.newer_peers(session_id, WATCHERS) >= WATCHERS
+            self._count_peers_at = self._clock.steady() + COUNT_PEERS_US
+        if self._in_reserve:
+            # Look ahead as far as the next check, and leave the queue depths to the others unless they are overdue.
+            soon_us, depth_us = BUSY_US + RESERVE_SLOWDOWN * IDLE_US, DEPTH_US + 2 * IDLE_US
+        else:
+            # Report the queue depths as due `IDLE_US` early, because this result may be that old when it is used.
+            soon_us, depth_us = SOON_US, DEPTH_US - IDLE_US
+        self.pending = store.pending_work(soon_us, depth_us, session_id, list(self._tasks))
         now = self._clock.steady()
         progress = self._progress()
         if session_id is not None and PendingWork.SESSION_CHANGED not in self.pending:
             self.skip_polls_until = now + IDLE_US + LATE_US
+        if self._in_reserve:
+            return self.every_us if self.pending & _TIME_CRITICAL else RESERVE_SLOWDOWN * self.every_us
         if progress != self._seen or PendingWork.DUE in self.pending:
             self._seen = progress
             self._busy_at = now

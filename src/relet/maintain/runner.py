@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
-from threading import Condition, Thread
+from contextlib import contextmanager, suppress
+from threading import Condition, Lock, Thread
 from typing import NamedTuple
 
 from relet.errors import StoreError
@@ -17,6 +17,7 @@ from relet.runtime.clock import FAR_FUTURE, MS, SECOND, Clock, Rng
 from relet.runtime.events import Emitter
 from relet.store.connections.connectivity import Connectivity, fail_fast_in_this_thread
 from relet.store.db.quarantine import Quarantine
+from relet.store.port.isolation import Isolation
 from relet.store.port.store import Store
 
 FIRST_RETRY_US = SECOND // 5
@@ -67,6 +68,7 @@ class MaintenanceRunner:
         """The current retry delay of each task whose last run failed."""
         self._quarantines = {task.name: Quarantine(task.name, clock, emit) for task in tasks}
         self._store: Store | None = None
+        self._store_lock = Lock()
         self._changed = Condition()
         self._finished = False
         self._sweep: Future[SweepResult] = Future()
@@ -104,6 +106,27 @@ class MaintenanceRunner:
             self._changed.notify()
         if self._thread.ident is not None:
             self._thread.join(timeout_us / SECOND)
+
+    @contextmanager
+    def lend_store(self, timeout_us: int) -> Generator[Store | None]:
+        """Lend this thread's store connection to another thread for the block. Raises StoreError.
+
+        Yields None if a task still uses the connection after `timeout_us`, or if the runner has stopped.
+        """
+        if not self._store_lock.acquire(timeout=timeout_us / SECOND):
+            yield None
+            return
+        try:
+            yield None if self._finished else self._store_with(Isolation())
+        finally:
+            self._store_lock.release()
+
+    def _store_with(self, isolation: Isolation) -> Store:
+        fail_fast_in_this_thread()
+        if self._store is None:
+            self._store = self._open_store()
+        self._store.isolation = isolation
+        return self._store
 
     def _serve(self) -> None:
         while (name := self._next()) is not None:
@@ -163,12 +186,10 @@ class MaintenanceRunner:
         began = self._clock.steady()
         quarantine = self._quarantines[task.name]
         try:
-            if self._store is None:
-                fail_fast_in_this_thread()
-                self._store = self._open_store()
-            self._store.isolation = quarantine
-            with quarantine.run():
-                delay_us = task.run(self._store)
+            with self._store_lock:
+                store = self._store_with(quarantine)
+                with quarantine.run():
+                    delay_us = task.run(store)
         except Exception as error:  # noqa: BLE001  one failing task must not stop the others
             if not self._connectivity.record_failure(error, began):
                 self._emit("chore.failed", name=task.name, error=describe(error), stack=stack_of(error))
@@ -183,7 +204,8 @@ class MaintenanceRunner:
         return delay_us
 
     def _close(self) -> None:
-        store, self._store = self._store, None
+        with self._store_lock:
+            store, self._store = self._store, None
         if store is not None:
             with suppress(StoreError):
                 store.close()

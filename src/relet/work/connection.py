@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Generator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from struct import error as StructError  # noqa: N812  `struct.error` is a class despite its lower-case name
 
 from relet.errors import (
@@ -44,6 +44,7 @@ class WorkerConnection:
         self._connectivity = connectivity
         self._emit = emit
         self.opened: Store | None = None
+        self._borrowed: Store | None = None
         self._failures = 0
         self._losses = 0
 
@@ -52,9 +53,26 @@ class WorkerConnection:
         """The store to use for a call that starts now, opened if necessary. Raises StoreError."""
         self._losses = self._connectivity.failure_count
         fail_fast_in_this_thread()
+        if self._borrowed is not None:
+            return self._borrowed
         if self.opened is None:
             self.opened = self._open_store()
         return self.opened
+
+    @contextmanager
+    def borrowing(self, loan: AbstractContextManager[Store | None]) -> Generator[None]:
+        """Use another thread's connection within the block, and close this thread's own.
+
+        The thread keeps to its own connection if `loan` yields None. After a failure it tries both in turn, because
+        either the borrowed connection may be broken, or the server may have no room for another one.
+        """
+        with nullcontext() if self._failures % 2 else loan as self._borrowed:
+            try:
+                if self._borrowed is not None:
+                    self.close()
+                yield
+            finally:
+                self._borrowed = None
 
     def answered(self) -> None:
         """Record that a call succeeded."""

@@ -1,16 +1,20 @@
-"""The thread that renews the worker's lease. It has its own connection, so that no job or claim can delay it."""
+"""The thread that renews the worker's lease.
+
+No job or claim can delay it, because it never uses their connections. On PostgreSQL, where connections are scarce, it
+borrows the maintenance thread's connection, and opens its own whenever that one is busy.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from threading import Thread
 
 from msgspec.structs import replace
 
 from relet.errors import StoreError
 from relet.job.textsafe import describe, stack_of
-from relet.runtime.clock import SECOND, Clock, Ids, pause
+from relet.runtime.clock import MS, SECOND, Clock, Ids, pause
 from relet.runtime.events import Emitter, ignore
 from relet.store.connections.connectivity import Connectivity
 from relet.store.port.rows import BreakerRow
@@ -24,6 +28,9 @@ from relet.work.system.host import StallDetector
 from relet.work.system.lease_process import LeaseProcess
 from relet.work.system.liveness_locks import LivenessLocks
 from relet.work.system.wakeup import Wake
+
+MAX_BORROW_WAIT_US = 500 * MS
+"""The longest wait for the maintenance thread's connection. The wait is also limited to a fiftieth of the lease."""
 
 
 class HeartbeatHooks:
@@ -47,6 +54,8 @@ class HeartbeatHooks:
         """Called with the circuit breakers that are not closed, and the store time of that list."""
         self.on_command: Callable[[str], None] = ignore
         """Called with "drain" or "stop" when an operator has sent that command to the worker."""
+        self.borrow_store: Callable[[int], AbstractContextManager[Store | None]] = lambda _: nullcontext()
+        """Lends another thread's connection, or None if that is not free within the given microseconds."""
 
 
 class HeartbeatThread:
@@ -85,6 +94,7 @@ class HeartbeatThread:
         """
         self._wake = Wake()
         self._check_requested = False
+        self._may_borrow = False
         self._end_cause: str | None = None
         self._command = ""
         """The last known command for this worker: "drain", "stop" or ""."""
@@ -171,7 +181,9 @@ class HeartbeatThread:
 
     def _call(self, step: HeartbeatStep, call: Callable[[], None]) -> None:
         try:
-            call()
+            wait_us = min(MAX_BORROW_WAIT_US, self.heartbeat.lease_us // 50)
+            with self._connection.borrowing(self.hooks.borrow_store(wait_us) if self._may_borrow else nullcontext()):
+                call()
             self._connection.answered()
         except Exception as error:  # noqa: BLE001  any error counts as a renewal that was not accepted
             if self._connection.failed(error) in (Failure.DATA, Failure.DEFECT) and step is HeartbeatStep.RENEW:
@@ -208,6 +220,9 @@ class HeartbeatThread:
         self._lost_session = b""
         self.heartbeat.opened(sent_at)
         self._notify_lease_process()
+        self._may_borrow = not store.has_single_writer
+        if self._may_borrow:
+            self._connection.close()
         self.hooks.on_opened(session_id)
         self._emit("session.opened", lease=f"{self.heartbeat.lease_us / SECOND:g}s", session=session_id.hex())
 

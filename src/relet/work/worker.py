@@ -263,6 +263,7 @@ class Worker(WorkerContextManager):
             if rows or consumer_thread.consumer.breakers.any_open
             else None
         )
+        hooks.borrow_store = self._maintenance.lend_store
         hooks.on_command = self._handle_command
 
     def drain(self, grace: Duration | None = None) -> None:
@@ -398,6 +399,7 @@ class Worker(WorkerContextManager):
     def _on_lease_renewed(self) -> None:
         self._consumer_thread.post(lambda consumer, _: consumer.session_renewed())
         self._process_pool.lease(self._heartbeat_thread.heartbeat.deadline - self._clock.steady())
+        self._effect_connections.close_unused()
 
     def _fence(self, session_id: bytes, reason: str) -> None:
         """Stop all work under a session whose lease is lost.

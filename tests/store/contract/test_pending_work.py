@@ -175,3 +175,21 @@ def test_recording_the_queue_depths_becomes_due_once_per_interval(store, bed):
     bed.advance(DEPTH)
 
     assert store.pending_work(SOON, DEPTH) == {PendingWork.DEPTH}
+
+
+def test_only_live_identical_workers_that_started_later_count_as_newer_peers(store, bed):
+    Worker(store, "older")
+    bed.advance(1)
+    worker = Worker(store)
+    bed.advance(1)
+    Worker(store, tasks=("other",))
+    Worker(store, queues=("other",))
+    Worker(store, lease_us=SECOND)
+    Worker(store).leave()
+    store.request_worker_exit(Worker(store).id, "drain")
+    bed.advance(SECOND)
+    assert store.newer_peers(worker.id, 3) == 0
+
+    for expected in (1, 2, 3, 3):
+        Worker(store)
+        assert store.newer_peers(worker.id, 3) == expected

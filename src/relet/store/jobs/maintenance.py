@@ -77,6 +77,10 @@ class MaintenanceMethods(StoreMethods):
             )
         return frozenset(kind for kind, is_pending in zip(PendingWork, row, strict=True) if is_pending)
 
+    def newer_peers(self, session_id: bytes, most: int) -> int:
+        with self._db.single_read() as tx:
+            return tx.all("session_newer_peers", session_id=session_id, most=most)[0][0]
+
     def next_due(self) -> int | None:
         with self._db.single_read() as tx:
             due: int | None = tx.all("promote_next")[0][0]

@@ -364,6 +364,10 @@ class Store(
         """
         ...
 
+    def newer_peers(self, session_id: bytes, most: int) -> int:
+        """Count, up to `most`, the live workers that started later and have the same tasks, queues and version."""
+        ...
+
     def pending_work(
         self, soon_us: int, depth_us: int, session_id: bytes | None = None, tasks: Sequence[str] = ()
     ) -> frozenset[PendingWork]:

@@ -61,3 +61,12 @@ select
     -- DEPTH
     not exists (select 1 from relet.done_last d where d.what = 'depth'
                 and d.at > (select at from soon) - :soon_us - :depth_us and d.at <= (select at from soon));
+
+-- name: session_newer_peers
+-- Count, up to `:most`, the live workers that have the same tasks, queues and version as this one, and started later.
+select count(*) from (
+    select 1 from relet.session me cross join relet.session s
+    where me.id = :session_id and s.ended_at is null and s.started_at > me.started_at and s.verb = ''
+      and s.tasks = me.tasks and s.queues = me.queues and s.version = me.version
+      and s.boot = relet.boot() and s.lease_until > (select relet.lease_clock())
+    limit :most) peer;

@@ -13,8 +13,8 @@ from relet.store.port.store import EffectsTransaction, Store
 from relet.store.port.values import JobUpdates
 
 T = TypeVar("T")
-MAX_IDLE = 4
-"""The maximum number of idle connections that are kept open."""
+MAX_IDLE = 16
+"""The maximum number of idle connections that are kept open. It covers a worker's default of 10 slots."""
 
 
 class EffectConnections:
@@ -23,6 +23,8 @@ class EffectConnections:
     def __init__(self, open_store: Callable[[], Store]) -> None:
         self._open_store = open_store
         self._idle: deque[Store] = deque()
+        self._unused = 0
+        """The lowest number of idle connections since the last call of `close_unused`."""
 
     def begin(self, session_id: bytes) -> EffectsTransaction:
         """Open a transaction on a dedicated connection. Raises StoreError."""
@@ -34,7 +36,9 @@ class EffectConnections:
 
     def _pop_idle(self) -> Store | None:
         with suppress(IndexError):
-            return self._idle.pop()
+            store = self._idle.pop()
+            self._unused = min(self._unused, len(self._idle))
+            return store
         return None
 
     def _begin_on(self, store: Store, session_id: bytes) -> EffectsTransaction:
@@ -50,10 +54,17 @@ class EffectConnections:
         else:
             _close(store)
 
+    def close_unused(self) -> None:
+        """Close the connections that no transaction has needed since the last call."""
+        with suppress(IndexError):
+            for _ in range(self._unused):
+                _close(self._idle.popleft())
+        self._unused = len(self._idle)
+
     def close(self) -> None:
         """Close the idle connections."""
-        while self._idle:
-            _close(self._idle.pop())
+        while (idle := self._pop_idle()) is not None:
+            _close(idle)
 
 
 class _PooledEffects:
