@@ -10,6 +10,7 @@ import os
 
 import pytest
 
+from relet.work.claiming.settle_timer import SettleTimer
 from tests.simulation.planted import STORES, WORKERS
 from tests.simulation.scenario import Make
 from tests.simulation.simulate import Spoil, simulate
@@ -30,6 +31,19 @@ def test_simulations_with_many_random_seeds_break_no_invariant(chunk: int):
 
     broken = [f"{result.violation}\n{AGAIN.format(seed=result.seed)}" for result in results if result.violation]
     assert not broken, "\n".join(broken)
+
+
+@pytest.mark.slow
+def test_outcomes_that_wait_for_the_next_claim_break_no_invariant(monkeypatch: pytest.MonkeyPatch):
+    usual_log = simulate(1).log
+    # Simulated workers get no notifications, so their outcomes would otherwise never linger.
+    monkeypatch.setattr(SettleTimer, "expects_job", True)
+    monkeypatch.setattr("relet.work.claiming.settle_timer._has_no_dependants", lambda _settle: True)
+
+    results = [simulate(seed) for seed in range(1, 1 + 5 * SCALE)]
+
+    assert [result.violation for result in results if result.violation] == []
+    assert results[0].log != usual_log
 
 
 @pytest.mark.skipif("RELET_TEST_SEED" not in os.environ, reason="no seed is given by RELET_TEST_SEED")

@@ -227,7 +227,7 @@ class ConsumerThread:
         batch = [ended.popleft() for _ in range(len(ended))]
         settles = [item for item in batch if type(item) is tuple]
         for session_id, group in groupby(settles, key=_SESSION):
-            self.consumer.finish(session_id, map(_SETTLE, group), now)
+            self.consumer.finish(session_id, list(map(_SETTLE, group)), now)
         if len(settles) < len(batch):
             for item in batch:
                 if isinstance(item, SettledElsewhere):

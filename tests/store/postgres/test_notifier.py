@@ -10,7 +10,7 @@ from relet.job.job import After
 from relet.job.limits import QueueRule
 from relet.job.outcome import Ended
 from relet.store.port.store import Notifier
-from relet.store.postgres.notifier import BUSY_US, SleepState
+from relet.store.postgres.notifier import BUSY_US, IDLE_GAP_US, SleepState
 from relet.store.postgres.store import PostgresStore
 from tests.store.helpers import Worker, news, put, put_new
 from tests.store.postgres.conftest import Raw
@@ -240,3 +240,18 @@ def test_idle_worker_is_woken_when_a_job_frees_a_slot_in_a_queue_with_a_concurre
     holder.end(claim, ended)
 
     assert sleeper.is_woken()
+
+
+@pytest.mark.parametrize(
+    ("gap_us", "exhausted", "is_awake"),
+    [(IDLE_GAP_US, True, False), (IDLE_GAP_US - 1, True, True), (BUSY_US, False, True)],
+)
+def test_worker_that_always_finds_jobs_is_notified_only_if_it_idles_between_them(gap_us, exhausted, is_awake):
+    sleep_state = SleepState()
+    sleep_state.record_claim(b"s", 0, 0)
+
+    for now in range(0, 4 * BUSY_US, gap_us):
+        sleep_state.begin_turn(now)
+        sleep_state.record_claim(b"s", 1, now, exhausted=exhausted)
+
+    assert sleep_state.is_awake == is_awake

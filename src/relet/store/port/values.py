@@ -237,6 +237,8 @@ class TurnResult(msgspec.Struct, frozen=True):
     """
     recorded: Sequence[Recorded] = ()
     """The store's reply for each flow step that the worker sent to be stored, in the order sent."""
+    is_awake: bool = False
+    """True if the store has stopped notifying this worker of new jobs, because the worker keeps finding some."""
 
 
 class ProbeOutcome(NamedTuple):

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import socket
 
-from relet.runtime.clock import SECOND
+from relet.runtime.clock import MS, SECOND
 from relet.store.postgres.db_connection import PostgresDbConnection
 
 BUSY_US = SECOND // 20
 """How long a worker must keep finding jobs before it is marked as awake, so that enqueues stop notifying it."""
+IDLE_GAP_US = 3 * MS
+"""A worker that has emptied its queues, and then makes no claim for this long, is not busy."""
 
 
 class PostgresNotifier:
@@ -48,13 +50,25 @@ class SleepState:
         self._session_id = b""
         self._marked_asleep = False
         self._busy_since: int | None = None
+        self._exhausted_at: int | None = None
 
-    def record_claim(self, session_id: bytes, claimed: int, now: int) -> bool | None:
+    @property
+    def is_awake(self) -> bool:
+        """Whether the session is marked as awake."""
+        return not self._marked_asleep
+
+    def begin_turn(self, now: int) -> None:
+        """Record that the worker calls the store again, in order to notice whether it was idle in between."""
+        if self._exhausted_at is not None and now - self._exhausted_at >= IDLE_GAP_US:
+            self._busy_since = None
+
+    def record_claim(self, session_id: bytes, claimed: int, now: int, *, exhausted: bool = False) -> bool | None:
         """Record whether a worker found jobs to claim, and return how its session must now be marked.
 
         True means asleep (to be notified of new jobs), False means awake, and None means no change. `now` is a reading
-        of any monotonic clock.
+        of any monotonic clock. `exhausted` means that the worker has found fewer jobs than it requested.
         """
+        self._exhausted_at = now if exhausted else None
         if session_id != self._session_id:
             self._session_id = session_id
             self._marked_asleep = False

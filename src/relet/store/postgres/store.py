@@ -69,7 +69,7 @@ from relet.store.postgres.turn import (
     settle_and_admit_next,
     settle_any,
 )
-from relet.store.postgres.turn_updates import fits_one_round_trip, run_turn_with_updates
+from relet.store.postgres.turn_updates import bind_updates, fits_one_round_trip, run_turn_with_updates
 from relet.store.relational.store import RelationalStore
 
 _FAIR = int(Flag.FAIR)
@@ -251,6 +251,7 @@ class PostgresStore(RelationalStore):
         meanwhile: WhileWaiting = None,
     ) -> TurnResult:
         self._db.listener = session_id
+        self._sleep_state.begin_turn(self.real_clock.steady())
         # Fast path for plain successes: one autocommit statement, or two in parallel for very many jobs.
         if not updates and all_plain(settles):
             result = self._complete_turn(
@@ -260,11 +261,13 @@ class PostgresStore(RelationalStore):
             if meanwhile is not None:
                 meanwhile(1)
             result = self._turn(session_id, settles, updates, request)
-        if self._notifier is not None and request is not None and result.live:
-            self._set_asleep(
-                session_id, self._sleep_state.record_claim(session_id, len(result.claims), self.real_clock.steady())
-            )
-        return result
+        if self._notifier is None or request is None or not result.live:
+            return result
+        found = len(result.claims)
+        now = self.real_clock.steady()
+        change = self._sleep_state.record_claim(session_id, found, now, exhausted=found < request.limit)
+        self._set_asleep(session_id, change)
+        return replace(result, is_awake=self._sleep_state.is_awake)
 
     def _set_asleep(self, session_id: bytes, asleep: bool | None) -> None:
         """Mark a worker session as asleep (to be notified of new jobs) or awake. If `asleep` is None, do nothing.
@@ -285,10 +288,11 @@ class PostgresStore(RelationalStore):
             with self._db.single_write() as tx:
                 result, recorded = run_turn_with_updates(tx, self._schema, session_id, settles, updates, request)
             return replace(self._complete_turn(session_id, settles, result), recorded=recorded)
-        if not updates and all_plain(settles, ignoring=ADMISSION_FLAGS):
+        if not updates.records and fits_one_round_trip(updates) and all_plain(settles, ignoring=ADMISSION_FLAGS):
             # Claim last, so that the claim sees the jobs that the finished runs have just unblocked.
             with self._db.write() as tx:
-                answers = settle_and_admit_next(tx, self._schema, session_id, settles)
+                before = bind_updates(tx, session_id, settles, updates)
+                answers = settle_and_admit_next(tx, self._schema, session_id, settles, before)
                 return self._turn_result(tx, run_turn_statement(tx, self._schema, session_id, (), request), answers)
         with self._db.write() as tx:
             # Lock the worker's session until the commit, so that its jobs cannot be reclaimed between statements.

@@ -286,13 +286,13 @@ def _in_order(job_ids: list[bytes], found_ids: list[bytes] | None, column: list[
 
 
 def settle_and_admit_next(
-    tx: PostgresTx, schema: str, session_id: bytes, settles: Sequence[Settle]
+    tx: PostgresTx, schema: str, session_id: bytes, settles: Sequence[Settle], before: Sequence[Bound]
 ) -> tuple[SettleAnswer, ...]:
     """Write and count successful runs, and unblock the next jobs that wait for the same order key or keyed limit.
 
-    The finished jobs must need no other extra work, such as updating dependent jobs.
+    The finished jobs must need no other extra work, such as updating dependent jobs. The statements `before` run first.
     """
-    missing = frozenset(run_turn_statement(tx, schema, session_id, settles, None).missing)
+    missing = frozenset(run_turn_statement(tx, schema, session_id, settles, None, before).missing)
     if not missing:
         run_script(tx, admit_successors(settles))
         return (SettleAnswer.ACCEPTED,) * len(settles)

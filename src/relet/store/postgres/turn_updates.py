@@ -55,14 +55,20 @@ def run_turn_with_updates(
     Returns the result of the statement that writes outcomes and claims jobs, and the store's reply for each step, in
     order.
     """
-    # Both of these statements lock the session, which must precede any lock on its claims.
+    before = bind_updates(tx, session_id, settles, updates)
+    result = run_turn_statement(tx, schema, session_id, settles, request, before)
+    return result, _step_replies(tx, updates.records, result.first_rows) if updates.records else ()
+
+
+def bind_updates(tx: PostgresTx, session_id: bytes, successes: Sequence[Settle], updates: JobUpdates) -> list[Bound]:
+    """Return the statements that lock the worker's session, and then write updates that satisfy `fits_one_round_trip`."""
+    if not updates:
+        return []
     if updates.records:
         first = tx.bind("step_returned", [_params(tx, session_id, updates.records)])
     else:
         first = tx.bind("session_lock_shared", [{"session_id": session_id}])
-    before = [*first, *bind_logs_and_progress(tx, session_id, settles, updates)]
-    result = run_turn_statement(tx, schema, session_id, settles, request, before)
-    return result, _step_replies(tx, updates.records, result.first_rows) if updates.records else ()
+    return [*first, *bind_logs_and_progress(tx, session_id, successes, updates)]
 
 
 def bind_logs_and_progress(

@@ -16,6 +16,8 @@ from relet.work.registry import Registry
 from relet.work.system.host import host_name
 from relet.work.system.lease_process import LeaseProcessConfig
 
+FEW_SLOTS = 32
+
 
 class WorkerConfig(msgspec.Struct, frozen=True):
     """The settings that `Consumer` and `Heartbeat` need. Durations are in microseconds."""
@@ -52,6 +54,14 @@ class WorkerConfig(msgspec.Struct, frozen=True):
         It is at most half of the worker's slots, so that some jobs can run while the store is claiming others.
         """
         return max(1, min(self.turn_size, self.slots // 2))
+
+    @property
+    def has_few_slots(self) -> bool:
+        """Whether a transaction's fixed cost outweighs the cost of its jobs, even if it refills all slots.
+
+        Such a worker may exceed `max_claims_per_turn` to refill the slots that the same transaction frees.
+        """
+        return self.slots <= FEW_SLOTS
 
     @property
     def can_rely_on_notifier(self) -> bool:

@@ -51,6 +51,7 @@ from relet.work.claiming.config import WorkerConfig
 from relet.work.claiming.lanes import LanePlan, Lanes, Pair
 from relet.work.claiming.poll_timer import PollTimer
 from relet.work.claiming.queue_limits import WorkerLimits
+from relet.work.claiming.settle_timer import LINGER_US, MAX_SETTLE_DELAY_US, SettleTimer
 from relet.work.claiming.slot_lending import SlotLending
 from relet.work.claiming.unconfirmed import UnconfirmedClaims
 from relet.work.claiming.update_buffer import NO_UPDATES, UpdateBuffer
@@ -60,9 +61,6 @@ CLAIM_SIZES = (1000, 500, 250, 100, 50, 25, 10, 5, 2, 1)
 
 The list is short because each size is a literal in the SQL, and so gets its own prepared statement and query plan.
 """
-
-MAX_SETTLE_DELAY_US = 2 * MS
-"""The longest time that a finished run's outcome waits to be written in one transaction with other outcomes."""
 
 MAX_UPDATE_DELAY_US = 200 * MS
 """The longest time that job updates (logs, progress, usage) wait to share a transaction with an outcome or a claim."""
@@ -102,6 +100,7 @@ class Consumer:
         self._unconfirmed = UnconfirmedClaims(config.slots)
         self.lending = SlotLending(config)
         self.poll_timer = PollTimer(config.poll_us, rng)
+        self._settle_timer = SettleTimer(config)
         self._last_turn_at = FAR_PAST
         self._wait_until = FAR_PAST
         self._backoff_us = FIRST_BACKOFF_US
@@ -142,7 +141,7 @@ class Consumer:
         self.stopping = True
 
     # ── Events from the runner and the notifier ──
-    def finish(self, session_id: bytes, settles: Iterable[Settle], now: int) -> None:
+    def finish(self, session_id: bytes, settles: Sequence[Settle], now: int) -> None:
         """Queue the outcomes of finished runs, to be written under the session that claimed their jobs."""
         if session_id != self.session_id:
             self._old_session_settles.setdefault(session_id, deque()).extend(settles)
@@ -150,6 +149,7 @@ class Consumer:
         if not self._ended:
             self._ended_since = now
         self._ended.extend(settles)
+        self._settle_timer.record_ends(settles)
 
     def settled_elsewhere(self, key: ClaimKey, ended: Ended) -> None:
         """Forget a claimed job whose outcome was already committed in the task's own `ctx.transaction()`."""
@@ -257,16 +257,12 @@ class Consumer:
         return tuple(ended.popleft() for _ in range(most))
 
     def _settle_due(self, now: int) -> bool:
-        ended = len(self._ended)
-        return ended > 0 and (
-            ended >= self._settle_batch_size()
-            or len(self.held) <= ended
-            or now - self._ended_since >= MAX_SETTLE_DELAY_US
-        )
+        return bool(self._ended) and now >= self._settle_at()
 
-    def _settle_batch_size(self) -> int:
-        """Return how many finished runs are enough to write their outcomes immediately, without waiting for more."""
-        return max(1, self.config.max_claims_per_turn // 4)
+    def _settle_at(self) -> int:
+        running = len(self.held) - len(self._ended)
+        may_linger = self.poll_timer.exhausted and self._may_claim()
+        return self._settle_timer.due_at(self._ended, self._ended_since, running, may_linger=may_linger)
 
     def _free_slots(self) -> int:
         return self.config.slots - len(self.held) - self._unconfirmed.count
@@ -309,6 +305,8 @@ class Consumer:
             return None, None
         limit = next(size for size in CLAIM_SIZES if size <= capacity)
         config = self.config
+        if config.has_few_slots:
+            limit = max(limit, min(freed, self._free_slots() + freed))
         blocked, tasks = self.breakers.exclude_blocked(self.limits.blocked_queues(now), config.tasks)
         plan = self.lanes.next(now, blocked)
         if not plan.lanes or not tasks:
@@ -319,8 +317,7 @@ class Consumer:
         ), plan
 
     def _sleep(self, now: int) -> Sleep:
-        missing = max(1, self._settle_batch_size() - len(self._ended)) if self._ended else 1
-        return Sleep(self._wake_at(now), missing)
+        return Sleep(self._wake_at(now), self._settle_timer.runs_to_wait_for(len(self._ended)))
 
     def _next_query_at(self) -> int:
         return min(self.breakers.probe_at(self.config.tasks), self.lanes.idle_fetch_at())
@@ -331,7 +328,7 @@ class Consumer:
         if self.session_id is not None:
             times += [] if self._unconfirmed.check_at is None else [self._unconfirmed.check_at]
             times += [self.lending.check_at()] if self._lendable_slots() > 0 else []
-            times += [self._ended_since + MAX_SETTLE_DELAY_US] if self._ended else []
+            times += [self._settle_at()] if self._ended else []
             times += [self.updates.since + MAX_UPDATE_DELAY_US] if self.updates.since is not None else []
             times += [self._claim_at(), self._next_query_at()] if self._may_claim() else []
             times += [self.breakers.report_at()] if self.breakers.has_unreported else []
@@ -358,9 +355,12 @@ class Consumer:
             )
             self.lanes.record_claim(turn.plan, answer.claims, turn.request.limit, ends, now, took_us, limited_queues)
             found = len(answer.claims)
-            self.poll_timer.record_claim(
-                found, exhausted=found < turn.request.limit and self.lanes.covered_all, now=now
-            )
+            exhausted = found < turn.request.limit and self.lanes.covered_all
+            is_notified = self.poll_timer.has_notifier and not answer.is_awake
+            self._settle_timer.record_claim(answer.claims, now, exhausted=exhausted, is_notified=is_notified)
+            self.poll_timer.record_claim(found, exhausted=exhausted, now=now)
+            if found and self._settle_timer.expects_job:
+                self.poll_timer.postpone(now + LINGER_US)
         soonest = min((one.delay_us for one in unsuccessful if one.to is State.SCHEDULED), default=None)
         return TurnSummary(
             self._accept_claims(turn.session_id, answer.claims, now), refused, unsuccessful, soonest, answer.live

@@ -41,6 +41,10 @@ class PollTimer:
         """Make the next claim due immediately, because the result of the last one is outdated or missing."""
         self.exhausted = False
 
+    def postpone(self, until: int) -> None:
+        """Poll no earlier than `until`. A notification still makes a claim due at once."""
+        self._poll_at = max(self._poll_at, until)
+
     def due_at(self) -> int:
         """Return the time of the next claim. It is in the past while there is work."""
         if not self.exhausted:

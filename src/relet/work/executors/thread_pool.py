@@ -39,6 +39,8 @@ class ThreadPool:
         self._waiting: SimpleQueue[Run | None] = SimpleQueue()
         self._threads: set[Thread] = set()
         self._busy: dict[Thread, Run] = {}
+        self._unfinished: set[Run] = set()
+        """The runs that need a thread, whether or not one has taken them yet."""
         self._started_count = 0
 
     @property
@@ -52,10 +54,11 @@ class ThreadPool:
 
     def start(self, runs: Sequence[Run]) -> None:
         """Queue these runs for the pool's threads, and start threads as needed."""
+        self._unfinished.update(runs)
         for run in runs:
             self._waiting.put(run)
         self._grow(min(GROWTH_STEP, self._max_threads))
-        if self.waiting and len(self._threads) < self._max_threads:
+        if len(self._threads) < min(len(self._unfinished), self._max_threads):
             self._runner.on_timer_set(0)
 
     def grow(self) -> None:
@@ -68,8 +71,7 @@ class ThreadPool:
         return self._waiting.qsize()
 
     def _grow(self, max_threads: int) -> None:
-        idle = len(self._threads) - len(self._busy)
-        for _ in range(min(max_threads - len(self._threads), self._waiting.qsize() - idle)):
+        for _ in range(min(max_threads, len(self._unfinished)) - len(self._threads)):
             self._started_count += 1
             thread = Thread(target=self._serve, name=f"relet-thread-{self._started_count}", daemon=True)
             self._threads.add(thread)
@@ -82,6 +84,7 @@ class ThreadPool:
             run.handle = thread
             Context().run(self._run, run)
             self._busy.pop(thread, None)
+            self._unfinished.discard(run)
             del run  # Free the run now, because the thread may wait a long time for the next one.
         self._threads.discard(thread)
         close_thread_connections()
@@ -117,6 +120,7 @@ class ThreadPool:
         if isinstance(run.handle, Thread):
             self._threads.discard(run.handle)
             self._busy.pop(run.handle, None)
+            self._unfinished.discard(run)
         self._grow(min(GROWTH_STEP, self._max_threads))
         return False
 

@@ -1,0 +1,114 @@
+"""Pin the round trips and statements that a worker needs for each kind of job. They do not depend on the machine."""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+import pytest
+
+from relet.job.job import Claim, Options
+from relet.job.limits import QueueRule
+from relet.job.outcome import Ended
+from relet.job.settlement import SettleAnswer
+from relet.store.port.values import JobProgress, JobUpdates, JobUsage, LogLine
+from relet.store.postgres.store import PostgresStore
+from tests.store.helpers import Worker, decide, new, put, put_new
+from tests.support.proxy import PostgresProxy
+
+pytestmark = pytest.mark.slow
+Traffic = tuple[int, int]
+
+
+@pytest.fixture
+def proxy(url: str) -> Iterator[PostgresProxy]:
+    with PostgresProxy(url) as made:
+        yield made
+
+
+@pytest.fixture
+def worker(open_store: Callable[..., PostgresStore], proxy: PostgresProxy) -> Worker:
+    return Worker(open_store(proxy.url))
+
+
+def nothing(_claims: Sequence[Claim]) -> JobUpdates:
+    return JobUpdates()
+
+
+def logs(claims: Sequence[Claim]) -> JobUpdates:
+    return JobUpdates(logs=[LogLine(c.job_id, c.epoch, n, 1, "info", "sent", None) for c in claims for n in (1, 2)])
+
+
+def progress(claims: Sequence[Claim]) -> JobUpdates:
+    return JobUpdates(progress=[JobProgress(c.job_id, c.epoch, 50.0, "half") for c in claims])
+
+
+def usage(claims: Sequence[Claim]) -> JobUpdates:
+    return JobUpdates(usage=[JobUsage(c.job_id, c.epoch, 1, "tokens", "1", "t", None) for c in claims])
+
+
+def test_traffic_of_a_turn_that_settles_three_jobs_and_claims(worker: Worker, proxy: PostgresProxy):
+    worker.store.declare_limits({"api": QueueRule(1)}, "test")
+    worker.store.limit_queue("narrow", QueueRule(5), "test")
+
+    def traffic(
+        fields: Callable[[str], dict[str, Any]] = lambda _key: {},
+        updates: Callable[[Sequence[Claim]], JobUpdates] = nothing,
+        ended: Ended = Ended.SUCCESS,
+        **wanted: Any,
+    ) -> Traffic:
+        for _ in range(2):  # The first round prepares the statements.
+            put(worker.store, *(new(**fields(key)) for key in "abc"))
+            claims = worker.claim(**wanted)
+            proxy.forget()
+            result = worker.turn([decide(claim, ended) for claim in claims], updates(claims), worker.want(**wanted))
+            assert result.answers == (SettleAnswer.ACCEPTED,) * 3
+        return proxy.traffic()
+
+    found = {
+        "plain": traffic(),
+        "unique": traffic(lambda key: {"unique": key}),
+        "log lines": traffic(updates=logs),
+        "progress": traffic(updates=progress),
+        "usage": traffic(updates=usage),
+        "keyed limit": traffic(lambda key: {"options": Options(gates=(("api", key, 1),))}),
+        "keyed limit, log lines": traffic(lambda key: {"options": Options(gates=(("api", key, 1),))}, logs),
+        "retry": traffic(ended=Ended.FAILURE),
+    }
+    worker.queues = ("narrow",)
+    found["queue limit, log lines"] = traffic(lambda _key: {"queue": "narrow"}, logs, limited=("narrow",))
+
+    assert found == {
+        "plain": (1, 1),
+        "unique": (1, 1),
+        "log lines": (1, 3),
+        "progress": (1, 2),
+        "usage": (10, 18),
+        "keyed limit": (6, 7),
+        "keyed limit, log lines": (6, 9),
+        "retry": (8, 17),
+        "queue limit, log lines": (1, 4),
+    }
+
+
+def test_job_with_its_own_transaction_takes_five_round_trips(worker: Worker, proxy: PostgresProxy):
+    def traffic(updates: Callable[[Sequence[Claim]], JobUpdates]) -> Traffic:
+        for _ in range(2):
+            put_new(worker.store)
+            proxy.forget()
+            claim = worker.take()
+            effects = worker.store.begin_effects(worker.id)
+            effects.connection.execute("select 1")
+            assert effects.settle(decide(claim, Ended.SUCCESS), updates([claim])) is SettleAnswer.ACCEPTED
+        return proxy.traffic()
+
+    # The claim, the begin with 13 settings, the task's own statement, the settle and the commit.
+    assert [traffic(nothing), traffic(logs)] == [(5, 20), (5, 23)]
+
+
+def test_polling_for_many_results_takes_one_statement(worker: Worker, proxy: PostgresProxy):
+    job_ids = put(worker.store, *(new() for _ in range(50)))
+    insights = worker.store.insights
+    for read in (lambda: insights.ended_among(job_ids), lambda: insights.job(job_ids[0])):
+        read()
+        proxy.forget()
+        read()
+        assert proxy.traffic() == (1, 1)
