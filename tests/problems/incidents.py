@@ -4,14 +4,19 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from msgspec.structs import replace
+
 from relet import App, Flow, Reject
 from relet.clock import DAY, HOUR, MINUTE, SECOND, Ids, ManualClock
 from relet.job.breaker import BreakerRule
 from relet.job.envelope import NEED
 from relet.job.health import HealthTally, Rules
 from relet.job.job import NewJob, Options
+from relet.job.recurrence import Recurrence
 from relet.job.run_stats import COLUMNS
+from relet.job.schedule import Mode, Schedule, ScheduleKind
 from relet.maintain.alert_round import AlertRound
+from relet.maintain.schedules import FireSchedules
 from relet.operations.problems.kinds import Kind
 from relet.records.status import ProblemInfo
 from relet.runtime.events import silent
@@ -138,7 +143,8 @@ def lease_lapses(shop: Shop) -> Repair:
 
 @causes(Kind.WORKER_LOST)
 def worker_is_killed(shop: Shop) -> Repair:
-    shop.store.end_session(shop.start_worker("worker-3"), "killed by SIGKILL")
+    for name in ("worker-3", "worker-4"):
+        shop.store.end_session(shop.start_worker(name), "killed by SIGKILL")
     return lambda: shop.advance(16 * MINUTE)
 
 
@@ -321,6 +327,20 @@ def scheduled_run_fails(shop: Shop) -> Repair:
 def schedule_is_not_fired(shop: Shop) -> Repair:
     shop.app.schedules.upsert_by_name("report", "work", {}, every="1m")
     shop.advance(3 * MINUTE)
+    return shop.app.schedules["report"].pause
+
+
+@causes(Kind.SCHEDULE_OVERDUE)
+def schedule_waits_for_a_paused_one(shop: Shop) -> Repair:
+    hourly = Schedule(
+        name="fetch", kind=ScheduleKind.SCHEDULE, mode=Mode.SCHEDULED, task="work", rule=Recurrence.of(every="1h")
+    )
+    shop.store.put_schedule(hourly, "ann")
+    shop.store.pause_schedule("fetch", "ann", "")
+    shop.store.put_schedule(replace(hourly, name="report", depends_on=("fetch",)), "ann")
+    for _ in range(2):
+        shop.advance(DAY)
+        FireSchedules(shop.ids, lambda *_, **__: None, silent).run(shop.store)
     return shop.app.schedules["report"].pause
 
 

@@ -5,11 +5,13 @@ from contextlib import closing
 
 import pytest
 
-from relet.clock import DAY, MINUTE, SECOND
+from relet.clock import DAY, MINUTE, SECOND, SystemClock
+from relet.job.alert_destination import Destination
 from relet.job.alerts import FLOOD_KEY, MAX_ALERTS_PER_HOUR, Alert, AlertState
 from relet.job.severity import Severity
 from relet.maintain.alert_round import HOLD_US, AlertRound
 from relet.runtime.events import silent
+from relet.settings import Settings
 from relet.store.port.pending_work import PendingWork
 from tests.problems import incidents
 from tests.problems.incidents import Shop
@@ -162,3 +164,49 @@ def test_with_encryption_the_credentials_are_encrypted_and_errors_of_jobs_are_no
     stored = str(bed.rows("select * from relet.alert_channel"))
     assert "patient Ann" not in entry + stored
     assert chat.url not in stored
+
+
+def test_effect_of_an_outage_gets_its_own_alert_only_if_it_does_not_clear(shop: Shop, chat: Receiver):
+    incidents.worker_is_killed(shop)
+    incidents.breaker_opens(shop, "task:work")
+    shop.add()
+    shop.stop_worker()
+    shop.check_alerts(2)
+    shop.start_worker("new")
+    shop.check_alerts(5)
+    shop.app.breakers["task:work"].close()
+    shop.check_alerts(3)
+    assert labels(chat) == ["Critical", "Warning", "Resolved", "Resolved"]
+
+    shop.check_alerts(20)
+
+    (late,) = chat_entries(chat)[4:]
+    assert "1 job waits in queue default" in late
+
+
+def test_flood_of_dead_letters_does_not_resolve_a_failed_undo(
+    shop: Shop, chat: Receiver, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr("relet.maintain.alert_round.COUNT_CAP", 3)
+    incidents.undo_fails(shop)
+    shop.check_alerts(2)
+    for _ in range(3):
+        incidents.job_dies(shop)
+    shop.check_alerts(3)
+    assert labels(chat) == ["Critical"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["cluster"])
+def test_nodes_of_a_cluster_send_an_alert_once(bed: Bed):
+    stores = [bed.open(), bed.open()]
+    settings = Settings.load({"webhook_allow": "127.0.0.1"}, env={})
+    with Receiver() as chat:
+        stores[0].put_alert_channel("slack", Destination("slack", chat.url), "info", "https://jobs.example", "ann")
+        stores[0].pause_queue("mail", "ann", "", None)
+        for _ in range(4):
+            bed.advance(MINUTE)
+            stores.reverse()
+            for store in stores:
+                AlertRound(store, settings, SystemClock(), silent).run()
+    assert labels(chat) == ["Info"]

@@ -3,6 +3,7 @@
 import html
 import re
 
+import pytest
 from starlette.testclient import TestClient
 
 from relet.web.site import make_site
@@ -21,7 +22,7 @@ EXPECTED = [
     ("lines_blocked", "warning"),
     ("flow_held:order", "warning"),
     ("backlog:imports", "warning"),
-    ("worker_lost:worker-3", "warning"),
+    ("worker_lost:host-1", "warning"),
 ]
 
 
@@ -37,6 +38,7 @@ def test_overview_status_doctor_and_metrics_name_all_ten_problems_with_the_most_
 
     assert [(problem.key, problem.severity) for problem in problems] == expected
     assert re.findall(r'data-k="([^"]+)"><span class="severity"><span[^>]*>(\w+)', page) == expected
+    assert re.findall(r"<b>(?:ai|imports)</b>.*?</span> (\w+)", page) == ["delayed", "delayed"]
     assert all(problem.what[1:] in page for problem in problems)
     assert [finding["problem"] for finding in findings if finding["problem"]] == [key for key, _ in expected]
     assert sum(line.startswith("relet_problem{") for line in metrics) == len(expected)
@@ -49,6 +51,7 @@ def test_overview_status_doctor_and_metrics_name_all_ten_problems_with_the_most_
     }
 
 
+@pytest.mark.slow
 def test_each_of_ten_problems_sends_one_alert_and_one_recovery_to_each_channel(shop: Shop):
     with Receiver() as chat, Receiver(status(202)) as pagerduty, mail_server() as mail:
         shop.app.alerts.add("slack", chat.url, dashboard=DASHBOARD)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import msgspec
 from msgspec.structs import replace
@@ -15,6 +15,8 @@ ALERT_AFTER_US = 30 * SECOND
 RECOVER_AFTER_US = MINUTE
 RECOVER_FLAPPING_AFTER_US = 30 * MINUTE
 """How long a problem must stay away before its recovery is sent, if it has come back within an hour before."""
+AFTERMATH_US = 20 * MINUTE
+"""How long a warning, such as a backlog, may outlast its announced cause before it gets an alert of its own."""
 MAX_ALERTS_PER_HOUR = 20
 """The limit for each severity, so that a flood of warnings cannot hold back a critical alert."""
 MAX_UNSENT = 200
@@ -45,6 +47,8 @@ class AlertState(msgspec.Struct):
     announced: dict[str, Alert] = {}
     recovered: dict[str, int] = {}
     """The time of each recent recovery, by key. A problem that is also in `announced` is flapping."""
+    explained: dict[str, int] = {}
+    """The last time at which each problem was an effect of an announced one, by key."""
     recent: list[tuple[int, Severity]] = []
     """The time and severity of each alert of the last hour."""
     unsent: list[Alert] = []
@@ -69,13 +73,19 @@ class AlertState(msgspec.Struct):
                 self._announce(Alert(FLOOD_KEY, held_back[0].severity, what, "relet status", "", now))
         self._recover_absent(present, now)
 
+    def note_effects(self, effects: Mapping[str, Sequence[str]], now: int) -> None:
+        """Remember which problems an announced alert covers. `effects` maps the key of each cause to its effects."""
+        self.explained = {key: at for key, at in self.explained.items() if 0 <= now - at < AFTERMATH_US}
+        self.explained |= {key: now for cause in self.announced for key in effects.get(cause, ())}
+
     def _announce_new(self, problems: Sequence[Alert], now: int) -> list[Alert]:
         """Announce the problems that have lasted long enough, and return the ones that exceed the hourly limit."""
         new = [problem for problem in problems if problem.key not in self.announced]
         self.first_seen = {problem.key: min(now, self.first_seen.get(problem.key, now)) for problem in new}
         held_back: list[Alert] = []
         for problem in new:
-            if now - self.first_seen[problem.key] < ALERT_AFTER_US:
+            is_aftermath = problem.key in self.explained and problem.severity != "critical"
+            if is_aftermath or now - self.first_seen[problem.key] < ALERT_AFTER_US:
                 continue
             if sum(severity == problem.severity for _, severity in self.recent) >= MAX_ALERTS_PER_HOUR:
                 held_back.append(problem)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from relet.job.alerts import Alert, AlertState
 from relet.job.redact import redact
 from relet.job.textsafe import clip
-from relet.operations.problems.find import describe_problem, find_problems
-from relet.operations.problems.kinds import SEEN_ONLY_WITH_WORKERS, Kind, Problem
-from relet.operations.problems.snapshot import read_snapshot
+from relet.operations.problems.find import describe_problem, find_problems, undetectable_kinds
+from relet.operations.problems.kinds import Problem
+from relet.operations.problems.snapshot import Snapshot, read_snapshot
 from relet.outbound.alert_messages import Source
 from relet.outbound.alerts import AlertSender, can_send
 from relet.runtime.clock import MINUTE, SECOND, Clock, Ids
@@ -53,21 +53,25 @@ class AlertRound:
         state.observe(
             [_alert_of(problem, now) for problem in self._problems], self._ongoing(state), channel.severity, now
         )
+        state.note_effects({problem.key: [effect.key for effect in problem.effects] for problem in self._problems}, now)
         source = Source(store.insights.origin(), channel.dashboard)
         sender = AlertSender(destination, source, self._settings.webhook_allow, self._clock)
         delay_us = self._send_unsent(channel, state, sender, now)
         store.save_alert_state(channel.name, self._token, state, delay_us)
 
     @cached_property
+    def _snapshot(self) -> Snapshot:
+        return read_snapshot(self._store, self._settings.url, COUNT_CAP)
+
+    @cached_property
     def _problems(self) -> list[Problem]:
-        return find_problems(read_snapshot(self._store, self._settings.url, COUNT_CAP))
+        return find_problems(self._snapshot)
 
     def _ongoing(self, state: AlertState) -> set[str]:
         """Return the keys of the problems that are not listed, but are not known to have ended either."""
         keys = {effect.key for problem in self._problems for effect in problem.effects}
-        if any(problem.kind is Kind.NO_WORKER for problem in self._problems):
-            keys |= {key for key in state.announced if key.partition(":")[0] in SEEN_ONLY_WITH_WORKERS}
-        return keys
+        unknown = undetectable_kinds(self._snapshot)
+        return keys | {key for key in state.announced if key.partition(":")[0] in unknown}
 
     def _send_unsent(self, channel: AlertChannelRow, state: AlertState, sender: AlertSender, now: int) -> int:
         """Send messages in order until one fails, and return the delay until the channel's next check.

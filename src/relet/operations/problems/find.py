@@ -61,6 +61,16 @@ def find_problems(snapshot: Snapshot) -> list[Problem]:
     return _limit_each_kind(causes)
 
 
+def undetectable_kinds(snapshot: Snapshot) -> set[Kind]:
+    """Return the kinds of problems that may exist now without being listed, so that their absence proves nothing."""
+    kinds: set[Kind] = set()
+    if not snapshot.claiming:
+        kinds |= {Kind.KEY_MISSING, Kind.NO_CAPABLE_WORKER, Kind.SCHEDULE_UNRUNNABLE, Kind.BACKLOG, Kind.SEAT_AT_RISK}
+    if sum(queue.dead for queue in snapshot.queues) >= snapshot.cap:
+        kinds |= {Kind.UNDO_FAILED, Kind.FLOW_HELD}
+    return kinds
+
+
 def describe_problem(problem: Problem) -> ProblemInfo:
     """Convert a problem to its public record, in which secrets are redacted and each text is one line."""
     effects = [safe_text(effect.what) for effect in problem.effects[:MAX_EFFECTS]]

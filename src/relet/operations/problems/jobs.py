@@ -30,7 +30,9 @@ def stuck_flows(snapshot: Snapshot) -> Problems:
         yield _stuck(Kind.UNDO_FAILED, "critical", group, what, "relet dead show {id}")
     for group in stuck[StuckReason.HELD_FLOW]:
         what = f"{_count(group, 'dead flow')} neither finished nor undone ({group.name})"
-        yield _stuck(Kind.FLOW_HELD, "warning", group, what, "relet dead retry {id}, or: relet dead undo {id}")
+        yield _stuck(
+            Kind.FLOW_HELD, "warning", group, what, "undo it, or fix the error and continue it: relet dead retry {id}"
+        )
     for group in stuck[StuckReason.EVENT_WAIT]:
         what = (
             f"no event has come for {_count(group, 'flow')} of {group.name} in over a week of waiting without a timeout"

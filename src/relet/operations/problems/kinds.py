@@ -57,12 +57,6 @@ class Kind(StrEnum):
         return f"{self}:{subject}" if subject else self.value
 
 
-SEEN_ONLY_WITH_WORKERS = frozenset(
-    (Kind.KEY_MISSING, Kind.NO_CAPABLE_WORKER, Kind.SCHEDULE_UNRUNNABLE, Kind.BACKLOG, Kind.SEAT_AT_RISK)
-)
-"""The kinds that cannot be detected while no worker is running. Their absence then does not mean that they have ended."""
-
-
 class Problem(msgspec.Struct, frozen=True):
     """One problem, as a detector reports it."""
 
@@ -79,6 +73,8 @@ class Problem(msgspec.Struct, frozen=True):
     """The keys of the problems that would explain this one. It is listed under the first of them that exists."""
     fix: tuple[str, dict[str, str]] | None = None
     """The name and input of the operation that ends the problem, which the dashboard offers as a button."""
+    queue: str = ""
+    """The queue whose ready jobs are held up although it is open and has a worker."""
     effects: tuple[Problem, ...] = ()
     """The problems that are listed under this one. Detectors leave it empty."""
 

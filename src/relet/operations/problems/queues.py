@@ -85,7 +85,7 @@ def _backlog(snapshot: Snapshot, queue: QueueInfo, ready_at: int, causes: Sequen
         advice = f"check its limit of {queue.limit}: relet queues limit {quote(name)}"
     hung = [Kind.WORKER_HUNG.key(worker.name) for worker in snapshot.claiming if worker.serves(name)]
     causes = (Kind.BREAKER_OPEN.key(f"queue:{name}"), *causes, *hung)
-    return Problem(Kind.BACKLOG, name, "warning", what, advice, ready_at, page_of("queues", name), causes)
+    return Problem(Kind.BACKLOG, name, "warning", what, advice, ready_at, page_of("queues", name), causes, queue=name)
 
 
 def _unrunnable_jobs(snapshot: Snapshot, queue: QueueInfo, head: Sequence[tuple[bytes, str, str | None]]) -> Problems:
@@ -104,7 +104,9 @@ def _unrunnable_jobs(snapshot: Snapshot, queue: QueueInfo, head: Sequence[tuple[
         first = id_text(jobs[0])
         since_at = to_epoch_us(queue.oldest_ready_at) if queue.oldest_ready_at else None
         subject = key_id or f"{queue.name}/{task}"
-        yield Problem(kind, subject, "critical", what, f"relet why {first}", since_at, f"/jobs/{first}")
+        yield Problem(
+            kind, subject, "critical", what, f"relet why {first}", since_at, f"/jobs/{first}", queue=queue.name
+        )
 
 
 def _what_workers_lack(with_task: Sequence[LiveWorker], needs: Sequence[str]) -> tuple[Kind, str, str] | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from shlex import quote
 
 from msgspec.structs import replace
@@ -70,18 +71,28 @@ def _unrunnable(row: ScheduleRow, snapshot: Snapshot) -> Problems:
 def _overdue(row: ScheduleRow, now: int) -> Problems:
     name = row.definition.name
     advice = f"relet why {quote(name)}"
-    pending_at = row.progress.pending_at
     if row.due_at is not None and now - row.due_at > OVERDUE_US:
         what = f"was due {format_us(now - row.due_at)} ago, and no worker has fired it"
         causes = Kind.NO_WORKER, Kind.SCHEDULE_UNRUNNABLE.key(name)
         yield _problem(Kind.SCHEDULE_OVERDUE, "critical", row, what, advice, row.due_at, *causes)
-    elif pending_at is not None and now - (waits_since := row.fired_at or row.changed_at) > LONG_WAIT_US:
+    elif (waits_since := _waiting_since(row)) is not None and now - waits_since > LONG_WAIT_US:
         others = row.definition.depends_on
-        # `pending_at` may move on with each due time, so a frequent schedule is judged by the due times that it missed.
-        if others and (row.progress.missed or now - pending_at > LONG_WAIT_US):
-            what = f"has not run for {format_us(now - waits_since)}, because it waits for {', '.join(others)}"
-            causes = map(Kind.SCHEDULE_FAILING.key, others)
-            yield _problem(Kind.SCHEDULE_OVERDUE, "warning", row, what, advice, waits_since, *causes)
+        what = f"has waited for {', '.join(others)} for {format_us(now - waits_since)}"
+        causes = map(Kind.SCHEDULE_FAILING.key, others)
+        yield _problem(Kind.SCHEDULE_OVERDUE, "warning", row, what, advice, waits_since, *causes)
+
+
+def _waiting_since(row: ScheduleRow) -> int | None:
+    """Return since when a due schedule has waited for its dependencies, or None if it does not wait."""
+    pending_at = row.progress.pending_at
+    rule = row.definition.rule
+    if pending_at is None or not row.definition.depends_on:
+        return None
+    # `pending_at` moves on with each due time, so the wait began at the first due time after the last run.
+    with suppress(UsageError):
+        if rule is not None and (first_due_at := rule.next_after(row.fired_at or row.changed_at)):
+            return min(first_due_at, pending_at)
+    return pending_at
 
 
 def _problem(

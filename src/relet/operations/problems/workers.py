@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
+from itertools import groupby
 from shlex import quote
+
+from msgspec.structs import replace
 
 from relet.job import webhook
 from relet.job.duration import format_us
@@ -31,38 +35,43 @@ def no_worker(snapshot: Snapshot) -> Problems:
 
 
 def lost_workers(snapshot: Snapshot) -> Problems:
-    """Report workers whose lease has lapsed, and workers that died recently."""
-    for worker in snapshot.workers:
-        if worker.state == "lapsed" and worker.queues != (webhook.QUEUE,):
-            yield _lapsed(worker, snapshot.now)
-    deaths: dict[str, list[WorkerInfo]] = {}
-    for worker in snapshot.ended_workers:
-        if worker.end_cause not in CLEAN_EXITS:
-            deaths.setdefault(worker.name, []).append(worker)
-    for name, sessions in deaths.items():
-        sessions.sort(key=lambda worker: worker.renewed_at)
-        times = f" {len(sessions)} times" if len(sessions) > 1 else ""
-        what = f"worker {name} died{times}: {sessions[-1].end_cause}"
-        advice = f"look for the cause in the logs of host {sessions[-1].host}; its jobs were taken back"
-        since_at = to_epoch_us(sessions[0].renewed_at)
-        yield Problem(Kind.WORKER_LOST, name, "warning", what, advice, since_at, "/workers", (Kind.NO_WORKER,))
+    """Report workers whose lease has lapsed or that died recently.
+
+    There is one problem for each host, because a worker that keeps crashing has a new name each time.
+    """
+    lapsed = [worker for worker in snapshot.workers if worker.state == "lapsed" and worker.queues != (webhook.QUEUE,)]
+    died = [worker for worker in snapshot.ended_workers if worker.end_cause not in CLEAN_EXITS]
+    yield from (_lapsed(workers, snapshot.now) for workers in _by_host(lapsed))
+    yield from map(_died, _by_host(died))
 
 
-def _lapsed(worker: WorkerInfo, now: int) -> Problem:
-    seen_at = to_epoch_us(worker.renewed_at)
-    overdue = now - seen_at > (1 + RECOVERY_LEASES) * worker.lease_seconds * SECOND
-    held = f", which held {plural(worker.held, 'job')}" if worker.held else ""
-    return Problem(
-        Kind.WORKER_LOST,
-        worker.name,
-        "critical" if overdue and worker.held else "warning",
-        f"the lease of worker {worker.name} has lapsed{held}",
-        "relet recover",
-        seen_at,
-        "/workers",
-        causes=(Kind.NO_WORKER,),
-        fix=("leases.recover", {}),
-    )
+def _by_host(workers: Iterable[WorkerInfo]) -> list[list[WorkerInfo]]:
+    """Group workers by host, each group in the order in which they were last seen."""
+    ordered = sorted(workers, key=lambda worker: (worker.host, worker.renewed_at))
+    return [list(group) for _, group in groupby(ordered, lambda worker: worker.host)]
+
+
+def _lapsed(workers: Sequence[WorkerInfo], now: int) -> Problem:
+    first = workers[0]
+    seen_at = to_epoch_us(first.renewed_at)
+    overdue = now - seen_at > (1 + RECOVERY_LEASES) * first.lease_seconds * SECOND
+    what = f"the lease of worker {first.name} has lapsed"
+    if len(workers) > 1:
+        what = f"the leases of {len(workers)} workers on {first.host} have lapsed"
+    if held := sum(worker.held for worker in workers):
+        what += f", which held {plural(held, 'job')}"
+    severity = "critical" if overdue and held else "warning"
+    problem = Problem(Kind.WORKER_LOST, first.host, severity, what, "relet recover", seen_at, "/workers")
+    return replace(problem, causes=(Kind.NO_WORKER,), fix=("leases.recover", {}))
+
+
+def _died(workers: Sequence[WorkerInfo]) -> Problem:
+    last = workers[-1]
+    who = f"worker {last.name}" if len(workers) == 1 else f"{len(workers)} workers on {last.host}"
+    what = f"{who} died: {last.end_cause}"
+    advice = f"no job was lost; look for the cause in the logs on {last.host}"
+    since_at = to_epoch_us(workers[0].renewed_at)
+    return Problem(Kind.WORKER_LOST, last.host, "warning", what, advice, since_at, "/workers", (Kind.NO_WORKER,))
 
 
 def hung_workers(snapshot: Snapshot) -> Problems:
@@ -104,5 +113,5 @@ def seats_at_risk(snapshot: Snapshot) -> Problems:
             continue
         group += [worker for worker in snapshot.ended_workers if worker.seat == seat]
         changed_at = to_epoch_us(max(worker.ended_at or worker.started_at for worker in group))
-        causes = tuple(Kind.WORKER_LOST.key(worker.name) for worker in group)
+        causes = tuple(Kind.WORKER_LOST.key(worker.host) for worker in group)
         yield Problem(Kind.SEAT_AT_RISK, seat, "warning", what, advice, changed_at, "/workers", causes)

@@ -21,7 +21,7 @@ from relet.web.pages.activity import recent_activity
 from relet.web.pages.charts import spark
 from relet.web.pages.leases import lease_bars, leased_jobs
 from relet.web.pages.page import Page, PageData, PageRequest
-from relet.web.pages.problems import load_problems, load_queues
+from relet.web.pages.problems import delayed_queues, load_problems, load_queues
 from relet.web.pages.queues import queue_table
 from relet.web.pages.ranges import range_of
 from relet.web.pages.stats import (
@@ -96,7 +96,8 @@ def _load_feed(request: PageRequest) -> PageData:
 
 
 def _load_queues(request: PageRequest) -> PageData:
-    return queue_table(request, request.cached(load_queues), request.cached(load_workers))
+    table = queue_table(request, request.cached(load_queues), request.cached(load_workers))
+    return {**table, "delayed": delayed_queues(request)}
 
 
 def summary_sentence(workload: Workload) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from relet.errors import ReletError
 from relet.operations.problems.find import describe_problem, find_problems
 from relet.operations.problems.kinds import Problem
 from relet.operations.problems.snapshot import Snapshot, read_snapshot
@@ -27,7 +28,19 @@ def load_snapshot(request: PageRequest) -> Snapshot:
 
 def load_problems(request: PageRequest) -> list[PageData]:
     """Return the problems, the most serious first, in the form that the template `problems.html` shows."""
-    return [_item(problem) for problem in find_problems(request.cached(load_snapshot))]
+    return [_item(problem) for problem in request.cached(_find)]
+
+
+def delayed_queues(request: PageRequest) -> set[str]:
+    """Return the open queues whose ready jobs are held up. If problems cannot be read, their own panel says so."""
+    try:
+        return {one.queue for problem in request.cached(_find) for one in (problem, *problem.effects)}
+    except ReletError:
+        return set()
+
+
+def _find(request: PageRequest) -> list[Problem]:
+    return find_problems(request.cached(load_snapshot))
 
 
 def _item(problem: Problem) -> PageData:
