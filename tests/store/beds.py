@@ -2,7 +2,6 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from functools import partial
 from hashlib import sha1
 from itertools import count
 from pathlib import Path
@@ -232,10 +231,7 @@ class PostgresBed(Bed):
         if (wire := self._reader.connected) is None:
             (wire := self._reader.wire).command(b"reset all")
         known = [Prepared(sha1(sql.encode()).hexdigest().encode(), sql.encode(), (), ()) for sql in statements]
-        for one in known:
-            if one.name not in wire._prepared_names:
-                wire._prepare(one)
-        return [result.rows for result in wire._run_autocommit(*(partial(wire._send, one, []) for one in known))]
+        return [result.rows for result in wire.execute_together([(one, []) for one in known], autocommit=True)]
 
     def _vacuum_periodically(self) -> None:
         """Vacuum grown tables every few calls.
