@@ -122,6 +122,8 @@ def test_worker_opens_more_than_two_connections_only_while_it_needs_them(idler: 
         idler.clock.advance(heartbeat_us)
         worker._heartbeat_thread._step()
     assert worker._heartbeat_thread.heartbeat.accepted_at == idler.clock.steady()
+    worker._heartbeat_thread.check_session()
+    worker._heartbeat_thread._step()
     assert idler.proxy.open_connections() == 3
 
     for _ in range(2):

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from relet.errors import StoreError
 from relet.job.textsafe import describe, stack_of
-from relet.runtime.clock import MS, SECOND, Clock, Ids, pause
+from relet.runtime.clock import FAR_PAST, MS, SECOND, Clock, Ids, pause
 from relet.runtime.events import Emitter, ignore
 from relet.store.connections.connectivity import Connectivity
 from relet.store.port.rows import BreakerRow
@@ -31,6 +31,8 @@ from relet.work.system.wakeup import Wake
 
 MAX_BORROW_WAIT_US = 500 * MS
 """The longest wait for the maintenance thread's connection. The wait is also limited to a fiftieth of the lease."""
+KEEP_OWN_CONNECTION_US = 20 * SECOND
+"""How long the thread keeps a connection that it had to open, so that a slow server is spared constant reconnects."""
 
 
 class HeartbeatHooks:
@@ -95,6 +97,7 @@ class HeartbeatThread:
         self._wake = Wake()
         self._check_requested = False
         self._may_borrow = False
+        self._keep_connection_until = FAR_PAST
         self._end_cause: str | None = None
         self._command = ""
         """The last known command for this worker: "drain", "stop" or ""."""
@@ -181,14 +184,24 @@ class HeartbeatThread:
 
     def _call(self, step: HeartbeatStep, call: Callable[[], None]) -> None:
         try:
-            wait_us = min(MAX_BORROW_WAIT_US, self.heartbeat.lease_us // 50)
-            with self._connection.borrowing(self.hooks.borrow_store(wait_us) if self._may_borrow else nullcontext()):
-                call()
+            self._with_connection(call)
             self._connection.answered()
         except Exception as error:  # noqa: BLE001  any error counts as a renewal that was not accepted
             if self._connection.failed(error) in (Failure.DATA, Failure.DEFECT) and step is HeartbeatStep.RENEW:
                 self._emit("lease.late", error=describe(error))
+            self._keep_connection_until = FAR_PAST
             self.heartbeat.failed(step, self._clock.steady())
+
+    def _with_connection(self, call: Callable[[], None]) -> None:
+        """Make a store call on a borrowed connection if possible, and otherwise on this thread's own."""
+        if not self._may_borrow or self._clock.steady() < self._keep_connection_until:
+            call()
+            return
+        wait_us = min(MAX_BORROW_WAIT_US, self.heartbeat.lease_us // 50)
+        with self._connection.borrowing(self.hooks.borrow_store(wait_us)):
+            call()
+        if self._connection.opened is not None:
+            self._keep_connection_until = self._clock.steady() + KEEP_OWN_CONNECTION_US
 
     def _publish_shutdown(self, command: str) -> None:
         """Publish in the store that this worker is draining or stopping.
