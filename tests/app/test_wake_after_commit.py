@@ -17,6 +17,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from relet import App
+from relet.clock import SECOND
 from relet.job.outcome import Ended
 from relet.store.postgres.open import open_postgres
 from tests.app.test_django import project, use_database  # noqa: F401  `project` is a fixture.
@@ -148,3 +149,21 @@ def test_client_that_cannot_notify_afterwards_notifies_in_its_commit(shop: Shop)
         in_django(shop, 1)
         transaction.commit()
         assert shop.sleeper.is_woken()
+
+
+def test_producer_notifies_after_its_commits_for_a_second_after_it_met_another(shop: Shop) -> None:
+    with psycopg.connect(shop.url, autocommit=True) as admin:
+        ((start,),) = admin.execute("select relet.now_us()")
+
+        def set_clock(at: int) -> None:
+            admin.execute(
+                f"create or replace function relet.now_us() returns bigint language sql stable as 'select {at}'".encode()
+            )
+
+        set_clock(start)
+        with shop.other_producer():
+            shop.enqueue(1)
+        assert traffic_of(shop.proxy, shop.task.enqueue) == (2, 2)
+
+        set_clock(start + SECOND)
+        assert traffic_of(shop.proxy, shop.task.enqueue) == (1, 1)

@@ -2,10 +2,21 @@
 
 -- Return whether another open transaction has also called this function. Each caller holds a shared advisory lock
 -- until it ends, so only a caller that is alone can briefly take the lock exclusively. This never waits.
-create function relet.others_notify() returns boolean language sql volatile as $$
-    select case when not pg_try_advisory_xact_lock_shared(1919249509, 1) then true
-                when pg_try_advisory_lock(1919249509, 1) then not pg_advisory_unlock(1919249509, 1)
-                else true end $$;
+--
+-- A session remembers a positive answer for a second. Busy producers share their disk writes and so finish together,
+-- and the first one to continue would otherwise seem to be alone.
+create function relet.others_notify() returns boolean language plpgsql as $$
+declare
+    lock_class constant integer := 1919249509;  -- "rele" in ASCII
+    now_at bigint := relet.now_us();
+    alone boolean := case when not pg_try_advisory_xact_lock_shared(lock_class, 1) then false
+                          when pg_try_advisory_lock(lock_class, 1) then pg_advisory_unlock(lock_class, 1)
+                          else false end;
+    seen_at text := case when alone then nullif(current_setting('relet_wake.others_seen_at', true), '')
+                         else set_config('relet_wake.others_seen_at', now_at::text, false) end;
+begin
+    return coalesce(abs(now_at - seen_at::bigint) < 1000000, false);
+end $$;
 
 -- Have a notification sent once this transaction has committed.
 --
