@@ -10,7 +10,8 @@ from typing import Any
 import psycopg
 
 from relet.errors import StoreUnavailable
-from relet.job.job import Claim, NewJob
+from relet.job.job import Claim, NewJob, Options
+from relet.job.limits import BLOCK
 from relet.job.outcome import Ended
 from relet.job.retry import Retry
 from relet.job.settlement import Policy, SettleAnswer
@@ -75,6 +76,11 @@ def _enqueue(*jobs: NewJob) -> Act:
 
 def enqueue_one(_: Stage) -> Act:
     return _enqueue(new())
+
+
+def enqueue_unique_and_limited(_: Stage) -> Act:
+    key = new().id.hex()
+    return _enqueue(new(options=Options(unique=key, gates=((f"{BLOCK}t", key, 1),))))
 
 
 def enqueue_several(_: Stage) -> Act:
@@ -294,6 +300,7 @@ def effects(stage: Stage) -> Act:
 ACTS: dict[str, Callable[[Stage], Act]] = {
     act.__name__: act
     for act in (
+        enqueue_unique_and_limited,
         *(enqueue_one, enqueue_several, enqueue_keyed, enqueue_replacing, enqueue_debounced, claim),
         *(settle_success, settle_failure, settle_dead, settle_release, settle_snooze, settle_cancel, settle_keyed),
         *(settle_with_job_updates, settle_and_claim, renew, listen, end_session, reclaim, reclaim_expired, promote),
