@@ -77,6 +77,7 @@ def test_a_user_can_turn_a_database_into_a_cluster_replace_a_node_and_restore_a_
         etcd = int(read(three.file).folder(3).etcd_pid.read_text())
         assert (ups[2].end(), alive([etcd])) == (0, set())
         assert "node 3 is not running" in three.run("doctor").stdout
+        assert "cluster_degraded" in one.relet("status", "--json")
         shutil.rmtree(three.folder / "relet-cluster")
         one.relet("cluster", "replace", "3", free_addresses()[2])
         shutil.copy(one.file, three.file)

@@ -20,7 +20,7 @@ spec:
       {{- include "relet.pod" . | nindent 6 }}
       containers:
         - name: web
-          {{- $args := list "web" "--host" "0.0.0.0" "--auth" "on" }}
+          {{- $args := splitList " " "web --host 0.0.0.0 --auth on" }}
           {{- with .Values.web.rootPath }}
           {{- $args = concat $args (list "--root-path" .) }}
           {{- end }}

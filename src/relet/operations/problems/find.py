@@ -67,7 +67,7 @@ def undetectable_kinds(snapshot: Snapshot) -> set[Kind]:
     if not snapshot.claiming:
         kinds |= {Kind.KEY_MISSING, Kind.NO_CAPABLE_WORKER, Kind.SCHEDULE_UNRUNNABLE, Kind.BACKLOG, Kind.SEAT_AT_RISK}
     if sum(queue.dead for queue in snapshot.queues) >= snapshot.cap:
-        kinds |= {Kind.UNDO_FAILED, Kind.FLOW_HELD}
+        kinds |= {Kind.UNDO_FAILED, Kind.FLOW_HELD, Kind.DEPENDENCY_DEAD}
     return kinds
 
 

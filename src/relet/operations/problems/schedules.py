@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from relet.errors import UsageError
 from relet.job.duration import format_us
+from relet.job.localtime import zone_of
 from relet.job.severity import Severity
 from relet.job.why.schedule import capable_workers, explain_no_capable_worker
 from relet.operations.problems.kinds import Kind, Problem, Problems, page_of
@@ -59,9 +60,9 @@ def _unrunnable(row: ScheduleRow, snapshot: Snapshot) -> Problems:
             Kind.NO_CAPABLE_WORKER.key(f"{schedule.queue}/{schedule.task}"),
         )
         yield _problem(kind, "critical", row, what, advice, row.ended_at or row.changed_at, *causes)
-    elif schedule.rule is not None:
+    elif schedule.rule is not None and schedule.rule.cron:
         try:
-            schedule.rule.next_after(snapshot.now)
+            zone_of(schedule.rule.tz)
         except UsageError as error:
             what = f"has due times that cannot be calculated on this host: {error}"
             advice = "install time zone data (tzdata) on the hosts of your workers"

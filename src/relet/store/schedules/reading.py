@@ -24,7 +24,7 @@ class ScheduleReading(StoreMethods):
 
     def schedules(self, kind: str = "") -> list[ScheduleRow]:
         with self._db.read() as tx:
-            return with_runs_and_dependencies(tx, [_schedule_row(row) for row in tx.all("schedule_rows", kind=kind)])
+            return with_runs_and_dependencies(tx, [schedule_row_of(row) for row in tx.all("schedule_rows", kind=kind)])
 
     def schedule(self, schedule: str) -> ScheduleRow | None:
         with self._db.read() as tx:
@@ -48,7 +48,7 @@ def read_schedule(tx: Tx, name: str) -> ScheduleRow | None:
 def read_schedule_rows(tx: Tx, names: Iterable[str]) -> list[ScheduleRow]:
     """Read only the stored rows of these schedules. Their unfinished runs and unmet dependencies are not filled in."""
     params = [{"schedule": name} for name in names if name]
-    return [_schedule_row(row) for row in tx.each("schedule_row", params)]
+    return [schedule_row_of(row) for row in tx.each("schedule_row", params)]
 
 
 def with_runs_and_dependencies(tx: Tx, rows: Sequence[ScheduleRow]) -> list[ScheduleRow]:
@@ -101,7 +101,8 @@ def definition_of(text: str) -> Schedule:
         raise UsageError(f"A stored schedule cannot be read. A newer version may have written it: {error}") from None
 
 
-def _schedule_row(row: Row) -> ScheduleRow:
+def schedule_row_of(row: Row) -> ScheduleRow:
+    """Decode a row of the statement `schedule_rows`."""
     name, kind, text, *columns = row
     before, (settled, next_at, pending_at, previous_at, missed, seen), after = columns[:9], columns[9:15], columns[15:]
     progress = ScheduleProgress(settled, next_at, pending_at, previous_at, int(missed))

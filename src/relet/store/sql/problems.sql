@@ -20,16 +20,18 @@ where exists (select 1 from relet.flow) and f.job_id = d.job_id and f.released =
 limit :limit;
 
 -- name: stuck_dead_parent
--- Return the oldest waiting jobs that depend on a dead job or on a failed batch. Undo jobs do so by design.
+-- Return the jobs that wait for one of the newest dead letters or failed batches. Undo jobs do so by design.
 select h.task, h.job_id, min(h.failed_at) from (
-    select e.task, e.job_id, coalesce(
-        (select d.failed_at from relet.dead d where d.job_id = e.parent_id),
-        (select b.ended_at from relet.batch b where b.id = e.parent_id and b.dead > 0)) as failed_at
-    from (select w.task, w.job_id, e.parent_id
-          from (select job_id, task from relet.waiting order by job_id limit :cap) w cross join relet.edge e
-          where exists (select 1 from relet.dead) and e.child_id = w.job_id and e.outcome is null limit :cap) e) h
-where h.failed_at is not null and (select f.undoes from relet.flow f where f.job_id = h.job_id) is null
-group by h.task, h.job_id limit :limit;
+    select w.task, w.job_id, p.failed_at
+    from (select d.job_id, d.failed_at from (select job_id, failed_at from relet.dead order by job_id desc limit :cap) d
+          union all
+          select b.id, b.ended_at from (select id, ended_at, dead from relet.batch order by id desc limit :cap) b
+          where b.dead > 0 and b.ended_at is not null) p
+    cross join relet.edge e cross join relet.waiting w
+    where exists (select 1 from relet.waiting) and e.parent_id = p.job_id and e.outcome is null and w.job_id = e.child_id
+      and (select f.undoes from relet.flow f where f.job_id = w.job_id) is null
+    limit :limit) h
+group by h.task, h.job_id;
 
 -- name: stuck_undeclared_limit
 -- Return the first waiting job of each key of the limits that have no rule (index waiting_line).
@@ -64,8 +66,13 @@ select coalesce((select max(s.renewed_at) from relet.session s), (select d.at fr
        (select min(d.failed_at) from relet.dead d where d.resolved = 0);
 
 -- name: problem_schedules
--- Return the names of the schedules that no operator has stopped. Failing ones come first, then the ones due soonest.
-select s.name from relet.schedule s
+-- Return the schedules that no operator has stopped, with the columns of `schedule_rows`. Failing ones come first, and
+-- then the ones that are due soonest.
+select s.name, s.kind, s.definition, s.changed_by, s.changed_at, s.revision,
+       s.paused_at, s.paused_by, s.pause_reason, s.disabled_at, s.disabled_by, s.disable_reason,
+       s.settled_until, s.next_at, s.pending_at, s.previous_at, s.missed, s.seen,
+       s.successes, s.failures, s.fired_at, s.ended_at, s.success_at, s.failure_at, s.error
+from relet.schedule s
 where s.paused_at is null and (s.disabled_at is null or s.disabled_by = 'relet')
 order by case when s.disabled_at is not null or s.failures > 0 then 0 else 1 end, coalesce(s.pending_at, s.next_at, 0), s.name
 limit :limit;
