@@ -9,6 +9,7 @@ from uuid import UUID
 import pytest
 
 from relet.store.cluster.config import NODES
+from relet.store.cluster.etcd_versions import stored_versions
 from relet.store.cluster.local import LocalCluster
 from relet.store.cluster.log import FORMAT
 from relet.store.cluster.maintenance import migrate
@@ -66,6 +67,7 @@ def test_current_nodes_take_over_the_folders_of_an_older_release_one_at_a_time(t
         assert rows(nodes.folder(1).replica, "select max(version) from relet_schema_version") == [21]
 
         # The old release did not record etcd's version, so it has to be read from etcd's data.
+        eventually(lambda: stored_versions(nodes.folder(1)).cluster)
         nodes.stop(1)
         nodes.start(1, wrapped_etcd(tmp_path / "etcd", version="3.99.0"))
         advice(nodes, 1, "its data is at version 3.", "Install the required version")

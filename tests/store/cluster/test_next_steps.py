@@ -121,8 +121,8 @@ def test_a_node_joins_only_when_its_ports_and_its_etcd_version_fit(unstarted: Lo
         advice(nodes, 1, "is waiting for a second node", "Start the other nodes")
         nodes.start(3, wrapped_etcd(tmp_path / "etcd", version="3.99.0"))
         advice(nodes, 3, "refuses to start etcd 3.99.0: node 1 is at version 3.", "Install the required version")
-        closed = eventually(lambda: request_port_check(addresses[1], client_tls_context(nodes.cluster), addresses[3]))
-        assert closed == [addresses[3].client.port, addresses[3].peer.port]
+        closed = [addresses[3].client.port, addresses[3].peer.port]
+        eventually(lambda: request_port_check(addresses[1], client_tls_context(nodes.cluster), addresses[3]) == closed)
         wrapped_etcd(tmp_path / "etcd")
         job_id = enqueue(nodes, 3)
     assert_recovers(nodes, job_id)
