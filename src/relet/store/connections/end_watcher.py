@@ -76,15 +76,17 @@ class EndWatcher:
 
     def _serve(self) -> None:
         while self._wait_until_due():
+            started = self._clock.steady()
             try:
                 self._poll()
-                backoff_us = 0
+                # Leave the connection to other calls for half of the time, even if the server is far away.
+                backoff_us = min(self._clock.steady() - started, MAX_INTERVAL_US)
             except Exception:  # noqa: BLE001  the callers' own reads report the error
                 backoff_us = MAX_INTERVAL_US
             with self._changed:
                 now = self._clock.steady()
                 newest = max((began for _, began in self._waits.values()), default=now)
-                self._poll_at = now + max(backoff_us, self._interval_us(now - newest))
+                self._poll_at = max(now + backoff_us, started + self._interval_us(now - newest))
 
     def _wait_until_due(self) -> bool:
         """Sleep until the next poll. Return False if no caller waits any longer."""
