@@ -115,7 +115,6 @@ INTERNAL = {
             "default_cron_zone",
             "when_enqueued",
             "write_jobs",
-            "write_job",
         ),
         *(
             "inbound_hooks",

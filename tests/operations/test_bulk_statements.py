@@ -62,6 +62,7 @@ ACTIONS: dict[str, tuple[str, Callable[[App, str], int], int]] = {
     "snooze": ("ready", lambda app, queue: app.jobs.snooze_all("1h", queue=queue), 18),
     "prioritize": ("ready", lambda app, queue: app.jobs.prioritize_all("high", queue=queue), 17),
     "delete": ("succeeded", lambda app, queue: app.jobs.delete_all(queue=queue), 20),
+    "again": ("succeeded", lambda app, queue: app.jobs.again_all(queue=queue), 8),
     "retry dead": ("dead", lambda app, queue: app.dead.retry_all(queue=queue), 15),
     "resolve dead": ("dead", lambda app, queue: app.dead.resolve_all(queue=queue), 6),
     "delete dead": ("dead", lambda app, queue: app.dead.delete_all(queue=queue), 24),
@@ -110,6 +111,16 @@ def test_jobs_run_once_and_in_order_after_an_action_and_its_undo(app: App, verb:
     work_off(app)
 
     assert ran == list(range(6))
+
+
+def test_closed_queue_does_not_keep_the_other_jobs_of_a_batch_from_running_again(app: App):
+    for queue in ("first", "closed", "last"):
+        prepare(app, "succeeded", 2, queue)
+    app.queues["closed"].close()
+
+    assert app.jobs.again_all(task="charge") == 4
+    assert app.bulk.start("again", task="charge").done == 4
+    assert len(app.jobs.list(state="ready")) == 8
 
 
 def test_backups_that_exceed_one_transaction_are_spread_over_several(

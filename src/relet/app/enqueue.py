@@ -122,17 +122,12 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         ((stored_id, created),) = self._write_jobs(jobs, tx)
         return Job(self, stored_id, task, created, self._is_in_transaction(tx))
 
-    def write_job(self, job: NewJob) -> Job[Any]:
-        """Enqueue a job that is already built. This implements `app.jobs.again`."""
-        return self.write_jobs([job])[0]
-
     def write_jobs(self, jobs: Sequence[NewJob]) -> list[Job[Any]]:
-        """Enqueue jobs that are already built, in one transaction."""
+        """Enqueue jobs that are already built, in one transaction. This implements `app.jobs.again`."""
         tx = self._resolve_transaction(None)
-        in_transaction = self._is_in_transaction(tx)
         return [
-            Job(self, stored_id, self.tasks.get(job.task), created, in_transaction)
-            for job, (stored_id, created) in zip(jobs, self._write_jobs(jobs, tx), strict=True)
+            Job(self, stored_id, self.tasks.get(job.task), created, self._is_in_transaction(tx))
+            for job, (stored_id, created) in zip(jobs, self._write_jobs(list(jobs), tx), strict=True)
         ]
 
     def try_out(self, call: Call[R]) -> Trial[R]:

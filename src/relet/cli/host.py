@@ -127,11 +127,11 @@ class CommandHost(ExitStack):
         with app.shared.through(self.store):
             return app.enqueue_by_name(name, arguments, **given)
 
-    def write_job(self, job: NewJob) -> Job[Any]:
-        """Enqueue a job that is already built, such as the copy of a stored job."""
+    def write_jobs(self, jobs: Sequence[NewJob]) -> list[Job[Any]]:
+        """Enqueue jobs that are already built, such as copies of stored jobs."""
         app = self.producer()
         with app.shared.through(self.store):
-            return app.write_job(job)
+            return app.write_jobs(jobs)
 
     def producer(self) -> App:
         """Return the user's App, or else an empty one, connected to the command's store."""

@@ -8,7 +8,7 @@ permissions and writes actions to the audit log.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import cache, wraps
 from typing import TYPE_CHECKING, Annotated, Any, Generic, Protocol, TypeVar, get_type_hints
@@ -97,8 +97,8 @@ class Host(Protocol):
         """Enqueue a task whose code may be elsewhere: see `App.enqueue_by_name`."""
         ...
 
-    def write_job(self, job: NewJob) -> EnqueuedHandle:
-        """Enqueue a job that is already built, such as the copy of a stored job."""
+    def write_jobs(self, jobs: Sequence[NewJob]) -> Sequence[EnqueuedHandle]:
+        """Enqueue jobs that are already built, such as copies of stored jobs."""
         ...
 
     @property
@@ -174,9 +174,9 @@ class Invocation(msgspec.Struct):
         """Enqueue a job by task name."""
         return self.without_connection(lambda: self.app.enqueue_by_name(task, args, **options))
 
-    def write_job(self, job: NewJob) -> EnqueuedHandle:
-        """Enqueue a job that is already built."""
-        return self.without_connection(lambda: self.app.write_job(job))
+    def write_jobs(self, jobs: Sequence[NewJob]) -> Sequence[EnqueuedHandle]:
+        """Enqueue jobs that are already built."""
+        return self.without_connection(lambda: self.app.write_jobs(jobs))
 
     def without_connection(self, action: Callable[[], T]) -> T:
         """Release the app's shared store connection during an action that enqueues or waits for the network.

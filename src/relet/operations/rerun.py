@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
+from itertools import groupby
 from typing import Any
 
 import msgspec
 
-from relet.errors import Refused, UsageError
+from relet.errors import NotFound, Refused, UsageError
 from relet.job.ids import id_text
 from relet.job.job import NewJob, options_of
 from relet.job.state import State
@@ -16,6 +17,7 @@ from relet.job.trailer import stored_arguments
 from relet.operations import bulk
 from relet.operations.arguments import encode_arguments
 from relet.operations.bulk import Changes
+from relet.operations.bulk_changes import MAX_TRANSACTION_CHARS
 from relet.operations.job_copy import copy_of, with_arguments, with_declaration
 from relet.operations.operation import EnqueuedHandle, Invocation, act
 from relet.operations.selection import ManyJobs, OneJob, SelectedJob, StateRule, oldest_first, require_job, select_jobs
@@ -39,7 +41,7 @@ class RunAgain(OneJob):
 def run_again(call: Invocation, params: RunAgain) -> EnqueuedJob:
     """Enqueue a copy of a job with the same options, and optionally with new arguments."""
     row = require_job(call.store, params.id)
-    job = call.write_job(_checked_copy(call, row, call.job_id, params.patch))
+    (job,) = call.write_jobs([_checked_copy(call, row, call.job_id, params.patch)])
     call.audit.done = int(job.created)
     return EnqueuedJob(job.id, row.task, job.created)
 
@@ -55,19 +57,37 @@ def run_many_again(call: Invocation, params: ManyJobs) -> Changes:
     jobs = oldest_first(select_jobs(call, params, rule))
     newest = {_unique_key(job.row): job.id for job in jobs if job.row is not None}
 
-    def enqueue_copy(selected: SelectedJob) -> Change:
-        row = call.store.insights.job(selected.id)
-        if row is None:
-            return COPY_FINISHED.refusal(selected.id, None)
-        # Detect duplicate unique keys here, because the store would allow one once the first copy has finished.
-        if (key := _unique_key(row)) is not None and newest.get(key, row.id) != row.id:
-            return bulk.refused(id_text(row.id), "a newer job with the same unique key replaces it", row.state)
-        try:
-            return copy_result(row, call.write_job(_checked_copy(call, row, call.app.ids.job(), {})))
-        except UsageError as error:  # The stored arguments no longer fit the task.
-            return bulk.refused(id_text(row.id), str(error), row.state)
+    def copy_batch(batch: list[SelectedJob]) -> Iterator[Change]:
+        rows = call.store.insights.jobs_by_id([job.id for job in batch])
+        yield from (COPY_FINISHED.refusal(job.id, None) for job in batch if job.id not in rows)
+        for key, group in groupby(rows.values(), _unique_key):
+            if key is None:
+                yield from _enqueue_copies(call, list(group))
+                continue
+            # Detect duplicate unique keys here, because the store would allow one once the first copy has finished.
+            for row in group:
+                if newest.get(key, row.id) == row.id:
+                    yield from _enqueue_copies(call, [row])
+                else:
+                    yield bulk.refused(id_text(row.id), "a newer job with the same unique key replaces it", row.state)
 
-    return bulk.apply_to_each(call, jobs, enqueue_copy, rule.preview, dry_run=params.dry_run)
+    return bulk.apply_in_batches(call, jobs, copy_batch, rule.preview, dry_run=params.dry_run)
+
+
+def _enqueue_copies(call: Invocation, rows: Sequence[JobRow]) -> Iterator[Change]:
+    """Enqueue a copy of each job: together, or one at a time if they are large or one of them is refused."""
+    if len(rows) == 1 or sum(len(row.args) for row in rows) <= MAX_TRANSACTION_CHARS:
+        try:
+            copies = call.write_jobs([_checked_copy(call, row, call.app.ids.job(), {}) for row in rows])
+        except (Refused, NotFound, UsageError) as error:  # For example, the stored arguments no longer fit the task.
+            if len(rows) == 1:
+                yield bulk.refused(id_text(rows[0].id), str(error), rows[0].state)
+                return
+        else:
+            yield from map(copy_result, rows, copies)
+            return
+    for row in rows:
+        yield from _enqueue_copies(call, [row])
 
 
 def copy_result(row: JobRow, copy: EnqueuedHandle) -> Change:
