@@ -30,7 +30,7 @@ def add_job_filter(group: FlagGroup) -> None:
     group.add_argument("--customer", help="only jobs with this tenant, or this value in an argument such as customer")
     group.add_argument("--arg", dest="args", action="append", metavar="PATH=VALUE", help="only jobs with this argument")
     group.add_argument("--text", help="only jobs with this text in their task, arguments or errors")
-    group.add_argument("--search", help='only jobs that match a search such as "acme timeout -queue:mail"')
+    group.add_argument("--search", help='only jobs that match a search, such as --search="-queue:mail acme timeout"')
     group.add_argument("--cause", dest="causes", action="append", metavar="CAUSE", help="only dead jobs of this cause")
     group.add_argument("--error", metavar="TEXT", help="only jobs with this text in their last error")
     group.add_argument("--resolved", action="store_true", help="only dead jobs that are resolved")

@@ -22,6 +22,7 @@ from relet.operations.bulk_changes import BulkKindName, BulkRequest, kind_of
 from relet.operations.bulk_steps import (
     SelectionCursor,
     backup_of,
+    encode_request,
     request_of,
     select,
     snapshot_of,
@@ -140,14 +141,8 @@ def start(call: Invocation, params: StartBulk) -> BulkAction:
 
 def begin(call: Invocation, request: BulkRequest) -> BulkAction:
     """Save a new bulk action with `call.job_id` as its id, and process its first batches of jobs."""
-    call.store.begin_bulk(call.job_id, _encode_request(with_visibility(call.store, request)), call.by)
+    call.store.begin_bulk(call.job_id, encode_request(with_visibility(call.store, request)), call.by)
     return _run_first_steps(call, call.job_id)
-
-
-def _encode_request(request: BulkRequest) -> str:
-    """Encode a request without its unused filters, because an older worker rejects a filter that it does not know."""
-    filters = {name: value for name, value in asdict(request.query).items() if value is not None}
-    return msgspec.json.encode({**msgspec.to_builtins(request), "query": filters}).decode()
 
 
 @query("bulk.list", "/bulk")

@@ -72,9 +72,28 @@ class SelectionCursor(msgspec.Struct, frozen=True):
     before: bytes | None = None
 
 
+_SEARCH_KEY = "search:"
+
+
+def encode_request(request: BulkRequest) -> str:
+    """Encode a request for the store, in a form that older workers can decode.
+
+    They reject the filter `search`, so it is stored among the ids of the required encryption keys. An older worker lacks
+    that "key", and therefore leaves the selection of the jobs to an upgraded process.
+    """
+    stored = msgspec.to_builtins(request)
+    if search := stored["query"].pop("search"):
+        stored["keys"] = [*request.keys, _SEARCH_KEY + search]
+    return msgspec.json.encode(stored).decode()
+
+
 def request_of(row: BulkRow) -> BulkRequest:
     """Decode the request of a stored bulk action."""
-    return msgspec.json.decode(require_decrypted(row.request, "The bulk action"), type=BulkRequest)
+    request = msgspec.json.decode(require_decrypted(row.request, "The bulk action"), type=BulkRequest)
+    if not (request.keys and request.keys[-1].startswith(_SEARCH_KEY)):
+        return request
+    query = replace(request.query, search=request.keys[-1].removeprefix(_SEARCH_KEY))
+    return replace(request, query=query, keys=request.keys[:-1])
 
 
 def select(

@@ -218,7 +218,7 @@ def hold(call: Invocation, params: HoldCustomer) -> HoldChange:
     rate = "" if params.rate is None else format_rates(parse_rates(params.rate))
     until = None if params.until is None else parse_future_time(params.until, call.store.now(), name="until")
     jobs, more = _count_pending(call, name, value)
-    suggestion = None if jobs or more else _similar_customer(call, name, value)
+    suggestion = None if jobs else _similar_customer(call, name, value)
     info = call.change(
         lambda: _read_hold(call, params), lambda: call.store.put_hold(name, value, rate, until, call.by, params.reason)
     )

@@ -47,7 +47,7 @@ def _explain_job(insights: Insights, job: JobSituation) -> list[str]:
     rows = [row for row in insights.steps(job.job_id, only_open=not job.state.ended) if row.round == flow.round]
     failed = [row for row in rows if row.state is StepState.FAILED and row.label in job.error]
     if failed and job.dead_reason == DeadReason.REJECTED:
-        job = replace(job, dead_reason=f"step {one_line(failed[-1].label)} failed")
+        job = replace(job, dead_reason=f"step {one_line(failed[-1].label)} failed", error=failed[-1].error, attempt=0)
     if job.state.ended and flow.undo_id and flow.undo_state:
         return [*explain(job), *explain_undo(job.id, flow.undo_id, flow.undo_state, rows)]
     is_waiting = job.last_ended == Ended.WAIT and (job.run_at or 0) > job.now

@@ -96,9 +96,10 @@ class HoldChange(HoldInfo, frozen=True):
     @property
     def summary(self) -> str:
         """A sentence that says how many jobs are affected."""
-        if self.jobs or self.more:
+        if self.jobs:
             return f"This affects {'at least ' if self.more else ''}{plural(self.jobs, 'pending job')}."
-        return "No job matches at the moment." + (f" Did you mean {self.suggestion}?" if self.suggestion else "")
+        nothing = "No job matches among the newest ones." if self.more else "No job matches at the moment."
+        return nothing + (f" Did you mean {self.suggestion}?" if self.suggestion else "")
 
 
 class CustomerInfo(Record, frozen=True):

@@ -29,12 +29,16 @@ class TableSorter:
         )
         self._path: list[Any] = []
         self._numeric = False
+        self._reverse = False
 
-    def th(self, label: str, *path: str | int | Mapping[str, Any], kind: str = "", numeric: bool = False) -> Markup:
+    def th(
+        self, label: str, *path: str | int | Mapping[str, Any], kind: str = "", numeric: bool = False, age: bool = False
+    ) -> Markup:
         """Return a heading that sorts by the value at `path` in each row.
 
         A mapping in the path is looked up with the value found so far. `kind` is the heading's CSS class. Right-aligned
-        columns start with their largest value. `numeric` is for amounts, which are text in records.
+        columns start with their largest value. `numeric` is for amounts, which are text in records. `age` is for a
+        time that is shown as its age, which is largest for the earliest time.
         """
         name = "".join(letter for letter in label.lower() if letter.isalnum())
         descending = kind == "r"
@@ -42,6 +46,7 @@ class TableSorter:
         if name == self._heading:
             self._path = list(path)
             self._numeric = numeric
+            self._reverse = self._descending != age
             descending = not self._descending
             state = f' aria-sort="{"descending" if self._descending else "ascending"}"'
         link = f'<a class="sort" href="{self._address}{"-" if descending else ""}{name}">{escape(label)}</a>'
@@ -52,9 +57,7 @@ class TableSorter:
         if not self._path:
             return rows
         keyed = [(self._key(row), row) for row in rows]
-        known = sorted(
-            (pair for pair in keyed if pair[0] is not None), key=lambda pair: pair[0], reverse=self._descending
-        )
+        known = sorted((pair for pair in keyed if pair[0] is not None), key=lambda pair: pair[0], reverse=self._reverse)
         return [row for _, row in known] + [row for key, row in keyed if key is None]
 
     def _key(self, value: Any) -> Any:

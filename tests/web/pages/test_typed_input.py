@@ -1,5 +1,6 @@
 """Test what the dashboard does with typed and pasted input: ids, searches, refused forms and the reports of actions."""
 
+import json
 import re
 from html import unescape
 from typing import Any
@@ -11,6 +12,7 @@ from starlette.testclient import TestClient
 from relet import App, Context, Flow
 from relet.errors import UsageError
 from relet.operations import customers, short_ids
+from relet.settings import Settings
 from tests.app.work import work_off
 from tests.support.waiting import until
 from tests.web.pages.test_pages import API, BASE, press_undo, submit_form
@@ -76,9 +78,19 @@ def test_bulk_action_spares_the_jobs_that_the_search_excludes(open_site: TestCli
     matching = dict(re.findall(r'name="(matching:\w+)" value="([^"]*)"', page))
     submit_form(open_site, "bulk.start", verb="cancel", everything="yes", sure="yes", **matching)
     assert [str(job.id) for job in app.jobs.list(state="ready")] == [spared]
+    with app.shared.use() as store:
+        stored = json.loads(store.insights.bulk_actions(1)[0].request)
+    assert ("search" in stored["query"], stored["keys"]) == (False, ["search:-acme"]), "older workers skip it"
     for search in (" ", "-state:raedy"):
         with pytest.raises(UsageError):
             app.jobs.cancel(search=search)
+
+
+def test_exclusion_does_not_select_a_job_that_cannot_be_decrypted(app: App):
+    with App(settings=Settings.load({"url": app.url, "keys": "k" * 43})) as with_key:
+        send(with_key, "acme")
+        assert len(with_key.jobs.list(search="-globex")) == 1
+    assert [len(app.jobs.list(search=search)) for search in ("-acme", "-args.to:acme", "-queue:x")] == [0, 0, 1]
 
 
 def test_search_and_completion_do_not_reveal_secrets(open_site: TestClient, app: App):
@@ -132,6 +144,12 @@ def test_refusal_appears_in_its_form_with_the_label_and_the_typed_values(open_si
         assert text_of(page, "refusal").startswith(message)
         assert f'name="{refused}" aria-invalid="true"' in form
         assert {*fields.values(), BASE + path} <= {*map(unescape, re.findall(r'(?:value="|>)([^"<]*)', form))}
+
+
+def test_refused_filter_appears_in_its_form(open_site: TestClient):
+    page = open_site.get(f"{BASE}/dead?view=open&cause=&since=lately")
+    assert text_of(page, "refusal").startswith("Failed within: 'lately' is not a time")
+    assert 'value="lately"' in page.text
 
 
 def test_action_repeats_its_time_and_counts_its_jobs(open_site: TestClient, app: App):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import asdict
 
-from relet.job.customer import ARGS, CUSTOMER, TENANT
+from relet.job.customer import ARGS, CUSTOMER, TENANT, checked_field
 from relet.operations.customers import MAX_COUNTED, CustomerList
 from relet.store.port.page import MAX_PAGE_SIZE
 from relet.web.pages.page import Page, PageData, PageRequest
@@ -30,7 +30,7 @@ def load_page(request: PageRequest) -> PageData:
         ARGS + name for task in request.call.app.tasks.values() for name in task.codec.signature.parameters
     }
     return {
-        "field": _field(request),
+        "field": checked_field(_field(request)),
         "choices": [CUSTOMER, TENANT, *sorted(argument_fields)],
         "period": range_of(request, "24h").name,
     }

@@ -43,7 +43,9 @@ class AffectedCustomer(Record, frozen=True):
 
 
 def _filter(request: PageRequest) -> dict[str, str]:
-    filters = {name: request.query[name] for name in ("task", "queue", "error", "since") if request.param(name)}
+    filters = {
+        name: text for name in ("task", "queue", "error", "since") if (text := request.query.get(name, "").strip())
+    }
     return filters | (
         {"since": with_time_zone(filters["since"], request.query.get("zone", "UTC"))} if "since" in filters else {}
     )

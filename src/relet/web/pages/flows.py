@@ -191,8 +191,8 @@ def _filters(request: PageRequest) -> PageData:
 
 def _load_flows(request: PageRequest) -> PageData:
     page: FlowPage = in_range(request, request.read("flows.list", **_filters(request)), "flows", "created_at")
-    rows = (request.call.store.insights.job(flow.id.bytes) for flow in page.flows if request.may("jobs.list"))
-    jobs = {job.id: job for job in map(JobInfo.of, filter(None, rows))}
+    job_ids = [flow.id.bytes for flow in page.flows] if request.may("jobs.list") else []
+    jobs = {job.id: job for job in map(JobInfo.of, request.call.store.insights.jobs_by_id(job_ids).values())}
     return {"flows": [(flow, flow.activity, jobs.get(flow.id)) for flow in page.flows], "next": page.next}
 
 

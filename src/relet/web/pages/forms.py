@@ -24,6 +24,7 @@ from relet.job.duration import exact_us
 from relet.job.localtime import zone_of
 from relet.job.typed_time import is_now, with_time_zone
 from relet.operations import bulk_actions
+from relet.operations.access import FOREVER
 from relet.operations.operation import AnyOperation, Input
 from relet.operations.partial_update import NONE
 from relet.operations.perform import check_permission, convert_input
@@ -77,6 +78,8 @@ SELECTION_FIELDS = frozenset(("ids", "causes"))
 If such a field is empty, the action must apply to nothing rather than to all jobs.
 """
 
+_DURATION_FIELDS = ("delay", "lasts")
+"""The fields that operations take as a duration from now. A form also accepts a time in them."""
 _LIMIT_FIELDS = ("concurrency", "per_worker", "rate")
 """The form fields that set a queue's or a shared limit's concurrency or rate.
 
@@ -173,13 +176,14 @@ class FormHandler:
 
     async def _with_time(self, visitor: Visitor, form: Form, zone: tzinfo) -> Form:
         """Add how the form's time is understood, if it has one. Raises UsageError if that time has passed."""
-        field = "delay" if "delay" in form.fields else future_field(form.operation, form.fields)
-        if field is None or is_now(form.fields[field]):
+        durations = (name for name in _DURATION_FIELDS if form.fields.get(name, FOREVER) != FOREVER)
+        field = next(durations, None) or future_field(form.operation, form.fields)
+        if field is None or (field == "due" and is_now(form.fields[field])):
             return form
         now = await self._layout.read(visitor, lambda page_request: page_request.call.store.now())
         at = require_future(form.fields[field], now, name=field, zone=zone)
-        delay = {"delay": exact_us(max(0, at - now))} if field == "delay" else {}
-        return replace(form, fields={**form.fields, **delay}, time=time_ahead(at, now, zone))
+        duration = {field: exact_us(max(0, at - now))} if field in _DURATION_FIELDS else {}
+        return replace(form, fields={**form.fields, **duration}, time=time_ahead(at, now, zone))
 
     async def _refusal_in_form(
         self, request: Request, visitor: Visitor, data: FormData, problem: HttpProblem | None
@@ -195,7 +199,7 @@ class FormHandler:
                 page = await self._layout.render_address(request, visitor, safe_path(str(data.get("back", ROOT))))
         except (HttpProblem, ReletError):
             return None
-        html = with_refusal(bytes(page.body).decode(), name, data, problem)
+        html = with_refusal(bytes(page.body).decode(), f"/do/{name}", data, problem)
         return None if html is None else HTMLResponse(html, problem.status)
 
     async def _undo_form(self, visitor: Visitor, form: Form) -> UndoForm | None:
@@ -312,7 +316,9 @@ def _parse_form(name: str, data: FormData, zone: str) -> Form:
         if field in fields and field not in list_fields:
             fields[field] = parse_json_object(fields[field], field)
     fields |= parse_event_value(data)
-    fields |= {field: with_time_zone(fields[field], zone) for field in ("due", "until", "delay") if field in fields}
+    fields |= {
+        field: with_time_zone(fields[field], zone) for field in ("due", "until", *_DURATION_FIELDS) if field in fields
+    }
     if "edited" in data:
         fields |= argument_changes(str(data["edited"]), str(data.get("shown", "{}")), input_fields)
     return Form(

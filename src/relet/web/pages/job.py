@@ -22,7 +22,7 @@ from relet.records.jobs import AttemptInfo, JobInfo, UsageEntry
 from relet.records.output import RedactedText, to_output
 from relet.records.record import Record
 from relet.store.db.options import options_of
-from relet.web.filters import line, seconds
+from relet.web.filters import is_step_failure, line, seconds
 from relet.web.pages.flows import flow_variables, load_steps_panel
 from relet.web.pages.leases import LeaseBar, lease_bar
 from relet.web.pages.page import Page, PageData, PageRequest
@@ -149,9 +149,12 @@ def _attempt_entries(attempt: AttemptInfo) -> list[HistoryEntry]:
     succeeded = outcome == "success"
     state = "succeeded" if succeeded else "lost" if outcome == "lost" else "retrying"
     title = "Succeeded" if succeeded else _OUTCOME_LABELS.get(outcome, f"Ended: {outcome}")
+    error = line(attempt.error)
+    if is_step_failure(error):  # The timeline shows the error beside its step.
+        title, error = "A step failed", ""
     duration = seconds(attempt.seconds)
     began = f"Started on {attempt.worker or 'an unknown worker'}"
-    ended = " · ".join(filter(None, (f"after {duration}", line(attempt.error))))
+    ended = " · ".join(filter(None, (f"after {duration}", error)))
     return [
         HistoryEntry(at=attempt.started_at, state="running", title=began, detail=_attempt_label(attempt.claim)),
         HistoryEntry(at=attempt.ended_at, state=state, title=title, detail=ended),

@@ -35,9 +35,16 @@ _REWORDED = {
 """Parts of messages that are written for programmers, each with its field and with the text to show in a form."""
 
 
-def with_refusal(page: str, operation: str, submitted: FormData, problem: HttpProblem) -> str | None:
-    """Return the page with the submitted form filled in and marked, or None if it has no such form to correct."""
-    forms = [form for form in _FORM.finditer(page) if f'/do/{operation}"' in form[0] and _fits(form[0], submitted)]
+def with_refusal(page: str, action: str, submitted: FormData, problem: HttpProblem) -> str | None:
+    """Return the page with the submitted form filled in and marked, or None if it has no such form to correct.
+
+    `action` is the end of the path to which the form is sent.
+    """
+    forms = [
+        form
+        for form in _FORM.finditer(page)
+        if re.search(f'action="[^"]*{re.escape(action)}"', form[0]) and _fits(form[0], submitted)
+    ]
     form = min(forms, key=lambda form: len(_field_names(form[0]) ^ {*submitted}), default=None)
     if form is None or not (labels := _labels(form[0])):
         return None

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from functools import partial
+from urllib.parse import urlencode
 
+from starlette.datastructures import FormData
 from starlette.requests import Request
-from starlette.responses import RedirectResponse, Response
+from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.routing import Route
 
 from relet.errors import UsageError
@@ -45,9 +47,10 @@ from relet.web.pages.layout import Layout, redirect_with_flash
 from relet.web.pages.live import LiveUpdates
 from relet.web.pages.page import ROOT, Page
 from relet.web.pages.query_completion import serve_completions
+from relet.web.pages.refusals import with_refusal
 from relet.web.paths import cookie_path
 from relet.web.probes import Probes
-from relet.web.problem import HttpProblem
+from relet.web.problem import HttpProblem, problem_of
 from relet.web.render import DENSITIES, DENSITY_COOKIE, THEME_COOKIE, THEMES, ZONE_COOKIE
 from relet.web.request_pool import RequestPool
 
@@ -109,7 +112,19 @@ def routes(pool: RequestPool, auth: Auth, probes: Probes) -> list[Route]:
 
 
 async def _show_page(layout: Layout, page: Page, request: Request, visitor: Visitor) -> Response:
-    return await redirect_to_job(layout, page, request, visitor) or await layout.show(request, visitor, page)
+    try:
+        return await redirect_to_job(layout, page, request, visitor) or await layout.show(request, visitor, page)
+    except UsageError as error:
+        problem = problem_of(error)
+        if problem is None or request.path_params or not request.query_params:
+            raise
+        # A filter was refused, so show the page without filters, and the refusal in its filter form.
+        kept = urlencode({name: value for name, value in request.query_params.items() if name in ("view", "cause")})
+        unfiltered = await layout.render_address(request, visitor, f"{ROOT}{page.path}?{kept}")
+        typed = FormData(request.query_params)
+        if html := with_refusal(bytes(unfiltered.body).decode(), ROOT + page.path, typed, problem):
+            return HTMLResponse(html, problem.status)
+        raise
 
 
 async def save_preferences(request: Request) -> Response:
@@ -124,6 +139,6 @@ async def save_preferences(request: Request) -> Response:
         try:
             zone_of(zone := str(form["zone"]).strip())
         except UsageError as error:
-            return redirect_with_flash(request, str(form.get("back", ROOT)), str(error))
+            return redirect_with_flash(request, str(form.get("back", ROOT)), str(error).replace("tz", "Time zone", 1))
         response.set_cookie(ZONE_COOKIE, zone, path=cookie_path(request), samesite="lax", max_age=PREFERENCE_COOKIE_S)
     return response
