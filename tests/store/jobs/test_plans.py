@@ -21,8 +21,10 @@ STATEMENTS = {
     if name in LOADED
 } | {name: LOADED[name] for name in ("schedule_row", "prune_finished", "prune_dead", "undo_idle")}
 
-FEATURE_TABLES = "flow batch order_line order_arrival schedule breaker gate limit_rule"
-FEATURE_TABLES += " webhook delivery spend budget usage bulk_action"
+FEATURE_TABLES = (
+    "flow batch order_line order_arrival schedule breaker gate limit_rule"
+    " webhook delivery spend budget usage bulk_action"
+)
 ALLOWED_SCANS = {
     # These tables have few rows: sessions, queue settings, cancel requests and running jobs.
     "insight_jobs": {"w"},

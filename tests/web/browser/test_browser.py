@@ -45,7 +45,7 @@ def test_dead_letters_can_be_retried_by_keyboard_and_retry_is_audited(
     keys.press("d")
     page.wait_for_url("**/dead")
     before = page.inner_text("tbody tr:first-child")
-    assert "no mailbox #" in before
+    assert "no mailbox 2" in before
     keys.press("j")
     keys.press("x")
     count = page.inner_text("[data-picked]")

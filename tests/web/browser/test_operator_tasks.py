@@ -28,7 +28,10 @@ def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[App]:
 
 
 class Operator:
-    """A dashboard user whose clicks are counted. Filling in a field counts as one click."""
+    """A dashboard user whose clicks are counted. Filling in a field counts as one click.
+
+    So does choosing a page from the menu, which has to be unfolded first on a phone.
+    """
 
     def __init__(self, page: Any, overview: str) -> None:
         self.page, self._overview, self._clicks = page, overview, 0
@@ -41,6 +44,8 @@ class Operator:
 
     def clicks(self, selector: str) -> None:
         self._count()
+        if selector.startswith("nav") and self.page.is_visible(".fold summary"):
+            self.page.click(".fold summary")
         with self.page.expect_navigation():
             self.page.locator(selector).first.click()
 
@@ -87,7 +92,7 @@ def test_operator_can_answer_common_questions_in_the_dashboard_within_three_clic
     # Which task is the slowest, and what is its p95 duration?
     operator.begins("nav >> text=Tasks")
     operator.reads("tbody tr", "shop.describe")
-    assert re.fullmatch(r"1[3-8]s", operator.page.inner_text('td[data-l="Duration, p95"]'))
+    assert re.fullmatch(r"1[3-8]s", operator.page.inner_text('td[data-l="Run time, p95"]'))
     # Did last night's report run?
     operator.begins("nav >> text=Routines", "a.open >> text=nightly_report")
     operator.reads("tbody tr:last-child", "03:00:00 CE", "succeeded")

@@ -123,7 +123,7 @@ def run_charts(store: Store, period: Range, *, queue: str = "", task: str = "", 
             "{:,.10g}".format,
         ),
         chart(
-            "Duration" if durations else "Wait time",
+            "Run time" if durations else "Wait time",
             starts,
             quantiles,
             partial(ticks_with_spacing, spacings=DURATION_TICK_SPACINGS_US),
