@@ -75,7 +75,7 @@ def test_app_named_by_a_flag_or_setting_is_preferred_to_the_one_found_automatica
         ("broken", ["cannot be imported", "SyntaxError", "broken.py:1"]),
         ("lacking", ["cannot be imported", "no_such_module", "lacking.py:1"]),
         ("ends", ["cannot be imported", "SystemExit"]),
-        ("wrong", ["cannot be imported", "routine 'a'", "wrong.py:4"]),
+        ("wrong", ["cannot be imported", "Routine 'a'", "wrong.py:4"]),
     ],
 )
 def test_app_loading_error_gives_cause_and_location(tmp_path: Path, app: str, words: list[str]) -> None:

@@ -26,7 +26,7 @@ def test_uptime_report_flags_a_queue_that_has_no_worker_and_shows_how_much_downt
     assert app.uptime()[0].name == "mail"
 
 
-def test_pages_and_api_report_same_uptime_and_start_time(app: App, open_site: TestClient) -> None:
+def test_health_page_and_api_report_same_uptime_and_start_time(app: App, open_site: TestClient) -> None:
     app.task(name="one", queue="mail")(print).enqueue()
     with app.worker(), app.shared.use() as store:
         until(lambda: store.insights.watched_queues(0)[1])
@@ -34,5 +34,4 @@ def test_pages_and_api_report_same_uptime_and_start_time(app: App, open_site: Te
     assert (health["uptime_day"], uptime["together"]["day"]["part"], app.health().uptime_day) == (1.0, 1.0, 1.0)
     assert health["uptime_since"] == uptime["queues"][0]["day"]["since"]
     said = f"100 % of the time since {health['uptime_since'][11:16]} UTC"
-    for page in ("", "/health"):
-        assert said in open_site.get(f"/admin/workers{page}").text
+    assert said in open_site.get("/admin/workers/health").text

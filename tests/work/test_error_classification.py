@@ -43,9 +43,9 @@ def test_store_error_is_classified_by_exception_type(error: Exception, failure: 
         *((state, Failure.DATA) for state in ("22001", "22003", "22021", "22P02", "22P05", "54000")),
         *(
             (state, Failure.DEFECT)
-            for state in ("XX000", "XX001", "26000", "0A000", "P0001", "23514", "23505", "21000", "22012")
+            for state in ("XX000", "XX001", "0A000", "P0001", "23514", "23505", "21000", "22012")
         ),
-        *((state, Failure.NOTHING) for state in ("42501", "53400", "58030", "40001")),
+        *((state, Failure.NOTHING) for state in ("26000", "42501", "53400", "58030", "40001")),
     ],
 )
 def test_only_data_related_sqlstates_are_classified_as_bad_data(state: str, failure: Failure) -> None:

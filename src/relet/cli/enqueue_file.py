@@ -83,7 +83,7 @@ class FileEnqueuer:
         """Return the line and the job of each row. Raises CommandError with the first invalid rows."""
         app = self._app
         task = app.tasks.get(params.task)
-        options: Any = enqueue_options(params)
+        options: Any = enqueue_options(params, app.clock.now())
         if task is not None:
             task.options(**options)  # Report an invalid flag once, instead of for every row.
         jobs: list[tuple[int, NewJob]] = []

@@ -12,7 +12,6 @@ from relet.errors import Contended, OutcomeUnknown, SchemaMismatch, StoreFull, S
 from relet.job.outcome import Ended
 from relet.job.settlement import SettleAnswer
 from relet.store.db.db_connection import Deadlocked
-from relet.store.port.values import JobProgress, JobUpdates
 from relet.store.postgres.failures import translate
 from relet.store.postgres.open import migrate_postgres, open_postgres
 from relet.store.postgres.store import PostgresStore
@@ -37,8 +36,8 @@ def test_outcome_unknown_error_is_raised_when_the_servers_reply_to_a_commit_is_l
     worker = Worker(store)
     proxy.trap(BACKEND, kind=b"C", containing=b"COMMIT")
 
-    with pytest.raises(OutcomeUnknown):
-        worker.turn(updates=JobUpdates(progress=(JobProgress(b"x" * 16, 1, 50.0, ""),)))
+    with pytest.raises(OutcomeUnknown), store.db.write() as tx:
+        tx.run("erase_edges", job_id=b"x" * 16)
 
     assert worker.renew().live, "the next call reconnects"
 

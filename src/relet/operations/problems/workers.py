@@ -18,6 +18,9 @@ from relet.records.formatting import plural, to_epoch_us
 from relet.records.workers import WorkerInfo
 from relet.runtime.clock import SECOND
 
+MAX_REMEDIES = 5
+"""The most queues for which one problem names the worker to start."""
+
 RECOVERY_LEASES = 2
 """After a worker's lease expires, another worker is expected to requeue its jobs within this many lease durations."""
 
@@ -29,7 +32,9 @@ def no_worker(snapshot: Snapshot) -> Problems:
     has_work = waiting or snapshot.facts.schedules or any(queue.scheduled for queue in snapshot.queues)
     if snapshot.claiming or (seen_at is None and not has_work):
         return
-    remedy = snapshot.remote.remedy(waiting[0].name) if len(waiting) == 1 else "relet worker"
+    remedies = [snapshot.remote.remedy(queue.name) for queue in waiting[:MAX_REMEDIES]]
+    needs_remote_worker = any(not remedy.startswith("relet worker") for remedy in remedies)
+    remedy = "; ".join(remedies) if len(waiting) == 1 or needs_remote_worker else "relet worker"
     ready_at = min((to_epoch_us(queue.oldest_ready_at) for queue in waiting if queue.oldest_ready_at), default=None)
     yield Problem(Kind.NO_WORKER, "", "warning", "no worker is running", remedy, seen_at or ready_at, "/workers")
 

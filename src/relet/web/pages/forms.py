@@ -51,6 +51,7 @@ NEEDS_CONFIRMATION = frozenset(
     ("jobs.cancel", "jobs.delete", "dead.delete", "workers.drain", "workers.stop", "queues.drain", "queues.unlimit")
 ) | frozenset(
     (
+        "alerts.delete",
         "dead.undo",
         "flows.skip",
         "routines.delete",
