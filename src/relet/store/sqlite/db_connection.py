@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from relet.errors import Contended, StoreError, UsageError
-from relet.runtime.clock import SECOND, Clock, SystemClock, jitter, pause
+from relet.runtime.clock import MS, SECOND, Clock, SystemClock, jitter, pause
 from relet.runtime.events import ignore
 from relet.runtime.platform.greenlets import threads_are_greenlets
 from relet.store.connections.open_transactions import WRITE_LOCK_TIMEOUT_US, open_transactions
@@ -25,6 +25,8 @@ from relet.store.sqlite.tx import ConstraintViolated, SqliteTx, statements
 if TYPE_CHECKING:
     from relet.store.db.cipher import Cipher
 
+POLLING_US = 50 * MS
+"""How long a connection polls for the write lock, before it leaves the waiting to SQLite's cheaper busy handler."""
 LONG_WAIT_US = SECOND
 MAX_RECORDED_WAITS = 100
 """The maximum number of waits for the write lock that a connection remembers until its `delays` method is called."""
@@ -268,10 +270,7 @@ class SqliteDbConnection:
             self._fair_lock.stop_waiting()
 
     def _begin_when_free(self, driver: Driver, begin: str) -> None:
-        """Begin a transaction, retrying at short, even intervals while another connection holds the lock.
-
-        SQLite's own growing back-off would starve some writers when there are many.
-        """
+        """Begin a transaction, and check for deadlocks and timeouts while another connection holds the lock."""
         began = self._real.steady()
         deadlock_check_at = began + DEADLOCK_CHECK_AFTER_US
         deadline = began + WRITE_LOCK_TIMEOUT_US
@@ -282,7 +281,7 @@ class SqliteDbConnection:
                 if self._in_greenlets:
                     # SQLite's own wait would also block the greenlet that holds the lock, whereas `pause` lets it run.
                     driver.execute_without_waiting(begin)
-                else:
+                elif not (begin == _BEGIN_WRITE and self._poll_for_write_lock(driver, began)):
                     driver.execute(begin)
                 if waited_until - began > LONG_WAIT_US:
                     self._delays = [*self._delays[-MAX_RECORDED_WAITS:], (began, waited_until)]
@@ -304,6 +303,22 @@ class SqliteDbConnection:
                 if now > deadline:
                     raise Contended(self._transactions.lock_timeout_message(self)) from error
             pause(self._rng.uniform(100, 300))
+
+    def _poll_for_write_lock(self, driver: Driver, began: int) -> bool:
+        """Try to begin a write at short, even intervals during the first moments of a wait. Return True on success.
+
+        SQLite's own busy handler sleeps for growing intervals, and so misses the gaps between another writer's commits.
+        """
+        while self._watched_file is not None and (waited_us := self._real.steady() - began) < POLLING_US:
+            try:
+                driver.execute_without_waiting(_BEGIN_WRITE)
+                return True
+            except ERRORS as error:
+                if not is_busy(error):
+                    raise
+            self._fair_lock.keep_waiting(waited_us)
+            pause(self._rng.uniform(200, 600))
+        return False
 
     def _run_pending_work(self) -> None:
         work, self.meanwhile = self.meanwhile, None

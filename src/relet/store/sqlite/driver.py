@@ -12,6 +12,7 @@ from typing import Any, Self
 import apsw
 
 from relet.errors import Contended, OutcomeUnknown, SchemaMismatch, StoreError, StoreFull, StoreUnavailable, Unstorable
+from relet.runtime.forksafe import cached_property
 from relet.store.connections.proxies import without_proxies
 from relet.store.db.db_connection import Row
 from relet.store.db.tables import missing_table_error
@@ -103,6 +104,19 @@ class ApswDriver(Driver):
         self.raw.config(apsw.SQLITE_DBCONFIG_ENABLE_QPSG, 1)
         self._cursor = self.raw.cursor()
         self.changes = self.raw.changes
+
+    @cached_property
+    def _busy_timeout_ms(self) -> int:
+        return self.execute("pragma busy_timeout")[0][0]
+
+    def execute_without_waiting(self, sql: str) -> None:
+        # Every write calls this, so it avoids the pragma, which SQLite prepares again each time.
+        timeout_ms = self._busy_timeout_ms
+        self.raw.set_busy_timeout(0)
+        try:
+            self.execute(sql)
+        finally:
+            self.raw.set_busy_timeout(timeout_ms)
 
     def query_each(self, sql: str, rows: Sequence[Sequence[Any]]) -> list[Row]:
         return self._cursor.executemany(sql, rows).fetchall()
