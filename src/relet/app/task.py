@@ -43,6 +43,7 @@ from relet.job.breaker import Breaker, queue_breaker, task_breaker
 from relet.job.codec import Codec
 from relet.job.job import After, NewJob, OnConflict, Options, ParentEnd
 from relet.job.keys import HashKey, KeyTemplate
+from relet.runtime.clock import Clock
 from relet.runtime.forksafe import cached_property
 
 P = ParamSpec("P")
@@ -113,6 +114,7 @@ class Producer(Protocol):
     """The token prices of language models, from which `ctx.llm` computes a job's cost."""
     around: Around
     """The app's hooks."""
+    clock: Clock
 
     def submit(self, call: Call[R]) -> Job[R]:
         """Enqueue one call."""

@@ -17,8 +17,8 @@ from relet.records.formatting import parse_future_time, time_ahead
 from relet.runtime.clock import MINUTE
 
 _NUMBERS = frozenset(("concurrency", "per_worker", "weight", "priority"))
-_TRIMMED = _NUMBERS | {"name", "task", "queue", "worker", "model", "field", "event", "cause", "id", "url"}
-_TRIMMED |= {"rate", "amount", "due", "until", "delay", "lasts"}
+_NAMES = {"name", "task", "queue", "worker", "model", "field", "event", "cause", "id", "url"}
+_TRIMMED = _NUMBERS | _NAMES | {"rate", "amount", "due", "until", "delay", "lasts"}
 """The fields in which surrounding whitespace has no meaning. Phones and pasting often add some."""
 
 

@@ -50,7 +50,7 @@ class _Callback:
 def _is_called_by_a_wait(frame: FrameType | None) -> bool:
     """Return whether `asyncio.wait` or `as_completed` has called this frame. Their timeouts cancel nothing."""
     caller = frame and frame.f_back
-    if caller is None or caller.f_globals is not vars(asyncio.tasks):
+    if caller is None or caller.f_globals.get("__name__") != asyncio.tasks.__name__:
         return False
     return caller.f_code.co_name not in ("sleep", "wait_for")
 
