@@ -205,6 +205,14 @@ def burn() -> None:
         pass
 
 
+@app.task(retry=ONCE, executor="process")
+def signal_worker_and_self(worker_pid: int) -> str:
+    """Send SIGTERM to both processes, as Heroku does at shutdown."""
+    os.kill(worker_pid, signal.SIGTERM)
+    signal.raise_signal(signal.SIGTERM)
+    return "finished"
+
+
 @app.task(retry=SOON, executor="process")
 def die_apart(how: str) -> None:
     if how == "exit":

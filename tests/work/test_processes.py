@@ -214,3 +214,13 @@ def test_task_flooding_stdout_does_not_block_worker(any_sandbox: Sandbox, start:
     start()
     tasks.flood.enqueue().result("45s")
     assert tasks.add.enqueue(1, 2).result("45s") == 3
+
+
+@pytest.mark.slow
+def test_process_task_finishes_when_sigterm_reaches_both_its_process_and_the_worker(
+    any_sandbox: Sandbox, start: Start
+) -> None:
+    worker = start(lease="60s")
+    job = tasks.signal_worker_and_self.enqueue(worker.pid)
+    assert job.result("45s") == "finished"
+    assert worker.popen.wait(45) == 0

@@ -18,7 +18,7 @@ from functools import partial
 from math import ceil
 from queue import SimpleQueue
 from socket import socket
-from threading import Lock, Thread
+from threading import Lock, Thread, get_ident
 from types import FrameType
 from typing import Any, TypeVar
 
@@ -28,7 +28,7 @@ from relet.context.context import enter
 from relet.job.job import ClaimKey
 from relet.job.outcome import Ended, Outcome
 from relet.logs.output import print_at_once
-from relet.runtime.clock import FAR_PAST, MS, SECOND, SystemClock, jitter
+from relet.runtime.clock import FAR_PAST, MS, SECOND, SystemClock, jitter, pause
 from relet.store.open import open_store, working_folder
 from relet.store.port.store import EffectsTransaction
 from relet.store.port.values import JobProgress, JobUpdate
@@ -67,6 +67,9 @@ PROGRESS_INTERVAL_US = 50 * MS
 
 T = TypeVar("T")
 
+HALT_WAIT_US = 100_000
+"""How long the SIGTERM handler waits for a `Halt` message that the signal may have overtaken."""
+
 
 class Halted(BaseException):
     """Raised in the main thread of a child process by the SIGTERM handler, to interrupt the running job."""
@@ -92,6 +95,9 @@ class ChildJobServer:
         self._send_lock = Lock()
         self._run: Run | None = None
         self._interrupt: Callable[[], None] | None = None
+        self._job_thread = get_ident()
+        self._signal_was_early = False
+        """True if the current job got SIGTERM before any `Halt` message."""
         self._graceful_stop_reason: str | None = None
         """The reason for a graceful stop, if the worker has requested one."""
         self._lease_until = 0
@@ -162,10 +168,21 @@ class ChildJobServer:
             run.notify_lost()
         if self._interrupt is not None:
             self._interrupt()
+        elif self._signal_was_early:
+            signal.pthread_kill(self._job_thread, signal.SIGTERM)
 
     def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
+        """Interrupt the job, but only if the worker has also sent a `Halt` message.
+
+        Heroku and systemd can send SIGTERM to all processes of a service. The job must then get its grace period.
+        """
         run = self._run
         if run is None or not run.begun:
+            return
+        if run.stop is None:
+            self._signal_was_early = True
+            pause(HALT_WAIT_US)  # The listener needs the GIL, which the job's native code may never release again.
+        if run.stop is None:
             return
         if self._interrupt is not None:
             self._interrupt()
@@ -180,6 +197,7 @@ class ChildJobServer:
         self.worker = begin.worker
         self._url = begin.url
         self._clean = False
+        self._signal_was_early = False
         self._keys = begin.keys
         self._relay.attach(begin.log_level)
         try:
