@@ -114,7 +114,11 @@ class Producer(Protocol):
     """The token prices of language models, from which `ctx.llm` computes a job's cost."""
     around: Around
     """The app's hooks."""
-    clock: Clock
+
+    @property
+    def clock(self) -> Clock:
+        """The app's clock."""
+        ...
 
     def submit(self, call: Call[R]) -> Job[R]:
         """Enqueue one call."""
