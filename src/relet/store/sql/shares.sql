@@ -1,5 +1,5 @@
 -- Fair share: queue positions for jobs whose tenants take turns. See `limits/shares.py` and
--- docs/decisions/0014-places-by-start-tags.md.
+-- docs/decisions/0014-fair-share-positions.md.
 
 -- name: share_take
 -- Reserve `:count` queue positions for a tenant. Return the first position and the step between positions.
