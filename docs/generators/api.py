@@ -25,6 +25,7 @@ from relet.app.admin_api import AdminMixin
 from relet.app.dead import DeadConditions
 from relet.app.jobs import JobConditions
 from relet.app.options import CallOptions, TaskOptions
+from relet.app.routine_options import RoutineOptions
 from relet.context.context import Lease
 from relet.testing import Harness
 from relet.work.worker import Worker
@@ -95,6 +96,7 @@ INTERNAL = {
             "submit_batch",
             "asubmit_batch",
             "left_by_parents",
+            "stored_parent_results",
             "hash_key",
             "keep_at",
             "warn_on_loop",
@@ -134,6 +136,7 @@ INTERNAL = {
         "job_of",
         "tx",
         "left_by_parents",
+        "new_job_with_input",
         "keep_at",
         "bonds",
         "spares",
@@ -143,7 +146,7 @@ INTERNAL = {
     "routine": {"kind"},
     "schedule": {"kind"},
     "app.schedules": {"definition"},
-    "worker": {"died"},
+    "worker": {"died", "burst_parts", "run_results"},
 }
 """The members that the page omits. They have no underscore because other modules use them, but are not for users."""
 
@@ -154,6 +157,17 @@ OPTION_TITLES = {
     DeadConditions: "Filters of app.dead",
 }
 """The sets of keyword arguments that have a section of their own. Other sets are listed with their method."""
+
+_TASK_ARGUMENTS = "The other keyword arguments are compared with each job's arguments, for example `order_id=7`."
+ARGUMENT_NOTES = {
+    "app.worker": "You can pass the [settings](settings.md) by name. The result has the methods of [`worker`](#worker).",
+    "app.run": "It takes the same [settings](settings.md) as [`app.worker`](#appworker).",
+    "app.around_run": "The arguments are the [tasks](#task) to wrap. A bare `@app.around_run` wraps all tasks.",
+    "app.costs.total": "For the keyword arguments, see [`app.costs.sum`](#appcostssum).",
+    "budget.set": "For the keyword arguments, see the table under [`app.budget`](#appbudget).",
+    **dict.fromkeys(("t.enqueued", "t.assert_enqueued", "t.refute_enqueued", "t.result"), _TASK_ARGUMENTS),
+}
+"""Explanations for the methods whose signatures do not show which arguments they take."""
 
 
 def api() -> str:
@@ -168,6 +182,9 @@ def api() -> str:
         - A `Duration` is a number of seconds, a `timedelta`, or text such as `"250ms"`, `"30s"`, `"1h30m"` or `"2d"`. It
           is between zero and 100 years.
         - A `datetime` that you pass needs a time zone. Times that Relet returns are in UTC.
+        - A `Priority` is `"low"`, `"normal"`, `"high"`, `"critical"` or an integer.
+        - In a signature, `P` stands for a task's parameters, and `R` for its return type.
+        - The *store* is the database that holds the jobs.
         - An id is a `UUID` or its text.
         - `by` is the name that the audit log records for a change. It defaults to the user who runs the process.
         - A default of `...` leaves the current value unchanged.
@@ -196,7 +213,7 @@ def api() -> str:
         - A `datetime` must have a time zone.
         - Values may be nested 100 levels deep. The arguments of a job, and its result, may each take 256 kB
           (`max_payload`).
-        - Relet refuses a value that would arrive changed, with [a few exceptions](../how-to/enqueue.md#arguments). The
+        - Relet refuses a value that would arrive changed, with [a few exceptions](job-rules.md#arguments-and-results). The
           rules are the same for every database.
         """,
     )
@@ -228,6 +245,8 @@ def _object_section(entry: PublicObject) -> str:
     if entry.kind is App:
         parts.append(code_block(signature_of("app = App", App)))
     parts.append(docstring_text(inspect.getdoc(entry.kind)))
+    if entry.kind is App:
+        parts.append(docstring_text(App.__init__.__doc__))
     if entry.guide:
         parts.append(f"[The guide](../how-to/{entry.guide}.md) has examples.")
     members = _public_members(entry.kind)
@@ -254,6 +273,7 @@ def _member_section(owner: str, name: str, members: Mapping[str, Any]) -> Iterat
     if inspect.isfunction(value):
         yield code_block(signature_of(full_name, value))
         yield docstring_text(inspect.getdoc(value))
+        yield ARGUMENT_NOTES.get(full_name, "")
         if options := options_of(value):
             title = OPTION_TITLES.get(options)
             yield f"For `**options`, see [{title}](#{_anchor(title)})." if title else _options_table(options)
@@ -303,6 +323,10 @@ def _options_table(kind: type[Any]) -> str:
     if fields.keys() > task_options.keys():
         fields = {name: field for name, field in fields.items() if name not in task_options}
         note = "\n\nThe [options of a task](#options-of-a-task) are accepted too."
+    if kind in (CallOptions, RoutineOptions):  # These classes document only the options that differ from a task's.
+        fields = {
+            name: field._replace(doc=field.doc or task_options.get(name, field).doc) for name, field in fields.items()
+        }
     rows = [(f"`{name}`", _type_cell(field.annotation), cell(field.doc)) for name, field in fields.items()]
     return table(("Name", "Type", "Meaning"), rows) + note
 

@@ -29,22 +29,22 @@ OBVIOUS_HELP = re.compile(
 )
 """Matches the help texts that the page omits, because the command's usage line already makes them obvious."""
 EXTRA_NOTES = {
-    "worker": " Each of the [settings](settings.md) is a flag of it, too: `turn_size` is `--turn-size`, and `-q` is `--queues`."
-    " `--help-all` lists them."
+    "worker": " You can pass any [setting](settings.md) as a flag, for example `log_level` as `--log-level`."
+    " `-q` is short for `--queues`, and `--help-all` lists all flags."
 }
 _EXIT_MEANINGS = {
-    Exit.OK: "success; for a worker: it has exited, and all its jobs had finished",
-    Exit.JOB_FAILED: "the job that was waited for, or run, failed or was cancelled",
-    Exit.USAGE: "wrong arguments or settings",
-    Exit.NOT_FOUND: "no such job, queue, task, worker, dead letter or App",
-    Exit.REFUSED: "the current state does not allow the action; nothing was changed",
-    Exit.UNREACHABLE: "the store could not be reached, or failed",
-    Exit.UNHEALTHY: "`doctor` found something wrong, `health` something unhealthy, `up status --ready` something that "
-    "does not run; or the schema cannot be written to",
-    Exit.UNFINISHED: "`relet worker`, `relet up`: some jobs did not finish in time, and were requeued",
-    Exit.CONFIGURATION: "`relet up`: its configuration is invalid; nothing was started",
-    Exit.TIMED_OUT: "the wait timed out before the job ended",
-    Exit.FORCED: "interrupted by force; a worker has requeued its running jobs",
+    Exit.OK: "The command succeeded. For a worker, all its jobs had finished when it exited.",
+    Exit.JOB_FAILED: "The job that the command ran or waited for has failed, or was cancelled.",
+    Exit.USAGE: "An argument or a setting is invalid.",
+    Exit.NOT_FOUND: "The job, queue, task, worker, dead letter or App does not exist.",
+    Exit.REFUSED: "The current state of the job or other object does not allow the action. Nothing was changed.",
+    Exit.UNREACHABLE: "The database could not be reached, or reported an error.",
+    Exit.UNHEALTHY: "`relet doctor`, `relet health` or `relet up status --ready` found a problem, or this version of "
+    "Relet cannot write to the database's schema.",
+    Exit.UNFINISHED: "`relet worker` or `relet up` shut down before all jobs had finished, and requeued those jobs.",
+    Exit.CONFIGURATION: "The configuration of `relet up` is invalid. Nothing was started.",
+    Exit.TIMED_OUT: "The command's timeout passed before the job ended.",
+    Exit.FORCED: "The command was forced to stop. If it was a worker, its running jobs were requeued.",
 }
 
 
@@ -69,14 +69,24 @@ def command_line() -> str:
     return page(
         "Command line",
         """
-        Data goes to stdout, messages go to stderr. Colours are left out where stdout is no terminal, with `NO_COLOR`, and with
-        `TERM=dumb`. A job can be named by the first digits of its id (at least four), if no other job begins with them.
-        Wherever there is `ls`, `list` does the same.
+        Commands print data to stdout, and messages to stderr. They use colours only in a terminal. Set `NO_COLOR`
+        or `TERM=dumb` to turn the colours off.
 
-        The App comes from `-A module:attribute`, then `RELET_APP`, then `app` in `pyproject.toml` or `relet.toml`, then the
-        only App in `app.py`, `tasks.py`, `main.py` or `<package>/tasks.py`. The command says which rule it used. The store comes
-        from `--url`, then `RELET_URL`, then the files, then the App. If the code names one store and the settings another,
-        commands that need the App do nothing and say so.
+        You can shorten a job's id to its first four or more characters, if no other id begins with them. You can
+        write `list` instead of `ls` in every command.
+
+        ## How a command finds your app and database
+
+        A command takes your `App` from the first of these places that has one, and prints which place it used:
+
+        1. The flag `-A module:attribute`.
+        2. The environment variable `RELET_APP`.
+        3. The setting `app` in `pyproject.toml` or `relet.toml`.
+        4. The only `App` in `app.py`, `tasks.py`, `main.py` or `<package>/tasks.py`.
+
+        For the database's URL, the order is the flag `--url`, the variable `RELET_URL`, the two configuration
+        files, and then the `App`. If your code and your settings name different databases, a command that needs the
+        `App` stops with an error. Pass `--url` to choose one.
         """,
         "## Exit statuses\n\n" + table(("Status", "Meaning"), exits),
         "## Flags of all commands",
@@ -88,11 +98,15 @@ def command_line() -> str:
             ],
         ),
         """
-        What `--json` prints is listed in [Records](json.md). A command that asks first takes `--dry-run` (show what would
-        be changed, and change nothing), `--yes` (do not ask) and `--no-input` (fail instead of asking).
+        [Records](json.md) describes the output of `--json`.
+
+        A command that asks for confirmation takes three more flags. `--dry-run` only shows what would change,
+        `--yes` skips the question, and `--no-input` fails instead of asking.
         """,
         f"## Arguments of a task\n\n```text\n{HELP.partition(chr(10))[2].rstrip()}\n```",
-        "## Filters\n\nAll given conditions must hold. A command with `ID …` and a filter takes ids, or a filter, or `--all`.",
+        "## Filters",
+        "Many commands select jobs or dead letters with these flags. A job must match all flags that you give. "
+        "If a command also takes `ID …`, give it either ids, or a filter, or `--all`.",
         *(f"`{name}`:\n\n```text\n{chr(10).join(_help_lines(_filter_arguments(name), 0))}\n```" for name in FILTERS),
         *(_section(name, parser, set(common)) for name, parser in _subcommands(build("*"))),
     )
@@ -173,7 +187,7 @@ def _block(name: str, description: str, lines: list[str]) -> str:
 
 
 def _confirmation_note(parser: ArgumentParser) -> str:
-    return " Asks first." if parser._option_string_actions.keys() >= CONFIRMATION_FLAGS else ""
+    return " Asks for confirmation." if parser._option_string_actions.keys() >= CONFIRMATION_FLAGS else ""
 
 
 def _similar_subcommands(name: str, leaves: Mapping[str, ArgumentParser]) -> list[str]:

@@ -48,16 +48,33 @@ def http() -> str:
     return page(
         "HTTP API",
         f"""
-        What `relet web` and `app.dashboard()` answer under `{ROOT}`. The server describes all of it, with every field, as
-        OpenAPI 3.1 at `{ROOT}/openapi.json`. What it answers are [Records](json.md). [How to use it](../how-to/http-api.md).
+        `relet web` and `app.dashboard()` serve these requests under `{ROOT}`. The responses contain
+        [records](json.md) as JSON. For every parameter and field, see the server's OpenAPI 3.1 document at
+        `{ROOT}/openapi.json`. [The guide](../how-to/http-api.md) has examples.
 
-        Errors are `application/problem+json` (RFC 9457): `type`, `title`, `status`, `detail` (what happened, what it means for
-        the data, and what to do), `instance`. Lists are cut into pages: give the `next` of one page as `before` (or `after`)
-        for the next. Every request that changes something takes `{KEY_HEADER}` and `{REASON_HEADER}`.
+        ## Errors, pages and headers
 
-        Behind each path stands its name: a token may be for `jobs.why` alone. A GET needs the role viewer, all else operator,
-        unless another one is named. Then comes the [command](command-line.md) that does the same, or what the request does.
-        Those whose name ends in `-matching` do it to all that match, or that are named; with `dry_run`, they count them.
+        An error response has the content type `application/problem+json` (RFC 9457), with the fields `type`,
+        `title`, `status`, `detail` and `instance`. The field `detail` says what happened, whether any data was
+        changed, and what to do next.
+
+        A long list comes in pages. To get the next page, pass the response's field `next` as the parameter `before`
+        or `after`, whichever the request takes.
+
+        Every request that changes something accepts two optional headers. `{KEY_HEADER}` makes it safe to repeat
+        the request, and `{REASON_HEADER}` gives a reason for the audit log.
+
+        ## Requests
+
+        Each line shows a method, a path and the name of the operation. It ends with the equivalent
+        [command](command-line.md), or is followed by a description. You can restrict a token to certain operations
+        by their names, for example to `jobs.why`.
+
+        A GET request needs the role `viewer`, and other requests need `operator`. If a request needs a different
+        role, that role is in parentheses.
+
+        An operation whose name ends in `-matching` changes many items, which you select by a filter or by their
+        ids. With `dry_run`, it only counts them.
         """,
         "```text\n" + "\n\n".join(blocks) + "\n```",
     )

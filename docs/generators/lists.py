@@ -5,7 +5,6 @@ from __future__ import annotations
 import ast
 import inspect
 import signal
-import textwrap
 from collections.abc import Iterator
 
 from msgspec.structs import fields
@@ -31,15 +30,28 @@ def settings() -> str:
     return page(
         "Settings",
         """
-        Each setting comes from the first source that has it. For `turn_size`, the order is: the flag `--turn-size` of
-        `relet worker`, an argument in code, the variable `RELET_TURN_SIZE`, `turn_size` in `pyproject.toml` under
-        `[tool.relet]`, the same in `relet.toml`, its default. The files are looked for in the present directory and above it.
-        Other commands take `--url` and `--app` as flags, and read the rest from the environment and the files.
+        You can give a setting in several places. For example, Relet takes `log_level` from the first of these that
+        has it:
 
-        Defaults are in brackets. Durations are written `250ms`, `30s`, `5m`, `1h30m`, `2d`, or as a number of seconds; sizes
-        `256K`, `1G`, or as a number of bytes. A value that is wrong, or dangerous together with another one, is refused at
-        start, with its source, the reason, and what to write instead; so is a variable that looks like a misspelt setting
-        (`RELET_LEESE`).
+        1. The flag `--log-level` of `relet worker`.
+        2. An argument in code, such as `app.worker(log_level="debug")`.
+        3. The environment variable `RELET_LOG_LEVEL`.
+        4. The key `log_level` under `[tool.relet]` in `pyproject.toml`.
+        5. The key `log_level` in `relet.toml`.
+
+        Relet looks for the two files in the current directory and its parents. Commands other than `relet worker`
+        take `--url` and `--app` as flags, and read the remaining settings from the environment and the files.
+
+        Write a duration as `250ms`, `30s`, `5m`, `1h30m`, `2d` or a number of seconds. Write a size as `256K`, `1G`
+        or a number of bytes.
+
+        Relet refuses to start if a value is invalid, or if two values are unsafe together. The error says where the
+        value came from, and what to write instead. A variable that looks like a misspelt setting, such as
+        `RELET_LEESE`, is an error too.
+
+        ## All settings
+
+        The default of each setting is in parentheses.
         """,
         _items(rows),
     )
@@ -48,7 +60,7 @@ def settings() -> str:
 def _extra_variables(name: str, variables: tuple[str, ...]) -> str:
     """Return a sentence that lists a setting's environment variables other than the standard `RELET_<NAME>`."""
     others = [f"`{variable}`" for variable in variables if variable != f"RELET_{name.upper()}"]
-    return f" Variables: also {', '.join(others)}." if others else ""
+    return f" You can also set it with the variable {' or '.join(others)}." if others else ""
 
 
 # ── programs of relet up ────────────────────────────────────────────────────────────────────────────────────────────
@@ -68,12 +80,16 @@ def programs() -> str:
     return page(
         "Programs of relet up",
         """
-        The keys of `[up]` in `relet.toml`, or of `[tool.relet.up]` in `pyproject.toml`. Keys set there apply to all programs.
-        Each table below it, such as `[up.mailer]`, defines a program and overrides them. A program without a command is a worker,
-        and also takes every [setting](settings.md). The names are those of PM2 where it has them.
-        [How to use it](../how-to/supervisor.md).
+        `relet up` starts your workers and other programs, and restarts them when they fail. This page lists its
+        configuration keys. [The guide](../how-to/supervisor.md) has examples.
 
-        Times have a unit: `500ms`, `30s`, `5m`. Sizes are written `512M`, `2G`.
+        Keys under `[up]` in `relet.toml`, or under `[tool.relet.up]` in `pyproject.toml`, apply to all programs. A
+        nested table such as `[up.mailer]` defines one program, and can override those keys. A program without a
+        command is a worker, and also takes every [setting](settings.md). Keys that the process manager PM2 also has
+        use PM2's names.
+
+        A duration needs a unit, as in `500ms`, `30s` or `5m`. Write a size as `512M` or `2G`. The default of each
+        key is in parentheses.
         """,
         _items(rows),
     )
@@ -103,48 +119,56 @@ def states() -> str:
     ended = ", ".join(f"`{state.value}`" for state in State if state in ENDED)
     return page(
         "States and outcomes",
-        f"A job has exactly one state at any time. {ended} are final, unless a person retries a dead job.",
+        f"A job has exactly one state at a time. The final states are {ended}, although you can retry a dead job.",
         "![The states of a job, and the usual changes between them](../images/job-states.svg)",
-        "You can also cancel a job that is waiting, scheduled or ready. A waiting job with a delay becomes scheduled.",
+        "You can also cancel a job that is waiting, scheduled or ready. "
+        "If a job waits for other jobs and also has a delay, it goes from waiting to scheduled.",
         table(("State", "Meaning"), rows),
-        "## Outcomes\n\nHow one run of a job ended, as shown in `job.attempts` and in `relet jobs show`.",
-        table(("Outcome", "Meaning", "Costs"), [(f"`{ended.value}`", *_OUTCOME_MEANINGS[ended]) for ended in Ended]),
+        "## Outcomes\n\nAn outcome says how one run of a job ended. `job.attempts` and `relet jobs show` list them.",
+        table(
+            ("Outcome", "Meaning", "Uses an attempt"),
+            [(f"`{ended.value}`", *_OUTCOME_MEANINGS[ended]) for ended in Ended],
+        ),
         "## Reasons of dead letters",
+        "A dead letter is a job that has failed permanently. Its reason says why Relet does not retry it.",
         table(("Reason", "Meaning"), [(f"`{reason.value}`", _REASON_MEANINGS[reason]) for reason in DeadReason]),
     )
 
 
 _STATE_MEANINGS = {
-    State.WAITING: "waits for other jobs to end, or for a shared limit to admit it",
-    State.SCHEDULED: "waits for a time: delayed, snoozed, between two attempts, or a flow that waits",
-    State.READY: "can be claimed",
-    State.RUNNING: "claimed by a worker, under that worker's lease",
-    State.SUCCEEDED: "its function returned, and the result is stored",
-    State.CANCELLED: "cancelled by a person or by its task, or not started before it expired",
-    State.DEAD: "in the dead letters, with arguments, error and stack",
+    State.WAITING: "The job waits for other jobs to end, or for room under a shared concurrency or rate limit.",
+    State.SCHEDULED: "The job will run later. It is delayed, snoozed or between two attempts, or is a flow that waits.",
+    State.READY: "The job is due, and waits for a worker to take it.",
+    State.RUNNING: "A worker has taken the job, and is running it.",
+    State.SUCCEEDED: "The task's function has returned, and its result is saved.",
+    State.CANCELLED: "You or the task cancelled the job, or it expired before it started.",
+    State.DEAD: "The job has failed permanently. It is kept as a dead letter, with its arguments, error and traceback.",
 }
 _OUTCOME_MEANINGS = {
-    Ended.SUCCESS: ("the function returned", "nothing"),
-    Ended.FAILURE: ("the function raised, or its result could not be stored", "an attempt"),
-    Ended.TIMEOUT: ("the run took longer than its timeout", "an attempt"),
-    Ended.RETRY_LATER: ("the task raised `RetryLater`", "an attempt"),
-    Ended.SNOOZE: ("the task raised `Snooze`, or the store failed during the run", "nothing"),
-    Ended.WAIT: ("a flow freed its worker to wait for a time, an event or its child jobs", "nothing"),
-    Ended.REJECT: ("the task raised `Reject`", "an attempt; the job is dead"),
-    Ended.CANCEL: ("a person cancelled it, or the task raised `Cancel`", "nothing; the job is cancelled"),
-    Ended.EXPIRE: ("it was not started before it expired", "nothing; the job is cancelled"),
-    Ended.DEADLINE: ("its deadline passed", "nothing; the job is dead"),
-    Ended.CHILD_DIED: ("the child process of the job died", "an attempt"),
-    Ended.CRASH: ("the job was suspected of a crash and ran alone, and its process died", "a crash"),
-    Ended.RELEASE: ("requeued unfinished because of a shutdown, a drain or a lost lease", "nothing"),
-    Ended.LOST: ("its worker died, or that worker's lease lapsed, and the job was reclaimed", "nothing"),
+    Ended.SUCCESS: ("The function returned.", "No"),
+    Ended.FAILURE: ("The function raised an exception, or its result could not be saved.", "Yes"),
+    Ended.TIMEOUT: ("The run took longer than its timeout.", "Yes"),
+    Ended.RETRY_LATER: ("The task raised `RetryLater`.", "Yes"),
+    Ended.SNOOZE: ("The task raised `Snooze`, or Relet's database failed during the run.", "No"),
+    Ended.WAIT: ("A flow freed its worker to wait for a time, an event or its child jobs.", "No"),
+    Ended.REJECT: ("The task raised `Reject`, so the job is dead.", "Yes"),
+    Ended.CANCEL: ("You cancelled the job, or the task raised `Cancel`.", "No"),
+    Ended.EXPIRE: ("The job expired before it started, so it is cancelled.", "No"),
+    Ended.DEADLINE: ("The job's deadline passed, so the job is dead.", "No"),
+    Ended.CHILD_DIED: ("The child process that ran the job died.", "Yes"),
+    Ended.CRASH: (
+        "The job ran in a separate process because it was suspected of crashing workers, and that process died.",
+        "No, but it counts towards `max_crashes`",
+    ),
+    Ended.RELEASE: ("The worker requeued the unfinished job, because it was shutting down or lost its lease.", "No"),
+    Ended.LOST: ("The worker died or stopped sending heartbeats, so the job was requeued.", "No"),
 }
 _REASON_MEANINGS = {
-    DeadReason.ATTEMPTS: "all its attempts failed",
-    DeadReason.PERMANENT: "it failed with an error that its retry policy does not retry, or its data does not fit the task",
-    DeadReason.REJECTED: "its task raised `Reject`",
-    DeadReason.POISON: "it crashed its process too often",
-    DeadReason.DEADLINE: "its deadline passed",
+    DeadReason.ATTEMPTS: "All attempts of the job have failed.",
+    DeadReason.PERMANENT: "The retry policy excludes this error, or the job's data does not match the task's types.",
+    DeadReason.REJECTED: "The task raised `Reject`.",
+    DeadReason.POISON: "The job crashed its process too often (the task option `max_crashes`).",
+    DeadReason.DEADLINE: "The job did not finish before its deadline.",
 }
 
 
@@ -158,9 +182,14 @@ def errors() -> str:
     return page(
         "Errors",
         """
-        Every error that Relet raises is a `ReletError`; import them from `relet.errors`. Those that a task raises or returns
-        (`Snooze`, `RetryLater`, `Reject`, `Cancel`) are imported from `relet`. A message says what happened, what it means for
-        the data, and what to do.
+        Import Relet's exceptions from `relet.errors`, and catch `ReletError` to handle all of them. An error's
+        message says what happened, whether any data was changed, and what to do next. For common errors, see
+        [Troubleshooting](../how-to/incident.md).
+
+        Your task can raise or return `Snooze`, `RetryLater`, `Reject` or `Cancel` to choose how its run ends.
+        Import these four from `relet`.
+
+        In this list, each exception is indented under its base class.
         """,
         "\n".join([*_tree(relet.errors.ReletError, known, 0), *(_error(kind, 0) for kind in warnings)]),
     )
@@ -175,12 +204,5 @@ def _tree(kind: type, known: list[type], depth: int) -> Iterator[str]:
 
 def _error(kind: type, depth: int) -> str:
     others = [base.__name__ for base in kind.__bases__[1:]]
-    name = f"`{kind.__name__}`{f' (a `{others[0]}`)' if others else ''}"
-    return f"{'  ' * depth}- {name}: {cell(inspect.getdoc(kind) or '')}"
-
-
-def _extract_diagram(doc: str) -> str:
-    """Extract the diagram from a docstring, from the first to the last line with box-drawing characters."""
-    lines = doc.splitlines()
-    drawn = [n for n, line in enumerate(lines) if any(char in line for char in "│├└┌►") or line.strip() == "ReletError"]
-    return textwrap.dedent("\n".join(lines[drawn[0] : drawn[-1] + 1]))
+    name = f"`{kind.__name__}`{f' (also a `{others[0]}`)' if others else ''}"
+    return f"{'    ' * depth}- {name}: {cell(inspect.getdoc(kind) or '')}"

@@ -28,22 +28,28 @@ def records() -> str:
     return page(
         "Records",
         """
-        What the methods of the [API](api.md) return, what `--json` prints, and what the HTTP API answers. An arrow gives
-        both names of a field: Python → JSON.
+        A record describes one object, such as a job or a queue. You get the same records from the [Python
+        API](api.md), from commands with `--json`, and from the HTTP API. If a field has a different name in JSON,
+        this page shows both names as `python_name` → `json_name`.
 
-        In Python, ids are `UUID`s, moments are datetimes in UTC, and nothing is hidden. In JSON they are texts, arguments,
-        results and texts have their secrets hidden, and types stand in `/api/v1/openapi.json`. Counts at their cap mean "at
-        least". Later versions may add fields; none is removed or changes its meaning.
+        In Python, an id is a `UUID`, and a time is a `datetime` in UTC. In JSON, both are strings. The web server
+        lists the JSON types of all fields at `/api/v1/openapi.json`.
+
+        In JSON, Relet redacts the secrets in arguments, results and messages. Python code gets the original values.
+
+        Some counts stop at a limit, such as 100,000. A count that equals its limit means "at least this many".
+
+        Later versions of Relet may add fields, but will not remove a field or change its meaning.
         """,
         *(_section(name, kind) for name, kind in record_classes().items()),
         """
         ## What commands print
 
-        A command that lists prints one object that holds the records under a name; with `--jsonl`, it prints the records
-        alone, one a line.
+        With `--json`, a command such as `relet jobs ls` prints one object that contains a list of records. With
+        `--jsonl`, it prints each record on its own line instead. This is the output of each command with `--json`:
         """,
         "```text\n" + "\n".join(lines) + "\n```",
-        "`relet demo --json` and `relet top --jsonl` print one object a line for as long as they run.",
+        "`relet demo --json` and `relet top --jsonl` print one object per line for as long as they run.",
     )
 
 
@@ -164,9 +170,9 @@ def _section(name: str, kind: type[Any]) -> str:
     plain = ", ".join(text for field, text in shown.items() if not docs.get(field))
     items = "\n".join(f"- {text}: {cell(docs[field])}" for field, text in shown.items() if docs.get(field))
     description = cell(inspect.getdoc(kind) or "")
-    python = "" if kind.__name__ == name else f"`{kind.__name__}`. "
+    python = "" if kind.__name__ == name else f" Its Python class is `{kind.__name__}`."
     more = f" It has the fields of [{names[parent]}](#{names[parent].lower()}), and:" if parent else ""
-    return "\n\n".join(part for part in (f"## {name}", f"{python}{description}{more}", plain, items) if part)
+    return "\n\n".join(part for part in (f"## {name}", f"{description}{python}{more}", plain, items) if part)
 
 
 def _all_field_docs(kind: type[Any]) -> Iterator[tuple[str, str]]:

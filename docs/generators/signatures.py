@@ -46,7 +46,8 @@ def _parameters(signature: inspect.Signature) -> Iterator[str]:
         has_star |= parameter.kind in (parameter.KEYWORD_ONLY, parameter.VAR_POSITIONAL)
         annotation = type_text(parameter.annotation)
         text = {parameter.VAR_POSITIONAL: "*", parameter.VAR_KEYWORD: "**"}.get(parameter.kind, "")
-        text += "options" if annotation.startswith("Unpack[") else parameter.name
+        is_options = annotation.startswith("Unpack[") and "options" not in signature.parameters
+        text += "options" if is_options else parameter.name
         text += f": {annotation}" if annotation else ""
         yield text if parameter.default is parameter.empty else f"{text} = {_default_text(parameter.default)}"
 
@@ -57,7 +58,8 @@ def type_text(annotation: object) -> str:
         return ""
     annotation = getattr(annotation, "__forward_arg__", annotation)
     text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
-    return re.sub(r"\b(?:[a-z_]+\.)+(?=\w)", "", text).replace("'", '"').replace(" | Kept", "")
+    text = re.sub(r"\b(?:[a-z_]+\.)+(?=\w)", "", text).replace("'", '"').replace(" | Kept", "")
+    return text.replace("timedelta | float | int | str", "Duration")
 
 
 def _default_text(value: object) -> str:

@@ -29,8 +29,12 @@ class ApiTokens(AdminNamespace):
         lasts: Duration | None = "90d",
         by: str = "",
     ) -> MadeToken:
-        """Create a token; its secret text is in the result's `token`, and is shown only this once. `scopes` are patterns of the
-        allowed operations, such as "jobs.*". With `lasts=None` it never expires. Raises UsageError."""
+        """Create a token for the HTTP API and the dashboard.
+
+        Save the secret in the result's field `token`, because you cannot read it again later. `scopes` restricts
+        the token to the operations that match patterns such as "jobs.*". `lasts` is how long the token is valid,
+        and None means forever. Raises UsageError.
+        """
         lifetime = FOREVER if lasts is None else lasts
         return run_operation(self._app, access.add, by, name=name, role=role, scopes=scopes, lasts=lifetime)
 

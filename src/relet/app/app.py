@@ -79,10 +79,14 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         clock: Clock | None = None,
         ids: Ids | None = None,
     ) -> None:
-        """Create an app for the store at `url`. Without a URL, it is taken from the settings ($RELET_URL,
-        pyproject.toml, relet.toml).
+        """Pass the database's URL as `url`, for example "sqlite:///jobs.db" or "postgresql://host/shop".
 
-        The settings are read at first use. `clock` and `ids` are for tests.
+        Without `url`, the app uses the variable `RELET_URL`, or else the setting `url` in `pyproject.toml` or
+        `relet.toml`. The default is "sqlite:///relet.db".
+
+        The app reads its other settings from the same places at first use, unless you pass a complete `Settings`
+        object as `settings`. In tests, `clock` replaces the system clock, and `ids` replaces the generator of job
+        ids.
         """
         super().__init__(url, settings, clock, ids)
         self.inbound_hooks: dict[str, InboundHook] = {}
@@ -95,8 +99,10 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
     @overload
     def job(self, job_id: UUID | str, task: None = None) -> Job[Any]: ...
     def job(self, job_id: UUID | str, task: Task[..., Any] | None = None) -> Job[Any]:
-        """Return a handle to the job with this id; pass `task` to get its result in the task's return type. This call does not
-        read the store."""
+        """Return a handle to the job with this id, without reading the database.
+
+        If you pass `task`, the job's result is converted to that task's return type.
+        """
         return Job(self, as_uuid(job_id).bytes, task)
 
     def batch(
@@ -358,9 +364,13 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         return lambda hook: self.hooks.add(task, hook)
 
     def worker(self, **given: Any) -> Worker:
-        """Create a worker that runs in this process: `with app.worker():` or `async with app.worker():`. See `Worker`.
+        """Create a worker that runs in the background of this process during a `with` or `async with` block.
 
-        It logs to the logger `relet`, unless you pass `emit` to receive its events.
+            with app.worker(slots=20, queues={"billing": 3}):
+                report.enqueue("2030-01").result()
+
+        Keyword arguments override settings for this worker only. The worker logs to the logger `relet`, unless you
+        pass a function as `emit` to receive its events. Raises SettingsError for an invalid setting.
         """
         from relet.logs.events import EventLogger
         from relet.logs.output import enable_own_loggers
@@ -371,7 +381,7 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         return Worker(self, self.settings, emit=emit, **given)
 
     def run(self, **given: Any) -> None:
-        """Run a worker in this process, and block until SIGTERM or SIGINT stops it. See `Worker`."""
+        """Run a worker in this process, and block until SIGTERM or SIGINT stops it: `app.run(slots=20)`."""
         self.worker(**given).run()
 
     def dashboard(

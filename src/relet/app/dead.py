@@ -39,7 +39,9 @@ class DeadConditions(TypedDict, total=False):
     """A dead letter must match all filters that are given. By default only unresolved ones match."""
 
     task: AnyTask | str
+    """Select the dead letters of this task. Pass the task or its name."""
     queue: str
+    """Select the dead letters of this queue."""
     reason: str
     """Why the job failed for good: "attempts", "permanent", "rejected", "poison" (it crashed workers) or "deadline"."""
     error: str
@@ -49,6 +51,7 @@ class DeadConditions(TypedDict, total=False):
     since: datetime | Duration
     """Select jobs that died at this moment or later. A duration counts back from now."""
     until: datetime | Duration
+    """Select jobs that died before this moment. A duration counts back from now."""
     resolved: bool | None
     """True selects only resolved dead letters, False only unresolved ones, and None both."""
 

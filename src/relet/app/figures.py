@@ -118,8 +118,11 @@ class Figures(AdminNamespace):
         queue: str = "",
         task: str = "",
     ) -> list[FigureInfo]:
-        """Return a time series, oldest first, in steps of whole minutes (kept for six hours) or whole hours (kept for 35 days).
-        Steps in which no run ended are left out. Raises UsageError."""
+        """Return run statistics as a time series, oldest first.
+
+        Each point covers whole minutes or whole hours. Data by the minute is kept for six hours, and data by the
+        hour for 35 days. Periods in which no run ended are left out. Raises UsageError.
+        """
         span_us = to_us(step, name="step")
         if span_us <= 0 or span_us % MINUTE or (span_us > HOUR and span_us % HOUR):
             raise UsageError(

@@ -216,8 +216,9 @@ class Flow(FlowContext):
     ) -> dict[K, R] | dict[K, R | JobFailed | JobCancelled]:
         """Enqueue the calls as one batch, wait until all have ended, and return their results under the same keys.
 
-        Raises JobFailed or JobCancelled for the first job that did not succeed, or the first that failed of a defect.
-        With `return_exceptions`, each such error is returned in place of its job's result instead.
+        Raises JobFailed or JobCancelled for the first job that did not succeed. A job that failed because of a bug,
+        such as a NameError, takes precedence. With `return_exceptions`, each error is returned in place of its
+        job's result instead.
         """
         return run_synchronously(self._run_all(calls, key, name, return_exceptions))
 
@@ -284,10 +285,11 @@ class Flow(FlowContext):
             yield turn, message[1]
 
     def again(self, /, *args: Any, **kwargs: Any) -> NoReturn:
-        """End this round as a success, and run the flow again with these arguments and without records.
+        """Restart the flow from its beginning with these arguments, and forget the results of its steps.
 
-        The job keeps its id, keys and deadline, and the steps so far can no longer be undone. The attempt fails if a
-        child job or another asyncio task of the flow is unfinished.
+        Use it in a flow that repeats forever, so that its history does not keep growing. The job keeps its id, keys
+        and deadline, and the steps so far can no longer be undone. The attempt fails if a child job or another
+        asyncio task of the flow is unfinished.
         """
         assert_never(run_synchronously(self._methods.again(args, kwargs)))
 

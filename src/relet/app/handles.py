@@ -196,10 +196,11 @@ class Job(JobAdvice, Generic[R_co]):
         return sum_by_unit((unit_of(entry.kind, entry.unit), entry.amount) for entry in self.usage)
 
     def result(self, timeout: Duration | None = None) -> R_co:
-        """Wait until the job has ended, and return the function's result. Raises JobFailed if the job is dead, JobCancelled, and
-        ResultTimeout after `timeout`.
+        """Wait until the job has ended, and return the function's result.
 
-        Without `timeout` it waits indefinitely. A timeout does not stop the job. Raises NotFound if there is no such job.
+        Raises JobFailed if the job has failed permanently, JobCancelled if it was cancelled, and NotFound if it
+        does not exist. If `timeout` passes first, this raises ResultTimeout, and the job continues. Without
+        `timeout`, the call waits indefinitely.
         """
         return self._result_or_raise(wait(self._until_ended(timeout), self._poll))
 

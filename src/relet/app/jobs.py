@@ -34,29 +34,45 @@ class JobConditions(TypedDict, total=False):
     """A job must match all filters that are given."""
 
     state: State | str
+    """Select jobs in this state, such as "ready" or "dead"."""
     task: AnyTask | str
+    """Select the jobs of this task. Pass the task or its name."""
     queue: str
+    """Select the jobs in this queue."""
     worker: str
+    """Select jobs by the name of their worker."""
     since: datetime | Duration
     """Select jobs that were enqueued at this moment or later. A duration counts back from now."""
     until: datetime | Duration
+    """Select jobs that were enqueued before this moment. A duration counts back from now."""
     stuck: Duration
     """Select jobs that have been running for longer than this, or whose worker is gone."""
     tenant: str
+    """Select the jobs of this tenant. A job's tenant comes from the option `fair_by`, or else from its tag `tenant`."""
     customer: str
     """Select the jobs of this customer. A job's customer is its tenant, or else an argument such as `account_id`."""
     args: Mapping[str, object]
     """Select jobs whose arguments have these values. Use a dotted path for a nested value: `{"user.id": 42}`."""
     text: str
+    """Select jobs that have this text in their task's name, their arguments or their errors."""
     error: str
+    """Select jobs whose last error contains this text."""
     causes: Sequence[str]
+    """Select dead jobs with one of these causes. Pass keys from `app.dead.causes()`."""
     resolved: bool
+    """Select dead jobs that are marked as resolved (True), or that are not (False)."""
     ended_since: datetime | Duration
+    """Select jobs that ended at this moment or later. A duration counts back from now."""
     ended_until: datetime | Duration
+    """Select jobs that ended before this moment. A duration counts back from now."""
     slower: Duration
+    """Select jobs with an attempt that ran for at least this long."""
     waited: Duration
+    """Select jobs that were ready for at least this long before an attempt started."""
     failed: bool
+    """With True, select jobs that have a failed attempt, even if a retry has succeeded."""
     failed_since: datetime | Duration
+    """Select jobs with an attempt that failed at this moment or later. A duration counts back from now."""
     pending: bool
     """Select jobs that have not started yet: waiting, scheduled or ready."""
     search: str

@@ -177,7 +177,9 @@ class CallOptions(TypedDict, total=False):
     at: datetime | None
     """Start the job no sooner than this moment."""
     priority: Priority | None
+    """The priority for this job, instead of the task's: "low", "normal", "high", "critical", or a 16-bit integer."""
     queue: str | None
+    """The queue for this job, instead of the task's queue."""
     unique: str | Literal[False] | None
     """A template for the unique key, or False to enqueue without the task's unique key."""
     on_conflict: OnConflict | None

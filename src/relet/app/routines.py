@@ -224,9 +224,10 @@ class Schedules(Handles[ScheduleHandle]):
         options: CallOptions | None = None,
         **given: Unpack[ScheduleOptions],
     ) -> ScheduleHandle:
-        """Like `upsert`, by the task's name, with a mapping of keyword arguments; `options` are those of `task.options`.
+        """Create or replace a schedule for a task that you cannot import, by the task's name.
 
-        The arguments are checked as by `app.enqueue_by_name`.
+        Pass the task's keyword arguments as a mapping. They are checked as in `app.enqueue_by_name`. `options` is a
+        dictionary of the options that `task.options` takes, such as the queue. Otherwise this works like `upsert`.
         """
         check_option_names("app.schedules.upsert_by_name()", ScheduleOptions, given)
         check_option_names("app.schedules.upsert_by_name(options=…)", CallOptions, options or {})

@@ -119,7 +119,10 @@ class Webhooks(Handles[WebhookHandle]):
         return run_operation(self._app, webhooks.delivery, id=delivery_id).tries
 
     def redeliver(self, delivery_id: UUID | str, *, job_id: UUID | None = None) -> UUID:
-        """Send a message again with the same id and body, and return the job that sends it. Raises NotFound, and Refused if it is
-        still being sent or its webhook is disabled. Pass `job_id` to make a repeated call safe."""
+        """Send a webhook message again with the same id and body, and return the id of the job that sends it.
+
+        Pass `job_id` to make a repeated call safe: one id creates one job. Raises NotFound, and Refused if the
+        message is still being sent or its webhook is disabled.
+        """
         sender_id = UUID(bytes=self._app.ids.job()) if job_id is None else job_id
         return UUID(run_idempotent(self._app, webhooks.redeliver, sender_id, id=delivery_id).job_id)

@@ -283,8 +283,10 @@ class Context:
             raise Cancel(reason)
 
     def is_final(self, error: BaseException) -> bool:
-        """Return True if `error` would make the job a dead letter, because no attempt is left or the error is not retried. It is
-        meant for hooks that report errors, and writes nothing."""
+        """Return True if `error` would make the job fail permanently, instead of being retried.
+
+        Use it in a hook that should report only a job's last error. The call changes nothing.
+        """
         return self._backend.is_final(error)
 
     # ── reporting ─────────────────────────────────────────────────────────────────────────────────────────────────

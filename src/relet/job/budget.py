@@ -160,14 +160,23 @@ class BudgetOptions(TypedDict, total=False):
     """
 
     queue: str
+    """Count only the usage of jobs in this queue."""
     task: str
+    """Count only the usage of the task with this name."""
     model: str
+    """Count only the usage of this model, or of the models that match a pattern such as "claude*"."""
     tenant: str
+    """Count only the usage of this tenant's jobs."""
     per: str
+    """With "tenant", the amount applies to each tenant separately."""
     closes: str | Sequence[str]
+    """The queues to stop when the budget is used up. The default is `queue`."""
     limit: str
+    """The name of a shared `Limit` to pause when the budget is used up."""
     warn: Decimal | float | str
+    """The fraction of the amount at which the event `budget.warned` is emitted. The default is 0.8."""
     on_exceeded: str
+    """How the queues are stopped: "pause" (the default) keeps their jobs waiting, and "reject" refuses new jobs."""
 
 
 def rule_of(
