@@ -70,7 +70,7 @@ class JobConditions(TypedDict, total=False):
     waited: Duration
     """Select jobs that were ready for at least this long before an attempt started."""
     failed: bool
-    """With True, select jobs that have a failed attempt, even if a retry has succeeded."""
+    """True selects jobs that are dead or have a failed attempt, and False selects all other jobs."""
     failed_since: datetime | Duration
     """Select jobs with an attempt that failed at this moment or later. A duration counts back from now."""
     pending: bool

@@ -38,7 +38,7 @@ class WhenOptions(TypedDict, total=False):
     cron: str
     """A cron expression with five fields, evaluated in the time zone `tz`."""
     tz: str
-    """The time zone of the cron expression, such as "Europe/Oslo". The default is UTC."""
+    """The time zone of `cron`, such as "Europe/Oslo". The default is UTC, or in Django the setting `cron_tz`."""
     catchup: Catchup
     """What to do about due times that were missed because no worker was running: "skip" them, run the "latest" (the
     default), or run the latest n.
