@@ -14,7 +14,7 @@ import copy
 import functools
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from pkgutil import resolve_name
-from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack
 
 from msgspec.structs import replace
 
@@ -115,10 +115,12 @@ class Producer(Protocol):
     around: Around
     """The app's hooks."""
 
-    @property
-    def clock(self) -> Clock:
-        """The app's clock."""
-        ...
+    if TYPE_CHECKING:  # `App` inherits from this class, so a real property would hide the app's own.
+
+        @property
+        def clock(self) -> Clock:
+            """The app's clock."""
+            ...
 
     def submit(self, call: Call[R]) -> Job[R]:
         """Enqueue one call."""
