@@ -11,6 +11,7 @@ from relet.errors import ReletWarning
 from tests.cli.conftest import Cli
 from tests.move.conftest import POSTGRES, NewStore, enqueue, move, move_until, with_jobs
 from tests.move.office import dump, run_sql
+from tests.support.receiver import Receiver
 
 NEW = "sqlite:///new.db"
 
@@ -39,6 +40,19 @@ def test_move_creates_the_target_and_leaves_the_applications_tables_alone(cli: C
     run_sql(source, "insert into orders values (1)")
     run_sql(source, "alter table orders rename to purchases")
     assert "ann's relet.db replaces it" in cli("status", "--url", source).err
+
+
+def test_alert_channels_are_shown_in_the_plan_and_replace_those_of_the_target(
+    cli: Cli, source: str, new_store: NewStore, monkeypatch: pytest.MonkeyPatch
+):
+    target = new_store("sqlite")
+    monkeypatch.setenv("RELET_WEBHOOK_ALLOW", "127.0.0.1")
+    with Receiver() as receiver:
+        for url, name in ((source, "kept"), (target, "lost")):
+            assert cli("alerts", "add", "slack", receiver.url, "--name", name, "--url", url).status == Exit.OK
+    plan = cli("move", source, target, "--yes", "--json").json
+    assert plan["settings"] == plan["replaced"] == {"alert channels": 1}
+    assert run_sql(target, "select name from relet.alert_channel") == [("kept",)]
 
 
 def test_rollback_reopens_the_source_unless_it_is_a_dry_run(cli: Cli, source: str):

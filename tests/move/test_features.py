@@ -1,11 +1,11 @@
 """Every feature goes on in the new store where it was."""
 
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
 from relet import App, Flow
-from relet.errors import NotFound, StoreError
+from relet.errors import JobFailed, NotFound, Refused, StoreError
 from relet.runtime.clock import DAY, MS, SystemClock
 from relet.store.move.copier import PAGE_BYTES, Progress
 from relet.store.move.protocol import open_move
@@ -149,3 +149,28 @@ def test_flow_takes_its_finished_descendants_along_before_the_switch(new_store: 
             until(lambda: app.jobs.counts()["succeeded"] == 2)
     move_until("opened", source, target)
     assert dump(target) == dump(source)
+
+
+def test_dead_child_of_a_cancelled_flow_cannot_be_retried_before_the_history_arrives(new_store: NewStore):
+    source, target = new_store("sqlite"), new_store("sqlite")
+    with closing(App(source)) as app:
+
+        @app.task(name="charge", retry=1)
+        def charge() -> None:
+            raise ValueError("declined")
+
+        @app.task(name="order")
+        def order(flow: Flow) -> None:
+            with suppress(JobFailed):
+                flow.run(charge.call())
+            flow.wait_for("never")
+
+        job = order.enqueue()
+        with app.worker():
+            until(lambda: run_sql(source, "select 1 from relet.step where kind = 'wait'"))
+            (child,) = app.dead.list(task="charge")
+            job.cancel()
+            until(lambda: job.state == "cancelled")
+    move_until("opened", source, target)
+    with closing(App(target)) as app, pytest.raises(Refused, match="was cancelled or undone"):
+        app.dead.retry(child.id)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
+from relet.job.job import options_of
 from relet.store.db.db_connection import Row
 from relet.store.move.database import Table, Transaction
 from relet.store.move.tables import UNFINISHED
@@ -60,6 +61,7 @@ class NeededIds:
         for table, column, condition in _ROOTS:
             self._add(source.scan(Table(table, (column,)), condition), 0)
         self._follow(source, _DIRECT, 0)
+        self._add(self._parent_flows(source), 1)
         depth = 0
         while self._db.execute("select 1 from needed where depth = ? limit 1", (depth,)):
             self._follow(source, _TRANSITIVE, depth)
@@ -70,6 +72,15 @@ class NeededIds:
             if source.has_rows(table):
                 for ids in self.pages(depth):
                     self._add(source.scan_ids(Table(table, referenced), column, ids), depth + 1)
+
+    def _parent_flows(self, source: Transaction) -> Iterator[Row]:
+        """Yield the flows that started the roots. For example, the child of a cancelled flow must not be retried."""
+        if not source.has_rows("flow"):
+            return
+        for ids in self.pages(0):
+            for (options,) in source.scan_ids(Table("job", ("options",)), "id", ids):
+                if flow := options_of(options).flow:
+                    yield (bytes.fromhex(flow),)
 
     def _add(self, rows: Iterable[Row], depth: int) -> None:
         values = ((value, depth) for row in rows for value in row if value is not None)

@@ -183,9 +183,8 @@ class PostgresTransaction(Transaction):
             self._tx.all("sweep_retired", limit=100_000)
 
     def owns_tables(self) -> bool:
-        return self.execute("select pg_has_role(relowner, 'usage') from pg_class where oid = 'relet.job'::regclass")[0][
-            0
-        ]
+        sql = "select pg_has_role(relowner, 'usage') from pg_class where oid = 'relet.job'::regclass"
+        return self.execute(sql)[0][0]
 
     def set_fence(self, refusal: str) -> None:
         present = self.table_names()  # A move can be rolled back by a newer Relet, which knows more tables.

@@ -25,6 +25,7 @@ _SETTINGS = {
     "limit_rule": "limits",
     "budget": "budgets",
     "webhook": "webhooks",
+    "alert_channel": "alert channels",
     "token": "tokens",
 }
 _SAME_STORE = "The source and the target are the same store. Nothing was changed. Give two different URLs."
@@ -36,7 +37,7 @@ class Plan(msgspec.Struct, frozen=True):
     jobs: dict[str, int]
     """The source's jobs by state."""
     settings: dict[str, int]
-    """The number of the source's schedules, limits, budgets, webhooks and tokens."""
+    """The number of the source's schedules, limits, budgets, webhooks, alert channels and tokens."""
     replaced: dict[str, int]
     """What the target holds now, and will lose."""
     application_tables: list[str]
