@@ -11,7 +11,7 @@ import pytest
 from relet.store.cluster.config import NODES
 from relet.store.cluster.etcd_versions import stored_versions
 from relet.store.cluster.local import LocalCluster
-from relet.store.cluster.log import FORMAT
+from relet.store.cluster.log import FORMAT, PART_BYTES
 from relet.store.cluster.maintenance import migrate
 from relet.store.cluster.open import local_connection
 from relet.store.db.migrate import newest
@@ -39,6 +39,10 @@ SET_COUNTERS = """
 create table if not exists ticket (id integer primary key autoincrement);
 insert into ticket values (41); delete from ticket; pragma user_version = 3
 """
+LARGE_WRITE = f"""
+create table if not exists scan (id integer primary key, image blob);
+insert or replace into scan values (1, randomblob({PART_BYTES + 1}))
+"""
 
 
 def test_current_nodes_take_over_the_folders_of_an_older_release_one_at_a_time(tmp_path: Path):
@@ -52,9 +56,9 @@ def test_current_nodes_take_over_the_folders_of_an_older_release_one_at_a_time(t
     def enqueue_with_old_code(node: int) -> bytes:
         return UUID(until(lambda: run_old("-c", ENQUEUE, nodes.url(node)), 100)).bytes
 
-    def set_counters() -> bool:
+    def write(sql: str) -> bool:
         with local_connection(nodes.cluster) as db, db.long_transaction() as tx:
-            tx.connection.execute(SET_COUNTERS).fetchall()
+            tx.connection.execute(sql).fetchall()
         return True
 
     with closing(LocalCluster(tmp_path, print)) as nodes:
@@ -72,7 +76,8 @@ def test_current_nodes_take_over_the_folders_of_an_older_release_one_at_a_time(t
         nodes.start(1, wrapped_etcd(tmp_path / "etcd", version="3.99.0"))
         advice(nodes, 1, "its data is at version 3.", "Install the required version")
         wrapped_etcd(tmp_path / "etcd")
-        eventually(set_counters)
+        eventually(lambda: write(SET_COUNTERS))
+        eventually(lambda: write(LARGE_WRITE))  # The two old nodes could not read it in parts.
         assert are_equal(nodes)
         assert rows(nodes.folder(2).replica, "pragma user_version; select seq from sqlite_sequence") == [3, 41]
 

@@ -17,7 +17,7 @@ class NodeInfo(Record, frozen=True):
     address: str
     role: NodeRole
     """The node's role: "leader" (the primary), "follower" (a standby), "stale" (a replaced primary that still runs) or
-    "down" (not responding).
+    "down" (not responding, or a cluster node without a working etcd).
     """
     position: int | None
     """The position in the replication log that the node has written to disk, in log entries or, on PostgreSQL, in bytes
@@ -58,7 +58,7 @@ class ClusterHealth(Record, frozen=True):
     is_healthy: bool
     """Whether the store can commit writes. A cluster with two of three nodes up still can, so also check `may_fail`."""
     node_count: int
-    """The number of nodes that respond."""
+    """The number of nodes that are not down."""
     has_leader: bool
     may_fail: int
     """The number of additional nodes that can fail, in any combination, without losing data or stopping work."""

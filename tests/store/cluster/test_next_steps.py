@@ -71,6 +71,7 @@ def test_a_node_whose_etcd_data_is_damaged_can_be_replaced(nodes: LocalCluster, 
         file.write(b"\xa5" * 64)
     nodes.start(3)
     step = advice(nodes, 3, "cannot keep its etcd running", "If etcd's data is damaged")
+    health_when(nodes, lambda found: found.nodes[2].role == "down" and "its etcd" in found.nodes[2].problem)
 
     nodes.stop(3)
     run_commands(nodes, step)

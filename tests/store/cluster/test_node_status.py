@@ -18,6 +18,7 @@ CLUSTER = Cluster(Path("/srv/cluster.toml"), Config("0a", ("a", "b", "c"), "data
 FOLLOWS = NodeStatus(has_majority=True, head=20, applied=20, synced=17)
 LEADS = replace(FOLLOWS, is_leader=True)
 ALONE = replace(FOLLOWS, has_majority=False)
+NO_ETCD = replace(ALONE, obstacle="cannot keep its etcd running", is_etcd_down=True)
 
 
 def health(*found: NodeStatus, days_left: int = 61) -> ClusterHealth:
@@ -33,6 +34,8 @@ def health(*found: NodeStatus, days_left: int = 61) -> ClusterHealth:
         ((LEADS, FOLLOWS, ALONE), True, "3 of 3 nodes, a leads: none may fail"),
         ((FOLLOWS, FOLLOWS, FOLLOWS), False, "3 of 3 nodes: no leader"),
         ((replace(LEADS, obstacle="is full"), ALONE), False, "2 of 3 nodes, a leads: no node accepts writes"),
+        ((LEADS, FOLLOWS, NO_ETCD), True, "2 of 3 nodes, a leads: no further one may fail"),
+        ((ALONE, NO_ETCD, NO_ETCD), False, "1 of 3 nodes: no majority"),
         ((LEADS,), False, "1 of 3 nodes: no majority"),
         ((), False, "0 of 3 nodes: no majority"),
     ],

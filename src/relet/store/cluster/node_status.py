@@ -19,7 +19,7 @@ from relet.store.cluster.log import NoAnswer
 from relet.store.cluster.open import open_connection
 from relet.store.cluster.peers import NodeStatus, poll_nodes
 from relet.store.cluster.store import host_prefix
-from relet.store.port.nodes import NodeRow, NodeStatusReport
+from relet.store.port.nodes import NodeRole, NodeRow, NodeStatusReport
 
 MAJORITY = 2
 NEWEST_JOBS = 100_000
@@ -74,11 +74,17 @@ def _node_problem(status: NodeStatus | None) -> str:
 
 
 def _cluster_obstacle(responding: Statuses, some_node_writes: bool) -> str:
-    if len(responding) < MAJORITY:
+    if sum(not status.is_etcd_down for status in responding.values()) < MAJORITY:
         return "no majority"
     if not any(status.is_leader for status in responding.values()):
         return "no leader"
     return "" if some_node_writes else "no node accepts writes"
+
+
+def _role(status: NodeStatus) -> NodeRole:
+    if status.is_etcd_down:
+        return "down"
+    return "leader" if status.is_leader else "follower"
 
 
 def _row(cluster: Cluster, node: int, status: NodeStatus | None, problem: str, work: Activity) -> NodeRow:
@@ -89,7 +95,7 @@ def _row(cluster: Cluster, node: int, status: NodeStatus | None, problem: str, w
     return NodeRow(
         node,
         address,
-        "leader" if status.is_leader else "follower",
+        _role(status),
         position=status.synced,
         clock_offset_us=status.skew_us,
         version=status.version,

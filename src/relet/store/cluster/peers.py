@@ -54,6 +54,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     etcd_file_bytes: int = 0
     has_space_alarm: bool = False
     has_etcd_error: bool = False
+    is_etcd_down: bool = False
+    """Whether the node's etcd cannot start or has not joined, so that the node does not count towards a majority."""
     etcd_version: str = ""
     peer_urls: dict[int, str] = {}
     """The URL at which this node's etcd calls each member, by node number."""

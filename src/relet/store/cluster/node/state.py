@@ -78,7 +78,7 @@ class NodeContext:
             if text == self.status.obstacle:
                 return
             step = next_step(kind, self.cluster.reread(), self.number) if text else ""
-            self.status = replace(self.status, obstacle=text, next_step=step)
+            self.status = replace(self.status, obstacle=text, next_step=step, is_etcd_down=kind.prevents_etcd_start)
             self.state.set_obstacle(text, kind.is_lack_of_space)
         if text:
             self.emit("node.obstructed", obstacle=text, next_step=step)
