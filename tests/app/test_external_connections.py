@@ -173,3 +173,16 @@ def test_cancelled_single_enqueue_leaves_transaction_usable(kept_pg_url: str) ->
         ship.options(tx=other).enqueue(1)
         asyncio.run(main())
         assert work_off(app) == 1
+
+
+def test_statement_cancelled_on_the_server_is_reported_and_not_repeated(migrated_pg_url: str) -> None:
+    with app_with_task(migrated_pg_url) as (_, ship), closing(psycopg.connect(migrated_pg_url)) as db:
+        db.execute("""
+            create sequence relet.inserts;
+            alter table relet.ready add constraint cancel_first_insert check (
+                case when nextval('relet.inserts') > 1 then true
+                     when pg_cancel_backend(pg_backend_pid()) then pg_sleep(30) is null end)""")
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            ship.options(tx=db).enqueue(1)
+
+        assert ship.options(tx=db).enqueue(1).created, "the transaction stays usable, and the unique key is free"

@@ -247,6 +247,8 @@ class Transactions:
             if single.answer is not None:
                 self._notify_later(after_commit, single.notifications)
                 return [single.answer]
+            if single.was_cancelled:
+                yield from _in_savepoint(_raise_cancellation())
         if self._has_functions and after_commit is not None and not all(map(starts_waiting, jobs)):
             general = self._holding_notifications(general, after_commit)
         return (yield from _in_savepoint(general))
@@ -344,7 +346,15 @@ class Transactions:
             )
 
 
-def _in_savepoint(steps: SqlScript[T]) -> ExternalScript[T]:
+def _raise_cancellation() -> ExternalScript[None]:
+    """Have the server repeat a cancellation that `enqueue_single` caught, so that the caller gets its driver's error."""
+    yield (
+        "do $$ begin raise query_canceled using message = "
+        "'The enqueue was cancelled, on request or by statement_timeout. The job was not written.'; end $$"
+    )
+
+
+def _in_savepoint(steps: ExternalScript[T]) -> ExternalScript[T]:
     """Wrap the statements that a generator yields in a savepoint, so that a failure undoes all their writes and leaves
     the transaction usable.
     """

@@ -31,6 +31,8 @@ class SingleResult(NamedTuple):
     """None if nothing was written, and the job needs the general statements."""
     notifications: str | None = None
     """The notifications that the caller must send after its commit, if any."""
+    was_cancelled: bool = False
+    """Whether the server has cancelled the statement, on request or because of its `statement_timeout`."""
 
 
 def single_job(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> NewJob | None:
@@ -60,7 +62,7 @@ def enqueue_single(job: NewJob, *, external: bool, hold_notifications: bool = Fa
         return SingleResult(NeedsResolving(job.id, True))
     if outcome == "duplicate" and is_plain_duplicate(job, options_of(holder_options)):
         return SingleResult(Enqueued(holder, False))
-    return SingleResult(None)
+    return SingleResult(None, was_cancelled=outcome == "cancelled")
 
 
 def _encode_limits(job: NewJob) -> str:

@@ -3,6 +3,9 @@
 -- Return whether another open transaction has also called this function. Each caller holds a shared advisory lock
 -- until it ends, so only a caller that is alone can briefly take the lock exclusively. This never waits.
 --
+-- The exclusive lock belongs to the session, because only such a lock can be released early. One expression takes and
+-- releases it, so that no cancellation can come in between, and a pooler never passes it on to another client.
+--
 -- A session remembers a positive answer for a second. Busy producers share their disk writes and so finish together,
 -- and the first one to continue would otherwise seem to be alone.
 create function relet.others_notify() returns boolean language plpgsql as $$
@@ -167,6 +170,7 @@ end $$;
 --   unresolved  The job is written, and the next dependency resolution checks its limits.
 --   duplicate   The job `holder` has the unique key, is not being cancelled and waits for no parent. Nothing is written.
 --   declined    Nothing is written, and the caller must use the general statements.
+--   cancelled   Nothing is written, because the statement was cancelled or has reached its `statement_timeout`.
 --
 -- An error or a long wait for a lock also declines, so the caller's transaction stays usable without a savepoint of its
 -- own. The general statements then wait as long as the caller allows, and raise the error.
@@ -246,8 +250,11 @@ begin
     if hold then
         notifications := relet.take_notifications();
     end if;
-exception when others or query_canceled then
-    outcome := 'declined';
+exception
+    when query_canceled then
+        outcome := 'cancelled';
+    when others then
+        outcome := 'declined';
 end $$;
 
 -- These functions run with their caller's privileges. A database's default privileges may not include this grant.
