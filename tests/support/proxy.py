@@ -114,8 +114,12 @@ class PostgresProxy:
 
     def refuse(self) -> None:
         """Cut every connection, and end new ones at once, until `restore`."""
-        self._refusing = True
+        self.refuse_new()
         self.cut()
+
+    def refuse_new(self) -> None:
+        """Keep the open connections, but end new ones at once, until `restore`."""
+        self._refusing = True
 
     def blackhole(self) -> None:
         """Forward nothing and close nothing until `restore`. Data that arrives meanwhile is buffered."""

@@ -70,6 +70,7 @@ class MaintenanceRunner:
         self._store: Store | None = None
         self._store_lock = Lock()
         self._changed = Condition()
+        self._paused = False
         self._finished = False
         self._sweep: Future[SweepResult] = Future()
         self._thread = Thread(target=self._serve, name="relet-maintenance", daemon=True)
@@ -98,6 +99,14 @@ class MaintenanceRunner:
         self._sweep = Future()
         self.expedite(_SWEEP, 0)
         return self._sweep
+
+    def pause(self, timeout_us: int) -> bool:
+        """Start no more tasks, but keep lending the connection. Return whether it became free within `timeout_us`."""
+        with self._changed:
+            self._paused = True
+        if is_free := self._store_lock.acquire(timeout=timeout_us / SECOND):
+            self._store_lock.release()
+        return is_free
 
     def finish(self, timeout_us: int) -> None:
         """Stop the thread after its current task, and wait for it for at most `timeout_us`."""
@@ -171,11 +180,11 @@ class MaintenanceRunner:
             while not self._finished:
                 name = min(self._due, key=self._due.__getitem__)
                 wait = self._due[name] - self._clock.steady()
-                if wait <= 0:
+                if wait <= 0 and not self._paused:
                     self._due[name] = FAR_FUTURE
                     self._waiting_for_work.pop(name, None)
                     return name
-                self._changed.wait(wait / SECOND)
+                self._changed.wait(None if self._paused else wait / SECOND)
         return None
 
     def run_once(self, task: MaintenanceTask) -> int | None:
@@ -193,7 +202,9 @@ class MaintenanceRunner:
         except Exception as error:  # noqa: BLE001  one failing task must not stop the others
             if not self._connectivity.record_failure(error, began):
                 self._emit("chore.failed", name=task.name, error=describe(error), stack=stack_of(error))
-            if isinstance(error, StoreError):
+            # Reopen only a file. A broken connection to a server replaces itself, and a sound one must stay open,
+            # because the heartbeat borrows it and the server may have no room for another.
+            if isinstance(error, StoreError) and self._store is not None and self._store.has_single_writer:
                 self._close()
             retry_us = min(2 * self._retry_us.get(task.name, FIRST_RETRY_US), MAX_TASK_RETRY_US)
             self._retry_us[task.name] = retry_us

@@ -6,8 +6,8 @@ borrows the maintenance thread's connection, and opens its own whenever that one
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Callable, Generator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from threading import Thread
 
 from msgspec.structs import replace
@@ -152,9 +152,9 @@ class HeartbeatThread:
         self.heartbeat.end()
         session_id, self.session_id = self.session_id, None
         if session_id is not None:
-            with suppress(StoreError):  # This renewal publishes the final statistics.
+            with suppress(StoreError), self._any_connection():  # This renewal publishes the final statistics.
                 self._connection.store.renew(session_id, self.heartbeat.lease_us, self._beat(), ())
-            with suppress(StoreError):
+            with suppress(StoreError), self._any_connection():
                 self._connection.store.end_session(session_id, self._end_cause or "stopped")
                 self._emit("session.ended", cause=self._end_cause)
         if self._lease_process is not None:
@@ -184,7 +184,8 @@ class HeartbeatThread:
 
     def _call(self, step: HeartbeatStep, call: Callable[[], None]) -> None:
         try:
-            self._with_connection(call)
+            with self._any_connection():
+                call()
             self._connection.answered()
         except Exception as error:  # noqa: BLE001  any error counts as a renewal that was not accepted
             if self._connection.failed(error) in (Failure.DATA, Failure.DEFECT) and step is HeartbeatStep.RENEW:
@@ -192,14 +193,15 @@ class HeartbeatThread:
             self._keep_connection_until = FAR_PAST
             self.heartbeat.failed(step, self._clock.steady())
 
-    def _with_connection(self, call: Callable[[], None]) -> None:
-        """Make a store call on a borrowed connection if possible, and otherwise on this thread's own."""
+    @contextmanager
+    def _any_connection(self) -> Generator[None]:
+        """Run the block's store calls on a borrowed connection if possible, and otherwise on this thread's own."""
         if not self._may_borrow or self._clock.steady() < self._keep_connection_until:
-            call()
+            yield
             return
         wait_us = min(MAX_BORROW_WAIT_US, self.heartbeat.lease_us // 50)
         with self._connection.borrowing(self.hooks.borrow_store(wait_us)):
-            call()
+            yield
         if self._connection.opened is not None:
             self._keep_connection_until = self._clock.steady() + KEEP_OWN_CONNECTION_US
 

@@ -334,9 +334,7 @@ class Worker(WorkerContextManager):
         self._wait_until(self._drained, lambda: deadline)
         self._flush_task(RecordPasses.name, self._runner.unreported_passes, deadline)
         self._flush_task(WriteMetrics.name, self._stats.unwritten, min(deadline, self._clock.steady() + FLUSH_US // 10))
-        self._maintenance.finish(SECOND)
-        self._consumer_thread.finish(SECOND)
-        self._heartbeat_thread.finish("stopped" if self._stop_requested.is_set() else "drained", flush_us)
+        self._finish_store_threads(flush_us)
         if self._app.around.workers:
             self._process_pool.retire(flush_us / SECOND)
         self._lifespans.end(flush_us / SECOND)
@@ -346,6 +344,16 @@ class Worker(WorkerContextManager):
         self._webhook_sender.wait(FLUSH_US / SECOND)
         self._emit("worker.stopped", worker=self.settings.worker)
         self._stopped.set()
+
+    def _finish_store_threads(self, flush_us: int) -> None:
+        """End the session, and stop the threads that call the store.
+
+        The maintenance thread stops last, because the heartbeat may need its connection to end the session.
+        """
+        is_free = self._maintenance.pause(SECOND)
+        self._consumer_thread.finish(SECOND)
+        has_ended = self._heartbeat_thread.finish("stopped" if self._stop_requested.is_set() else "drained", flush_us)
+        self._maintenance.finish(SECOND if is_free and has_ended else 0)
 
     def _grace_left_s(self) -> float:
         return max(0, (self._drain_deadline or 0) - self._clock.steady()) / SECOND

@@ -1,0 +1,68 @@
+"""Test a worker whose PostgreSQL server keeps its connections but accepts no new ones, as a full server does."""
+
+# pyright: reportPrivateUsage=false
+
+from collections.abc import Iterator
+from contextvars import copy_context
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from relet import App
+from relet.errors import Contended
+from relet.runtime.clock import HOUR
+from relet.settings import Settings
+from relet.store.port.store import Store
+from relet.work.maintenance import maintenance_tasks
+from relet.work.worker import Worker
+from tests.support.proxy import PostgresProxy
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+class BlockableTask:
+    """A maintenance task that can fail as if it had waited too long for a lock."""
+
+    name = "blockable"
+    every_us = HOUR
+
+    def __init__(self, *, is_blocked: bool) -> None:
+        self.is_blocked = is_blocked
+        self.has_run = False
+
+    def run(self, store: Store) -> None:
+        self.has_run = True
+        if self.is_blocked:
+            raise Contended("lock timeout")
+
+
+@pytest.fixture
+def worker(migrated_pg_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Worker]:
+    # On a slow host, the heartbeat must not give up waiting for the shared connection and open its own.
+    monkeypatch.setattr("relet.work.heartbeat_thread.MAX_BORROW_WAIT_US", HOUR)
+    with PostgresProxy(migrated_pg_url) as proxy, App(proxy.url) as app:
+        app.task(name="never")(lambda: None)
+        settings = Settings.load({"url": proxy.url, "lock_dir": str(tmp_path), "lease": "30m"}, env={}, cwd=tmp_path)
+        task = BlockableTask(is_blocked=False)
+        with Worker(app, settings, chores=lambda parts: [*maintenance_tasks(parts), task]) as started:
+            until(lambda: task.has_run)
+            proxy.refuse_new()
+            yield started
+
+
+def test_failed_maintenance_task_leaves_the_heartbeat_its_connection(worker: Worker) -> None:
+    copy_context().run(worker._maintenance.run_once, BlockableTask(is_blocked=True))
+
+    thread = worker._heartbeat_thread
+    renewed_at = thread.heartbeat.accepted_at
+    thread.check_session()
+    until(lambda: thread.heartbeat.accepted_at > renewed_at)
+
+
+def test_stopping_worker_ends_its_session(worker: Worker, migrated_pg_url: str) -> None:
+    worker.drain()
+
+    with psycopg.connect(migrated_pg_url, autocommit=True) as db:
+        until(lambda: db.execute("select from relet.session where ended_at is null").rowcount == 0)
