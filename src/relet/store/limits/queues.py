@@ -72,8 +72,9 @@ def all_queues(tx: Tx, cap: int, only: str = ANY_TEXT) -> list[QueueRow]:
     lanes = tx.all("queue_lanes", queue=only, cap=cap)
     ready = _sum_by_queue(lanes)
     oldest = _oldest_per_queue(lanes)
-    waiting, scheduled, running, dead = (
-        _sum_by_queue(tx.all(f"queue_{table}", cap=cap)) for table in ("waiting", "scheduled", "running", "dead")
+    waiting = _count_waiting(tx, cap)
+    scheduled, running, dead = (
+        _sum_by_queue(tx.all(f"queue_{table}", cap=cap)) for table in ("scheduled", "running", "dead")
     )
     return [
         settings.get(name, QueueRow(name))._replace(
@@ -88,6 +89,18 @@ def all_queues(tx: Tx, cap: int, only: str = ANY_TEXT) -> list[QueueRow]:
         for name in sorted({*settings, *limits, *ready, *waiting, *scheduled, *running, *dead})
         if only in (ANY_TEXT, name)
     ]
+
+
+def _count_waiting(tx: Tx, cap: int) -> Counter[str]:
+    """Count the waiting jobs of each queue, without the undo jobs, which run only if their flow is abandoned.
+
+    Nothing is subtracted if the count reached the cap, because callers recognise an incomplete count by that total.
+    """
+    rows = tx.all("queue_waiting", cap=cap)
+    waiting = _sum_by_queue(rows)
+    if waiting.total() < cap:
+        waiting.subtract({queue: int(undos) for queue, _, undos in rows})
+    return waiting
 
 
 def _read_settings(tx: Tx, queue: str) -> dict[str, QueueRow]:

@@ -343,8 +343,9 @@ from lane l where l.rank is not null;
 select s.queue, count(*) from (select queue from relet.scheduled where run_at is not null order by run_at, job_id limit :cap) s group by s.queue;
 
 -- name: queue_waiting
--- Count the waiting jobs per queue, among at most `:cap` rows (primary key).
-select w.queue, count(*) from (select queue from relet.waiting order by job_id limit :cap) w group by w.queue;
+-- Count the waiting jobs per queue, and how many of them are undo jobs, among at most `:cap` rows (primary key).
+select w.queue, count(*), count(case when w.flags & 1024 <> 0 then 1 end)
+from (select queue, flags from relet.waiting order by job_id limit :cap) w group by w.queue;
 
 -- name: queue_running
 -- Count the running jobs per queue (primary key). `running` never has more rows than all workers have slots.
@@ -391,7 +392,7 @@ select 'bulk' where not exists (select 1 from relet.bulk_action);
 
 -- name: count_standby_undos
 -- Count the undo jobs among the first `:cap` waiting jobs.
-select count(*) from (select task from relet.waiting limit :cap) w where w.task like '%.undo';
+select count(*) from (select flags from relet.waiting limit :cap) w where w.flags & 1024 <> 0;
 
 -- name: count_finished
 -- Count the succeeded and the cancelled jobs among the newest `:cap` finished jobs (primary key, backwards).
