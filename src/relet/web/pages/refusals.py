@@ -25,7 +25,13 @@ _NAMED_AT_START = re.compile(r"(\w+)(?:: |=| (?=name |['\"]))")
 _VARYING_FIELDS = (CSRF_FIELD, "back", "filled", "shown", "as_of")
 """The hidden fields that do not identify a form, because they may differ each time its page is rendered."""
 
-_FIELD_ALIASES = {"arguments": ("edited", "args"), "budget": ("amount",), "address": ("url",), "webhook": ("name",)}
+_FIELD_ALIASES = {
+    "arguments": ("edited", "args"),
+    "budget": ("amount",),
+    "address": ("url",),
+    "webhook": ("name",),
+    "tz": ("zone",),
+}
 """The words with which messages refer to fields of other names."""
 _REWORDED = {
     "would not stop any job": ("queue", "choose the queue that this budget pauses."),

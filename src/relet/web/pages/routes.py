@@ -43,7 +43,7 @@ from relet.web.pages import (
 )
 from relet.web.pages.forms import FormHandler
 from relet.web.pages.job_lookup import redirect_to_job
-from relet.web.pages.layout import Layout, redirect_with_flash
+from relet.web.pages.layout import Layout, redirect_with_flash, safe_path
 from relet.web.pages.live import LiveUpdates
 from relet.web.pages.page import ROOT, Page
 from relet.web.pages.query_completion import serve_completions
@@ -97,7 +97,7 @@ def routes(pool: RequestPool, auth: Auth, probes: Probes) -> list[Route]:
         Route(f"{ROOT}/static/{{name}}", assets.serve),
         Route(f"{ROOT}/places", layout.handler(partial(palette.serve_entries, layout))),
         Route(f"{ROOT}/completions", layout.handler(partial(serve_completions, layout))),
-        Route(f"{ROOT}/looks", save_preferences, methods=["POST"]),
+        Route(f"{ROOT}/looks", partial(save_preferences, layout), methods=["POST"]),
         Route(f"{ROOT}/events", LiveUpdates(layout, probes).answer),
         Route(f"{ROOT}/do/{{name}}", layout.handler(FormHandler(layout).answer), methods=["POST"]),
         *(
@@ -127,7 +127,7 @@ async def _show_page(layout: Layout, page: Page, request: Request, visitor: Visi
         raise
 
 
-async def save_preferences(request: Request) -> Response:
+async def save_preferences(layout: Layout, request: Request) -> Response:
     """Save the browser's theme, density or time zone in cookies. Nothing on the server changes."""
     form = await request.form()
     response = redirect_with_flash(request, str(form.get("back", ROOT)))
@@ -139,6 +139,16 @@ async def save_preferences(request: Request) -> Response:
         try:
             zone_of(zone := str(form["zone"]).strip())
         except UsageError as error:
-            return redirect_with_flash(request, str(form.get("back", ROOT)), str(error).replace("tz", "Time zone", 1))
+            return await layout.handler(partial(_refuse_zone, layout, error))(request)
         response.set_cookie(ZONE_COOKIE, zone, path=cookie_path(request), samesite="lax", max_age=PREFERENCE_COOKIE_S)
     return response
+
+
+async def _refuse_zone(layout: Layout, error: UsageError, request: Request, visitor: Visitor) -> Response:
+    """Show the page again with the refusal in its time zone form."""
+    form = await request.form()
+    page = await layout.render_address(request, visitor, safe_path(str(form.get("back", ROOT))))
+    problem = problem_of(error)
+    if problem and (html := with_refusal(bytes(page.body).decode(), f"{ROOT}/looks", form, problem)):
+        return HTMLResponse(html, problem.status)
+    raise error
