@@ -27,6 +27,12 @@ def test_snooze_repeats_its_time_and_refuses_the_past(cli: Cli, shop: SampleStor
     assert cli("jobs", "ls").rows[0][1] == "scheduled"
 
 
+def test_enqueue_and_filters_accept_a_past_time(cli: Cli, shop: SampleStore) -> None:
+    assert cli("enqueue", "mail.send", "--by-name", "--at", "2020-01-01T10:00:00Z").status == 0
+    assert [row[1] for row in cli("jobs", "ls").rows] == ["ready"]
+    assert "no job matches" in cli("jobs", "snooze", "--until", "2020-01-01", "--due", "1h", "--dry-run").err
+
+
 def test_why_explains_a_queue_and_a_task(cli: Cli, shop: SampleStore) -> None:
     shop.add(queue="slow")
     cli("queues", "pause", "slow")

@@ -82,6 +82,34 @@ def format_search(clauses: Iterable[Clause]) -> str:
     return " ".join((" " if common_field(clause) else " OR ").join(map(str, clause)) for clause in clauses)
 
 
+def parse_view(line: str) -> tuple[Clause, ...]:
+    """Parse the query of a saved view, in which the free text is one phrase unless the query has `AND` or `OR`.
+
+    Earlier releases read all free text as a phrase, and the views that they saved must not begin to match more jobs.
+    """
+    tokens = list(TOKEN.finditer(line))
+    filters: list[str] = []
+    words: list[str] = []
+    while tokens:
+        token = tokens.pop(0)
+        if token[0] in ("AND", "OR"):
+            return parse_search(line)
+        field = token["field"] or ""
+        if not (is_field(field) and line[token.end("field")] == ":"):
+            words.append(token[0] if token["bare"] else _term(token, excluded=False).value)
+        elif token["bare"] and field in (*TIME_FIELDS, *DURATION_FIELDS):
+            filters.append(str(Term(field, _take_time(token["bare"], tokens), bool(token["minus"]))))
+        else:
+            filters.append(token[0])
+    return parse_search(" ".join([*filters, _in_quotes(" ".join(words))]) if len(words) > 1 else line)
+
+
+def format_view(clauses: tuple[Clause, ...]) -> str:
+    """Return the text from which `parse_view` reads these clauses."""
+    plain = format_search(clauses)
+    return plain if parse_view(plain) == clauses else " AND ".join(format_search([clause]) for clause in clauses)
+
+
 def common_field(clause: Sequence[Term]) -> str:
     """Return the field whose allowed values the clause lists, or "" if it is any other kind of clause."""
     field = clause[0].field

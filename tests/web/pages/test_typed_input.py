@@ -33,6 +33,11 @@ def send(app: App, to: str, **options: Any) -> str:
     return str(app.enqueue_by_name("mail.send", {"to": to}, **options).id)
 
 
+def open_saved_view(site: TestClient) -> Any:
+    (link,) = re.findall(r'href="([^"]+)"><span aria-hidden="true">☆', site.get(f"{BASE}/jobs").text)
+    return site.get(unescape(link))
+
+
 def test_whole_or_shortened_id_opens_its_job(open_site: TestClient, app: App, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(short_ids, "SCAN_WINDOW", 1)
     job, other, *_ = (send(app, "ann") for _ in range(5))
@@ -46,6 +51,34 @@ def test_whole_or_shortened_id_opens_its_job(open_site: TestClient, app: App, mo
 def test_id_that_is_not_a_job_is_searched_for_as_text(open_site: TestClient, app: App):
     job = send(app, str(UUID(int=7)))
     assert rows(open_site.get(f"{BASE}/jobs?q={UUID(int=7)}")) == [job]
+
+
+@pytest.mark.parametrize("phrase", ["connection refused", "NOT NULL failed", "exit code -9", "order id=5 missing"])
+def test_saved_view_and_text_filter_keep_their_phrase(open_site: TestClient, app: App, phrase: str):
+    job = send(app, phrase)
+    send(app, " ".join(reversed(phrase.split())))
+    app.views.save("mine", f"{phrase} state:ready since:2 hours")
+    page = open_saved_view(open_site)
+    assert rows(page) == [job]
+    assert "Delete view" in page.text
+    assert [str(found.id) for found in app.jobs.list(text=phrase)] == [job]
+    assert [found["id"] for found in open_site.get(f"{API}/jobs", params={"text": phrase}).json()["jobs"]] == [job]
+
+
+def test_view_saved_from_the_search_bar_keeps_its_separate_words(open_site: TestClient, app: App):
+    job = send(app, "acme pays CHF")
+    send(app, "acme pays CHF late")
+    (query,) = re.findall(r'name="query" value="([^"]+)"', open_site.get(f"{BASE}/jobs?q=chf acme -late").text)
+    app.views.save("mine", unescape(query))
+    assert rows(open_saved_view(open_site)) == [job]
+
+
+def test_unknown_time_zone_is_refused_in_its_form(open_site: TestClient):
+    page = open_site.post(f"{BASE}/looks", data={"zone": "Europe/Berln", "back": f"{BASE}/queues"})
+    assert text_of(page, "refusal").startswith("Time zone: 'Europe/Berln'")
+    assert re.search(r'<input name="zone" aria-invalid="true"[^>]* value="Europe/Berln">', page.text)
+    assert '<details open class="menu" id="display">' in page.text
+    assert "relet_zone" not in open_site.cookies
 
 
 def test_search_combines_and_excludes(open_site: TestClient, app: App):
@@ -216,6 +249,8 @@ def test_flow_pages_show_arguments_step_logs_and_an_earlier_answer(open_site: Te
     assert not is_folded()
     assert re.search(r"(?s)initech.*waiting for event", open_site.get(f"{BASE}/flows").text)
     assert "waiting <b>0</b>" in open_site.get(f"{BASE}/jobs").text, "the undo job only stands by"
+    status = open_site.get(f"{API}/status").json()
+    assert (status["counts"]["waiting"], {queue["waiting"] for queue in status["queues"]}) == (0, {0})
     page = open_site.get(path).text
     steps = re.findall(r'(?s)<li data-k="(?:step|job) .*?</li>', page)
     assert [set(re.findall(r"wrote (\w+)", step)) for step in steps] == [{"one"}, {"two"}]

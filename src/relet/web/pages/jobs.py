@@ -6,14 +6,15 @@ import json
 from inspect import Signature
 from typing import Any, TypedDict
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from relet.errors import UsageError
-from relet.job.search import FIELDS, quoted
+from relet.job.search import FIELDS, format_search, format_view, parse_view, quoted
 from relet.job.state import ENDED, State
 from relet.operations.bulk_changes import BulkRequest, kind_of
 from relet.operations.matching import PENDING_STATES, JobQuery
 from relet.operations.perform import InvalidInput
+from relet.records.admin import SavedView
 from relet.web.filters import CAP
 from relet.web.pages.layout import count_unresolved
 from relet.web.pages.page import Page, PageData, PageRequest
@@ -76,7 +77,8 @@ def load_page(request: PageRequest) -> PageData:
         "is_older_page": request.param("before") is not None,
         "hides_deliveries": "internal" in conditions(request).keys() - search.fields
         and bool(request.call.store.insights.webhooks()),
-        "views": request.read("views.list").views if request.may("views.list") else [],
+        "views": _saved_views(request),
+        "view_query": format_view(search.clauses),
         "tasks": _task_choices(request) if request.may("jobs.enqueue") and request.may("tasks.list") else [],
     }
 
@@ -106,6 +108,12 @@ def _list_jobs(request: PageRequest) -> PageData:
     except UsageError as error:
         message = f"{error.field}: {error.detail}." if isinstance(error, InvalidInput) else str(error)
         return {"jobs": [], "next": None, "back_to": None, "query_error": message}
+
+
+def _saved_views(request: PageRequest) -> list[SavedView]:
+    """Return the saved views, each with its query as the search bar writes it."""
+    views: list[SavedView] = request.read("views.list").views if request.may("views.list") else []
+    return [replace(view, query=format_search(parse_view(view.query))) for view in views]
 
 
 def known_names(request: PageRequest) -> dict[str, set[str]]:
