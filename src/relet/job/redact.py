@@ -112,7 +112,7 @@ class Redactor:
     def text(self, text: str) -> str:
         """Redact free text, such as an error message or a traceback, for display."""
         try:
-            return self._text(text)
+            return text and self._text(text)
         except Exception:  # noqa: BLE001  never show text that could not be checked
             return HIDDEN
 

@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from itertools import chain, starmap
+from operator import itemgetter
 
 from msgspec.structs import asdict, replace
 
@@ -28,6 +29,7 @@ from relet.records.costs import Cost
 from relet.records.formatting import parse_future_time, parse_past_time
 from relet.records.record import Record
 from relet.runtime.clock import MS
+from relet.store.port.insights import Insights
 from relet.store.port.page import MAX_PAGE_SIZE
 
 MAX_COUNTED = 2_000
@@ -98,17 +100,10 @@ def ls(call: Invocation, params: ListCustomers) -> CustomerList:
     insights = call.store.insights
     since = parse_past_time(params.since, call.store.now(), name="since") or 0
     name = checked_field(params.field)
-    rows = insights.customer_jobs(since, MAX_COUNTED)
-    seen = Counter([row[0] for row in rows])
-    values = _values_of(name, rows)
-    for state in (state for state in PENDING_STATES if seen[state] >= MAX_COUNTED):
-        flood = Counter([value for value, row in zip(values, rows, strict=True) if row[0] == state]).most_common(1)[0][
-            0
-        ]
-        older = insights.older_customer_jobs(state, MAX_COUNTED, f'"{flood}"', MAX_OLDER_COUNTED)
-        rows += older
-        values += _values_of(name, older)
-    jobs = Counter(values)
+    groups, seen = _count_jobs(insights, name, since)
+    jobs = Counter[str]()
+    for (value, _, _, _), count in groups.items():
+        jobs[value] += count
     spent, seen["costs"] = _read_costs(call, params, since) if call.visitor.may("costs.sum", Role.VIEWER) else ([], 0)
     amounts = defaultdict[str, Decimal](Decimal)
     for value, _, amount in spent:
@@ -123,9 +118,9 @@ def ls(call: Invocation, params: ListCustomers) -> CustomerList:
         ranked.sort(key=(dict.fromkeys(ranked, 0) | counts).__getitem__, reverse=True)
     ranked.sort(key=held.__contains__, reverse=True)
     listed = {value: _Tally(jobs[value], held.get(value)) for value in ranked[: params.limit]}
-    for value, (state, task, _, _, error) in zip(values, rows, strict=True):
+    for (value, state, task, error), count in groups.items():
         if value in listed:
-            listed[value].add(state, task, error)
+            listed[value].add(state, task, error, count)
     for value, unit, amount in spent:
         if value in listed:
             listed[value].costs[unit] += amount
@@ -133,13 +128,30 @@ def ls(call: Invocation, params: ListCustomers) -> CustomerList:
     return CustomerList([tally.record(value) for value, tally in listed.items()], len(ranked), capped)
 
 
-def _values_of(field: str, rows: Sequence[tuple[str, str, str, str | None, str]]) -> list[str]:
-    """Return the customer of each job. An undo job that only stands by is not counted for any customer."""
-    values = field_values(field, [row[2] for row in rows], [row[3] for row in rows])
-    return [
-        "" if row[0] == "waiting" and row[1].endswith(UNDO_SUFFIX) else value
-        for value, row in zip(values, rows, strict=True)
-    ]
+_JobGroups = Counter[tuple[str, str, str, str]]
+"""The number of jobs by customer, state, task and error."""
+
+
+def _count_jobs(insights: Insights, field: str, since: int) -> tuple[_JobGroups, Counter[str]]:
+    """Count the jobs of the customers. Also return how many of the newest jobs were read in each state."""
+    rows = insights.customer_jobs(since, MAX_COUNTED)
+    seen = Counter(map(itemgetter(0), rows))
+    groups = _group_jobs(field, rows)
+    for state in (state for state in PENDING_STATES if seen[state] >= MAX_COUNTED):
+        flood = next(group[0] for group, _ in groups.most_common() if group[1] == state)
+        older = insights.older_customer_jobs(state, MAX_COUNTED, f'"{flood}"', MAX_OLDER_COUNTED)
+        groups.update(_group_jobs(field, older))
+    # An undo job that only stands by is not counted for any customer.
+    for group in [group for group in groups if group[1] == "waiting" and group[2].endswith(UNDO_SUFFIX)]:
+        del groups[group]
+    return groups, seen
+
+
+def _group_jobs(field: str, rows: Sequence[tuple[str, str, str, str | None, str]]) -> _JobGroups:
+    if not rows:
+        return Counter()
+    states, tasks, args, options, errors = zip(*rows, strict=True)
+    return Counter(zip(field_values(field, args, options), states, tasks, errors, strict=True))
 
 
 class _Tally:
@@ -155,10 +167,11 @@ class _Tally:
         self._running = 0
         self._errors: list[tuple[str, str]] = []
 
-    def add(self, state: str, task: str, error: str) -> None:
-        self._running += state == "running"
-        if state == "dead":
-            self._errors.append((task, error))
+    def add(self, state: str, task: str, error: str, count: int) -> None:
+        if state == "running":
+            self._running += count
+        elif state == "dead":
+            self._errors += [(task, error)] * count
 
     def record(self, value: str) -> CustomerInfo:
         keys = list(starmap(cause_key, self._errors))

@@ -52,7 +52,9 @@ def ls(call: Invocation, params: ListFlows) -> FlowPage:
     flow_filter = FlowFilter(
         params.task or "", params.waiting_for or "", params.finished, id_or_none(params.before), params.limit
     )
-    flows = [FlowInfo.of(row, steps_of(insights, row, only_open=True)) for row in insights.flows(flow_filter)]
+    rows = insights.flows(flow_filter)
+    open_steps = insights.open_steps([row.job_id for row in rows])
+    flows = [FlowInfo.of(row, [StepInfo.of(step, row) for step in open_steps[row.job_id]]) for row in rows]
     return FlowPage(flows, flows[-1].id if len(flows) == params.limit else None)
 
 
@@ -72,9 +74,9 @@ def steps(call: Invocation, params: OneJob) -> FlowSteps:
     )
 
 
-def steps_of(insights: Insights, flow: FlowRow | None, *, only_open: bool = False) -> list[StepInfo]:
+def steps_of(insights: Insights, flow: FlowRow | None) -> list[StepInfo]:
     """Return the steps of a flow, or an empty list if `flow` is None."""
-    return [StepInfo.of(row, flow) for row in insights.steps(flow.job_id, only_open=only_open)] if flow else []
+    return [StepInfo.of(row, flow) for row in insights.steps(flow.job_id)] if flow else []
 
 
 class EmitEvent(Input):

@@ -54,7 +54,9 @@ def to_output(output: Any) -> Any:
 
 def compact(value: Any) -> str:
     """Format a record's value as compact text: a string as it is, and anything else as JSON."""
-    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)
+    if isinstance(value, str):
+        return value
+    return str(value) if type(value) is int else json.dumps(value, ensure_ascii=False, default=str)
 
 
 @cache
@@ -109,6 +111,8 @@ def _without_exponent(amount: str) -> str:
 
 def redact_data(value: Any) -> Any:
     """Redact the secrets in plain JSON data. Data that is too long is returned as truncated text."""
+    if not value:
+        return value
     text = msgspec.json.encode(value)
     if len(text) <= MAX_DISPLAY_CHARS:
         return redact_value(value)

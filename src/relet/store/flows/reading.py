@@ -55,6 +55,14 @@ class FlowReading:
             rows = tx.all("step_all", job_id=job_id, state=StepState.OPEN.value if only_open else ANY_TEXT)
         return sorted(map(step_of, rows), key=lambda row: (row.round, row.seq))
 
+    def open_steps(self, job_ids: Sequence[bytes]) -> dict[bytes, list[StepRow]]:
+        with self._db.read() as tx:
+            rows = [row for job_id in job_ids for row in tx.all("step_all", job_id=job_id, state=StepState.OPEN.value)]
+        by_flow: dict[bytes, list[StepRow]] = {job_id: [] for job_id in job_ids}
+        for step in sorted(map(step_of, rows), key=lambda row: (row.round, row.seq)):
+            by_flow[step.job_id].append(step)
+        return by_flow
+
     def step_generations(self, job_id: bytes, round_: int) -> dict[StepKey, int]:
         with self._db.read() as tx:
             rows = tx.all("step_generations", job_id=job_id, round=round_)

@@ -312,6 +312,10 @@ class FlowInsights(Protocol):
         """
         ...
 
+    def open_steps(self, job_ids: Sequence[bytes]) -> dict[bytes, list[StepRow]]:
+        """Return the unfinished steps of each of these flows, in order. They are read in one transaction."""
+        ...
+
     def step_generations(self, job_id: bytes, round_: int) -> dict[StepKey, int]:
         """Return, for each record of this round that has been reset, how often it had succeeded before a reset."""
         ...

@@ -20,9 +20,9 @@ from relet.operations.flows import FlowPage
 from relet.operations.jobs import ShownJob
 from relet.records.flows import FlowInfo, FlowSteps, StepInfo, collapse_fan_outs
 from relet.records.formatting import plural, to_epoch_us
-from relet.records.jobs import JobInfo, LogEntry
-from relet.records.output import RedactedText, Value, to_output
-from relet.records.record import Record
+from relet.records.jobs import LogEntry
+from relet.records.output import Data, RedactedText, Value, to_output
+from relet.records.record import Record, decode_object
 from relet.store.port.page import MAX_PAGE_SIZE
 from relet.web.filters import absolute
 from relet.web.pages.event_form import decision_of, fields_of
@@ -35,6 +35,13 @@ MAX_EVENT_FORMS = 10
 MAX_CHILD_LOGS = 20
 MAX_CHILD_LOG_LINES = 50
 STEP_KIND_LABELS = {"run": "job", "wait": "event", "now": "clock"}
+
+
+class FlowJob(Record, frozen=True):
+    """The fields of a flow's job that the list of flows shows."""
+
+    args: Data
+    error: RedactedText | None
 
 
 class StepBar(Record, frozen=True):
@@ -192,8 +199,9 @@ def _filters(request: PageRequest) -> PageData:
 def _load_flows(request: PageRequest) -> PageData:
     page: FlowPage = in_range(request, request.read("flows.list", **_filters(request)), "flows", "created_at")
     job_ids = [flow.id.bytes for flow in page.flows] if request.may("jobs.list") else []
-    jobs = {job.id: job for job in map(JobInfo.of, request.call.store.insights.jobs_by_id(job_ids).values())}
-    return {"flows": [(flow, flow.activity, jobs.get(flow.id)) for flow in page.flows], "next": page.next}
+    rows = request.call.store.insights.jobs_by_id(job_ids)
+    jobs = {job_id: FlowJob(decode_object(row.args), row.error) for job_id, row in rows.items()}
+    return {"flows": [(flow, flow.activity, jobs.get(flow.id.bytes)) for flow in page.flows], "next": page.next}
 
 
 PAGES = (
