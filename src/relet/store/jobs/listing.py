@@ -23,7 +23,8 @@ class JobReading(StoreMethods):
     """Read-only queries for jobs and their attempts, logs and usage."""
 
     def job(self, job_id: bytes) -> JobRow | None:
-        with self._db.single_read() as tx:
+        # Beginning a transaction reveals a switchover. A single statement would still be answered by the old primary.
+        with self._db.read() as tx:
             return read_job(tx, job_id)
 
     def ended_among(self, ids: Sequence[bytes]) -> set[bytes]:
