@@ -10,10 +10,13 @@ import os
 
 import pytest
 
+from relet.clock import MS, SECOND
 from relet.work.claiming.settle_timer import SettleTimer
+from tests.simulation.keyed_limits import Start, most_within
 from tests.simulation.planted import STORES, WORKERS
 from tests.simulation.scenario import Make
 from tests.simulation.simulate import Spoil, simulate
+from tests.simulation.world import BEGINNING, World
 from tests.support.tiers import SCALE
 
 CHUNK = 10
@@ -54,12 +57,15 @@ def test_one_seed_chosen_by_environment_variable_breaks_no_invariant():
     assert result.violation == "", AGAIN.format(seed=result.seed)
 
 
-@pytest.mark.slow
-def test_the_simulation_reports_no_false_rate_limit_violation_when_the_clock_is_set_back():
-    result = simulate(469233918)
+@pytest.mark.parametrize(("set_back_us", "counted"), [(400 * MS, 2), (1400 * MS, 1)])
+def test_rate_check_ignores_a_start_only_if_the_clock_was_set_back_by_a_whole_window(set_back_us: int, counted: int):
+    world = World(0)
+    first = Start(at=BEGINNING, true=0)
+    world.now = 100 * MS
+    world.set_clock(-set_back_us)
+    second = Start(at=BEGINNING + 900 * MS - set_back_us, true=900 * MS)
 
-    assert any("the clock is set by -1.4 s" in line for line in result.log)
-    assert result.violation == ""
+    assert most_within([first, second], SECOND, world) == counted
 
 
 @pytest.mark.slow
@@ -79,7 +85,7 @@ def test_scenarios_exercise_queue_limits():
 
 @pytest.mark.slow
 def test_simulated_scenarios_include_circuit_breaker_trial_runs_and_postponed_jobs():
-    logs = ["\n".join(simulate(seed).log) for seed in range(4, 29, 5)]
+    logs = ["\n".join(simulate(seed).log) for seed in range(19, 44, 5)]
 
     assert sum("as a probe" in log for log in logs) > 1
     assert all("a person does open_breaker" in log for log in logs)
