@@ -30,6 +30,7 @@ for module, names in missing.items():
 
 NEED_POSIX = (
     *("relet.supervise.", "relet.cli.up", "relet.cli.demo.", "relet.store.cluster", "relet.cli.cluster"),
+    *("relet.store.move.cluster", "relet.store.move.new_cluster"),
     *("relet.work.executors.fork_server_main", "relet.work.executors.fork_hazards"),
     *("relet.work.executors.child_main", "relet.work.cleanup.process_state"),
 )
