@@ -535,7 +535,9 @@ def inbox_row(rig: Rig) -> Case:
         rig.bed.rows(f"insert into relet.inbox (task) values ('{name}')")
     ((number,),) = rig.bed.rows("select id from relet.inbox where task = 'b'")
     rig.refuse("insert", "job", "task", "b")
-    return Case(inbox.ProcessInbox(InboxJobs(app.tasks, IDS), rig.work, rig.emit), [f"inbox row {number}"], "inbox")
+    return Case(
+        inbox.ProcessInbox(InboxJobs(app.tasks, IDS, app.clock), rig.work, rig.emit), [f"inbox row {number}"], "inbox"
+    )
 
 
 @scenario(notifications.PruneDeliveries)

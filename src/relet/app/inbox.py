@@ -17,7 +17,7 @@ from relet.job.job import NewJob
 from relet.job.payload import MAX_INT, NOTHING_WRITTEN, parse_json
 from relet.job.suggest import nearest
 from relet.job.textsafe import describe
-from relet.runtime.clock import Ids
+from relet.runtime.clock import Clock, Ids
 from relet.store.port.inbox import InboxRejection, InboxRow
 
 UNREADABLE_ARGS = "unreadable_args"
@@ -32,9 +32,10 @@ _MAX_OPTIONS_SHOWN = 2000
 class InboxJobs:
     """Builds the jobs of these tasks as `app.enqueue_by_name` does. See `InboxJobBuilder`."""
 
-    def __init__(self, tasks: Mapping[str, AnyTask], ids: Ids) -> None:
+    def __init__(self, tasks: Mapping[str, AnyTask], ids: Ids, clock: Clock) -> None:
         self._tasks = tasks
         self._ids = ids
+        self._clock = clock
 
     @property
     def task_names(self) -> list[str]:
@@ -44,7 +45,7 @@ class InboxJobs:
         task = self._tasks[row.task]
         arguments = _parse_object(row.args, "args")
         return build_job_by_name(
-            task, task.name, arguments, _parse_options(row, task.app.clock.now()), self._ids.job, task.app.hash_key
+            task, task.name, arguments, _parse_options(row, self._clock.now()), self._ids.job, task.app.hash_key
         )
 
     def reject(self, row: InboxRow, error: Exception) -> InboxRejection:
@@ -64,7 +65,7 @@ class InboxJobs:
             arguments = {UNREADABLE_ARGS: _readable(row.args)}
             encoded = msgspec.json.encode(arguments).decode()
         with suppress(Exception):
-            task = task.options(**_parse_options(row, task.app.clock.now()))
+            task = task.options(**_parse_options(row, self._clock.now()))
         with suppress(Exception):  # The task's keys may need an argument that is missing or invalid.
             return task.job_of(job_id, encoded, lambda: arguments)
         return NewJob(job_id, task.name, task.spec.queue, task.spec.priority, encoded, needs=task.spec.needs)

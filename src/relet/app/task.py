@@ -14,7 +14,7 @@ import copy
 import functools
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from pkgutil import resolve_name
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack
+from typing import Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack
 
 from msgspec.structs import replace
 
@@ -43,7 +43,6 @@ from relet.job.breaker import Breaker, queue_breaker, task_breaker
 from relet.job.codec import Codec
 from relet.job.job import After, NewJob, OnConflict, Options, ParentEnd
 from relet.job.keys import HashKey, KeyTemplate
-from relet.runtime.clock import Clock
 from relet.runtime.forksafe import cached_property
 
 P = ParamSpec("P")
@@ -114,13 +113,6 @@ class Producer(Protocol):
     """The token prices of language models, from which `ctx.llm` computes a job's cost."""
     around: Around
     """The app's hooks."""
-
-    if TYPE_CHECKING:  # `App` inherits from this class, so a real property would hide the app's own.
-
-        @property
-        def clock(self) -> Clock:
-            """The app's clock."""
-            ...
 
     def submit(self, call: Call[R]) -> Job[R]:
         """Enqueue one call."""

@@ -262,7 +262,8 @@ class Harness:
         self._keep_alive()
         if self._declared != self.app.limits_of_code:  # A task with new limits was declared during the test.
             self._declare()
-        while self._store.process_inbox(InboxJobs(self.app.tasks, self._ids), MAINTENANCE_BATCH_SIZE).rows:
+        inbox_jobs = InboxJobs(self.app.tasks, self._ids, self.app.clock)
+        while self._store.process_inbox(inbox_jobs, MAINTENANCE_BATCH_SIZE).rows:
             pass
         self._store.sweep_lines("", MAINTENANCE_BATCH_SIZE)
         # A job that becomes the head of its line in one round has its parents resolved in the next round.

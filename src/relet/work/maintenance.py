@@ -104,7 +104,7 @@ def maintenance_tasks(parts: WorkerParts) -> list[MaintenanceTask]:
             plain_tasks=parts.runner.prepared_tasks.plain_tasks,
             fired_once=parts.fired_once,
         ),
-        ProcessInbox(InboxJobs(parts.declared_tasks, Ids(parts.clock)), notify_work, emit),
+        ProcessInbox(InboxJobs(parts.declared_tasks, Ids(parts.clock), parts.clock), notify_work, emit),
         RecordPasses(parts.runner.unreported_passes, parts.runner.mark_passes_reported),
         _metrics_task(parts, settings.health_rules, pending_check),
         ReportMissingKeys(tuple(settings.queues), emit),

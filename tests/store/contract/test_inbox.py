@@ -40,7 +40,7 @@ def insert(bed, task, *rows):
 
 
 def process(store, *tasks, limit=100):
-    return store.process_inbox(InboxJobs({name: app.tasks[name] for name in tasks or app.tasks}, IDS), limit)
+    return store.process_inbox(InboxJobs({name: app.tasks[name] for name in tasks or app.tasks}, IDS, app.clock), limit)
 
 
 def jobs(store, state=None):

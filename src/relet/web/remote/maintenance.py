@@ -45,7 +45,7 @@ class RemoteMaintenance:
             *sessionless_tasks(
                 _without_default_retention(settings), app.clock, self.waiters.notify, self._webhooks.start, emit
             ),
-            ProcessInbox(InboxJobs(app.tasks, Ids(app.clock)), self.waiters.notify, emit),
+            ProcessInbox(InboxJobs(app.tasks, Ids(app.clock), app.clock), self.waiters.notify, emit),
             WriteMetrics(
                 server.stats, settings.worker, settings.health_rules, clock, emit, pending_check=pending_check
             ),
