@@ -1,4 +1,7 @@
-"""Validate where an alert channel sends to. Errors never quote a secret. This module does no I/O."""
+"""Validate the destination of alerts, such as a URL or a mail server.
+
+Errors never quote a secret. This module does no I/O.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Decide which alerts and recoveries a channel gets, from the problems that exist now. This module does no I/O."""
+"""Decide which alerts and "resolved" messages to send to a channel, given the current problems.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -11,20 +14,26 @@ from relet.job.severity import RANKS, Severity
 from relet.runtime.clock import HOUR, MINUTE, SECOND
 
 ALERT_AFTER_US = 30 * SECOND
-"""How long a problem must last before it is announced, so that restarting a worker alerts no one."""
+"""How long a problem must last before an alert is sent, so that a quick worker restart triggers none."""
 RECOVER_AFTER_US = MINUTE
 RECOVER_FLAPPING_AFTER_US = 30 * MINUTE
-"""How long a problem must stay away before its recovery is sent, if it has come back within an hour before."""
+"""How long a flapping problem must stay away before it is reported as resolved.
+
+A problem is flapping if it came back within an hour of being resolved.
+"""
 AFTERMATH_US = 20 * MINUTE
-"""How long a warning, such as a backlog, may outlast its announced cause before it gets an alert of its own."""
+"""The grace period before a side effect of a resolved problem gets its own alert.
+
+An example is the backlog that remains after an outage that was already reported.
+"""
 MAX_ALERTS_PER_HOUR = 20
-"""The limit for each severity, so that a flood of warnings cannot hold back a critical alert."""
+"""The hourly limit on alerts. It applies per severity, so that a flood of warnings cannot block a critical alert."""
 MAX_UNSENT = 200
 FLOOD_KEY = "too_many_alerts"
 
 
 class Alert(msgspec.Struct, frozen=True):
-    """The news that a problem has begun or ended. Its fields are those of `ProblemInfo`."""
+    """A notification that a problem has begun or ended. It has the same fields as `ProblemInfo`."""
 
     key: str
     severity: Severity
@@ -36,29 +45,29 @@ class Alert(msgspec.Struct, frozen=True):
     noticed_at: int = 0
     """The time of the check that raised the alert, which distinguishes two alerts about the same problem."""
     ended_at: int | None = None
-    """The time at which the problem was first seen to be gone. A message with this time is a recovery."""
+    """The time at which the problem was first seen to be gone. If set, this is a "resolved" message."""
 
 
 class AlertState(msgspec.Struct):
-    """What one channel has been told, and what it still has to be told. It is stored as JSON with the channel."""
+    """The alerts that one channel has received, and the ones still to be sent. Stored as JSON with the channel."""
 
     first_seen: dict[str, int] = {}
-    """The time at which each problem that has not been announced yet was first seen, by key."""
+    """When each problem was first seen, by problem key. Lists only problems that have had no alert yet."""
     announced: dict[str, Alert] = {}
     recovered: dict[str, int] = {}
-    """The time of each recent recovery, by key. A problem that is also in `announced` is flapping."""
+    """When each problem was recently resolved, by problem key. One that is also in `announced` has come back."""
     explained: dict[str, int] = {}
-    """The last time at which each problem was an effect of an announced one, by key."""
+    """When each problem was last seen as a side effect of another, already reported problem, by problem key."""
     recent: list[tuple[int, Severity]] = []
     """The time and severity of each alert of the last hour."""
     unsent: list[Alert] = []
-    """The alerts and recoveries that the channel has not accepted yet, in order."""
+    """The alerts and "resolved" messages that have not been delivered to the channel yet, in order."""
 
     def observe(self, problems: Sequence[Alert], ongoing: Collection[str], threshold: Severity, now: int) -> None:
-        """Compare the current problems with the announced ones, and add the differences to `unsent`.
+        """Queue an alert for each new problem, and a "resolved" message for each problem that has gone.
 
-        `problems` are sorted by urgency. `ongoing` has the keys of further problems, which get neither an alert nor a
-        recovery. Only problems that are at least as serious as `threshold` are announced.
+        `problems` are sorted by urgency. Problems below the severity `threshold` get no alert. Problems whose keys are
+        in `ongoing` get neither message.
         """
         if len(self.unsent) >= MAX_UNSENT:
             return
@@ -74,12 +83,15 @@ class AlertState(msgspec.Struct):
         self._recover_absent(present, now)
 
     def note_effects(self, effects: Mapping[str, Sequence[str]], now: int) -> None:
-        """Remember which problems an announced alert covers. `effects` maps the key of each cause to its effects."""
+        """Remember which problems are side effects of a reported problem, and so need no alert of their own.
+
+        `effects` maps the key of each root problem to the keys of its side effects.
+        """
         self.explained = {key: at for key, at in self.explained.items() if 0 <= now - at < AFTERMATH_US}
         self.explained |= {key: now for cause in self.announced for key in effects.get(cause, ())}
 
     def _announce_new(self, problems: Sequence[Alert], now: int) -> list[Alert]:
-        """Announce the problems that have lasted long enough, and return the ones that exceed the hourly limit."""
+        """Queue alerts for the problems that have lasted long enough. Return the ones that exceed the hourly limit."""
         new = [problem for problem in problems if problem.key not in self.announced]
         self.first_seen = {problem.key: min(now, self.first_seen.get(problem.key, now)) for problem in new}
         held_back: list[Alert] = []

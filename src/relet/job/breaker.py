@@ -178,7 +178,7 @@ class Bucket(NamedTuple):
     passed: int
     failed: int
     streak: int
-    """The number of this time bucket's failures that are part of the breaker's current unbroken series of failures."""
+    """How many of the breaker's current consecutive failures fall into this time bucket."""
 
 
 class BreakerFacts(NamedTuple):

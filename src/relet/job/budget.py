@@ -160,13 +160,13 @@ class BudgetOptions(TypedDict, total=False):
     """
 
     queue: str
-    """Count only the usage of jobs in this queue."""
+    """Count only the spending of jobs in this queue."""
     task: str
-    """Count only the usage of the task with this name."""
+    """Count only the spending of the task with this name."""
     model: str
-    """Count only the usage of this model, or of the models that match a pattern such as "claude*"."""
+    """Count only the spending on this AI model, or on the models that match a pattern such as "claude*"."""
     tenant: str
-    """Count only the usage of this tenant's jobs."""
+    """Count only the spending of this tenant's jobs."""
     per: str
     """With "tenant", the amount applies to each tenant separately."""
     closes: str | Sequence[str]
@@ -257,5 +257,5 @@ def by_budget(name: str) -> str:
 
 
 def is_by_budget(actor: str) -> bool:
-    """Return whether this recorded actor is a budget."""
+    """Return whether a budget, and not a user, made a change. `actor` is the name recorded with the change."""
     return actor.startswith(by_budget(""))

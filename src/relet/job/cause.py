@@ -68,14 +68,14 @@ def _cached_key(task: str, error: str) -> str:
 
 
 class Cause(msgspec.Struct):
-    """A group of failures that have the same cause."""
+    """A group of similar failures: the same task, and the same first error line apart from ids and other values."""
 
     key: str
     task: str
     line: str
     """The first line of the error, with quoted text, ids and numbers replaced by placeholders."""
     jobs: list[bytes] = msgspec.field(default_factory=list[bytes])
-    """The ids of all jobs that failed with this cause, newest first."""
+    """The ids of all jobs in this group of similar failures, newest first."""
     times: list[int] = msgspec.field(default_factory=list[int])
     """The time of each failure, in the same order as `jobs`."""
     message: str = ""
@@ -105,10 +105,10 @@ class CauseHistory(msgspec.Struct, frozen=True):
 
 
 def update_history(known: CauseHistory | None, cause: Cause, *, complete: bool) -> CauseHistory:
-    """Return the stored history of one kind of failure, updated with its unresolved failures in `cause`.
+    """Update the history of a group of similar failures with its current unresolved failures, and return it.
 
-    If all of them are newer than the failures seen before, the history records that the problem has come back. That
-    check requires `complete`, which means that `cause` lists every unresolved failure.
+    The problem counts as having come back if all of these failures are newer than the ones seen before. That is checked
+    only if `complete` is true, meaning that `cause` lists every unresolved failure.
     """
     if known is None:
         return CauseHistory(cause.key, cause.first_at, cause.last_at)

@@ -16,19 +16,19 @@ from msgspec import Raw
 from relet.job import trailer
 
 InputShape = int | list[Any]
-"""The position of the parent whose result is the argument, or for a group a list of such shapes."""
+"""Selects the parent results that a chained job receives: a parent's index, or nested lists of them for a group."""
 
 
 def may_have_input(options: str | None) -> bool:
-    """Return False if a job with these stored options certainly has no input. This is faster than decoding them."""
+    """Return whether a job might take a previous job's result as an argument, without decoding its options."""
     return options is not None and '"input"' in options
 
 
 def with_input(args: str, first: inspect.Parameter, shape: InputShape, results: Sequence[str]) -> str:
-    """Return the stored arguments together with the input, which is built from the parents' stored `results`.
+    """Add the parent jobs' `results` to a chained job's JSON arguments, as the parameter named `first`.
 
-    An argument that an operator has set for the parameter `first` takes precedence. If `first` is `*args`, the input
-    becomes its first item. Raises IndexError if a parent is missing.
+    A value that an operator has set for that parameter takes precedence. If `first` is `*args`, the results become its
+    first item. Raises IndexError if a parent is missing.
     """
     members = msgspec.json.decode(args, type=dict[str, Raw])
     details = trailer.read(args)

@@ -71,7 +71,7 @@ STORED_UNCHANGED = "The stored value was not changed."
 
 _DECODE_ERRORS = (msgspec.DecodeError, ValueError, RecursionError)
 _EXTRA_KEYS = "extra_keys"
-"""The detail that marks a result which had keys unknown to the code that returned it, so that they may be ignored."""
+"""The marker stored with a result that had more keys than its task's return type. Readers may ignore the extra keys."""
 _EXPECTED_FORMS = (
     ("datetime", "2030-01-31T09:00:00Z"),
     ("date", "2030-01-31"),
@@ -204,7 +204,7 @@ class Codec:
 
     @cached_property
     def without_input(self) -> Codec:
-        """The codec for the arguments that follow the previous result of a chain."""
+        """The codec for a chained call, which omits the first parameter because the previous job's result fills it."""
         first = self.input_parameter
         if first is None or first.kind is first.VAR_POSITIONAL:
             return self
@@ -213,11 +213,11 @@ class Codec:
         return Codec(self.task, signature, Any, self.max_bytes, injected)
 
     def unknown_argument(self, text: str) -> str:
-        """Return the path of a parameter or field in the stored arguments that this code does not have, or ""."""
+        """Return the path of a stored argument or field that this version of the task does not accept, or ""."""
         return _unknown_path(self._shape, text)
 
     def unknown_result_field(self, text: str) -> str:
-        """Return the path of a field in a stored result that the code which returned it had and this code lacks, or ""."""
+        """Return the path of a result field that another version of the task wrote and this version lacks, or ""."""
         if not self._result.records or _EXTRA_KEYS in trailer.read(text):
             return ""
         return _unknown_path(self._result_shape, text)
@@ -342,7 +342,7 @@ class Codec:
                 refuse(self._arguments_label, name, f"this parameter cannot be passed: {reason}")
 
     def _decode_arguments(self, text: str, consequence: str) -> Struct:
-        """Decode arguments that were encoded by other code, or without any."""
+        """Decode JSON arguments that may come from another version of the task, or from a client without its code."""
         if self._has_records:
             self._refuse_unknown_field(text, consequence)
         if not text.endswith(trailer.END):
@@ -354,7 +354,7 @@ class Codec:
         with suppress(*_DECODE_ERRORS):
             plain = msgspec.json.decode(text)
             whole = with_whole_numbers(self._shape, plain)
-            # Encoding the text again could shorten long decimals, so it is done only if a number has changed.
+            # Re-encode the JSON only if a number was converted, because re-encoding can shorten long decimals.
             if (changed := msgspec.json.encode(whole)) != msgspec.json.encode(plain):
                 text = changed.decode()
         return self._decode(self._decoder, text, self._arguments_label, None, details, consequence)
@@ -392,7 +392,7 @@ def _unknown_path(shape: Shape, text: str) -> str:
     try:
         path = find_unknown_field(shape, msgspec.json.decode(text))
     except _DECODE_ERRORS:
-        return ""  # Decoding by the type hint reports the invalid JSON.
+        return ""  # The invalid JSON is reported later, when it is decoded.
     return "" if path is None else one_line(path_text(path)) or '""'
 
 

@@ -32,7 +32,7 @@ STEPS = (HOUR, DAY)
 
 TOKENS = "tokens"
 UNPRICED = "unpriced tokens"
-"""The unit of the total that counts AI model tokens without a known price.
+"""The unit under which AI model tokens without a known price are totalled.
 
 These tokens are also included in the overall token total.
 """
@@ -119,10 +119,7 @@ def model_of(details: str | None) -> str:
 
 
 def tenant_of(options: Options) -> str:
-    """Return the tenant that a job's costs are charged to.
-
-    This is the tenant under which the job shares its queue fairly, or else the value of the job's `tenant` tag.
-    """
+    """Return the tenant that a job's costs are charged to: its fair-queueing tenant, or else its `tenant` tag."""
     return options.fair if options.fair is not None else label_of(options.tags.get("tenant", ""))
 
 

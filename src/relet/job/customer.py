@@ -152,7 +152,7 @@ class CustomerHold(NamedTuple):
 
 
 def apply_holds(claims: Iterable[Claim], holds: Iterable[CustomerHold]) -> tuple[Claim, ...]:
-    """Return the claims, with `Claim.hold` set on each one that a customer's pause or throttle blocks."""
+    """Mark the claimed jobs whose customer is paused or throttled, by setting `Claim.hold`. Return all of the jobs."""
     by_name = {hold.name: hold for hold in holds}
     if not by_name:
         return tuple(claims)

@@ -39,7 +39,7 @@ _UNIT_BY_NAME = {
 }
 _PART = re.compile(r"(?:([0-9]+(?:\.[0-9]+)?) ?|an? )([a-z]+)(?:,? (?:and )?)?")
 _FROM_NOW = re.compile(r"^(?:in |for |\+)| from now$")
-"""The words around a duration that add nothing to it, as in "in 2h". Relet prints durations in these forms."""
+"""Matches filler words around a duration, as in "in 2h" or "2h from now". Relet prints durations in these forms."""
 _GROUPED_NUMBER = re.compile(r"^[1-9][0-9]{0,2}(?:,[0-9]{3})+(?![0-9,])")
 _NUMBER = re.compile(r"[0-9]+(?:\.[0-9]+)?", re.ASCII)
 _SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([kmgt]?)(?:i?b)?", re.ASCII | re.IGNORECASE)

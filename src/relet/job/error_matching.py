@@ -22,7 +22,10 @@ _CATCH_ALL = (Exception, BaseException)
 _MAX_DEPTH = 50
 
 _DEFECTS = (NameError, AttributeError, TypeError, ImportError, SyntaxError, UsageError)
-"""Exception types that indicate a bug. KeyError and ValueError are left out, because they often carry a decision."""
+"""Exception types that indicate a bug.
+
+KeyError and ValueError are left out, because tasks often raise them on purpose.
+"""
 
 OUTAGE_ATTEMPTS = 10
 """The default number of attempts for a job that fails because an external service is down.

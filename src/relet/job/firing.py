@@ -41,7 +41,7 @@ class ScheduleProgress(NamedTuple):
     next_at: int | None
     """The time at which a worker should next check whether the schedule is due, or None if no check is planned."""
     pending_at: int | None = None
-    """The latest due time whose job is held back until the schedules that this one depends on have succeeded."""
+    """The latest due time that still needs a job, but is waiting for other schedules to succeed first."""
     previous_at: int | None = None
     """The most recent due time for which the schedule created a job."""
     missed: int = 0
@@ -145,10 +145,9 @@ def progress_after_change(
 
 
 def progress_after_zone_change(schedule: Schedule, progress: ScheduleProgress, now: int) -> ScheduleProgress:
-    """Return the progress with the next due time that today's rules of the schedule's time zone give.
+    """Recompute a schedule's next due time under the current rules of its time zone, and return the updated progress.
 
-    The progress is unchanged if the rules are the ones that it was computed with. Raises UsageError if this host does
-    not know the zone.
+    Nothing changes unless the rules have changed. Raises UsageError if this host does not know the zone.
     """
     rule = schedule.rule
     if rule is None or not rule.cron or progress.next_at is None:
@@ -159,7 +158,7 @@ def progress_after_zone_change(schedule: Schedule, progress: ScheduleProgress, n
     second = rule.next_after(first)
     if second is None or abs(first - progress.next_at) <= abs(second - progress.next_at):
         return progress._replace(next_at=first)
-    # The new rules move the due time that was fired last to `first`. Skip it when it has passed, so it runs only once.
+    # New time zone rules moved the last run's due time to `first`. Skip that time, so the job does not run twice.
     return progress._replace(settled_until=first, next_at=second) if first <= now else progress
 
 
@@ -173,7 +172,7 @@ def plan_firings(schedule: Schedule, progress: ScheduleProgress, facts: Schedule
     fire, missed, following = _find_due_times(schedule, progress, facts)
     pending = progress.pending_at
     if pending is not None and pending not in facts.taken.union(fire):
-        # Count the held-back due time as missed only if it is in the past. If the clock was set back, it recurs.
+        # A pending due time counts as missed only if it is in the past. After a clock reset it may come again.
         missed += bool(fire) and pending <= facts.now
         fire = fire or (pending,)
     # A schedule with dependencies runs once each time they succeed, so keep only the newest due time.

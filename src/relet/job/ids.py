@@ -10,7 +10,10 @@ from relet.errors import UsageError
 ID_DIGITS = 32
 MIN_DIGITS = 4
 SHOWN_DIGITS = 12
-"""The number of last digits by which lists show an id. They are random, whereas the first digits are a time."""
+"""The number of trailing digits of an id that lists display.
+
+Those are random, while the leading digits encode a time.
+"""
 
 
 def as_uuid(given: UUID | str, what: str = "job") -> UUID:
@@ -53,7 +56,7 @@ class ShortId(NamedTuple):
         return cls(digits, not text.startswith("…"), not text.endswith("…"))
 
     def matches(self, raw: bytes) -> bool:
-        """Return whether this may stand for the stored id."""
+        """Return whether this possibly abbreviated id matches the full id `raw`."""
         whole = raw.hex()
         return (self.may_be_start and whole.startswith(self.digits)) or (
             self.may_be_end and whole.endswith(self.digits)

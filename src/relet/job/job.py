@@ -60,9 +60,9 @@ class Flag(IntFlag):
     Purging jobs does not remove it. It is deleted if the flow turns out to need no undoing.
     """
     RESUMES = 2048
-    """The job is a flow that continues after a wait, so its next claim counts towards no rate limit.
+    """The job is a flow that is resuming after a wait, so starting it again does not count towards rate limits.
 
-    The flag is set or cleared each time that a run of the job ends in `scheduled`.
+    This flag is updated whenever a run ends with the job being rescheduled.
     """
     ORDERED = 4096
     """The job has an order key.
@@ -156,9 +156,9 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     after the enqueue is then ignored, including the task's defaults.
     """
     backdated_us: int = 0
-    """The part of the job's expiry and deadline that had already elapsed when it was enqueued.
+    """The time to deduct from the job's expiry and deadline.
 
-    It is set for a copy that restores a cancelled job.
+    It is set when a cancelled job is restored as a copy, so that the copy keeps the original's time limits.
     """
     flow: str | None = None
     """The id of the flow that waits for this job, in hexadecimal."""
@@ -177,17 +177,20 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     It is set only for a job with a unique key, and is cleared when a later enqueue replaces the job's arguments.
     """
     false_starts: int = 0
-    """The number of the job's claims that ended before its function was called.
+    """The number of times that a worker took the job but returned it without calling its function.
 
     For example, a worker gives a claimed job back if its customer is paused or a circuit breaker has opened.
     """
     input: int | list[Any] | None = None
-    """The parents whose results are the job's first argument. See `relet.job.chain_input`."""
+    """In a chain, the indexes of the parent jobs whose results become this job's first argument.
+
+    See `relet.job.chain_input`.
+    """
 
     def starts(self, claims: int) -> int:
-        """Return how many times the job's function was started, given the number of times that the job was claimed.
+        """Return how many times the job's function was started, given how many times workers have taken the job.
 
-        A claim that is still open, or whose worker died, counts as a start.
+        A run counts as started if it is still in progress or its worker died.
         """
         return max(0, claims - self.false_starts)
 
@@ -205,7 +208,7 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
 
     @property
     def time_limits(self) -> "TimeLimits":
-        """The options that postponing the job may change."""
+        """The job's expiry and deadline options, which may change when the job is postponed."""
         return TimeLimits(self.expires_us, self.deadline_us, self.lifted_us)
 
 
@@ -340,7 +343,10 @@ class Claim(msgspec.Struct, frozen=True, gc=False):
     ready_at: int = 0
     """The time at which the job became ready, or 0 if that is unknown."""
     hold: Outcome | None = None
-    """The outcome that postpones the job, if its customer was paused or throttled when the job was claimed."""
+    """Set if the job must not run because its customer is paused or throttled.
+
+    The worker then reports this outcome, which postpones the job.
+    """
 
 
 _encoder = msgspec.json.Encoder()

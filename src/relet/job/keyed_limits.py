@@ -43,9 +43,7 @@ class Candidate(msgspec.Struct, frozen=True):
     """A job that needs its concurrency and rate limits to admit it before it can become ready."""
 
     order: tuple[int, bytes]
-    """The sort key of this job among the jobs that wait for a limit: its priority-adjusted waiting start,
-    then its id.
-    """
+    """The job's sort key while it waits for a limit: when it began waiting (adjusted for priority), then its id."""
     queue: str
     asked: tuple[LimitRequest, ...]
     epoch: int
@@ -56,7 +54,10 @@ class Candidate(msgspec.Struct, frozen=True):
     at: GateKey | None = None
     """The name and key of the limit for which the job is currently waiting, if any."""
     resumes: bool = False
-    """Whether the job is a flow that has just woken. It asks for no units, but still needs concurrency slots."""
+    """Whether the job is a flow resuming after a wait.
+
+    It is then exempt from rate limits, but not concurrency limits.
+    """
 
     @property
     def job_id(self) -> bytes:
@@ -97,9 +98,9 @@ class KeyedLimit(msgspec.Struct):
     """The number of admitted jobs that are ready or running."""
     tallies: list[LimitTally] = msgspec.field(default_factory=list[LimitTally])
     behind: Candidate | None = None
-    """The first job that waits for this limit but is not among the candidates being considered for admission.
+    """The first job that waits for this limit but was not loaded for the current check.
 
-    Candidates that come after it in the waiting order must not be admitted.
+    No job that is queued behind it may be admitted.
     """
     head: Candidate | None = None
     """The first job that still waits for this limit after all jobs that fit have been admitted."""
@@ -152,9 +153,7 @@ class KeyedLimit(msgspec.Struct):
             self.head = candidate
 
     def finish_round(self) -> None:
-        """Finish a round of admitting jobs: record the first job that still waits, and whether the limit has capacity
-        for it.
-        """
+        """After admitting jobs, record the first job that still waits for this limit, and whether it would fit."""
         if self.behind is not None and (self.head is None or self.behind.order < self.head.order):
             self.head = self.behind
         if self.head is not None and self.fits(self.head.units_at(self.key)):
@@ -197,9 +196,9 @@ class KeyedLimit(msgspec.Struct):
 
 
 def ahead_if_resuming(candidate: Candidate, gates: Mapping[GateKey, KeyedLimit]) -> Candidate:
-    """Move a flow that has just woken ahead of the other waiting jobs, if one of its limits has a rate.
+    """Move a resuming flow to the front of the waiting jobs, if it is subject to a rate limit.
 
-    The flow needs nothing of the rate, so it must not queue behind jobs that wait for the rate.
+    Resuming does not count towards a rate limit, so the flow must not wait behind jobs that the rate blocks.
     """
     keys = ((name, key) for name, key, _ in candidate.asked)
     if not (candidate.resumes and any(key in gates and gates[key].rule.rates for key in keys)):

@@ -38,7 +38,7 @@ _RATE = re.compile(
     r"([0-9]{1,10})(?: jobs?)?(?: ?/ ?| (?:per|an?|every|each) )([0-9][0-9a-z. ]*|[a-z]+)", re.ASCII | re.IGNORECASE
 )
 _RATE_IN_LIST = re.compile(r"(?:^|[;,]) ?((?:[0-9]{1,3}(?:,[0-9]{3})+)?[^;,]*)")
-"""Matches one rate of a list. A comma separates two rates, unless it groups the digits of a count."""
+"""Matches one rate in a list such as "5/s, 1,000/min". A comma separates rates, unless it is a thousands separator."""
 _NAME_BY_WINDOW = {SECOND: "s", 60 * SECOND: "min", 3600 * SECOND: "hour", DAY: "day", 7 * DAY: "week"}
 
 

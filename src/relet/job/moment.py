@@ -62,7 +62,7 @@ def span_or_at(when: datetime | Duration, *, name: str) -> tuple[int, int | None
 
 
 def end_of_wait(when: datetime | Duration, *, name: str) -> tuple[int, int | None]:
-    """Parse the end of a wait as `span_or_at` does, but let a negative duration end at once, as a past moment does."""
+    """Parse the duration or time at which a wait ends. Like `span_or_at`, but a negative duration means no wait."""
     seconds = when.total_seconds() if isinstance(when, timedelta) else when
     return (0, None) if isinstance(seconds, (int, float)) and seconds < 0 else span_or_at(when, name=name)
 

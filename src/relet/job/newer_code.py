@@ -13,16 +13,22 @@ from relet.job.textsafe import clip, storable
 from relet.runtime.clock import SECOND
 
 WAITS_FOR_NEWER_CODE = "it waits for a worker with newer code"
-"""The start of the stored reason. `relet why` recognizes the wait by this text, so it must not be reworded."""
+"""The prefix of the reason stored with a job that was left for newer code.
+
+Do not reword it, because `relet why` recognizes such jobs by this text.
+"""
 
 _MAX_DELAY_US = 30 * SECOND
 _MAX_RELEASES = 124
-"""With delays that double from one second to `_MAX_DELAY_US`, this many releases take an hour."""
+"""How often a job may be requeued to wait for a worker with newer code.
+
+The delays double from one second to `_MAX_DELAY_US`, and add up to an hour.
+"""
 _PATH_CHARS = 200
 
 
 def leave_to_newer_code(counters: Counters, unknown: str, *, started: bool) -> Outcome | None:
-    """Return the outcome that gives the job back, or None if the job has waited long enough.
+    """Return the outcome that requeues a job for a worker with newer code, or None if it has waited long enough.
 
     `unknown` names what this worker's code lacks, such as "the argument mail.dry_run".
     """

@@ -112,13 +112,13 @@ class Outcome(msgspec.Struct, frozen=True, gc=False):
     outage: bool = False
     """For a failure, whether the error indicates that an external service is unavailable."""
     is_release: bool = False
-    """For a postponed job, whether the worker gave it back, so that the job's counter of releases grows."""
+    """Whether the worker itself requeued this postponed job. That is counted in `Counters.releases`."""
     started: bool = True
-    """False if the claim ended before the task's function was called. The job can then still expire."""
+    """False if the worker returned the job without calling the task's function. The job can then still expire."""
     defect: bool = False
-    """For a failure, whether it was caused by a defect in the code. A flow that dies of such a failure is not undone."""
+    """Whether a bug in the code caused the failure. A flow that fails this way is not rolled back automatically."""
     resumes: bool = False
-    """For a waiting flow, True if its next run continues this one, and is not a retry or a new round."""
+    """True if a suspended flow will continue where it stopped, as opposed to retrying or restarting from the top."""
 
 
 class FlowSuspended(Verdict):

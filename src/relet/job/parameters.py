@@ -1,4 +1,4 @@
-"""Map a task's parameters to the members of its stored arguments, and back."""
+"""Convert between a task's Python parameters and the JSON object in which a job's arguments are stored."""
 
 from __future__ import annotations
 

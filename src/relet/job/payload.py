@@ -86,12 +86,12 @@ def has_nanoseconds(value: object) -> bool:
 
 
 def _standard_time_value(value: Any) -> Any:
-    """Convert an instance of a subclass of a `datetime` module class, as pandas and freezegun have, to that class."""
+    """Convert a date or time subclass, such as those of pandas and freezegun, to the standard library's own class."""
     if value != value:  # pandas.NaT differs from itself.
         raise TypeError(f"{value} is not a point in time; pass None instead")
     if has_nanoseconds(value):
         raise TypeError(NANOSECONDS_LOST)
-    # The class is taken from the value, because freezegun replaces the names that this module has imported.
+    # Find the base class through the value, because freezegun patches this module's `datetime` imports.
     base: Any = next(cls for cls in type(value).__mro__ if cls.__module__ == "datetime")
     if base.__name__ == "timedelta":
         return base(value.days, value.seconds, value.microseconds)

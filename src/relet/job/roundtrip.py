@@ -71,7 +71,7 @@ def find_difference(
 
 
 def _hidden_change(sent: Any, received: Any) -> str:
-    """Describe a change that is refused at every level although a conversion is allowed, or return an empty string."""
+    """Describe a change from a JSON round trip that even the most lenient check refuses, or return "" if none."""
     if type(received) is float and isinstance(sent, int) and sent != received:
         return f"the integer {sent} would be rounded to a float; use int or Decimal in the type hint"
     if isinstance(received, date | timedelta) and has_nanoseconds(sent) and not has_nanoseconds(received):
@@ -93,10 +93,13 @@ def _renamed_values(sent: Any, received: Any) -> str:
 
 
 def _is_other_class(sent: Any, received: Any) -> bool:
-    """Return whether both are classes with a meaning of their own, and a `sent` is not a kind of `received`."""
+    """Return whether decoding turned one user-defined type, such as a dataclass or an enum, into another.
+
+    Decoding into a base class of `sent` does not count.
+    """
     if issubclass(sent, received) or not (_is_named_type(sent) and _is_named_type(received)):
         return False
-    # `Page(…)` is a `Page[int]`, although pydantic makes the latter a subclass.
+    # Treat a generic model `Page` and `Page[int]` as the same class, although pydantic makes one a subclass.
     received = getattr(received, "__pydantic_generic_metadata__", {}).get("origin") or received
     # Names are compared, because reloading a module creates its classes again.
     return all(
@@ -105,7 +108,7 @@ def _is_other_class(sent: Any, received: Any) -> bool:
 
 
 def _is_named_type(cls: Any) -> bool:
-    """Return whether a class is a record, a named tuple or an enum."""
+    """Return whether a class has named fields (as a dataclass, model or named tuple does) or is an enum."""
     marks = ("__dataclass_fields__", "__attrs_attrs__", "model_dump", "_field_defaults")
     return issubclass(cls, Enum | msgspec.Struct) or any(hasattr(cls, mark) for mark in marks)
 
@@ -140,8 +143,8 @@ def _equal_or_incomparable(sent: Any, received: Any) -> bool:
     if type(sent).__eq__ is object.__eq__:
         return True
     try:
-        # A Decimal NaN is not equal to itself. A datetime in a repeated daylight saving hour is not equal to the same
-        # instant in another zone. Both are compared as text.
+        # Also compare as text, because `==` fails for a Decimal NaN and for some datetimes.
+        # A datetime in a repeated daylight saving hour does not equal the same instant in another zone.
         return bool(sent == received) or (type(sent) in _COMPARED_AS_TEXT and str(sent) == str(received))
     except Exception:  # noqa: BLE001  a user's __eq__ may raise anything
         return True

@@ -72,9 +72,9 @@ class LiveWorker(msgspec.Struct, frozen=True):
     """
     seat: str = ""
     holder: str = ""
-    """The name of the active worker among the workers that share this worker's `seat` setting.
+    """The name of the active worker in this worker's failover group (the workers with the same `seat` setting).
 
-    Only one of them claims jobs at a time, and the others are standbys.
+    Only the active worker takes jobs, and the others are standbys.
     """
     standby: bool = False
     """Whether the worker is a standby, which claims no jobs until it takes over from the active worker of its group."""

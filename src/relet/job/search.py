@@ -14,7 +14,7 @@ from relet.job.ids import SHOWN_DIGITS, ShortId
 from relet.job.typed_time import parse_time
 
 VALUE_FIELDS = ("state", "queue", "task", "customer", "tenant", "worker", "error", "cause", "id")
-"""The fields that can be repeated and excluded, as words and arguments can."""
+"""The search fields that may appear several times or be negated, as in `queue:a queue:b` or `-queue:a`."""
 TIME_FIELDS = ("since", "until", "ended_since", "ended_until", "failed_since")
 DURATION_FIELDS = ("slower", "waited", "stuck")
 FLAG_FIELDS = ("resolved", "failed", "pending", "internal")
@@ -27,7 +27,7 @@ TOKEN = re.compile(
 _OPERATORS = ("AND", "OR", "NOT")
 _MAX_TIME_WORDS = 6
 _ANY_TIME = 10**15
-"""A stand-in for the current time, for checking only whether a text is a time."""
+"""A dummy value for "now", used when a text is parsed only to check whether it is a valid time."""
 
 
 class Term(NamedTuple):
@@ -41,7 +41,7 @@ class Term(NamedTuple):
 
     @property
     def job_id(self) -> ShortId | None:
-        """The job id that the term may name. Free text counts only if it is unlikely to be a word or a number."""
+        """This search term as a job id, or None. Free text counts only if it is unlikely to be a word or a number."""
         short = ShortId.parse(self.value) if self.field in ("", "id") and not self.literal else None
         if short is None or self.field or not (short.may_be_start and short.may_be_end):
             return short
@@ -49,7 +49,7 @@ class Term(NamedTuple):
 
     @property
     def argument(self) -> str | None:
-        """The condition on an argument that the term may stand for, as `path=value`."""
+        """This search term as a filter on a job argument, in the form `path=value`, or None if it cannot be one."""
         if self.field.startswith(ARGS):
             return f"{self.field.removeprefix(ARGS)}={self.value}"
         return self.value if not (self.field or self.literal) and re.fullmatch(r"[\w.]+=.+", self.value) else None
@@ -111,7 +111,7 @@ def format_view(clauses: tuple[Clause, ...]) -> str:
 
 
 def common_field(clause: Sequence[Term]) -> str:
-    """Return the field whose allowed values the clause lists, or "" if it is any other kind of clause."""
+    """Return the field that a clause such as `queue:a OR queue:b` filters by, or "" for any other kind of clause."""
     field = clause[0].field
     return field if all(term.field == field and not term.excluded for term in clause) else ""
 

@@ -90,11 +90,11 @@ class Settle(msgspec.Struct, frozen=True, gc=False):
     It is used for logging and is not stored.
     """
     started: bool = True
-    """False if the task's function was not called. The store then counts the claim in `Options.false_starts`."""
+    """False if the task's function was never called. The store then does not count this run as a start of the job."""
     defect: bool = False
     """True if the run failed because of a defect in the code. It is stored if the job becomes a dead letter."""
     resumes: bool = False
-    """True if the job gets `Flag.RESUMES`."""
+    """True if the job is a flow that will resume after a wait, which exempts its next start from rate limits."""
 
     @property
     def is_failure(self) -> bool:

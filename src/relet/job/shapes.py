@@ -30,13 +30,13 @@ class Shape:
         self.kind = kind
         """The class of the JSON value: dict, list, int or float. It is None for any other value, and for a union."""
         self.members: dict[str | int, Shape] = {}
-        """The shapes of the members that the hint lists, by key or index."""
+        """The expected structure of each field or tuple item that the type hint declares, by key or index."""
         self.rest = rest
-        """The shape of all other members, or None if the hint has no others."""
+        """The expected structure of items not listed in `members`, as in `list[T]`. None if there may be no others."""
         self.tags: dict[str | int, Collection[Any]] = {}
-        """The allowed values of the members that distinguish this class from the others in a union."""
+        """The allowed values of each discriminator field, which identifies this class within a union."""
         self.cls: Any = None
-        """The class that the value is decoded into, if it is a record."""
+        """The dataclass, struct or model that the value is decoded into, if any."""
         self.alternatives: list[Shape] = []
         """The members of a union."""
 
@@ -47,7 +47,7 @@ def shape_of(hint: Any) -> Shape:
 
 
 def find_unknown_field(shape: Shape, value: Any) -> list[str | int] | None:
-    """Return the keys and indexes that lead to the first member of `value` that `shape` has no place for, or None."""
+    """Return the path to the first field in `value` that the expected type does not declare, or None."""
     if shape.alternatives:
         found = [find_unknown_field(each, value) for each in _matching(shape, value)]
         return max(filter(None, found), key=len) if found and all(found) else None
@@ -91,7 +91,7 @@ def path_text(path: list[str | int]) -> str:
 
 
 _OTHER = Shape()
-"""The shape of a value whose inside needs no check, such as text or `Any`."""
+"""The `Shape` for types that have no fields to check, such as `str` or `Any`."""
 
 
 def _members(value: Any) -> typing.Iterable[tuple[str | int, Any]]:
@@ -113,8 +113,8 @@ def _matching(union: Shape, value: Any) -> list[Shape]:
 
 
 def _class_handles(cls: Any, value: Any, key: str | int) -> bool:
-    """Return whether a key that is no field of `cls` is nevertheless read or written by the class's own code."""
-    with suppress(Exception):  # This runs the user's validators. If they fail, the key is not known to be handled.
+    """Return whether `cls` handles an undeclared JSON key itself, for example in a validator or serializer."""
+    with suppress(Exception):  # If one of the user's validators raises, treat the key as unknown.
         if hasattr(cls, "__attrs_attrs__"):  # msgspec also writes an attrs instance's other attributes.
             return hasattr(cls, str(key)) or hasattr(msgspec.convert(value, cls, dec_hook=decode_hook), str(key))
         if is_model(cls):
@@ -123,7 +123,7 @@ def _class_handles(cls: Any, value: Any, key: str | int) -> bool:
 
 
 def _model_handles(cls: Any, value: dict[str, Any], key: str | int) -> bool:
-    """Return whether the model writes the key, as a serializer may, or reads it, as a validator may."""
+    """Return whether a pydantic model's custom serializer writes this JSON key, or its validator reads the key."""
     model = decode_hook(cls, value)
     if any(key in model.model_dump(mode="json", **options) for options in DUMP_MODES):
         return True
@@ -135,14 +135,14 @@ def _model_handles(cls: Any, value: dict[str, Any], key: str | int) -> bool:
 
 
 class _Builder:
-    """Builds the shapes of a hint and of all hints inside it."""
+    """Derives the expected JSON structure (`Shape`) of a type hint, including its nested types."""
 
     def __init__(self) -> None:
         self._named: dict[tuple[Any, ...], Shape] = {}
-        """The shapes of the classes and aliases that were already met, which ends the recursion."""
+        """A cache of the classes and aliases already visited, which prevents endless recursion on recursive types."""
 
     def shape(self, hint: Any, variables: Mapping[Any, Shape]) -> Shape:
-        """Return the shape of `hint`. `variables` has the shapes of the enclosing class's type variables."""
+        """Return the expected JSON structure of `hint`. `variables` resolves the enclosing class's type variables."""
         origin = get_origin(hint) or hint
         arguments = get_args(hint)
         if isinstance(hint, typing.TypeVar):
@@ -170,7 +170,7 @@ class _Builder:
         key = (cls, *arguments)
         if key in self._named:
             return self._named[key]
-        # A generic class such as `Tree[T]` with a field `Tree[list[T]]` has endlessly many forms.
+        # Limit the recursion, because a generic `Tree[T]` with a field `Tree[list[T]]` expands forever.
         if sum(known[0] is cls for known in self._named) >= _MAX_GENERIC_FORMS:
             return _OTHER
         shape = self._named[key] = Shape()
@@ -196,7 +196,7 @@ class _Builder:
             shape.members[place] = self.shape(hint, variables)
             if get_origin(hint) is typing.Literal:
                 shape.tags[place] = [each.value if isinstance(each, enum.Enum) else each for each in get_args(hint)]
-        # A model that sets `extra` itself has stated what is to happen with other fields.
+        # If a pydantic model configures `extra`, leave the handling of unknown fields to the model.
         model = cast("object", cls)
         settings = getattr(model, "model_config", None) or getattr(model, "__pydantic_config__", None)
         if isinstance(settings, dict) and cast("dict[str, Any]", settings).get("extra") in ("allow", "ignore"):
@@ -223,7 +223,7 @@ def _is_record(cls: Any) -> bool:
 
 
 def _json_fields(cls: Any) -> Iterator[tuple[str, Any]]:
-    """Yield each key that a record reads from its JSON, with the type hint of its value."""
+    """Yield each JSON key that a dataclass, struct or model accepts, with the type hint of its value."""
     pydantic_fields = cls.model_fields if is_model(cls) else getattr(cls, "__pydantic_fields__", None)
     if pydantic_fields is not None:
         for name, field in pydantic_fields.items():

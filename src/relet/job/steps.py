@@ -29,10 +29,13 @@ NAME_BYTES = 1_000
 """The size limit of a step's name and of its key. Together they must fit into a PostgreSQL index entry."""
 
 MAILBOX_PREFIX = "$each:"
-"""The prefix of the record names of `flow.each`. It keeps older versions of Relet from answering those records."""
+"""The prefix of the step names under which `flow.each` waits for events.
+
+It keeps older versions of Relet from delivering events to those steps.
+"""
 
 FIRST_WINNER = "$first"
-"""The value of `task` in the record of the wait that has won a `flow.first`."""
+"""Marks the step whose event arrived first in a `flow.first` call. The marker is stored in the step's `task` field."""
 
 StepKey = tuple[str, str]
 """The name and the key that identify a step within a flow."""
@@ -69,9 +72,9 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     name: str
     key: str
     seq: int
-    """A sequence number that records the order in which the flow first reached its steps.
+    """The step's position in the order in which the flow first reached its steps.
 
-    It orders only steps that have the same `round`.
+    Positions from before and after a restart of the flow (a new `round`) cannot be compared.
     """
     kind: StepKind
     state: StepState = StepState.OPEN
@@ -94,7 +97,7 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     """
     task: str | None = None
     args: str | None = None
-    """The step's arguments as JSON, stored only if the step has an undo task.
+    """The step's arguments as JSON, stored only if the step can be rolled back (it has an `undo` task).
 
     If the step waits for an event, this instead holds the JSON Schema of the expected event value.
     """
@@ -118,7 +121,10 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
     result_no: int = 0
     """The position of this result in the order in which an async flow receives its results, or 0 if it has none."""
     defect: int = 0
-    """1 if the step or child job failed because of a defect in the code. A flow that dies of it is not undone."""
+    """1 if a bug in the code made the step or child job fail.
+
+    If that fails the flow, it is not rolled back automatically.
+    """
 
     @property
     def label(self) -> str:
@@ -149,12 +155,12 @@ class StepRow(msgspec.Struct, frozen=True, gc=False):
 
 
 def event_of(record_name: str) -> str:
-    """Return the name of the event that a wait with this record name receives."""
+    """Return the name of the event that a step waits for, given the step's stored name."""
     return record_name.removeprefix(MAILBOX_PREFIX)
 
 
 def can_resume(rows: Sequence[StepRow]) -> bool:
-    """Return whether the call that waits for these rows has its answer: any of its events, or all of its child jobs."""
+    """Return whether a flow can stop waiting for these steps: any awaited event arrived, or all child jobs finished."""
     finished = [row for row in rows if row.state is not StepState.OPEN]
     return len(finished) == len(rows) or any(row.kind is StepKind.WAIT for row in finished)
 
@@ -176,6 +182,9 @@ def key_wait_reason(key: str, holder: UUID) -> str:
 
 
 def awaited_key_holder(error: str) -> bytes | None:
-    """Return the id of the job in a text from `key_wait_reason`, or None for any other text."""
+    """Extract the id of the job that holds a unique key from a `key_wait_reason` message.
+
+    Return None for other text.
+    """
     match = re.search(r" is held by job ([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})$", error)
     return UUID(match[1]).bytes if match else None

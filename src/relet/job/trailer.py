@@ -28,7 +28,7 @@ from relet.job.roundtrip import field_names
 Details = dict[str, Any]
 
 END = "\t"
-"""The last character of every text that has a trailer."""
+"""The character that ends the metadata, such as time zone names, that is appended to JSON as whitespace."""
 BYTES_AS_TEXT = "bytes would come back as Base64 text; decode them, or use bytes in the type hint"
 
 _TO_WHITESPACE = str.maketrans("01", " \t")
@@ -40,7 +40,7 @@ _BINARY = (bytes, bytearray, memoryview)
 
 
 class Carrier:
-    """A plain JSON value together with the details that it had when it was stored."""
+    """A plain JSON value together with stored metadata that JSON cannot express, such as time zone names."""
 
     details: Details
 
@@ -49,7 +49,7 @@ _CARRIERS: dict[Any, Any] = {kind: type(kind.__name__, (Carrier, kind), {}) for 
 
 
 def attach(text: str, details: Details) -> str:
-    """Return the JSON `text` followed by a trailer with `details`, if there are any."""
+    """Append metadata such as time zone names (`details`) to a JSON text, encoded as trailing whitespace."""
     if not details:
         return text
     data = zlib.compress(msgspec.json.encode(details), wbits=_RAW_DEFLATE)
@@ -57,7 +57,10 @@ def attach(text: str, details: Details) -> str:
 
 
 def read(text: str) -> Details:
-    """Return the details in the trailer of a JSON text. Any other trailing whitespace has no details."""
+    """Decode the metadata, such as time zone names, that `attach` appended to a JSON text.
+
+    Ordinary whitespace is ignored.
+    """
     if not text.endswith(END):
         return {}
     bits = text[len(text.rstrip(" \t")) : -1].translate(_TO_BITS)
@@ -71,14 +74,14 @@ def read(text: str) -> Details:
 
 
 def as_member(name: str, text: str) -> str:
-    """Return a JSON object whose only member `name` is the stored value `text`, with that value's details."""
+    """Wrap the stored JSON `text` as `{name: value}`, preserving its appended metadata such as time zone names."""
     details = read(text)
     member = f"{{{msgspec.json.encode(name).decode()}:{text.rstrip()}}}"
     return attach(member, {f".{name}": details} if details else {})
 
 
 def stored_arguments(text: str) -> dict[str, Any]:
-    """Decode stored arguments as plain JSON values that keep their details when they are encoded again by name.
+    """Decode a job's arguments as plain JSON values, keeping metadata such as time zone names for re-encoding.
 
     Raises `msgspec.MsgspecError` if the text is not a JSON object.
     """
@@ -88,7 +91,7 @@ def stored_arguments(text: str) -> dict[str, Any]:
 
 
 def stored_value(text: str) -> Any:
-    """Decode a stored value as a plain JSON value that keeps its details when it is encoded again."""
+    """Decode a stored value as plain JSON, keeping metadata such as time zone names for re-encoding."""
     return _carrying(msgspec.json.decode(text), read(text))
 
 
@@ -101,9 +104,10 @@ def _carrying(value: Any, details: Details | None) -> Any:
 
 
 def collect(value: Any, *, with_bytes: bool = False, _parents: tuple[int, ...] = ()) -> Details:
-    """Return the details that the JSON of `value` would lose.
+    """Return the metadata that encoding `value` as JSON would lose, such as time zone names and unset model fields.
 
-    `with_bytes` also notes the places of bytes. That is needed if the sender does not know the receiver's type hints.
+    `with_bytes` also records which values are bytes. That is needed if the sender does not know the receiver's type
+    hints.
     """
     if isinstance(value, Carrier):
         return value.details
@@ -128,10 +132,10 @@ def collect(value: Any, *, with_bytes: bool = False, _parents: tuple[int, ...] =
 
 
 def restore(value: Any, details: Details) -> Any:
-    """Return a freshly decoded value with its details put back. Records are changed in place.
+    """Reapply stored metadata, such as time zone names, to a value that was just decoded from JSON.
 
-    Text that stands for bytes becomes bytes again, so the caller must check that the type hint allows bytes there.
-    Raises `ValueError`.
+    Dataclasses and models are changed in place. Base64 text that was originally bytes becomes bytes again, so the
+    caller must check that the type hint allows that. Raises `ValueError`.
     """
     if not details:
         return value
@@ -156,14 +160,14 @@ def restore(value: Any, details: Details) -> Any:
 
 
 def has_bytes(details: Details) -> bool:
-    """Return whether the trailer marks this value, or any value inside it, as `bytes`."""
+    """Return whether a value's stored metadata marks it, or any value inside it, as `bytes`."""
     return "bytes" in details or any(
         has_bytes(cast("Details", inner)) for inner in details.values() if isinstance(inner, dict)
     )
 
 
 def _members(value: Any) -> Iterable[tuple[Any, Any]]:
-    """Return the members of a container or record, each with its key, index or field name."""
+    """Return the items of a container, dataclass or model, each with its key, index or field name."""
     if isinstance(value, dict):
         return cast("dict[Any, Any]", value).items()
     if isinstance(value, list | tuple | deque):
@@ -192,12 +196,15 @@ def _with_members(value: Any, members: list[tuple[Any, Any]]) -> Any:
 
 
 def _step(container: Any, place: Any) -> str:
-    """Return the text that identifies a member of `container`, both before encoding and after decoding."""
+    """Return the path segment for one item of `container`.
+
+    The segment is the same before and after a JSON round trip.
+    """
     try:
         text = place if type(place) is str else msgspec.json.encode(place, enc_hook=encode_hook).decode().strip('"')
     except TypeError:  # Only a pydantic model knows how to encode this key.
         text = str(place)
-    # A set's member is a value and may be a secret, so it must not be copied into the trailer.
+    # A set's member may be a secret, so its value must not appear in the stored metadata.
     return f"{zlib.crc32(text.encode()):x}" if isinstance(container, set | frozenset) else text
 
 

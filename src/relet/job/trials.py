@@ -1,6 +1,7 @@
-"""Decide when a routine that its default failure limit has disabled tries again. This module does no I/O.
+"""Decide when to retry a scheduled task that was disabled after too many failures.
 
-Such a run is called a trial. The routine is enabled again as soon as one of its runs succeeds.
+This applies only to the default failure limit. Such a retry is called a trial, and the task is enabled again as soon as
+one of its runs succeeds. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from relet.job.schedule import Schedule
 from relet.runtime.clock import HOUR, MINUTE
 
 TRIAL = "trial after failures"
-"""The creation reason that is stored with the job of a trial."""
+"""The creation reason stored with a job that tests whether a schedule disabled by failures works again."""
 
 FIRST_DELAY_US = MINUTE
 MAX_DELAY_US = HOUR
@@ -27,9 +28,10 @@ def is_disabled_by_failures(by: str | None, reason: str | None) -> bool:
 
 
 def next_trial_at(schedule: Schedule, failures: int, ended_at: int) -> int:
-    """Return when the next trial is due, given the failures in a row and the end of the last run.
+    """Return when to retry a schedule that was disabled after `failures` consecutive failures.
 
-    The delay doubles with each failed trial, up to an hour. Within that hour, a regular due time is preferred.
+    The delay counts from the end of the last run, and doubles with each failed retry, up to an hour. Within that hour,
+    a regular due time is preferred.
     """
     failed_trials = max(0, failures - (schedule.max_failures or 0))
     earliest = ended_at + min(MAX_DELAY_US, FIRST_DELAY_US << min(failed_trials, 6))

@@ -95,9 +95,9 @@ class RequiredChecks(NamedTuple):
     to be tried.
     """
     details: bool = False
-    """Whether values may have details that are stored in a trailer (`relet.job.trailer`)."""
+    """Whether values may need metadata that JSON cannot express, such as time zone names (see `relet.job.trailer`)."""
     records: bool = False
-    """Whether values may contain classes with fields, of which other code may know more."""
+    """Whether values may contain dataclasses or models, to which a newer version of the code may have added fields."""
 
 
 def required_checks(hint: Any) -> RequiredChecks:
@@ -176,7 +176,7 @@ def _resolve_each(signature: inspect.Signature, function: Any) -> dict[str, Any]
     """Resolve each type hint separately, so that one missing name does not hide the other hints."""
     function = inspect.unwrap(function)
     module_names = getattr(function, "__globals__", None) or vars(sys.modules[function.__module__])
-    # These classes are defined in higher layers, which are loaded by the time that a task is declared.
+    # Look up `Context` and Relet's other public classes at run time, because higher layers define them.
     relet = importlib.import_module("relet")
     names = {"relet": relet} | {name: getattr(relet, name) for name in _RELET_NAMES} | module_names
     names |= {variable.__name__: variable for variable in getattr(function, "__type_params__", ())}

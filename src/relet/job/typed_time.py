@@ -36,8 +36,8 @@ def is_now(text: str | float) -> bool:
 def parse_time(text: str | float, now: int, *, future: bool) -> int | None:
     """Return the time in microseconds since the epoch, or None if the text is not a time.
 
-    `future` decides the forms that have no direction. With it, "2h" is two hours from now and "18:00" is the next
-    18:00. Without it, they are two hours ago and the last 18:00.
+    `future` resolves ambiguous input. If it is true, "2h" is two hours from now and "18:00" is the next 18:00.
+    Otherwise they are two hours ago and the last 18:00.
     """
     with suppress(UsageError, ValueError, OverflowError, OSError):
         if not isinstance(text, str):
@@ -51,7 +51,7 @@ def parse_time(text: str | float, now: int, *, future: bool) -> int | None:
 
 
 def with_time_zone(text: str, zone: str) -> str:
-    """Return a text that `parse_time` reads as a person in the IANA time zone `zone` means it."""
+    """Rewrite a typed time so that `parse_time` interprets it in the IANA time zone `zone` instead of the host's."""
     text = " ".join(text.split())
     parts = re.fullmatch(_CALENDAR_TIME, text)
     if not text or parts is None or parts["offset"] or parts["zone"]:

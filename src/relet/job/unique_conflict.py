@@ -14,15 +14,15 @@ from relet.job.job import Flag, NewJob, Options, ParentEnd
 from relet.job.state import State
 
 POSITIONS_PER_CALL = 1 << 16
-"""The number of positions in a job's list of parent jobs that are reserved for each enqueue call.
+"""The size of the block of index numbers that each enqueue call gets for its parent jobs.
 
-Calls with the same unique key can be merged into one job. A parent's position then shows which call added it.
+Several calls with the same unique key can add parents to one job. A parent's index then shows which call added it.
 """
 MAX_POSITION = (1 << 31) - 1
 PREVIOUS_RUN_POSITION = -1
-"""The reserved position, in a new job's list of parent jobs, of a running job with the same unique key.
+"""The special parent index that makes a new job wait for a running job with the same unique key.
 
-The new job waits for that running job, although no enqueue call named it as a parent.
+It sets this implicit dependency apart from the parents that an enqueue call named.
 """
 
 _OPTION_FLAGS = int(Flag.GATED | Flag.FAIR | Flag.NOTIFY)
@@ -62,7 +62,7 @@ class KeyHolder(NamedTuple):
 
     @property
     def has_started(self) -> bool:
-        """Whether the job's function was started by an earlier claim, not counting a claim that is still open."""
+        """Whether the job's function was started in an earlier run. A run that is still in progress does not count."""
         return self.options.starts(self.epoch - self.runs) > 0
 
 
@@ -104,15 +104,16 @@ def choose_action(job: NewJob, holder: KeyHolder) -> ConflictAction:
 
 
 def is_plain_duplicate(job: NewJob, holder_options: Options) -> bool:
-    """Return whether `choose_action` keeps a holder with these options, whatever its state and age.
+    """Return whether the new job can be dropped as a duplicate without checking the existing job's state or age.
 
-    The holder must not be being cancelled, and must not wait for a parent.
+    This is a shortcut for `choose_action`. It assumes that the existing job is not being cancelled or waiting for a
+    parent.
     """
     return job.on_conflict == "existing" and not (job.rerun or job.after or _is_bounded(job, holder_options))
 
 
 def _is_bounded(job: NewJob, holder_options: Options) -> bool:
-    """Return whether an expiry or a deadline applies to the holder."""
+    """Return whether the existing job with this unique key has an expiry or a deadline."""
     return not (holder_options.expires_us is holder_options.deadline_us is job.expires_us is job.deadline_us is None)
 
 
@@ -186,9 +187,10 @@ def parents_to_relax(call_parents: Mapping[bytes, str], holder_parents: Mapping[
 
 
 def first_position_of_call(last_position: int) -> int:
-    """Return the position of the first parent that a merged call adds, given the job's highest position so far.
+    """Return the index at which a duplicate enqueue call starts adding its parent jobs to the existing job.
 
-    Each call starts a new block of positions. When the blocks have run out, further calls share the last one.
+    Each call gets a new block of indexes after `last_position`. When the blocks run out, further calls share the last
+    one.
     """
     next_block = POSITIONS_PER_CALL * (1 + last_position // POSITIONS_PER_CALL)
     return next_block if next_block <= MAX_POSITION else last_position + 1

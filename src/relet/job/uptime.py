@@ -61,7 +61,7 @@ class Outage(NamedTuple):
 
     @property
     def is_downtime(self) -> bool:
-        """Whether the outage counts as downtime, because it was neither planned nor idle."""
+        """Whether the outage counts as downtime: it was not planned, and jobs were waiting."""
         return not (self.planned or self.idle)
 
 

@@ -67,7 +67,7 @@ class TrackCauses:
 
 
 class PruneAdminRecords:
-    """Delete old records of bulk actions, of customer pauses and throttles, and of dead-letter causes."""
+    """Delete old records of bulk actions, of customer pauses and throttles, and of groups of similar failures."""
 
     name = "prune bulk actions"
     every_us = 600 * SECOND

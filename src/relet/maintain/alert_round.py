@@ -1,4 +1,4 @@
-"""Compare the list of problems with what each due alert channel has been told, and send the differences."""
+"""Notify alert channels, such as email, of the problems that have begun or ended since their last notification."""
 
 from __future__ import annotations
 
@@ -19,17 +19,20 @@ from relet.store.port.store import Store
 
 CHECK_INTERVAL_US = 15 * SECOND
 HOLD_US = 2 * MINUTE
-"""How long a process may take for one message. If it dies, another process takes the channel over after this time."""
+"""How long a process reserves an alert channel to send one message.
+
+If the process dies, another one takes the channel over after this time.
+"""
 MAX_RETRY_US = 2 * MINUTE
 COUNT_CAP = 10_000
 MAX_TEXT_CHARS = 1_000
 
 
 class AlertRound:
-    """One pass over the channels that are due. Any number of processes may run one at the same time."""
+    """Sends pending alerts to every channel that is due for a check. Several processes may do so at once."""
 
     def __init__(self, store: Store, settings: Settings, clock: Clock, emit: Emitter) -> None:
-        """`store` must be a connection for this round alone, because it stops decrypting the errors of jobs."""
+        """Prepare to send alerts. `store` must not be shared, because decryption of job errors is turned off on it."""
         self._store = store
         self._settings = settings
         self._clock = clock
@@ -39,7 +42,7 @@ class AlertRound:
             store.encryption.concealing = True
 
     def run(self) -> None:
-        """Serve each due channel. Failing channels come last, so that their timeouts do not delay the others."""
+        """Send alerts to each due channel. Failing channels come last, so that their timeouts delay no others."""
         for channel in sorted(self._store.alert_channels(), key=lambda channel: bool(channel.error)):
             if channel.is_due and can_send(channel.kind):
                 self._serve(channel)
@@ -68,7 +71,7 @@ class AlertRound:
         return find_problems(self._snapshot)
 
     def _ongoing(self, state: AlertState) -> set[str]:
-        """Return the keys of the problems that are not listed, but are not known to have ended either."""
+        """Return the keys of the problems that may still exist although the current problem list omits them."""
         keys = {effect.key for problem in self._problems for effect in problem.effects}
         unknown = undetectable_kinds(self._snapshot)
         return keys | {key for key in state.announced if key.partition(":")[0] in unknown}

@@ -26,7 +26,7 @@ class SendAlerts:
     def __init__(
         self, open_store: Callable[[], Store], settings: Settings, clock: Clock, emit: Emitter, *, polls: bool = False
     ) -> None:
-        """Pass `polls=True` in a process that has no `PendingCheck` to wake this task."""
+        """Set up the task. With `polls=True` it runs on a timer, for processes with no `PendingCheck` to wake it."""
         self.runs_when = None if polls else PendingWork.ALERTS
         self._open_store = open_store
         self._settings = settings
@@ -42,7 +42,8 @@ class SendAlerts:
         return None
 
     def _send(self) -> None:
-        from relet.maintain.alert_round import AlertRound  # A worker without channels never loads the detectors.
+        # Imported here so that a worker without alert channels never loads the problem detection code.
+        from relet.maintain.alert_round import AlertRound
 
         try:
             with closing(self._open_store()) as store:

@@ -41,12 +41,16 @@ class SweepFlows:
     runs_when = PendingWork.ENDS
 
     def __init__(self, keep_us: int, plain_tasks: Collection[str] = ()) -> None:
-        """`plain_tasks` names the worker's tasks that are not flows. Their dead letters keep no events."""
+        """Set up the cleanup.
+
+        `plain_tasks` names the worker's tasks that are not flows. Old events need not be kept for dead jobs of those
+        tasks.
+        """
         self._keep_us = keep_us
         self._plain_tasks = plain_tasks
         self._after: bytes | None = None
         self._horizon: EventHorizon | None = None
-        """The horizon up to which events are being deleted, or None if there are no more to delete."""
+        """The cutoff up to which old flow events are being deleted, or None if there are no more to delete."""
         self._checked_at: int | None = None
 
     def run(self, store: Store) -> int | None:
@@ -63,7 +67,10 @@ class SweepFlows:
         return SECOND if self._after else None
 
     def _new_horizon(self, store: Store) -> EventHorizon | None:
-        """Compute the horizon if there are old events, but at most hourly, because that reads every unfinished job."""
+        """Return the cutoff up to which old flow events can be deleted, or None if no cleanup is due.
+
+        The cutoff is computed at most hourly, because doing so reads every unfinished job.
+        """
         now = store.now()
         if self._checked_at is not None and abs(now - self._checked_at) < min(HOUR, self._keep_us):
             return None

@@ -1,4 +1,4 @@
-"""The maintenance task that enqueues the jobs which SQL clients have inserted into the inbox."""
+"""The maintenance task that creates jobs from the inbox, a table into which clients insert requests with plain SQL."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from relet.store.port.store import Store
 
 
 class ProcessInbox(msgspec.Struct):
-    """Replace the inbox rows of this worker's tasks by jobs, oldest first."""
+    """Create jobs from the requests that SQL clients inserted into the inbox table, oldest first.
+
+    Only requests for this worker's tasks are handled, and each is removed from the table.
+    """
 
     name = "process inbox"
     every_us = BUSY_US

@@ -101,7 +101,7 @@ class WriteMetrics:
         # Health is evaluated even while the queue depths cannot be recorded.
         if due or (due is None and worker_check_due):
             while store.count_ends(COUNT_BATCH) == COUNT_BATCH:
-                """Keep counting finished runs until a batch is not full."""
+                """Count the finished runs in batches, until none are left."""
             self._emit_changes(store.evaluate_health(rules))
         if worker_check_due:
             self._evaluated_at = now

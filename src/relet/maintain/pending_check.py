@@ -20,24 +20,28 @@ Workers are not notified of delayed jobs, so such a job may start late by up to 
 SOON_US = BUSY_US + IDLE_US
 """Maintenance work that will be due within this time is already reported as pending, so that it can start on time."""
 LATE_US = 100 * MS
-"""The time by which the check for pending work may be overdue before the heartbeat thread stops relying on it.
+"""How late the check for pending work may be before the heartbeat thread starts polling for commands itself.
 
-The heartbeat thread then polls the store itself for commands to this worker.
+Normally that check also detects commands to this worker, such as a request to stop.
 """
 IDLE_AFTER_US = 30 * SECOND
 DEPTH_US = 5 * SECOND
 """The interval at which one of the workers records the queue depths and evaluates health."""
 
 WATCHERS = 3
-"""Among identical workers, only this many check for pending work at the full rate. The others are in reserve.
+"""The number of identical workers that poll for maintenance work at the full rate.
 
-They are the newest ones, so that a restarted worker never relies on its dead predecessors.
+The others are "in reserve" and poll less often. The newest workers are chosen, so that a restarted worker never relies
+on its dead predecessors.
 """
 RESERVE_SLOWDOWN = 4
-"""How many times longer than an idle worker a worker in reserve waits between two checks."""
+"""The factor by which a worker lengthens its idle polling interval when enough other workers poll at the full rate."""
 COUNT_PEERS_US = 6 * SECOND
 _TIME_CRITICAL = frozenset((PendingWork.DUE, PendingWork.SCHEDULES, PendingWork.WEBHOOKS, PendingWork.DEPTH))
-"""The kinds of pending work that make a worker in reserve check as often as an idle worker."""
+"""The kinds of maintenance work that are urgent.
+
+While any is pending, a worker that had slowed its polling returns to the normal idle rate.
+"""
 
 
 class PendingCheck:
@@ -56,9 +60,10 @@ class PendingCheck:
         session: Callable[[], bytes | None] = lambda: None,
         tasks: Iterable[str] = (),
     ) -> None:
-        """`progress` returns a value that changes whenever a job finishes on this worker.
+        """Set up the check.
 
-        `tasks` names the tasks whose inbox rows this worker can enqueue.
+        `progress` returns a value that changes whenever a job finishes on this worker. `tasks` names the tasks for
+        which this worker can create jobs from requests that SQL clients have inserted.
         """
         self.every_us = min(poll_us, IDLE_US)
         self.pending: frozenset[PendingWork] = frozenset(PendingWork)
@@ -83,7 +88,7 @@ class PendingCheck:
             self._in_reserve = store.newer_peers(session_id, WATCHERS) >= WATCHERS
             self._count_peers_at = self._clock.steady() + COUNT_PEERS_US
         if self._in_reserve:
-            # Look ahead as far as the next check, and leave the queue depths to the others unless they are overdue.
+            # This worker polls rarely, so it looks further ahead and records queue depths only if they are overdue.
             soon_us, depth_us = BUSY_US + RESERVE_SLOWDOWN * IDLE_US, DEPTH_US + 2 * IDLE_US
         else:
             # Report the queue depths as due `IDLE_US` early, because this result may be that old when it is used.

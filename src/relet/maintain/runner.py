@@ -28,7 +28,7 @@ FALLBACK_INTERVAL_US = 600 * SECOND
 This is a safety net, so that work that `PendingCheck` misses is delayed but still done.
 """
 _SWEEP = "sweep"
-"""The name under which a requested sweep waits for its turn among the tasks."""
+"""The pseudo task name that schedules a sweep: one run of every maintenance task that can make jobs ready."""
 
 
 class SweepResult(NamedTuple):
@@ -224,6 +224,6 @@ class MaintenanceRunner:
 
 def _has_left_work(name: str, delay_us: int | None) -> bool:
     """Return whether a task has left work undone, which it signals by asking to run again after a short pause."""
-    # These two tasks also return the time until something is next due, which may be just as short.
+    # For these two tasks, a short delay may only mean that something is due soon, not that work is left.
     longest_pause_us = MS if name in (Promote.name, FireSchedules.name) else EXIT_CAUSE_WAIT_US
     return delay_us is not None and delay_us <= longest_pause_us

@@ -38,7 +38,10 @@ class FireSchedules(msgspec.Struct):
     notify_work: NotifyWork
     emit: Emitter
     fired_once: set[str] | None = None
-    """If each schedule may fire only once, as in a burst, the names of the schedules that have fired."""
+    """The names of the schedules that have already created a job.
+
+    Set only if each schedule may do so just once, as in a worker that exits when it runs out of work (`--burst`).
+    """
     _unreadable: frozenset[str] = frozenset()
 
     def run(self, store: Store) -> int | None:

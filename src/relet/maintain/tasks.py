@@ -273,7 +273,7 @@ class RepairWaiting:
 
 
 class AdvanceOrderKeys(msgspec.Struct):
-    """Unblock jobs that still wait behind a finished job with the same order key.
+    """Unblock jobs that must run in sequence (they share an order key) and whose predecessor has already finished.
 
     Finishing a job normally unblocks the next one. That does not happen if an older version of Relet or the
     application's own transaction finished the job.
@@ -291,7 +291,7 @@ class AdvanceOrderKeys(msgspec.Struct):
 
 
 class ResolveMuted(msgspec.Struct):
-    """Automatically resolve the dead letters whose combination of task and error an operator has muted.
+    """Mark dead letters as resolved if an operator has chosen to ignore (mute) that error for their task.
 
     The first run checks all dead letters, and later runs only the new ones.
     """
@@ -362,7 +362,7 @@ class EnforceMaxBacklog:
         return None
 
     def _count_jobs(self, store: Store) -> list[QueueRow]:
-        """Return the queues with exact counts. All queues share the cap on counting, so it is raised until it suffices."""
+        """Return the queues with exact job counts. Counting stops at a cap, so retry with higher caps until it fits."""
         cap = 2 * self._max_backlog
         while True:
             queues = store.insights.queues(cap)

@@ -20,23 +20,29 @@ from relet.work.claiming.consumer import Consumer
 from relet.work.consumer_thread import ConsumerThread
 
 QUIET_ROUNDS = 3
-"""One round is not enough, because a maintenance task may create work for a task that ran before it."""
+"""The number of consecutive checks that must find no job before a `--burst` worker exits.
+
+One is not enough, because a maintenance task may create work for another that has already run.
+"""
 
 RATE_WAIT_US = 65 * SECOND
-"""How long after its last job the worker still waits for a rate limit. This covers every rate per minute."""
+"""How long after its last job a `--burst` worker waits for rate-limited jobs before it exits.
+
+This is long enough for any per-minute rate limit.
+"""
 
 POLL_US = 20 * MS
 
 
 class BurstParts(NamedTuple):
-    """The threads of one worker that a round uses."""
+    """The worker threads that burst mode (run all due jobs, then exit) uses to check for remaining work."""
 
     consumer_thread: ConsumerThread
     maintenance: MaintenanceRunner
 
 
 class BurstWorker(Protocol):
-    """The parts of `Worker` that burst mode uses."""
+    """The parts of `Worker` that are needed to run all due jobs and then exit (burst mode)."""
 
     @property
     def is_draining(self) -> bool: ...
@@ -46,13 +52,19 @@ class BurstWorker(Protocol):
 
 
 class Burst:
-    """The state of one burst. It outlives its worker, because a process starts a new worker after a pause."""
+    """The state of burst mode, in which a worker runs all due jobs and then exits.
+
+    It is kept outside the worker, because the process starts a new worker after a pause.
+    """
 
     def __init__(self, patience_us: int) -> None:
-        """`patience_us` is how long the store may fail to answer while the worker runs no job."""
+        """Set up the state. The worker gives up if it runs no job and the store is unresponsive for `patience_us`."""
         self.patience_us = patience_us
         self.fired: set[str] = set()
-        """The schedules that have fired. Each fires only once, or a frequent one could keep the burst going forever."""
+        """The schedules that have already created a job.
+
+        Each may do so only once, or a frequent schedule could keep a `--burst` worker from ever exiting.
+        """
         self.is_complete = False
         """True if the worker has found that nothing is left to run."""
         self.store_failed = False
@@ -60,7 +72,7 @@ class Burst:
 
 
 class BurstMonitor:
-    """Watches a worker from a thread of its own, and drains the worker when the burst is over."""
+    """Watches a `--burst` worker from a separate thread, and shuts it down gracefully when no due jobs are left."""
 
     def __init__(self, burst: Burst, worker: BurstWorker, open_store: Callable[[], Store], clock: Clock) -> None:
         self._burst = burst
@@ -70,7 +82,7 @@ class BurstMonitor:
         self._worked_at = self._answered_at = clock.steady()
 
     def run(self) -> None:
-        """Block until the burst is over or the worker is stopped for another reason."""
+        """Block until no due jobs are left, or the worker is stopped for another reason."""
         try:
             self._burst.is_complete = self._wait_until_finished()
         except TimeoutError:
@@ -79,7 +91,7 @@ class BurstMonitor:
             self._worker.drain()
 
     def _wait_until_finished(self) -> bool:
-        """Return True when nothing is left, or False if the worker is stopped first. Raises TimeoutError."""
+        """Wait until no due jobs are left. Return False if the worker is stopped first. Raises TimeoutError."""
         quiet_rounds = 0
         while self._wait_for(self._holds_no_jobs):
             claimed = self._claimed()
@@ -91,7 +103,7 @@ class BurstMonitor:
             if quiet_rounds < QUIET_ROUNDS:
                 continue
             wait_us = self._rate_wait_us()
-            # A rate may have admitted its last waiting job since the last round, so one more round must be quiet.
+            # Check once more before exiting, because a rate limit may have just released its last waiting job.
             if wait_us is None and self._round(self._worker.burst_parts()[0]) and self._claimed() == claimed:
                 return True
             quiet_rounds = 0
@@ -116,7 +128,7 @@ class BurstMonitor:
         return not result.has_more_work
 
     def _ask(self, parts: BurstParts, question: Callable[[Consumer], bool]) -> bool:
-        """Evaluate `question` in the consumer's thread, between two of its store calls."""
+        """Call `question` in the thread that claims jobs, between two store calls, and return its result."""
         answer: Future[bool] = Future()
         parts.consumer_thread.post(lambda consumer, _: answer.set_result(question(consumer)))
         return self._wait_for(answer.done) and answer.result()
@@ -124,7 +136,7 @@ class BurstMonitor:
     def _wait_for(self, condition: Callable[[], bool]) -> bool:
         """Wait until the condition holds. Return False if the worker is stopping instead.
 
-        Raises TimeoutError if the worker has neither run a job nor completed a round within the burst's patience.
+        Raises TimeoutError if the worker neither runs a job nor completes a check for work within `Burst.patience_us`.
         """
         pause_us = MS
         claimed = self._claimed()
@@ -160,4 +172,4 @@ class BurstMonitor:
                 return None
             wait_us = max(0, min(times) - store.now())
             return wait_us if self._clock.steady() + wait_us <= self._worked_at + RATE_WAIT_US else None
-        return SECOND  # The next round finds out whether the store is still failing.
+        return SECOND  # The store call failed, so check again in a second.

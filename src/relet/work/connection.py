@@ -63,8 +63,8 @@ class WorkerConnection:
     def borrowing(self, loan: AbstractContextManager[Store | None]) -> Generator[None]:
         """Use another thread's connection within the block, and close this thread's own.
 
-        The thread keeps to its own connection if `loan` yields None. After a failure it tries both in turn, because
-        either the borrowed connection may be broken, or the server may have no room for another one.
+        If `loan` yields None, the thread uses its own connection. After a failure it alternates between the two,
+        because the borrowed one may be broken, or the server may be at its connection limit.
         """
         with nullcontext() if self._failures % 2 else loan as self._borrowed:
             try:

@@ -53,7 +53,7 @@ The database would otherwise be idle while the jobs are being started.
 
 
 class ConsumerThread:
-    """Runs a `Consumer` in a thread until `finish` is called."""
+    """The thread that claims jobs and saves their results, as directed by a `Consumer`, until `finish` is called."""
 
     def __init__(
         self,
@@ -77,11 +77,9 @@ class ConsumerThread:
         self._answered_at = clock.steady()
         self._idle = False
         self.lag_us = 0
-        """How long the most recently claimed job waited in its queue, or 0 if the last claim found no job."""
+        """How long the most recently claimed job waited in its queue, or 0 if the last poll found no job."""
         self._last_reply_times: tuple[int, int] | None = None
-        """When the store last replied to the transaction that writes outcomes and claims jobs, as (monotonic time,
-        store time).
-        """
+        """When the store last replied to a request to save results and claim jobs, as (monotonic time, store time)."""
         self._unstarted: tuple[Turn, TurnResult, Sequence[Claim]] | None = None
         self._runner = runner
         self._connection = WorkerConnection(open_store, connectivity, emit)
@@ -107,7 +105,7 @@ class ConsumerThread:
         self._thread.start()
 
     def post(self, message: Callable[[Consumer, int], None]) -> None:
-        """Call `message` with the consumer and the current time, in the consumer's thread.
+        """Schedule the callback `message(consumer, now)` to run in the consumer thread.
 
         Safe to call from any thread.
         """
@@ -126,8 +124,7 @@ class ConsumerThread:
         return 0 if self._idle else now - self._answered_at
 
     def caught_up_at(self, now: int) -> int:
-        """Return the last time, by the store's clock, at which this worker was up to date with claiming and finishing
-        jobs.
+        """Return the last time, by the store's clock, at which this worker was known not to be stuck.
 
         That is the time of the store's last reply, or the current time while the consumer is idle. It is 0 before the
         first reply.
@@ -190,7 +187,7 @@ class ConsumerThread:
                 self._auxiliary_call(other)
 
     def _process_events(self, now: int) -> None:
-        """Pass the consumer everything that other threads have queued since the last step."""
+        """Pass the finished runs, job updates and callbacks that other threads have queued to the `Consumer`."""
         while self._inbox:
             self._start_pending()  # Callbacks queued by `post` may assume that every claimed job has been started.
             self._inbox.popleft()(self.consumer, now)
@@ -209,7 +206,7 @@ class ConsumerThread:
             self.consumer.notify_work()
 
     def _current_notifier(self) -> Notifier | None:
-        """Return the notifier of the currently open connection, or None."""
+        """Return the open connection's listener for new-job notifications, or None."""
         return (
             self._notifier[1] if self._notifier is not None and self._notifier[0] is self._connection.opened else None
         )
@@ -372,7 +369,7 @@ class ConsumerThread:
     def _handle_failure(self, turn: Turn, error: Exception) -> None:
         failure = self._connection.failed(error)
         if failure in (Failure.DATA, Failure.DEFECT) and not turn.settles and turn.request is None:
-            # The rejected transaction held only job updates (logs, progress, usage), so they are dropped.
+            # The rejected transaction contained only logs, progress and costs, so drop them.
             self._runner.forget_written(turn.updates.lines)
             acknowledge(self._runner.runs, turn.updates.records)
         for culprit in self.consumer.handle_turn_failure(turn, failure, self._clock.steady()):
@@ -437,7 +434,7 @@ class ConsumerThread:
 
 
 def _is_refused_alone(part: Part, failure: Failure) -> bool:
-    """Return whether the store has refused to write a single run's outcome, for a reason other than its data."""
+    """Return whether the store rejected a transaction with just one job's result, and the data was not to blame."""
     if len(part.settles) > 1 or part.tries:
         return False
     return failure is Failure.DEFECT or (failure is Failure.DATA and part.original is not None)

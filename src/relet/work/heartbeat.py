@@ -53,10 +53,7 @@ class HeartbeatResult(NamedTuple):
 
     live: bool
     lost: list[ClaimKey]
-    """The jobs that are still running here although this worker has lost its claim on them.
-
-    The store refuses their writes.
-    """
+    """The jobs that this worker is still running but no longer owns. The store refuses their writes."""
     controls: tuple[RunControl, ...]
     command: str
 
@@ -188,6 +185,6 @@ class Heartbeat:
 
 
 def lost_claims(running: Iterable[ClaimKey], held: Iterable[ClaimKey]) -> list[ClaimKey]:
-    """Return the running claims that the store no longer lists for this session."""
+    """Return the running jobs that this worker no longer owns. `held` lists the ones that the store says it owns."""
     valid = set(held)
     return [key for key in running if key not in valid]

@@ -1,7 +1,8 @@
 """The thread that renews the worker's lease.
 
-No job or claim can delay it, because it never uses their connections. On PostgreSQL, where connections are scarce, it
-borrows the maintenance thread's connection, and opens its own whenever that one is busy.
+It never shares a connection with running jobs or with the thread that claims them, so neither can delay it. On
+PostgreSQL, where connections are scarce, it borrows the maintenance thread's connection, and opens its own whenever
+that one is busy.
 """
 
 from __future__ import annotations
@@ -30,9 +31,9 @@ from relet.work.system.liveness_locks import LivenessLocks
 from relet.work.system.wakeup import Wake
 
 MAX_BORROW_WAIT_US = 500 * MS
-"""The longest wait for the maintenance thread's connection. The wait is also limited to a fiftieth of the lease."""
+"""How long the heartbeat waits to borrow the maintenance thread's connection. Also capped at 2% of the lease."""
 KEEP_OWN_CONNECTION_US = 20 * SECOND
-"""How long the thread keeps a connection that it had to open, so that a slow server is spared constant reconnects."""
+"""How long the heartbeat keeps its own connection after failing to borrow one, to avoid constant reconnects."""
 
 
 class HeartbeatHooks:
@@ -51,13 +52,13 @@ class HeartbeatHooks:
         The worker must stop claiming and cancel its runs.
         """
         self.on_claims_listed: Callable[[bytes, tuple[tuple[bytes, int], ...]], None] = ignore
-        """Called with the session id and the claims that the store lists for it."""
+        """Called with the worker's session id and the jobs that this session owns according to the store."""
         self.on_breakers_listed: Callable[[tuple[BreakerRow, ...], int], None] = ignore
-        """Called with the circuit breakers that are not closed, and the store time of that list."""
+        """Called with the open and half-open circuit breakers, and the store's time when they were read."""
         self.on_command: Callable[[str], None] = ignore
         """Called with "drain" or "stop" when an operator has sent that command to the worker."""
         self.borrow_store: Callable[[int], AbstractContextManager[Store | None]] = lambda _: nullcontext()
-        """Lends another thread's connection, or None if that is not free within the given microseconds."""
+        """Borrows another thread's store connection. Yields None if it is still busy after the given microseconds."""
 
 
 class HeartbeatThread:

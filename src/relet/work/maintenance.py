@@ -78,7 +78,7 @@ class WorkerParts(msgspec.Struct, frozen=True):
     """All tasks of the app, including the tasks of remote workers."""
     open_store: Callable[[], Store]
     fired_once: set[str] | None = None
-    """In a burst, the schedules that have fired and must not fire again."""
+    """For a worker that exits when no jobs are left (`--burst`), the schedules that have already run their one job."""
 
 
 MaintenanceTaskFactory = Callable[[WorkerParts], list[MaintenanceTask]]
@@ -110,7 +110,7 @@ def maintenance_tasks(parts: WorkerParts) -> list[MaintenanceTask]:
         ReportMissingKeys(tuple(settings.queues), emit),
         PublishCounts(lambda: parts.heartbeat_thread.session_id, parts.beat),
     ]
-    if parts.fired_once is None:  # A burst might exit in the middle of a message.
+    if parts.fired_once is None:  # A `--burst` worker sends no alerts, because it might exit while sending one.
         tasks.append(SendAlerts(parts.open_store, settings, parts.clock, emit))
     if settings.release:
         tasks.append(MarkRelease(settings.release))

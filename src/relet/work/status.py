@@ -47,7 +47,7 @@ class WorkerStatus:
     standby: bool
     """True while the worker is a standby, which claims no jobs until it becomes the active worker of its group."""
     lag_seconds: float
-    """How long the most recently claimed job waited in its queue, or 0 if the last claim found no job."""
+    """How long the most recently claimed job waited in its queue, or 0 if the last poll found no job."""
     lease_age_seconds: float | None
     """The time since the lease was last renewed, or None if the worker has no lease."""
 

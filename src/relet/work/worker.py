@@ -462,11 +462,11 @@ class Worker(WorkerContextManager):
         return self._drain_deadline is not None
 
     def burst_parts(self) -> Sequence[BurstParts]:
-        """Return the threads that must all be idle for a burst to end: this worker's first, then the webhook sender's."""
+        """Return the threads that must be idle before a `--burst` worker exits: its own, then the webhook sender's."""
         return [BurstParts(self._consumer_thread, self._maintenance), *self._webhook_sender.burst_parts()]
 
     def run_results(self) -> dict[RunResult, int]:
-        """Return the number of this worker's runs with each result."""
+        """Return how many of this worker's runs succeeded, failed, and so on."""
         return self._stats.results()
 
     def status(self) -> WorkerStatus:

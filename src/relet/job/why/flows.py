@@ -60,9 +60,9 @@ def _explain_wait(job_id: UUID, row: StepRow) -> str:
 
 
 def find_step(rows: Sequence[StepRow], step: str, noun: str) -> StepRow:
-    """Return the record with the label `step`, such as `mail[ann]`. The key may be left out if only one record fits.
+    """Return the flow step with the label `step`, such as `mail[ann]`, or just `mail` if that is unambiguous.
 
-    Raises NotFound with a list of the labels to choose from. `noun` names the records in that message.
+    Raises NotFound with a list of the labels to choose from. `noun` is the word for the steps in that message.
     """
     if row := next((row for row in rows if row.label == step), None):
         return row
@@ -75,9 +75,7 @@ def find_step(rows: Sequence[StepRow], step: str, noun: str) -> StepRow:
 
 
 def steps_to_undo(rows: Sequence[StepRow]) -> list[StepRow]:
-    """Return the steps of a flow that need undoing: each has an undo task, and has succeeded or may have
-    taken effect.
-    """
+    """Return the flow steps to roll back: each has an `undo` task, and succeeded or may have taken effect."""
     return [
         row
         for row in rows

@@ -82,19 +82,19 @@ class OrderPosition(NamedTuple):
     key: str
     is_head: bool
     others: int
-    """The number of other jobs with the same order key that wait between the first job and this one.
+    """For jobs that run in sequence, the number that wait between the first job and this one.
 
     If this job is itself the first, it is the number of jobs behind it.
     """
     head: tuple[UUID, str, State] | None = None
-    """The id, task and state of the first job with the same order key.
+    """The id, task and state of the first job in the sequence that this job belongs to.
 
     None if this job is the first, or if no job has been marked as the first yet.
     """
 
 
 def explain_order_wait(place: OrderPosition) -> str:
-    """Explain why a job is waiting behind an earlier job with the same order key."""
+    """Explain that a job is waiting for an earlier one, because jobs with the same order key run one at a time."""
     line = f"It waits in line {one_line(place.key)}"
     key = quote(place.key)
     if place.head is None:
@@ -116,7 +116,7 @@ def explain_order_wait(place: OrderPosition) -> str:
 
 
 def explain_jobs_behind(place: OrderPosition | None) -> Iterator[str]:
-    """Yield a sentence if other jobs with the same order key are waiting behind this one."""
+    """Yield a sentence about the jobs that must run after this one because they share its order key, if any."""
     if place is not None and place.is_head and place.others:
         yield (
             f"It is the first job in line {one_line(place.key)}, with {_capped_count(place.others)} waiting behind it. "

@@ -42,16 +42,13 @@ class Turn(msgspec.Struct, frozen=True):
     request: ClaimRequest | None = None
     plan: LanePlan | None = None
     part: Part | None = None
-    """The group of run outcomes that this transaction retries, or None.
-
-    It is set when a transaction that the store rejected is retried in smaller parts.
-    """
+    """When a rejected transaction is retried in smaller parts, the job results in this part. Otherwise None."""
 
     @property
     def lanes_to_measure(self) -> tuple[Lane, ...]:
-        """The queues and priorities for which to read the position of the last job before claiming.
+        """The queues and priorities whose last job position should be read before claiming jobs.
 
-        A later claim can resume its scan at that position.
+        The next poll can then start at that position, instead of scanning the same jobs again.
         """
         return () if self.plan is None else self.plan.to_measure
 
@@ -140,9 +137,9 @@ class TurnSummary(NamedTuple):
     start: list[Claim]
     """The claimed jobs to start."""
     refused: list[tuple[Settle, SettleAnswer]]
-    """The run outcomes that the store refused because the claim was no longer valid, or the job was already deleted."""
+    """The job results that the store refused, because this worker no longer owned the job or the job was deleted."""
     unsuccessful: list[Settle]
-    """The outcomes that the store accepted for runs that did not succeed."""
+    """The saved state changes of the jobs whose run did not succeed."""
     soonest_us: int | None
     """The delay until the first of the rescheduled jobs is due, or None if no job was rescheduled."""
     live: bool

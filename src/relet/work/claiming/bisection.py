@@ -26,9 +26,7 @@ RETRY_DELAY_US = 30 * SECOND
 
 
 class Part(msgspec.Struct, frozen=True):
-    """A group of run outcomes from a rejected transaction, which is retried in a transaction that contains nothing
-    else.
-    """
+    """A subset of the job results from a rejected transaction, retried separately to isolate the bad one."""
 
     session_id: bytes
     settles: tuple[Settle, ...]
@@ -38,7 +36,7 @@ class Part(msgspec.Struct, frozen=True):
 
 
 class Bisection:
-    """The groups of run outcomes from rejected transactions that are waiting to be written again."""
+    """Retries the job results of a rejected transaction in ever smaller groups, to isolate the bad one."""
 
     def __init__(self) -> None:
         self._parts: deque[Part] = deque()
@@ -53,9 +51,7 @@ class Bisection:
         return None
 
     def wake_at(self) -> int | None:
-        """Return the time at which the first postponed run outcome is due to be written again, or None if there is
-        none.
-        """
+        """Return when to retry saving the next job result that the store rejected, or None if no retry is scheduled."""
         return self._postponed[0][0] if self._postponed else None
 
     def begin(self, session_id: bytes, settles: Sequence[Settle]) -> None:

@@ -74,7 +74,7 @@ class GuardedOutcome(NamedTuple):
 
 
 class _PendingReport(msgspec.Struct):
-    """The outcomes for one breaker that have not been reported to the store yet."""
+    """The successes and failures for one circuit breaker that have not been sent to the store yet."""
 
     outcomes: list[int] = msgspec.field(default_factory=list[int])
     verdicts: list[ProbeOutcome] = msgspec.field(default_factory=list[ProbeOutcome])
@@ -113,7 +113,7 @@ class WorkerBreakers:
         self._on_unblocked = on_unblocked
         self._rules = {name: rule for name, rule in (rules or {}).items() if name.startswith((TASK, QUEUE))}
         self.guarded: frozenset[str] = frozenset(self._rules)
-        """The names of the breakers to which run outcomes are reported."""
+        """The names of the circuit breakers to which this worker reports successes and failures."""
         self.tasks: frozenset[str] = frozenset()
         """The tasks that must not be claimed because their breaker is open."""
         self.queues: frozenset[str] = frozenset()
@@ -129,7 +129,7 @@ class WorkerBreakers:
         self._unreported: dict[str, _PendingReport] = {}
         self._unreported_since = 0
         self._in_flight: dict[str, _PendingReport] = {}
-        """The run outcomes that have been sent to the store and not yet acknowledged, by breaker name."""
+        """The successes and failures sent to the store but not yet acknowledged, by circuit breaker name."""
         self._retry_at = FAR_PAST
         self._probe_retry_at: dict[str, int] = {}
         self._probes: dict[ClaimKey, tuple[str, ...]] = {}
@@ -145,7 +145,7 @@ class WorkerBreakers:
         return is_open and (claim.job_id, claim.epoch) not in self._probes
 
     def partition(self, claims: Sequence[Claim]) -> tuple[list[Claim], list[Claim]]:
-        """Split claims into the ones to start and the ones that an open breaker blocks."""
+        """Split newly claimed jobs into the ones to start and the ones that an open circuit breaker blocks."""
         held = [claim for claim in claims if self.blocks(claim)] if self.any_open else []
         return [claim for claim in claims if claim not in held] if held else list(claims), held
 
@@ -193,11 +193,11 @@ class WorkerBreakers:
     # ── Reporting outcomes to the store ──
     @property
     def has_unreported(self) -> bool:
-        """True if there are outcomes to report to the store."""
+        """True if some successes or failures have not been sent to the store's circuit breakers yet."""
         return bool(self._unreported)
 
     def report_at(self) -> int:
-        """Return the time at which the pending outcomes should be reported."""
+        """Return when to send the collected successes and failures to the store's circuit breakers."""
         urgent = any(pending.urgent for pending in self._unreported.values())
         return max(self._retry_at, self._unreported_since + (0 if urgent else FLUSH_US))
 

@@ -57,9 +57,10 @@ class WorkerConfig(msgspec.Struct, frozen=True):
 
     @property
     def has_few_slots(self) -> bool:
-        """Whether a transaction's fixed cost outweighs the cost of its jobs, even if it refills all slots.
+        """Whether the worker has so few slots that it is cheapest to refill them all in one transaction.
 
-        Such a worker may exceed `max_claims_per_turn` to refill the slots that the same transaction frees.
+        A transaction's fixed cost then outweighs its cost per job. Such a worker may exceed `max_claims_per_turn` to
+        refill the slots that the same transaction frees.
         """
         return self.slots <= FEW_SLOTS
 

@@ -63,7 +63,7 @@ The list is short because each size is a literal in the SQL, and so gets its own
 """
 
 MAX_UPDATE_DELAY_US = 200 * MS
-"""The longest time that job updates (logs, progress, usage) wait to share a transaction with an outcome or a claim."""
+"""The longest time that logs, progress and costs are buffered in the hope of sharing the worker's next transaction."""
 
 FIRST_BACKOFF_US = 10 * MS
 MAX_BACKOFF_US = SECOND
@@ -96,7 +96,7 @@ class Consumer:
         self._bisection = Bisection()
         self._send_updates_alone = False
         self.updates = UpdateBuffer()
-        """The logs, progress and usage of running jobs that have not been sent to the store yet."""
+        """The logs, progress and costs of running jobs that have not been sent to the store yet."""
         self._unconfirmed = UnconfirmedClaims(config.slots)
         self.lending = SlotLending(config)
         self.poll_timer = PollTimer(config.poll_us, rng)
@@ -142,7 +142,7 @@ class Consumer:
 
     # ── Events from the runner and the notifier ──
     def finish(self, session_id: bytes, settles: Sequence[Settle], now: int) -> None:
-        """Queue the outcomes of finished runs, to be written under the session that claimed their jobs."""
+        """Queue the results of finished jobs for saving. `session_id` is the worker session that claimed the jobs."""
         if session_id != self.session_id:
             self._old_session_settles.setdefault(session_id, deque()).extend(settles)
             return
@@ -169,7 +169,7 @@ class Consumer:
             self.lanes.reset_positions()
 
     def rescan(self) -> None:
-        """List the queues and scan them from their start at once, including those that were at their limit."""
+        """Scan all queues from their front right away, even queues that were at a concurrency or rate limit."""
         self.lanes.start_over()
         self.limits.unblock_all()
         self.poll_timer.reset()
@@ -197,7 +197,7 @@ class Consumer:
         return self._urgent_action(now) or self._next_turn(now) or self._fetch_lanes_if_due(now) or self._sleep(now)
 
     def _urgent_action(self, now: int) -> Action | None:
-        """Return a store call that must precede the regular transaction for outcomes and claims, if one is due.
+        """Return a store call that is more urgent than saving results and claiming jobs, or None.
 
         Such calls retry the parts of a rejected transaction, write outcomes from earlier sessions, look for claims
         whose reply was lost, list the queues with ready jobs, update circuit breakers, or claim a job that a running
@@ -274,9 +274,9 @@ class Consumer:
         return self._is_claiming() and self._free_slots() > 0
 
     def _lendable_slots(self) -> int:
-        """Return how many extra jobs may start because running jobs are waiting for them and can lend them their slots.
+        """Return how many slots are available from running jobs that are blocked waiting for other jobs.
 
-        This is 0 while a regular slot is free.
+        Only the awaited jobs may use those slots. The result is 0 while a regular slot is free.
         """
         return (
             self.lending.lendable_slots(len(self.held) + self._unconfirmed.count)
@@ -288,7 +288,7 @@ class Consumer:
         return now >= self._claim_at()
 
     def _claim_at(self) -> int:
-        """Return the time at which the next claim is due, assuming that claiming is allowed."""
+        """Return when the worker should next try to claim jobs, assuming that it is allowed to."""
         if self.poll_timer.exhausted:
             back = self.lanes.full_scan_at() if self.lanes.needs_full_scan else FAR_FUTURE
             return min(self.poll_timer.due_at(), back, self.limits.next_retry_at())
@@ -417,7 +417,7 @@ class Consumer:
             self.finish(session_id, [settle(one, because or _RELEASED, Policy(), self._rng) for one in claims], now)
 
     def handle_turn_failure(self, turn: Turn, failure: Failure, now: int) -> list[Settle]:
-        """Back off after a transaction for run outcomes and claims has failed, and prepare to repeat or split it.
+        """Handle a failed transaction that was to save results and claim jobs: back off, then repeat or split it.
 
         Returns the outcomes whose data the store rejects. Each is retried in a simplified form, without its result.
         """
@@ -446,7 +446,7 @@ class Consumer:
         return []
 
     def handle_call_failure(self, action: AuxiliaryCall, now: int) -> None:
-        """Back off after a failed store call other than the main transaction for run outcomes and claims.
+        """Back off after an auxiliary store call has failed, such as listing queues or updating circuit breakers.
 
         The call is repeated when it is next due.
         """
@@ -469,9 +469,7 @@ class Consumer:
         self._backoff_us = min(self._backoff_us * 2, MAX_BACKOFF_US)
 
     def _restore(self, turn: Turn, now: int) -> None:
-        """Queue the run outcomes and job updates of a failed transaction again, so that they are sent first
-        next time.
-        """
+        """Put the job results, logs and other updates of a failed transaction back at the front of the send buffers."""
         self.updates.put_back(turn.updates, now)
         if turn.part is not None:
             self._bisection.put_back(turn.part)

@@ -75,10 +75,10 @@ class LanePlan(NamedTuple):
     full: bool
     """True if every lane (queue and priority) is scanned from its start, instead of from a remembered position."""
     to_measure: tuple[Lane, ...]
-    """The lanes, at their remembered positions, if their last job positions should be read before claiming.
+    """The lanes (queue and priority) whose last job position should be read before claiming jobs.
 
-    This is done when the scan will probably be slow and find few jobs, so that the next scan can resume at that
-    position.
+    Each carries its remembered scan position. The read is done when the scan will probably be slow and find few jobs,
+    so that the next scan can skip what this one covered.
     """
 
 
@@ -123,10 +123,10 @@ class Lanes:
         return () if self._default_weight else tuple(self._named)
 
     def fetch_at(self) -> int:
-        """Return the time at which to fetch the list of lanes (queue and priority) with ready jobs again.
+        """Return when to query again which queues and priorities have ready jobs.
 
-        A busy worker fetches it between two claims. An idle worker claims first and fetches afterwards, so that a newly
-        announced job starts without delay. No worker claims before it has fetched the list once.
+        A busy worker does so between two requests for jobs. An idle worker requests jobs first, so that a new job
+        starts without delay. No worker requests jobs before it has run this query once.
         """
         min_interval_us = 0 if self._needs_fetch else SECOND if self._all_fit else REFRESH_INTERVAL_US
         return self._fetched_at + max(min_interval_us, TIME_BUDGET_RATIO * self._fetch_took_us)
@@ -141,11 +141,11 @@ class Lanes:
 
     @property
     def is_up_to_date(self) -> bool:
-        """True if neither a new list of the lanes with ready jobs nor a scan from their start is pending."""
+        """True if the list of non-empty queues is current, and no queue needs to be rescanned from its front."""
         return not (self.never_fetched or self._needs_fetch or self._needs_full_scan)
 
     def start_over(self) -> None:
-        """Fetch the list of lanes with ready jobs before the next claim, and scan them from their start."""
+        """Make the next search for jobs start afresh: list the non-empty queues again, and scan each from its front."""
         self._fetched_at = FAR_PAST
         self.reset_positions()
 
@@ -266,7 +266,7 @@ class Lanes:
 
     @property
     def needs_full_scan(self) -> bool:
-        """True if the last claim resumed from remembered positions and found too few jobs.
+        """True if the last search for jobs skipped the front of the queues, and found too few jobs.
 
         The queues must then be scanned from their start, because jobs may have been inserted before those positions.
         """
@@ -281,9 +281,7 @@ class Lanes:
         return self._covered_all
 
     def claim_skipped(self) -> None:
-        """Record that a claim was due but had no queue to scan, because all are blocked or none is known to
-        have jobs.
-        """
+        """Record that the worker skipped claiming jobs, because every queue is blocked or believed to be empty."""
         self._needs_full_scan = False
         self._request_fetch()
 
@@ -311,7 +309,7 @@ class Lanes:
         took_us: int,
         limited_queues: Collection[str] = (),
     ) -> None:
-        """Update the scan positions and the set of non-empty queues from the result and the duration of a claim.
+        """After claiming jobs, update how far each queue was scanned and which queues are now empty.
 
         `limited_queues` may still have jobs, because a concurrency or rate limit ended their scan early.
         """
@@ -396,7 +394,7 @@ class Lanes:
 
 
 ROUND = 2**40
-"""How far a queue of weight 1 moves back in the round-robin order each time the worker claims from it first."""
+"""The distance that a queue of weight 1 moves back in the weighted round robin each time it is served."""
 
 Position = tuple[int, int, str]
 
@@ -450,10 +448,7 @@ class WeightedRoundRobin:
         heapify(self._heap)
 
     def serve(self, queue: str, weight: int) -> None:
-        """Move a queue back in the round-robin order after it was first in a claim.
-
-        A higher weight moves it less far.
-        """
+        """Move a queue back in the round robin after it has been served. A higher weight moves it less far."""
         if (position := self._positions.get(queue)) is not None:
             self._now = max(self._now, position[0])
             self._put(queue, position[0] + ROUND // weight)

@@ -10,16 +10,16 @@ from relet.runtime.clock import FAR_PAST, MS, Rng
 
 FIRST_POLL_US = 5 * MS
 FIRST_POLL_WITH_NOTIFIER_US = 500 * MS
-"""The first poll interval if the store sends notifications of new jobs.
+"""The initial polling interval when the store sends notifications of new jobs.
 
-It can be long, because after an empty claim the store knows that this worker is idle and notifies it.
+It can be long, because after an empty poll the store knows that this worker is idle and notifies it.
 """
 MAX_NOTIFY_DELAY_US = 20 * MS
-"""The longest delay before reacting to a notification. The delay grows while notifications lead to empty claims."""
+"""The longest delay before reacting to a new-job notification. The delay grows while such wake-ups find no job."""
 
 
 class PollTimer:
-    """The timer for a worker's claims. `exhausted` is True if the last claim found fewer jobs than it requested."""
+    """Decides when a worker next polls for jobs. `exhausted` is True if the last poll found fewer than requested."""
 
     def __init__(self, poll_us: int, rng: Rng) -> None:
         self.exhausted = False
@@ -38,21 +38,21 @@ class PollTimer:
         self._notified = True
 
     def reset(self) -> None:
-        """Make the next claim due immediately, because the result of the last one is outdated or missing."""
+        """Poll for jobs again immediately, because the result of the last poll is outdated or missing."""
         self.exhausted = False
 
     def postpone(self, until: int) -> None:
-        """Poll no earlier than `until`. A notification still makes a claim due at once."""
+        """Delay the next poll until `until`. A new-job notification still triggers a poll at once."""
         self._poll_at = max(self._poll_at, until)
 
     def due_at(self) -> int:
-        """Return the time of the next claim. It is in the past while there is work."""
+        """Return when to poll for jobs next. While more jobs are ready, that time is in the past."""
         if not self.exhausted:
             return FAR_PAST
         return self._last_claim_at + self._notify_delay_us if self._notified else self._poll_at
 
     def record_claim(self, found: int, *, exhausted: bool, now: int) -> None:
-        """Schedule the next claim after one that returned `found` jobs.
+        """Schedule the next poll after one that returned `found` jobs.
 
         `exhausted` means that no more jobs are ready.
         """

@@ -52,10 +52,10 @@ class WorkerLimits:
         self._queue_by_claim: dict[ClaimKey, str] = {}
         """The queue name of each claimed job that counts against its queue's limit."""
         self.rate_ends: dict[str, int] = {}
-        """For each queue whose rate is used up, the time by the store's clock at which its next job may start."""
+        """When the next job may start (by the store's clock), for each queue that has hit its rate limit."""
 
     def blocked_queues(self, now: int) -> Collection[str]:
-        """Return the queues to skip in a claim that is made now."""
+        """Return the queues to skip when claiming jobs now, because of their concurrency or rate limit."""
         self._last_claim_at = now
         return {queue for queue, block in self._blocked.items() if block.until > now} if self._blocked else ()
 
@@ -67,7 +67,7 @@ class WorkerLimits:
         return tuple(sorted(self._known.intersection(queues))) if self._known else ()
 
     def next_retry_at(self) -> int:
-        """Return the earliest retry time of the queues that the last claim skipped."""
+        """Return the earliest time at which to retry a queue that was skipped because of its limit."""
         waiting = [block.until for block in self._blocked.values() if block.until > self._last_claim_at]
         return min(waiting, default=FAR_FUTURE)
 
@@ -77,13 +77,13 @@ class WorkerLimits:
             self._blocked[queue] = block._replace(until=min(block.until, block.since + block.notify_delay_us))
 
     def unblock_all(self) -> None:
-        """Include every queue in the next claim, whatever is known about its limit."""
+        """Forget which queues were at their limit, so that the next poll tries all of them."""
         self._blocked.clear()
 
     def unblock_for_settles(self, keys: Iterable[ClaimKey]) -> None:
-        """Allow claims again from the queues of these finished jobs.
+        """Allow claiming jobs again from the queues of these finished jobs.
 
-        The transaction that writes their outcomes can then reuse the capacity that they free under the queue's limit.
+        The transaction that saves their results can then reuse the capacity that they free under the queue's limit.
         """
         if self._queue_by_claim:
             for key in keys:

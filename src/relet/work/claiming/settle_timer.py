@@ -20,21 +20,25 @@ MAX_SETTLE_DELAY_US = 2 * MS
 """The longest time that a finished run's outcome waits to be written in one transaction with other outcomes."""
 
 LINGER_US = 20 * MS
-"""The longest time after a claim for which a success waits for the next claim."""
+"""How long saving a job's success may be delayed, so that it shares a transaction with claiming the next job.
+
+The time counts from the last poll that found a job.
+"""
 
 MIN_STREAM = 2
 MAX_STREAM = 256
-"""The bounds on the number of closely spaced claims that count as a steady stream.
+"""The bounds on how many successful polls in quick succession make the worker expect another job soon.
 
-The number doubles whenever the first wait of a stream is in vain. The producer may be waiting for each job to end
-before it enqueues the next one, and lingering would then delay every job. Any other end of a stream halves the number.
+The worker then delays saving a success until the next poll. The threshold doubles if no job arrives during the first
+such delay. The producer may be waiting for each job to end before it enqueues the next, and every job would be slowed.
+If the series of jobs ends at any other point, the threshold halves.
 """
 
 _FLAGS_WITH_DEPENDANTS = ~int(Flag.FAIR)
 
 
 class SettleTimer:
-    """The timer for writing the outcomes of one worker's finished runs."""
+    """Decides when a worker saves the results of finished jobs, so that several can share one transaction."""
 
     def __init__(self, config: WorkerConfig) -> None:
         self._batch_size = max(1, config.max_claims_per_turn // 4)
@@ -46,11 +50,11 @@ class SettleTimer:
 
     @property
     def expects_job(self) -> bool:
-        """True while jobs arrive in a steady stream, and a notification announces each of them."""
+        """True if another job is expected shortly, because new-job notifications are arriving steadily."""
         return self._stream >= self._stream_needed
 
     def record_claim(self, claims: Sequence[Claim], now: int, *, exhausted: bool, is_notified: bool) -> None:
-        """Record the result of a claim. `exhausted` means that it has left no ready job behind."""
+        """Record newly claimed jobs, to track how fast jobs arrive. `exhausted` means that no ready job is left."""
         self._just_started = {claim.job_id for claim in claims} if self._has_few_slots and not exhausted else set()
         if self._stream and (not is_notified or now - self._claimed_at >= LINGER_US):
             self._end_stream()
@@ -71,7 +75,10 @@ class SettleTimer:
             self._just_started.difference_update([settle.job_id for settle in settles])
 
     def due_at(self, ended: Collection[Settle], ended_since: int, running: int, *, may_linger: bool) -> int:
-        """Return the time at which to write the `ended` outcomes, while `running` other jobs still run."""
+        """Return when to save the results of the `ended` jobs.
+
+        `running` is the number of jobs that are still running.
+        """
         if len(ended) < self._batch_size and running > 0:
             due_at = ended_since + MAX_SETTLE_DELAY_US
         elif self._just_started and running > 0:
@@ -83,12 +90,15 @@ class SettleTimer:
         return due_at
 
     def runs_to_wait_for(self, ended: int) -> int:
-        """Return how many more runs must finish to make the outcomes due early, when `ended` runs have finished."""
+        """Return how many more jobs must finish to fill a batch of results to save. `ended` have finished so far."""
         return max(1, self._batch_size - ended, len(self._just_started)) if ended else 1
 
 
 def _has_no_dependants(settle: Settle) -> bool:
-    """Return whether this is a success that has no result to read, and that frees no key, limit or other job."""
+    """Return whether saving this job's end can be delayed without holding up other jobs or a result.
+
+    That is true of a success that returned None and releases no key, limit or dependent job.
+    """
     return (
         settle.to is State.SUCCEEDED and settle.result in (None, "null") and not settle.flags & _FLAGS_WITH_DEPENDANTS
     )

@@ -68,7 +68,7 @@ class SlotLending:
         return self._config.slots - held + len(self._waits)
 
     def check_at(self) -> int:
-        """Return the next time at which to check whether a job whose result a running job needs can be claimed."""
+        """Return when to try again to claim a job that one of this worker's running jobs is waiting for."""
         return self._check_at if self._waits else FAR_FUTURE
 
     def next(self, session_id: bytes, lendable: int, now: int) -> ClaimAwaited | None:
@@ -113,9 +113,9 @@ class SlotLending:
         )
 
     def handle_claims(self, claims: Sequence[Claim], now: int) -> None:
-        """Handle an attempt to claim a job whose result a running job needs.
+        """Record the result of trying to claim a job that a running job is waiting for.
 
-        After a success, try the next job at once.
+        On success, try the next at once.
         """
         if claims:
             self._check_at = now

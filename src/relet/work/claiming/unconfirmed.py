@@ -1,7 +1,6 @@
-"""Track claims whose reply from the store was lost.
+"""Recover jobs that the store may have assigned to this worker in a reply that was lost.
 
-The store may or may not have made such a claim, so its slot stays reserved until the worker has listed the claims that
-its session holds. This module does no I/O.
+Their worker slots stay reserved until the worker has asked the store which jobs it owns. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -16,24 +15,24 @@ RECHECK_DELAY_US = 200 * MS
 
 
 class UnconfirmedClaims:
-    """The slots that one worker reserves for claims that the store may have made without replying."""
+    """Reserves worker slots for jobs that the store may have assigned to this worker in a reply that was lost."""
 
     def __init__(self, slots: int) -> None:
         self._slots = slots
         self.count = 0
         self._checks_left = 0
         self.check_at: int | None = None
-        """The time at which to list the session's claims, or None if no check is pending."""
+        """When to ask the store which jobs this worker owns, or None if no such check is pending."""
         self._missing: tuple[bytes, ...] = ()
 
     def reset(self) -> None:
-        """Release all reserved slots, because the claims ended together with the session."""
+        """Release all reserved slots, because the worker's session has ended and no longer owns any jobs."""
         self.count = 0
         self.check_at = None
         self._missing = ()
 
     def reserve(self, claims: int, now: int) -> None:
-        """Reserve slots for up to `claims` jobs that a request without a reply may have claimed."""
+        """Reserve `claims` worker slots, because a request for that many jobs got no reply and may have succeeded."""
         self.count = min(self.count + claims, self._slots)
         self._checks_left = 2
         self.check_at = now
@@ -52,16 +51,16 @@ class UnconfirmedClaims:
         return None
 
     def check_failed(self, now: int) -> None:
-        """Schedule the pending check again, because a call to list or fetch the claims failed."""
+        """Schedule another attempt to ask the store which jobs this worker owns, because the last one failed."""
         if self._checks_left:
             self.check_at = now
 
     def compare(self, held: Iterable[ClaimKey], known: Collection[ClaimKey], now: int, *, exact: bool) -> None:
-        """Compare the claims that the store lists for the session (`held`) with the ones known to the worker.
+        """Look for jobs that the store has assigned to this worker (`held`) without the worker knowing.
 
-        `exact` means that no claim request was in flight when the list was read. Unknown claims in such a list had
-        their reply lost, and are fetched next. In any other list their reply may still be on its way, so they only
-        trigger an exact listing.
+        `exact` means that no request for jobs was in flight when `held` was read. An unknown job then proves that a
+        reply was lost, and the job is loaded next. Otherwise the reply may still arrive, so an exact check is
+        scheduled.
         """
         unknown = {key for key in held if key not in known}
         if not exact:
@@ -74,8 +73,5 @@ class UnconfirmedClaims:
             self.count = self.count if self._checks_left else 0
 
     def confirm(self, claims: int) -> None:
-        """Release the reserved slots of `claims` jobs whose claim reply was lost.
-
-        The jobs were found and now use regular slots.
-        """
+        """Release `claims` reserved slots, because the jobs from a lost reply were found and now use regular slots."""
         self.count = max(0, self.count - claims)

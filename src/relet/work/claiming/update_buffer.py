@@ -1,7 +1,4 @@
-"""Buffer the updates of running jobs (logs, progress, usage) until the worker's next transaction sends them.
-
-This module does no I/O.
-"""
+"""Buffer the logs, progress and costs of running jobs until the worker's next transaction. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -17,19 +14,19 @@ from relet.store.port.flows import RecordKey, StepRecord, WriteMode
 from relet.store.port.values import JobProgress, JobUpdate, JobUpdates, JobUsage, LimitPause, LogLine, QueuePause
 
 Line = LogLine | JobUsage
-"""A log line or a usage record of a job. Every one is stored, whereas only the latest progress update is kept."""
+"""A log line or a cost entry of a job. Every one is stored, whereas only the latest progress update is kept."""
 
 _SHOW = WriteMode.SHOW
 
 LineKey = tuple[bytes, int, str, int]
-"""The identity of a log line or usage record.
+"""The identity of a job's log line or cost entry.
 
 It consists of the job id, how many times the job has been claimed, the kind of entry, and a sequence number.
 """
 
 
 def key_of(line: Line) -> LineKey:
-    """Return the key that identifies a log line or usage record."""
+    """Return the key that identifies a job's log line or cost entry."""
     return line.job_id, line.epoch, "log" if isinstance(line, LogLine) else "usage", line.n
 
 
@@ -100,9 +97,7 @@ class UpdateBuffer:
         return updates
 
     def forget(self, written: Collection[LineKey]) -> None:
-        """Drop the log lines and usage that a run committed in its own `ctx.transaction()`, and drop that run's
-        progress.
-        """
+        """Drop the logs and costs that a job has committed in its own `ctx.transaction()`, and its progress."""
         self._lines = deque(line for line in self._lines if key_of(line) not in written)
         for job_id, epoch, _, _ in written:
             self._progress.pop((job_id, epoch), None)

@@ -64,7 +64,7 @@ def close_thread_connections() -> None:
 
 
 # The functions below import their Django and SQLAlchemy helpers lazily, when the first job runs.
-# Any earlier, Django or SQLAlchemy may be only partly imported.
+# Before the first job, Django or SQLAlchemy may be only partly imported.
 def step_session_cleanup() -> SessionTracker | nullcontext[None]:
     """Return a sync or async context manager that rolls back SQLAlchemy sessions left open by one attempt of a flow
     step.

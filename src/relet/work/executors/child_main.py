@@ -68,7 +68,7 @@ PROGRESS_INTERVAL_US = 50 * MS
 T = TypeVar("T")
 
 HALT_WAIT_US = 100_000
-"""How long the SIGTERM handler waits for a `Halt` message that the signal may have overtaken."""
+"""How long the SIGTERM handler waits for the worker's stop message (`Halt`), which may arrive after the signal."""
 
 
 class Halted(BaseException):
@@ -97,7 +97,7 @@ class ChildJobServer:
         self._interrupt: Callable[[], None] | None = None
         self._job_thread = get_ident()
         self._signal_was_early = False
-        """True if the current job got SIGTERM before any `Halt` message."""
+        """True if the current job received SIGTERM before the worker had sent it a stop message (`Halt`)."""
         self._graceful_stop_reason: str | None = None
         """The reason for a graceful stop, if the worker has requested one."""
         self._lease_until = 0
@@ -181,7 +181,8 @@ class ChildJobServer:
             return
         if run.stop is None:
             self._signal_was_early = True
-            pause(HALT_WAIT_US)  # The listener needs the GIL, which the job's native code may never release again.
+            # Release the GIL now so that the worker's stop message can be read. Native code may not release it later.
+            pause(HALT_WAIT_US)
         if run.stop is None:
             return
         if self._interrupt is not None:

@@ -49,7 +49,7 @@ class ChildProcess:
         self, process: subprocess.Popen[bytes] | None, child_socket: socket, guard_socket: socket, bounds: ChildBounds
     ) -> None:
         self.process = process
-        """The guard process, or None if a fork server has started it and will reap it."""
+        """The process that supervises this child, or None if a fork server started that process and will reap it."""
         self.child_socket = child_socket
         self.guard_socket = guard_socket
         self.bounds = bounds
@@ -174,7 +174,10 @@ def spawn(bounds: ChildBounds, folder: Path | None, entry: str = "") -> ChildPro
 def connect(
     bounds: ChildBounds, start_guard: Callable[[tuple[int, int]], subprocess.Popen[bytes] | None]
 ) -> ChildProcess:
-    """Create the sockets to a new child and its guard, and pass their far ends to `start_guard`. Raises OSError."""
+    """Create sockets to a new child process and its supervising guard process, and call `start_guard` to launch them.
+
+    `start_guard` receives the other ends of the sockets. Raises OSError.
+    """
     child_socket, child_end = socketpair()
     guard_socket, guard_end = socketpair()
     with child_end, guard_end:

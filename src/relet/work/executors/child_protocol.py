@@ -107,7 +107,7 @@ class Logged(msgspec.Struct, tag="logged"):
     function: str | None
     stack: str | None
     facts: dict[str, str]
-    """The record's `extra` values, as strings."""
+    """The log record's `extra` values, as strings."""
 
 
 class Done(msgspec.Struct, tag="done"):
@@ -117,7 +117,7 @@ class Done(msgspec.Struct, tag="done"):
     answer: SettleAnswer | None
     """The store's reply if the outcome was already committed in the task's own `ctx.transaction()`, otherwise None."""
     committed: tuple[LineKey, ...]
-    """The log lines and usage entries that were committed in the task's own transaction."""
+    """The log lines and cost entries that were committed in the task's own transaction."""
     clean: bool
     """True if the job left no state behind, so that the process can run another job."""
 

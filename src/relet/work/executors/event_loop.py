@@ -112,7 +112,7 @@ class LoopExecutor:
     async def _run(self, run: Run) -> None:
         RUNNING.set(run)
         try:
-            # Reading the previous result of a chain calls the store, which must not block the event loop.
+            # A chained job loads the previous job's result from the store, which must not block the event loop.
             outcome = await asyncio.to_thread(run.load_input) if may_have_input(run.claim.options) else None
             outcome = outcome or self._runner.prepare(run)
             if outcome is None:
@@ -257,7 +257,7 @@ class PersistentLoop:
         self.run(until())
 
     def next_from(self, inbox: SimpleQueue[T]) -> T:
-        """Return the next item from the inbox, and keep the loop running while waiting for it."""
+        """Return the next item from the queue `inbox`, and keep the event loop running while waiting for it."""
         while self._used:
             loop = self.activate()
             if not inbox.empty():
@@ -269,7 +269,7 @@ class PersistentLoop:
         return inbox.get()
 
     def notify(self) -> None:
-        """Wake `next_from` after an item was put into the inbox. May be called from any thread."""
+        """Wake `next_from`, because an item was added to the queue that it waits on. Safe to call from any thread."""
         if self._used:
             # A job may have closed the loop. The next message is still read without this wake-up.
             with suppress(RuntimeError):
@@ -307,7 +307,7 @@ def _serve(loop: asyncio.AbstractEventLoop, closed: Event) -> None:
     try:
         while not closed.is_set():
             # This thread gets no signals, so SystemExit and KeyboardInterrupt come from a job's asyncio task.
-            # They can be ignored here, because the code that awaits that task receives them too.
+            # Ignoring SystemExit and KeyboardInterrupt is safe, because the code awaiting the task also gets them.
             with suppress(SystemExit, KeyboardInterrupt):
                 loop.run_forever()
         cancel_remaining_tasks(loop)

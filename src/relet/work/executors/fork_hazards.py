@@ -1,4 +1,4 @@
-"""Detect whether importing a module has created something that forked processes would wrongly share, or would lack."""
+"""Detect whether importing a module makes a process unsafe to fork, for example by starting a thread."""
 
 from __future__ import annotations
 
@@ -22,9 +22,10 @@ SEEDED_LIBRARIES = ("numpy.random", "torch")
 
 
 def process_resources() -> dict[str, object]:
-    """Return a snapshot of this process, to compare before and after an import. This works only on Linux.
+    """Return a snapshot of this process's threads, open files and other resources that make forking unsafe.
 
-    Each key describes what the import does if its value differs.
+    Compare the snapshots from before and after an import. Each key, such as "starts a thread", describes what a change
+    of its value means. This works only on Linux.
     """
     gc.collect()
     objects = gc.get_objects()
@@ -45,7 +46,10 @@ def process_resources() -> dict[str, object]:
 
 
 def _unshareable_descriptors(objects: list[object]) -> set[int]:
-    """Return the open descriptors, except for files that are only appended to and that keep no data in a buffer."""
+    """Return the open file descriptors that forked processes cannot safely share.
+
+    Only append-only files without buffered data are safe.
+    """
     logs = {handler.stream.fileno() for handler in _instances(objects, FileHandler) if handler.stream}
     buffered = {file.fileno() for file in _instances(objects, FileIO) if not file.closed} - logs
     append_only = os.O_WRONLY | os.O_APPEND

@@ -39,7 +39,7 @@ def serve_forks(fd: int, main_module: str, main_file: str) -> None:
     print_at_once()
     main = MainModule(main_module, main_file)
     preload = msgspec.json.decode(guard.read_frame(fd), type=Preload)
-    # The module must find logging set up as in any child. The worker has already logged the lines of its own import.
+    # Set up logging as in any child process. Import-time logs are dropped, since the worker already logged them.
     relay = RelayHandler()
     relay.attach(preload.log_level)
     hazard = _import_task(main, preload) if preload.module else ""
@@ -62,12 +62,12 @@ def _import_task(main: MainModule, preload: Preload) -> str:
 
 
 def _fork_on_request(worker_socket: socket, main: MainModule, relay: RelayHandler) -> None:
-    # The server's exit would end all its children, so it ignores signals that are sent to a whole service.
+    # Ignore signals sent to the whole service, because the fork server's exit would kill all its children.
     handlers = {
         number: signal.signal(number, signal.SIG_IGN) for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
     }
     handlers[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, lambda _number, _frame: guard.reap())
-    gc.freeze()  # A collection in a child would otherwise write to every object, and so copy all memory pages.
+    gc.freeze()  # Without freezing, garbage collection in a child would touch every object and defeat copy-on-write.
     while fds := recv_fds(worker_socket, 1, 2)[1]:
         child_fd, guard_fd = fds
         if _try_fork() == 0:
@@ -106,7 +106,7 @@ def _exit_without_teardown() -> NoReturn:
     cast("Any", threading)._shutdown()
     cast("Any", atexit)._run_exitfuncs()
     gc.collect()
-    objects = gc.get_objects()  # These are only the objects that were created since the server froze its own.
+    objects = gc.get_objects()  # This omits the objects inherited from the fork server, which called `gc.freeze()`.
     file_types = {kind for kind in set(map(type, objects)) if hasattr(kind, "flush") and issubclass(kind, IOBase)}
     for file in (value for value in objects if type(value) in file_types):
         with suppress(Exception):

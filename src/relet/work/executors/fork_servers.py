@@ -30,7 +30,10 @@ IDLE_US = 300 * SECOND
 
 
 class ForkServer:
-    """One fork server. It runs under a guard like any child, so it and its descendants end with the worker."""
+    """A handle on a fork server, a process that preloads a task's module and forks children to run its jobs.
+
+    A supervising process kills the server and its descendants when the worker exits.
+    """
 
     def __init__(self, preload: Preload, folder: Path | None, now: int) -> None:
         self.process = spawn(ChildBounds(None, None, solo=False), folder, ENTRY_POINT)
@@ -43,7 +46,7 @@ class ForkServer:
         self._used_at = now
 
     def poll(self) -> None:
-        """Read the server's report on its import, if that has arrived."""
+        """Check, without blocking, whether the fork server has finished importing its module and is safe to fork."""
         try:
             for body in self.process.receive():
                 self.hazard = msgspec.json.decode(body, type=Preloaded).hazard
@@ -54,7 +57,11 @@ class ForkServer:
             self.hazard = self.hazard or "ends the process"
 
     def fork(self, bounds: ChildBounds) -> ChildProcess | None:
-        """Request a child. Return None if the server is not ready or is outdated. Raises OSError if it has exited."""
+        """Ask the fork server for a new child process.
+
+        Return None if the server is not ready, or the worker's environment or `sys.path` has changed since it started.
+        Raises OSError if the server has exited.
+        """
         if not self._ready or self._inherited != _inherited_state():
             return None
         self._children.append(connect(bounds, self._send_sockets))
@@ -73,7 +80,7 @@ class ForkServer:
 
 
 def _inherited_state() -> object:
-    """Return the state of the worker that a new interpreter would inherit now."""
+    """Return the worker's current environment variables and `sys.path`, which a new child process would inherit."""
     return dict(os.environb), list(sys.path)
 
 
@@ -102,7 +109,7 @@ class ForkServers:
         return None
 
     def maintain(self) -> None:
-        """Read the servers' reports, and end the servers that are no longer needed."""
+        """Check which fork servers have become ready, and stop the ones that are no longer needed."""
         for module, server in list(self._servers.items()):
             server.poll()
             if module and server.hazard and module not in self._unsafe_modules:
@@ -112,7 +119,7 @@ class ForkServers:
                 self._servers.pop(module).process.close()
 
     def descriptors(self) -> Iterator[int]:
-        """Yield the worker's ends of the sockets to the servers and their guards."""
+        """Yield the file descriptors of the worker's sockets to the fork servers and their supervising processes."""
         for server in self._servers.values():
             yield server.process.child_socket.fileno()
             yield server.process.guard_socket.fileno()

@@ -44,7 +44,7 @@ def main(child_fd: int, guard_fd: int, run_child: Callable[[int], None]) -> None
         os.close(guard_fd)
         os.setsid()
         # Adopt orphaned processes, so that the child can detect any that a job left running.
-        # A child with such processes is not reused.
+        # A child process is not reused if its job left other processes running.
         prctl(PR_SET_CHILD_SUBREAPER, 1)
         prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
         if os.getppid() == guard:
@@ -53,7 +53,7 @@ def main(child_fd: int, guard_fd: int, run_child: Callable[[int], None]) -> None
     os.close(child_fd)
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         # Ignore termination signals, because the guard must outlive the worker to kill the child's processes.
-        # It detects the worker's exit by the closed socket.
+        # The guard process detects the worker's exit when the socket between them closes.
         signal.signal(number, signal.SIG_IGN)
     os._exit(supervise(child, guard_fd))
 

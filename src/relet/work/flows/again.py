@@ -1,4 +1,4 @@
-"""Implement `flow.again`, which ends a flow's round and starts the flow afresh with new arguments."""
+"""Implement `flow.again`, which restarts a flow from the top with new arguments and an empty step history."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from relet.work.flows.recorder import Recorder
 
 
 async def start_again(flow: Recorder, events: EventWaits, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NoReturn:
-    """Start the flow's next round in the store, and end this run so that a worker claims the flow again."""
+    """Restart the flow from the top with new arguments.
+
+    The restart is saved in the store, and this run then ends so that a worker can pick the flow up again.
+    """
     journal = flow.journal
     with flow.waiter:
         await flow.halt_if_stopped()
@@ -28,7 +31,7 @@ async def start_again(flow: Recorder, events: EventWaits, args: tuple[Any, ...],
             tuple(events.last_keys.items()),
             tuple(events.mailboxes),
         )
-        # This row is never stored. It names the call for `flows check` and for the test harness.
+        # This placeholder step is never stored. It lets `relet flows check` and tests see the `flow.again` call.
         row = StepRow(flow.run.claim.job_id, journal.round, "again", "", 0, StepKind.NOW, StepState.DONE)
         await flow.before_work([row])
         journal.release_held_updates(new=True)

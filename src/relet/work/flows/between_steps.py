@@ -1,4 +1,4 @@
-"""Keep the reports of the code between a flow's steps from being repeated each time that code is replayed."""
+"""Prevent duplicate logs, progress and costs when a flow resumes and reruns the code between its steps."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from relet.work.runs.run import Run
 
 
 class BetweenSteps:
-    """The backend of a flow's own context, which handles the logs, progress and usage that the flow reports.
+    """Handles the logs, progress and costs that a flow reports outside its steps.
 
-    The code between steps runs again each time the flow resumes. Its reports are therefore held back until the next
-    call such as `flow.step` shows whether they are new or replayed.
+    The code between steps runs again each time the flow resumes. Its reports are therefore buffered until the next call
+    such as `flow.step` shows whether they are new or duplicates.
     """
 
     def __init__(self, run: Run, journal: Journal, halt_with_error: Callable[[Exception], NoReturn]) -> None:
@@ -30,13 +30,13 @@ class BetweenSteps:
         return getattr(self._run, name)
 
     def note(self, note: JobUpdate) -> None:
-        """Report a job update, or hold it back if the flow may be replaying.
+        """Report a log line, progress or a cost, or buffer it if an earlier run may have reported it already.
 
-        Usage (cost) entries are always held back, so that they are written together with the next step. An update from
-        inside a step, such as a closure that calls `flow.cost`, belongs to that try and is never held back.
+        Costs are always buffered, so that they are saved with the next step. The exception is a report from inside a
+        step, such as a closure that calls `flow.cost`. That belongs to the step's attempt and is never buffered.
         """
         journal = self._journal
-        # A thread that a step has started does not inherit `RUNNING`.
+        # A thread started by a step does not inherit the `RUNNING` context variable, which identifies the step.
         if journal.active_tries and RUNNING.get(None) is not self._run:
             journal.report(note)
         elif isinstance(note, JobUsage):
@@ -56,7 +56,10 @@ class BetweenSteps:
         self._journal.unless_replayed(warn)
 
     def begin_effects(self) -> NoReturn:
-        """Halt the run, because a transaction outside a step would stay open until the flow ends."""
+        """Refuse to open a database transaction outside a step, and stop the run.
+
+        Such a transaction would stay open until the flow ends.
+        """
         self._halt_with_error(
             UsageError(
                 "A flow has no transaction of its own. Open ctx.transaction() in a step: the transaction then commits "

@@ -141,7 +141,7 @@ class LoopWaiter(Waiter):
         self._poll_at = self._loop.time() + POLL_S
 
     def attach(self, flow: Recorder) -> None:
-        """Set the recorder that stores the order of the flow's results. Call this before `drive`."""
+        """Connect the `Recorder` that saves the order in which concurrent steps finish. Call this before `drive`."""
         self._order = ResultOrder(weakref.proxy(flow))
         self.timers = LoopTimers(self._order.on_timer)
 
@@ -151,7 +151,7 @@ class LoopWaiter(Waiter):
             self.notify()
 
     def notify(self) -> None:
-        # A check visits every waiting branch, so it is not repeated for each result of a long replay.
+        # Checking whether the flow can be suspended visits every waiting task, so avoid doing it per result.
         if self._order.dispatcher is None or not self._timer_is_set:
             self._check_now()
 
@@ -377,7 +377,10 @@ class LoopWaiter(Waiter):
                 order.reaction.is_recorded = True
 
     async def _refuse_cancellation(self) -> None:
-        """Halt the run, because the next run would not see this cancellation and could take another path."""
+        """Stop the run because a flow call was cancelled at an unrepeatable moment, for example by a timer.
+
+        When the flow resumes, the cancellation might not happen again, and the code could take another path.
+        """
         self.set_engine_error(
             UsageError(
                 "A call of a flow method was cancelled by something that is not recorded, such as asyncio.timeout or "
@@ -389,7 +392,8 @@ class LoopWaiter(Waiter):
 
     async def park(self, rows: Sequence[StepRow]) -> None:
         if self.unwinding:
-            await asyncio.sleep(0)  # A loop that catches BaseException must not block the worker's other jobs.
+            # Yield, so that flow code which catches BaseException in a loop cannot block other jobs.
+            await asyncio.sleep(0)
             raise asyncio.CancelledError
         if (call := CURRENT_CALL.get()) is not None:
             call.enter(Phase.PARKED)
@@ -429,7 +433,8 @@ class LoopWaiter(Waiter):
             return step.awaiting.result()
 
         outcome = asyncio.wrap_future(step.call_in_thread(lambda: set_result_awaiter(await_on_loop)))
-        token = _FLOW.set(None)  # The step's timeout is not a timer of the flow's code.
+        # Keep the step's timeout from being tracked as a timer that the flow's own code has set.
+        token = _FLOW.set(None)
         try:
             await asyncio.wait([outcome], timeout=step.timeout_s)
         finally:
@@ -449,7 +454,7 @@ def _unless_done(task: Branch | None) -> list[Branch]:
 
 
 def _is_being_cancelled() -> bool:
-    """Return False if a CancelledError in the current task has come from inside a step, and not from `Task.cancel`."""
+    """Return whether the current asyncio task was cancelled, as opposed to a step raising CancelledError itself."""
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0
 

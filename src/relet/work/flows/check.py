@@ -49,7 +49,7 @@ class FlowCheckResult(NamedTuple):
     waits: tuple[str, ...] = ()
     """The events, sleeps and child jobs that the flow would keep waiting for."""
     unasked: tuple[str, ...] = ()
-    """The stored steps, waits and child jobs that the current code did not reach when it was replayed."""
+    """The saved steps, waits and child jobs that the current code did not reach during the dry run."""
     inserted: tuple[str, ...] = ()
     """The new steps that the current code would run ahead of steps that have already finished.
 
@@ -62,13 +62,22 @@ class FlowCheckResult(NamedTuple):
     be decoded.
     """
     stranded: tuple[str, ...] = ()
-    """The open waits, sleeps and child jobs that the code no longer reaches. The flow stays asleep for them."""
+    """The unfinished waits, sleeps and child jobs that the new code no longer uses.
+
+    The flow would stay suspended until they end.
+    """
     replaced: tuple[str, ...] = ()
-    """The finished waits, sleeps and readings of the clock that the code would repeat under another name or key."""
+    """The finished waits, sleeps and `flow.now` calls that would run again because their name or key has changed."""
     unfit: tuple[str, ...] = ()
-    """A description of each recorded result that no longer fits its task's return type or its undo task."""
+    """Descriptions of the saved step results that have the wrong type for the new code.
+
+    A result must match its task's return type, and the parameter of the task that rolls the step back.
+    """
     reordered: tuple[str, ...] = ()
-    """The results of concurrent calls that the flow would receive later than it did, so a race could end differently."""
+    """The concurrent steps whose results would arrive later than they originally did.
+
+    A race between steps could then have a different winner.
+    """
 
     @property
     def ok(self) -> bool:
@@ -138,7 +147,7 @@ async def _replay(app: App, driver: FlowDriver, job: JobRow, run: Run) -> FlowCh
         error = result.outcome.error
     elif isinstance(result, FlowSuspended) and result.outcome.ended is Ended.SNOOZE:
         raise StoreUnavailable(result.outcome.error)
-    # A flow that already waits for just what this code waits for has adapted to the change in an earlier run.
+    # If the stored wait reason matches the dry run's, the flow has already run under the new code.
     has_adapted = isinstance(result, FlowSuspended) and result.outcome.error == job.error
     return flow.findings(app, error, has_adapted=has_adapted, is_dead=job.state is State.DEAD)
 
@@ -187,12 +196,12 @@ class _DryRecorder(FlowMethods):
         unasked = [row for key, row in rows.items() if key in self.journal.unreached]
         goes_on = tuple(row.label for row in self._next)
         skips = any(row.state is not StepState.OPEN for row in unasked)
-        # The wait of a cancelled branch has no record, so it looks new in every replay.
+        # Ignore cancelled waits. They are not stored, so they would look like newly added steps.
         live = (row for key, row in rows.items() if key not in self.journal.cancelled)
         new = [row for row in live if row.seq > self.journal.last_loaded_seq]
-        # After an error, the replay has not shown which records the code would have reached.
+        # A dry run that raised stopped early, so the steps that it did not reach may still be in the code.
         dropped = [] if error or (has_adapted and not new and not goes_on) else unasked
-        # A retry wakes a dead flow, so no wait can keep that flow asleep.
+        # A failed flow cannot be stuck on an obsolete wait, because retrying the flow wakes it.
         stranded = [] if is_dead else [row for row in dropped if _is_waiting(row)]
         repeated = [row for row in dropped if _is_finished_wait(row) and any(row.kind is other.kind for other in new)]
         unfit = [
@@ -224,7 +233,10 @@ def _is_finished_wait(row: StepRow) -> bool:
 
 
 def _with_successors(rows: Sequence[StepRow], new: Sequence[StepRow]) -> tuple[str, ...]:
-    """Return the labels of these records, each with the next new record of the same kind if there is one."""
+    """Return the labels of the removed steps in `rows`, adding "(replaced by X)" where a new step took over.
+
+    The replacement is the next step of the same kind in `new`.
+    """
     successors = defaultdict[StepKind, list[str]](list)
     for row in reversed(new):
         successors[row.kind].append(row.label)
@@ -256,7 +268,7 @@ class _DryRunHost:
         return self._now
 
     def note(self, note: JobUpdate) -> None:
-        """Discard the job update."""
+        """Discard a log line, progress or cost report, because a dry run writes nothing."""
 
     def set_awaited_jobs(self, key: ClaimKey, job_ids: tuple[bytes, ...]) -> None:
         """Ignore which jobs the flow is waiting for, because a dry run has no worker that could run them."""

@@ -30,7 +30,10 @@ key is taken.
 """
 
 START_PREFIX = "start:"
-"""The prefix of the record names of `flow.start`. It keeps a job's id from being mistaken for the job's result."""
+"""The prefix of the step names under which `flow.start` calls are saved.
+
+Such a step stores a job id, and the prefix keeps it apart from a `flow.run` step, which stores the job's result.
+"""
 
 
 async def run_jobs(flow: Recorder, app: App, requested: Sequence[tuple[StepRow, Call[Any]]]) -> list[StepRow]:
@@ -46,9 +49,9 @@ async def run_jobs(flow: Recorder, app: App, requested: Sequence[tuple[StepRow, 
 
 
 async def start_job(flow: Recorder, call: Call[Any], name: str | None, key: str) -> UUID:
-    """Enqueue a job that the flow does not wait for, unless an earlier run has done so, and return the job's id.
+    """Enqueue a job without waiting for it, and return its id. A resumed flow does not enqueue the job again.
 
-    Raises UniqueConflict, which is recorded so that every run sees it.
+    Raises UniqueConflict. That error is saved, so every later run of the flow raises it too.
     """
     with flow.waiter:
         task = flow.step_factory.call(call).task
@@ -67,9 +70,9 @@ async def start_job(flow: Recorder, call: Call[Any], name: str | None, key: str)
 
 
 async def _until_admitted(flow: Recorder, rows: Sequence[StepRow], write: Callable[[], Awaitable[None]]) -> None:
-    """Call `write`, which enqueues the jobs of these rows, and retry it with back-off while the store refuses them.
+    """Enqueue a flow's child jobs by calling `write`, and retry with back-off while the store refuses them.
 
-    The reason for a refusal is saved in the first row.
+    The reason for a refusal is saved with the first step in `rows`.
     """
     first = rows[0]
     while True:
@@ -122,14 +125,15 @@ async def _write_started(flow: Recorder, row: StepRow, call: Call[Any]) -> None:
 async def _save_with_jobs(
     flow: Recorder, records: Sequence[StepRecord], jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()
 ) -> None:
-    """Save the records and enqueue their jobs in one transaction, inside the app's enqueue hooks."""
+    """Save these flow steps and enqueue their jobs in one transaction, inside the app's enqueue hooks."""
     with run_enqueue_hooks(flow.step_factory.app.around.enqueues, jobs) as (jobs, created):
         await flow.save_separately(records, jobs, batches)
         for record in records:
             row = flow.journal.rows[record.row.name, record.row.key]
             if row.child_id is not None:
                 created.add(row.child_id)
-            elif row.state is StepState.DONE:  # The result of `flow.start` is the id of its job, or of a duplicate.
+            # `flow.start` returns the id of the new job, or of the existing job with the same unique key.
+            elif row.state is StepState.DONE:
                 created.add(msgspec.json.decode(row.value or "", type=UUID).bytes)
 
 
@@ -153,7 +157,10 @@ def _as_child(job: NewJob, batch: NewBatch, flow_id: bytes) -> NewJob:
 
 
 def _without_order_key(job: NewJob, held_key: str | None) -> NewJob:
-    """Remove the order key of an undo task's job if the undo job holds that line, and so runs the job in its own turn."""
+    """Remove a child job's order key if it equals `held_key`, the key of the rollback job that is enqueuing it.
+
+    Jobs with the same order key run one at a time, so the child would otherwise wait for its own parent.
+    """
     if job.options.order != held_key:
         return job
     return replace(job, options=replace(job.options, order=None, order_continues=False))

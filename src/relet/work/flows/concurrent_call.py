@@ -1,7 +1,7 @@
-"""One call of a flow method that an async flow makes while it has several branches (asyncio tasks).
+"""Track a call such as `flow.step` that runs concurrently with others, for example under `asyncio.gather`.
 
-Such a call does its work in an asyncio task of its own, and the branch only awaits the outcome. The flow's code
-therefore cannot observe how long a step, a write or a cancellation takes, which would differ in a replay.
+Each call does its work in a separate asyncio task, and the caller only awaits the result. This hides the timing of
+steps, writes and cancellations from the flow's code, because that timing differs when the flow resumes.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from relet.job.steps import StepKey, StepRow
 
 
 class Phase(Enum):
-    """What a concurrent call is doing."""
+    """The stage that a concurrent call, such as a `flow.step` under `asyncio.gather`, has reached."""
 
     STARTING = auto()
-    """The call is looking up its records, or completing a wait that has ended since the previous run."""
+    """The call is looking up its saved state, or completing a wait that ended while the flow was suspended."""
     QUEUED = auto()
-    """The call has new work, and is waiting for permission to begin."""
+    """The call has work to do, but must wait until the flow has received the results saved by earlier runs."""
     RUNNING_STEP = auto()
     WRITING = auto()
     PARKED = auto()
     """The call is waiting for an event, a child job or a due time."""
     FINISHED = auto()
-    """The call's result is stored, and is waiting to be delivered."""
+    """The call's result is saved, but has not been returned to the flow's code yet."""
 
 
 _UNINTERRUPTIBLE = (Phase.STARTING, Phase.WRITING)
@@ -42,7 +42,7 @@ class Scheduler(Protocol):
 
 
 class ConcurrentCall:
-    """The state of one concurrent call of a flow method, and the points at which that call waits."""
+    """The state of one call, such as `flow.step`, that an async flow makes concurrently with other calls."""
 
     task: asyncio.Task[None]
     """The asyncio task that does the call's work."""
@@ -52,13 +52,13 @@ class ConcurrentCall:
         self.keys: list[StepKey] = []
         """The keys of the waits, sleeps and child jobs that the call has asked for."""
         self.result: Sequence[StepKey] = ()
-        """The keys of the finished records that make up the call's result."""
+        """The keys of the finished steps whose values this call returns."""
         self.number = 0
-        """The position of the call's result in the order of delivery, or 0 if it has none yet."""
+        """This call's position in the order in which results are returned to the flow, or 0 if not assigned yet."""
         self.was_finished = False
-        """True if the call had its result as soon as it was made, without new work and without waiting."""
+        """True if the call's result was available immediately, with nothing to run or wait for."""
         self.is_new = False
-        """True if the call has work to begin that no earlier run has recorded."""
+        """True if no earlier run of the flow has saved this call's step."""
         self.has_begun = False
         self.cancelled = False
         self._scheduler = scheduler
@@ -72,32 +72,35 @@ class ConcurrentCall:
         self.phase = phase
 
     async def wait_for_delivery(self, rows: Sequence[StepRow]) -> None:
-        """Wait until the flow's code may receive the result that these finished rows make up."""
+        """Wait until it is this call's turn to return its result to the flow. `rows` are its finished steps."""
         self.result = [(row.name, row.key) for row in rows]
         self.was_finished = self.phase is Phase.STARTING
         await self._pause(Phase.FINISHED)
 
     def take_number(self) -> int:
-        """Return the number to store with the result that the call is about to write."""
+        """Assign and return the sequence number that decides when the flow receives this call's result."""
         if self.cancelled:
             return 0
         self.phase = Phase.WRITING
         return self._scheduler.take_number(self)
 
     def enter(self, phase: Phase) -> None:
-        """Enter a phase in which the call waits. Raises CancelledError if the call's branch has been cancelled."""
+        """Move the call to a waiting phase. Raises CancelledError if the calling asyncio task was cancelled."""
         if self.cancelled:
             raise asyncio.CancelledError
         self.phase = phase
         self._scheduler.phase_changed(self)
 
     def resume(self) -> None:
-        """End the call's wait for permission to begin, or for delivery."""
+        """Wake the call, so that it can start its work or return its result."""
         if self._resumed is not None and not self._resumed.done():
             self._resumed.set_result(None)
 
     def cancel(self) -> None:
-        """Interrupt the call. A write finishes first, because the record could otherwise appear after its deletion."""
+        """Cancel the call, but let a database write in progress finish first.
+
+        A late write could otherwise recreate a step that the cancellation has deleted.
+        """
         self.cancelled = True
         if self.phase not in _UNINTERRUPTIBLE:
             self.task.cancel()
@@ -109,4 +112,7 @@ class ConcurrentCall:
 
 
 CURRENT_CALL: ContextVar[ConcurrentCall | None] = ContextVar("relet_flow_call", default=None)
-"""The concurrent call that the running code works for. It is None in a flow that has a single branch."""
+"""The concurrent flow call, such as a `flow.step`, that is being executed.
+
+None if the flow has only one asyncio task.
+"""

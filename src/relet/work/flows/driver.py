@@ -130,7 +130,7 @@ class FlowDriver:
 
 
 async def _keep_progress(flow: Recorder, awaited: Sequence[StepRow]) -> None:
-    """Store the progress of a flow that is about to wait, because the progress of a run ends with that run."""
+    """Save the flow's reported progress before the flow is suspended, so that it stays visible during the wait."""
     journal = flow.journal
     if journal.progress is not None and awaited and flow.waiter.halted is None:
         record = journal.record(awaited[0], None, WriteMode.FENCE)
@@ -179,7 +179,7 @@ async def _finish_after_error(flow: Recorder, error: Exception) -> None:
 
 
 def _warn_of_later_steps(flow: Recorder, failed: StepRow) -> None:
-    """Warn if the flow has run steps after this failure, as in a `finally` block, because a retry skips them."""
+    """Warn if more steps ran after the failed step, as in a `finally` block. A retry will not run them again."""
     journal = flow.journal
     reached = flow.reached_at_failure.get((failed.name, failed.key), journal.reached_seq)
     rows = (row for row in journal.rows.values() if reached < row.seq <= journal.reached_seq)
@@ -207,7 +207,7 @@ def _unseen_failures(flow: Recorder) -> list[StepRow]:
     """Return the steps that failed too late for the flow's code to see the error, and the child jobs that may still
     fail.
     """
-    if flow.run.registered.spec.flow == "undo":  # An undo job checks its own steps and reports their failures itself.
+    if flow.run.registered.spec.flow == "undo":  # The job that rolls a flow back reports its own failed steps.
         return []
     others = flow.journal.unreached.union((row.name, row.key) for _, rows in flow.failures for row in rows)
     rows = (row for key, row in flow.journal.rows.items() if key not in others)

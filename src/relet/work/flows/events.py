@@ -49,14 +49,14 @@ class Received(NamedTuple):
 
 
 class EventWaits:
-    """The waits for events of one run of a flow. See `relet.app.flow.Flow` for the contract of each method."""
+    """Implements waiting for events during one run of a flow. `relet.app.flow.Flow` documents each method."""
 
     def __init__(self, flow: Recorder) -> None:
         self._flow = flow
         self.last_keys: dict[str, str] = {}
-        """For each record name, the key of the last wait whose result the flow's code has received."""
+        """The step key of the last event wait that returned to the flow's code, by step name."""
         self.mailboxes: set[str] = set()
-        """The record names of the mailboxes that the flow's code has read from."""
+        """The step names of the event streams that the flow has read with `flow.each`."""
         self._times_received: Counter[tuple[str, str | None]] = Counter()
 
     async def wait_for(self, event: str, hint: Any, until: Timeout, key: str) -> Any:
@@ -64,7 +64,7 @@ class EventWaits:
         return None if received is None else received.value
 
     async def next_message(self, event: str, hint: Any, idle: Timeout, key: str) -> Received | None:
-        """Return the next event of a mailbox, or None if its idle time has passed."""
+        """Return the next event for a `flow.each` loop, or None if no event arrives within `idle`."""
         name = MAILBOX_PREFIX + _checked_event(event)
         self.mailboxes.add(name)
         return await self._receive_one(name, self._type(hint), _due(idle, "idle"), key)
@@ -79,7 +79,7 @@ class EventWaits:
         due = _due(until, "timeout")
         flow = self._flow
         with flow.waiter:
-            # The winner has the lowest `seq`. The names of the losers may have been used again by later waits.
+            # Only the oldest saved wait can be the winner. Later calls may have reused the other event names.
             stored = (flow.journal.rows.get((name, key)) for name in types)
             earliest = min(filter(None, stored), key=lambda row: row.seq, default=None)
             if earliest is not None and earliest.task == FIRST_WINNER:
@@ -106,13 +106,13 @@ class EventWaits:
             return Received(row.event, values[name]) if values else None
 
     async def _open(self, rows: Sequence[StepRow], due: _Due, *, is_race: bool) -> None:
-        """Store these new waits in one transaction."""
+        """Start waiting for events, by saving one step per event in a single transaction."""
         flow = self._flow
         await flow.before_work(rows)
         name = rows[0].name
         is_mailbox = name.startswith(MAILBOX_PREFIX)
         previous_key = self.last_keys.get(name) if is_mailbox else None
-        # A mailbox must not skip an event, so it receives the events of its reset records again.
+        # `flow.each` must not skip events, so it receives them again when a retry has reset its steps.
         reset_names = (row.name for row in rows if not is_mailbox and (row.name, row.key) in flow.journal.generations)
         reset_name = next(reset_names, None)
         records = [
@@ -127,9 +127,10 @@ class EventWaits:
         await (flow.write(records[0]) if len(records) == 1 else flow.save_separately(records))
 
     async def _open_race(self, types: Mapping[str, _EventType], due: _Due, key: str) -> tuple[list[StepRow], bool]:
-        """Return the waits of an undecided or timed-out `flow.first`, and whether any of them is new.
+        """Create or load one waiting step per event of a `flow.first` call that has no winner.
 
-        A name that a deploy has added joins the race with the timeout of the others, unless the race has timed out.
+        Return the steps, and whether any is new. An event that newer code has added shares the timeout of the others.
+        It is ignored if that timeout has passed.
         """
         flow = self._flow
         stored_names = [name for name in types if (name, key) in flow.journal.rows]
@@ -147,7 +148,10 @@ class EventWaits:
     async def _race(
         self, rows: list[StepRow], types: Mapping[str, _EventType]
     ) -> tuple[list[StepRow], Received | None]:
-        """Wait until the race is decided. Return the remaining rows, and the winner unless all waits have timed out."""
+        """Wait for the first of several events, and return its step and the event.
+
+        On timeout, return all steps and None.
+        """
         flow = self._flow
         while True:
             rows, values = await self._await_valid_events(rows, types)
@@ -163,9 +167,9 @@ class EventWaits:
     async def _await_valid_events(
         self, rows: list[StepRow], types: Mapping[str, _EventType]
     ) -> tuple[list[StepRow], dict[str, Any]]:
-        """Wait until one of these waits has a valid event, or all have timed out.
+        """Wait until one of these steps receives an event of the expected type, or all of them time out.
 
-        Return the current rows, and the decoded values by record name.
+        Return the updated steps, and the decoded event values by step name.
         """
         flow = self._flow
         while True:
@@ -186,7 +190,7 @@ class EventWaits:
                     await flow.save(replace(row, state=_DONE))
 
     async def _refuse(self, row: StepRow, expected: _EventType, error: PayloadError) -> None:
-        """Log an event whose value does not fit its type, and reopen the wait."""
+        """Log that an event's value has the wrong type, and go back to waiting for another event."""
         flow = self._flow
         # Do not skip this invalid event if an earlier version of the flow's code may have used it.
         if row.args != expected.schema and flow.journal.may_have_passed(row):

@@ -35,22 +35,28 @@ class Journal:
         self.unreached: set[StepKey] = set()
         """The keys of the steps stored by earlier runs that the flow's code has not reached yet in this run."""
         self.held_reports: list[Callable[[], object]] = []
-        """The logs, progress and usage reported since the last call of a flow method such as `flow.step`.
+        """The buffered logs, progress and costs since the last call such as `flow.step`.
 
-        They are held back because the code may be replaying, in which case an earlier run has already reported them.
+        A resumed flow reruns its code, so they may be duplicates of what an earlier run reported.
         """
         self.holds_updates = False
-        """True while several branches are running. Their updates are held back until the flow is idle."""
+        """True while the flow runs several asyncio tasks.
+
+        Their logs, progress and costs are buffered until all of the tasks are blocked.
+        """
         self.cancelled: set[StepKey] = set()
-        """The keys of the waits, sleeps and child jobs whose branches the flow's code has cancelled."""
+        """The keys of the waits, sleeps and child jobs that the flow abandoned by cancelling their asyncio task."""
         self.sharing_events: set[StepKey] = set()
-        """The keys of the child jobs that are to receive the events that reach this flow."""
+        """The keys of the child jobs that should also receive the events sent to this flow."""
         self.needs_current_workers = False
-        """True if the flow's code has asked for child jobs in a way that older versions of Relet do not offer."""
+        """True if the flow uses a child job feature that workers on older versions of Relet do not support."""
         self.progress: tuple[float, str] | None = None
         """The latest percentage and message that this run has reported as its progress."""
         self.generations: dict[StepKey, int] = {}
-        """The generation of each record that a retry from a chosen step has reset. It is part of the idempotency key."""
+        """A version number for each step that was reset by retrying the flow from a chosen step.
+
+        The number is part of the step's idempotency key, so that the step takes effect again.
+        """
         self.flow: FlowRow | None = None
         self.round = 1
         self.last_loaded_seq = 0
@@ -59,7 +65,7 @@ class Journal:
         Steps with a higher one are new in this run.
         """
         self.last_loaded_result_no = 0
-        """The highest result number that earlier runs have stored."""
+        """The highest sequence number that earlier runs of the flow gave to the result of a concurrent step."""
         self.active_tries = 0
         """The number of step attempts that are in progress."""
         self._run = run
@@ -153,22 +159,23 @@ class Journal:
         return self._seq if self._seq > self.last_loaded_seq else self._replayed_seq
 
     def release_held_updates(self, *, new: bool) -> None:
-        """Report the held-back logs, progress and usage if the flow has reached new code, or discard them if it is
-        replaying.
-        """
+        """Send the buffered logs, progress and costs if `new` is true. Otherwise discard them as duplicates."""
         held, self.held_reports = self.held_reports, []
         for report in held if new else ():
             report()
 
     def unless_replayed(self, report: Callable[[], object]) -> None:
-        """Call `report` unless the calling code is being replayed. If that is not known yet, hold the call back."""
+        """Call `report`, unless an earlier run of the flow already passed this point in the code.
+
+        If that is not known yet, defer the call.
+        """
         if self.unreached or self.holds_updates:
             self.held_reports.append(report)
         else:
             report()
 
     def report(self, update: JobUpdate) -> None:
-        """Send a job update to the worker, and remember it if it is the flow's progress."""
+        """Send a log line, progress or cost report to the worker, and remember the latest progress."""
         if isinstance(update, JobProgress):
             self.progress = update.percent, update.message
         self._run.note(update)
@@ -223,7 +230,7 @@ class Journal:
         claim = self._run.claim
         is_progress = row.state is not _OPEN or row.kind not in _CALLS or row.child_id is not None
         # Saving a step resets the flow's failure counters, but not while another step is running.
-        # That other step may be the one that crashes workers.
+        # A step that crashes workers could otherwise have its crash count reset by the steps beside it.
         resets = is_progress and self._has_failed and writing is _SAVE and self.active_tries <= own
         wants_undo = not self._has_undo and (self._needs_undo or row.undo is not None or row.child_id is not None)
         record = StepRecord(claim.epoch, row, writing, delay_us, not self._flow_stored, resets)
@@ -256,10 +263,7 @@ class Journal:
             return store.record_steps(self._run.session_id, records, jobs, batches)
 
     def apply_answer(self, record: StepRecord, answer: Recorded) -> bool:
-        """Apply the store's reply to the write of a step.
-
-        Return False if this run has lost its claim on the flow's job.
-        """
+        """Update a step from the store's reply to saving it. Return False if this worker no longer owns the flow."""
         if answer.row is None:
             return False
         self.keep(answer.row)

@@ -1,6 +1,6 @@
-"""Observe the event loop timers that the code of an async flow sets, for example with `asyncio.timeout`.
+"""Track the event loop timers that an async flow sets, for example with `asyncio.timeout`.
 
-Such a timer is not recorded. It is lost when the flow leaves its worker, and fires at another point in a replay.
+Such timers are not durable. They are lost when the flow is suspended, and fire at a different point when it resumes.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ class LoopTimers:
 
     def __init__(self, on_fire: Callable[[bool], bool]) -> None:
         self.on_fire = on_fire
-        """Called with whether the timer ends a wait for tasks. It returns False if the timer must have no effect."""
+        """Called when a timer fires, and returns False to suppress the timer.
+
+        The argument is True if the timer is the timeout of `asyncio.wait` or `asyncio.as_completed`.
+        """
         self.handles: dict[_Callback, asyncio.Handle] = {}
 
     @property
@@ -34,7 +37,7 @@ class LoopTimers:
 
 
 class _Callback:
-    """The callback of a flow's timer, which first reports that the timer has fired."""
+    """Wraps the callback of an event loop timer, to notify the flow's `LoopTimers` before the callback runs."""
 
     def __init__(self, timers: LoopTimers, callback: Callable[..., object], *, ends_wait: bool) -> None:
         self._timers = timers
@@ -48,7 +51,10 @@ class _Callback:
 
 
 def _is_called_by_a_wait(frame: FrameType | None) -> bool:
-    """Return whether `asyncio.wait` or `as_completed` has called this frame. Their timeouts cancel nothing."""
+    """Return whether a timer is being set by `asyncio.wait` or `as_completed`, judging by the frame's caller.
+
+    Their timeouts need special handling, because they expire without cancelling a task.
+    """
     caller = frame and frame.f_back
     if caller is None or caller.f_globals.get("__name__") != asyncio.tasks.__name__:
         return False
@@ -56,11 +62,14 @@ def _is_called_by_a_wait(frame: FrameType | None) -> bool:
 
 
 def observe_timers(loop: asyncio.AbstractEventLoop, current: Callable[[], LoopTimers | None]) -> None:
-    """Register each new timer of this loop with `current()`. Timers for which that returns None are left alone."""
+    """Patch the event loop so that the timers which flows set are tracked.
+
+    `current` returns the running flow's timer registry, or None outside a flow.
+    """
 
     def observed(schedule: Schedule) -> Schedule:
         def call(when: float, callback: Callable[..., object], *args: Any, context: Context | None = None) -> Any:
-            # A loop implements one of its two methods by calling the other.
+            # `call_later` and `call_at` may call each other, so avoid wrapping a callback twice.
             if isinstance(callback, _Callback) or (timers := current()) is None:
                 return schedule(when, callback, *args, context=context)
             reporting = _Callback(timers, callback, ends_wait=_is_called_by_a_wait(currentframe()))

@@ -44,7 +44,10 @@ _FAILED = StepState.FAILED
 def flow_method(
     method: Callable[Concatenate[FlowMethods, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[FlowMethods, P], CoroutineType[Any, Any, T]]:
-    """Mark a method that the flow's code calls. It raises only recorded failures, and any other error halts the run."""
+    """Decorate a method such as `flow.step`, so that the flow's code sees only failures that are saved in the store.
+
+    Any other error stops the run.
+    """
 
     async def call(flow: FlowMethods, /, *args: P.args, **kwargs: P.kwargs) -> T:
         flow.waiter.check_caller()
@@ -59,7 +62,7 @@ def flow_method(
 
 
 class FlowMethods(Recorder):
-    """The implementation of the flow methods for one run. See `relet.app.flow.Flow` for the contract of each."""
+    """Implements `flow.step`, `flow.sleep` and the like for one run. `relet.app.flow.Flow` documents each method."""
 
     _steps_with_flow_key: tuple[str, ...] = ()
     """The labels of the first two steps that have read `flow.idempotency_key` in this run."""
@@ -134,7 +137,8 @@ class FlowMethods(Recorder):
         return await self._events.next_message(event, hint, idle, key)
 
     async def again(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NoReturn:
-        # This call has no result to deliver, and must run in the calling branch in order to find the other branches.
+        # `again` has no `@flow_method`, because it returns no result and must stay in the caller's asyncio task.
+        # Only from the caller's task can `again` detect the flow's other unfinished tasks.
         self.waiter.check_caller()
         try:
             assert_never(await start_again(self, self._events, args, kwargs))

@@ -56,7 +56,7 @@ class StepWork(msgspec.Struct, frozen=True):
     timeout_us: int | None = None
     call: Call[Any] | None = None
     idempotency_key: str | None = None
-    """The idempotency key to reuse when a step is run again to obtain the result that is needed to undo it."""
+    """The step's original idempotency key, if a rollback has to rerun the step to learn its result."""
 
 
 class StepFactory:
@@ -156,7 +156,7 @@ class StepFactory:
             codec = self._codec(name, _result_hint(fn, name, hint))
             task = Task[..., Any](self.app, fn, name, parse_task_options(name, codec.signature, {}), codec)
             registered = self._registered[key] = RegisteredTask(task, fn)
-        # Do not cache the copy that carries the step's name, because names with ids would fill the cache.
+        # Do not cache the renamed copy of the task. Step names may contain ids, and would fill the cache.
         elif registered.task.name != name:
             registered = RegisteredTask(
                 Task[..., Any](self.app, fn, name, registered.spec, registered.codec.renamed(name)), fn
@@ -205,10 +205,10 @@ class StepFactory:
 
 
 def own_arguments(call: Call[Any]) -> tuple[tuple[Any, ...], Mapping[str, Any]]:
-    """Return the arguments for one try of a step, as copies if they could be the arguments of a job.
+    """Return the call's arguments for one attempt of a step, copied if they are serializable.
 
-    A replay skips the step, so the flow must not see the step's changes to them. Other arguments, such as a client or a
-    connection, are passed as they are.
+    Copying hides the step's mutations from the flow, which would not see them after resuming either. Arguments such as
+    a client or a connection are passed as they are.
     """
     arguments = call.args, call.kwargs
     if not call.kwargs and _IMMUTABLE_TYPES.issuperset(map(type, call.args)):

@@ -1,4 +1,4 @@
-"""Detect when the code of an async flow has finished reacting to a result, so that it may receive the next one."""
+"""Detect when all asyncio tasks of a flow are blocked, so that the flow can be given its next step result."""
 
 from __future__ import annotations
 
@@ -8,13 +8,17 @@ from typing import Any
 Branch = asyncio.Future[Any]
 
 QUIET_ITERATIONS = 8
-"""A flow is idle only after this many event loop iterations in which no branch started, ended or called a flow method.
+"""The number of event loop iterations without activity after which a flow counts as idle.
 
-Several are needed, because a result takes one iteration to pass through each plain future, such as that of a `gather`.
+Activity means that one of its asyncio tasks starts, ends or makes a call such as `flow.step`. Several iterations are
+needed, because a result takes one to pass through each future, such as that of a `gather`.
 """
 
 MAX_ITERATIONS = 1_000
-"""After this many iterations a flow counts as idle anyway, because a branch may be polling with `asyncio.sleep(0)`."""
+"""The number of event loop iterations after which a busy flow is treated as idle.
+
+Without this limit, a task that polls with `asyncio.sleep(0)` would block the flow forever.
+"""
 
 
 class Reaction:
@@ -22,14 +26,17 @@ class Reaction:
 
     def __init__(self) -> None:
         self.is_recorded = True
-        """True while the flow's code reacts to its start or to a result, as it will again in every replay."""
+        """True if the flow's code is running because the flow started or received a step's result.
+
+        Unlike a timer, both triggers recur in the same way when the flow resumes.
+        """
         self.is_active = False
         """True if the flow's code has done something since the flow was last idle."""
         self.branches: set[Branch] = set()
-        """The unfinished branches that are not waiting in a concurrent call of a flow method."""
+        """The flow's unfinished asyncio tasks, except the ones that are waiting in a call such as `flow.step`."""
 
     async def wait_until_idle(self) -> None:
-        """Wait until every branch of the flow is blocked."""
+        """Wait until every asyncio task of the flow is blocked."""
         for _ in range(MAX_ITERATIONS // QUIET_ITERATIONS):
             self.is_active = False
             for _ in range(QUIET_ITERATIONS):
@@ -42,6 +49,6 @@ class Reaction:
 
 
 def _is_runnable(task: Branch) -> bool:
-    # asyncio has no public way to ask this. Without the attribute, only the quiet iterations count.
+    # asyncio has no public test for a blocked task. If the private attribute is missing, assume it is blocked.
     awaited: Branch | None = getattr(task, "_fut_waiter", task)
     return awaited is None or awaited.done()

@@ -52,7 +52,7 @@ class Recorder:
         that caused it.
         """
         self.reached_at_failure: dict[StepKey, int] = {}
-        """For each failed step, the highest sequence number that the flow had reached when it received the error."""
+        """For each failed step, how far the flow had got (as a step sequence number) when it received the error."""
 
     def may_continue(self) -> bool:
         """Return False if this run must start no more work and return no more results to the flow's code."""
@@ -97,13 +97,19 @@ class Recorder:
         await self.wait_to_begin(rows[0], Phase.WRITING)
 
     async def wait_to_begin(self, row: StepRow, phase: Phase) -> None:
-        """Wait until no other branch has a result of an earlier run to receive. Never returns if the run must stop."""
+        """Delay a step until the flow's other asyncio tasks have received the results saved by earlier runs.
+
+        Never returns if the run must stop.
+        """
         if (call := CURRENT_CALL.get()) is not None and self.may_continue():
             await call.wait_to_begin(phase, is_new=row.seq > self.journal.last_loaded_seq)
         await self.halt_if_stopped()
 
     async def wait(self, rows: Sequence[StepRow]) -> list[StepRow]:
-        """Wait until the call of these steps can resume or one of them is due, and return their current rows."""
+        """Wait for these steps, and return their updated rows.
+
+        The wait ends when any awaited event arrives, all child jobs have finished, or a step's due time is reached.
+        """
         while True:
             await self.halt_if_stopped()
             rows = [self.journal.rows[row.name, row.key] for row in rows]
@@ -114,7 +120,7 @@ class Recorder:
             await self.waiter.park(waiting)
 
     async def deliver(self, rows: Sequence[StepRow]) -> None:
-        """Wait until the flow's code may receive the result that these finished rows make up.
+        """Wait for this call's turn to return, so that concurrent steps return in the same order in every run.
 
         Every flow method calls this inside `with waiter:`, as its last `await` before it returns or raises the result.
         """
@@ -124,11 +130,11 @@ class Recorder:
             await self.waiter.halt()
 
     def take_result_no(self) -> int:
-        """Return the number to store with the result that the calling flow method writes next, or 0 if it needs none."""
+        """Return the sequence number that orders this call's result among concurrent calls, or 0 if it runs alone."""
         return 0 if (call := CURRENT_CALL.get()) is None else call.take_number()
 
     def halt_with_error(self, error: Exception) -> NoReturn:
-        """Halt the run with an engine error, which fails the attempt and which the flow's code cannot catch."""
+        """Stop the run and fail the attempt with `error`, without letting the flow's code catch the error."""
         self.waiter.halt_with_error(error)
 
     # ── writing (a failed write halts the run, which takes effect at the next `halt_if_stopped`) ──────────────────
@@ -163,10 +169,10 @@ class Recorder:
         return self.apply_answer(records[0], first)
 
     async def write_fenced(self, row: StepRow, write: Callable[[Store, bytes, StepRecord], Recorded]) -> StepRow:
-        """Call a store method that writes under the flow's fence, and return the row of its reply.
+        """Perform a store write that succeeds only if this worker still owns the flow, and return the stored step.
 
-        `write` gets the store, the session's id, and a record of `row` that carries the fence. Never returns if the run
-        must stop.
+        `write` receives the store, the worker's session id, and a write request for `row` with the proof of ownership.
+        Never returns if the run must stop.
         """
         record = replace(self.journal.record(row, None, WriteMode.FENCE), undo_id=None, needs_current_workers=True)
 
@@ -208,11 +214,14 @@ class Recorder:
         self.waiter.halted = self.waiter.halted or outcome
 
     def fail(self, rows: Sequence[StepRow]) -> NoReturn:
-        """Raise the error of the first of these failed steps, or of the first defect, which must hold the undo."""
+        """Raise the error of the first of these failed steps.
+
+        A step that failed because of a bug takes precedence, because a bug must prevent the flow's automatic rollback.
+        """
         raise self.hand_over_error(rows)
 
     def hand_over_error(self, rows: Sequence[StepRow]) -> ReletError:
-        """Return the error that `fail` raises, and note that the flow's code has received it."""
+        """Build the exception for these failed steps, and remember that it was passed to the flow's code."""
         error = _error_of(max(rows, key=lambda row: row.defect), len(rows) - 1)
         self.failures.append((error, rows))
         self.reached_at_failure[rows[0].name, rows[0].key] = self.journal.reached_seq

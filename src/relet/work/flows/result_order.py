@@ -1,7 +1,7 @@
-"""Deliver the results of an async flow's concurrent calls one at a time, in an order that is recorded.
+"""Make the concurrent steps of an async flow return in the same order every time that the flow resumes.
 
-Each result gets a number. Whenever the flow is idle, it receives the result with the lowest number among those that its
-branches are waiting for. A replay therefore takes the same path through `gather`, `wait` and `TaskGroup`.
+Each result is saved with a sequence number. Whenever all of the flow's asyncio tasks are blocked, the awaited result
+with the lowest number is returned. Every run therefore takes the same path through `gather`, `wait` and `TaskGroup`.
 """
 
 from __future__ import annotations
@@ -34,28 +34,28 @@ class ResultOrder:
     def __init__(self, flow: Recorder) -> None:
         self.reaction = Reaction()
         self.callers: dict[Branch | None, ConcurrentCall] = {}
-        """The call that each branch is waiting for."""
+        """For each asyncio task of the flow, the call (such as `flow.step`) that it is awaiting."""
         self.tasks: set[Branch] = set()
         """The asyncio tasks of all calls, including those of cancelled calls that have not ended yet."""
         self.dispatcher: asyncio.Task[None] | None = None
-        """The task that delivers results. It exists only while there may be something to deliver, begin or write."""
+        """The background task that starts waiting steps and returns their results in order. None while it is idle."""
         self._flow = flow
         self._journal = flow.journal
         self._starting: set[ConcurrentCall] = set()
         self._queued: dict[ConcurrentCall, None] = {}
         self._unnumbered: list[ConcurrentCall] = []
         self._numbered: list[tuple[int, int, ConcurrentCall]] = []
-        """A heap of the calls whose results have a number, whether or not the store has acknowledged it yet."""
+        """A heap of the calls, in the order in which they will return. Their results may not be saved yet."""
         self._tie_breakers = count()
         self._cancelled: set[Branch] = set()
         self._abandoned: list[StepRow] = []
         self._is_replaying = False
-        """True if an earlier run has already executed the flow's current reaction."""
+        """True if the flow is re-executing code that an earlier run has already executed."""
 
     # ── running a call ────────────────────────────────────────────────────────────────────────────────────────────
 
     async def run(self, work: Coroutine[Any, Any, T], context: Context) -> T:
-        """Run the work of a flow method in a task with this context, and return its result once that is delivered."""
+        """Run a call such as `flow.step` in its own asyncio task, and return its result when its turn comes."""
         loop = asyncio.get_running_loop()
         branch = asyncio.current_task(loop)
         call = self.callers[branch] = ConcurrentCall(self)
@@ -90,7 +90,7 @@ class ResultOrder:
         self.on_activity()
 
     def _on_call_ended(self, call: ConcurrentCall, work: Coroutine[Any, Any, Any]) -> None:
-        work.close()  # A task that is cancelled before it starts never awaits its work.
+        work.close()  # Close the coroutine, which was never awaited if its task was cancelled before starting.
         self.tasks.discard(call.task)
         self._cancelled.discard(call.task)
         self._starting.discard(call)
@@ -108,9 +108,10 @@ class ResultOrder:
         self._wake()
 
     async def end_concurrency(self) -> None:
-        """Wait until the cancelled calls have ended, and their waits and child jobs have been withdrawn.
+        """Return to sequential execution, once the flow has only one asyncio task left.
 
-        Call this when the flow has one branch left. Its next record then shows whether it is replaying.
+        This waits until cancelled calls have ended and their waits and child jobs are cleaned up. The flow's next step
+        then shows whether its buffered logs are new.
         """
         self._journal.holds_updates = self._is_replaying = False
         while busy := self.tasks or (self.dispatcher and {self.dispatcher}):
@@ -119,13 +120,17 @@ class ResultOrder:
     # ── events ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def on_activity(self) -> None:
-        """Note that the flow's code is running, so that it receives nothing until it is idle again."""
+        """Mark the flow's code as running, so that it gets no further step result until all its tasks are blocked."""
         self.reaction.is_active = True
         if self.tasks:
             self._wake()
 
     def on_timer(self, ends_wait: bool) -> bool:
-        """Note that a timer of the flow's code is due. Halt the run and return False if the timer would win a race."""
+        """Handle the firing of an asyncio timer that the flow has set, and return whether its callback may run.
+
+        If `asyncio.wait` or `as_completed` times out while steps are pending, stop the run, because a later run could
+        not reproduce that timeout.
+        """
         is_refused = ends_wait and bool(self.callers)
         if is_refused:
             self._flow.waiter.set_engine_error(
@@ -154,7 +159,10 @@ class ResultOrder:
         return call.number
 
     def _line_up(self, call: ConcurrentCall) -> None:
-        """Put a finished call in line at the highest number of its records, or note that it needs a number."""
+        """Queue a finished call to return its result, ordered by the highest result number among its steps.
+
+        If a step has no number yet, set the call aside for numbering.
+        """
         numbers = [self._journal.rows[key].result_no for key in call.result]
         if all(numbers):
             call.number = max(numbers)
@@ -180,7 +188,10 @@ class ResultOrder:
             self._flow.waiter.notify()
 
     async def _advance(self) -> bool:
-        """Do the next thing that is due, and return False if nothing was."""
+        """Do the next piece of dispatching: clean up cancelled calls, start steps, or return a result to the flow.
+
+        Return False if the dispatcher has nothing more to do for now.
+        """
         if self.reaction.is_active:
             await self.reaction.wait_until_idle()
             self._release_held_updates()
@@ -191,7 +202,7 @@ class ResultOrder:
             self._resume_all()
             return False
         first = self._first_in_line()
-        # Results of earlier runs come before new work, or a step that has lost a race would start again in each run.
+        # Return saved results before starting steps, or a step that lost a race would restart in every run.
         if first is None or not first.was_finished:
             if self._starting:
                 return False
@@ -216,7 +227,7 @@ class ResultOrder:
         call.resume()
 
     def _begin_queued(self) -> None:
-        # New work may need something that a cancelled step is still releasing.
+        # Start no step until cancelled steps have ended, because they may still hold resources that it needs.
         if not self._cancelled:
             for call in self._queued:
                 call.resume()
@@ -228,7 +239,7 @@ class ResultOrder:
             call.resume()
 
     def _release_held_updates(self) -> None:
-        """Report the logs, progress and usage of the reaction that has just ended, unless an earlier run has done so."""
+        """Send the logs, progress and costs buffered since the flow was last idle, unless an earlier run sent them."""
         journal = self._journal
         if journal.holds_updates and not self._flow.waiter.finished:
             first = self._first_in_line()
@@ -238,13 +249,13 @@ class ResultOrder:
         journal.holds_updates = self._is_replaying = False
 
     async def _number_results(self) -> None:
-        """Number the results that were stored without a number, in the order in which they came about."""
+        """Give sequence numbers to the saved results that lack one, in the order in which their steps finished."""
         journal = self._journal
         calls, self._unnumbered = [call for call in self._unnumbered if not call.cancelled], []
         if not calls:
             return
-        # Records that the flow has not reached yet are included, because an older release has numbered none of its
-        # records, and a chain of quick steps must still overtake a slow one.
+        # Also number the steps that this run has not reached yet, because older Relet versions numbered none.
+        # A chain of quick steps must still return before a slow step that finished after them.
         keys = journal.unreached.union(*(call.result for call in calls))
         rows = [row for key in keys if (row := journal.rows[key]).state is not StepState.OPEN and not row.result_no]
         numbered = [replace(row, result_no=journal.next_result_no()) for row in sorted(rows, key=_time_of_result)]
@@ -269,6 +280,6 @@ async def _capture(work: Coroutine[Any, Any, Any], outcome: CallOutcome) -> None
 
 
 def _time_of_result(row: StepRow) -> tuple[int, int]:
-    """Return the sort key of a finished record. A timer counts at its due time, however late the flow has noticed it."""
+    """Return the key that sorts steps by their end time. A sleep or timeout ends when it was due, not when noticed."""
     is_timer = row.kind is StepKind.SLEEP or (row.kind is StepKind.WAIT and row.value is None)
     return (row.due_at if is_timer else row.ended_at) or FAR_FUTURE, row.seq

@@ -24,7 +24,7 @@ async def read_result(flow: Recorder, codec: Codec, row: StepRow) -> Any:
 
 
 def undo_problem(app: App, row: StepRow) -> str:
-    """Return why the undo task of a step that has succeeded cannot take the step's result, or "" if it can."""
+    """Check that a step's result is a valid argument for the task that rolls it back. Return the problem, or ""."""
     if (undo := app.tasks.get(row.undo or "")) is not None:
         try:
             undo.codec.result_as_argument(row.value or "null")
@@ -43,10 +43,11 @@ def _warn_if_undo_fails(flow: Recorder, row: StepRow) -> None:
 
 
 async def wait_for_newer_code(flow: Recorder, unknown: str) -> None:
-    """Suspend the flow, so that a worker whose code has `unknown` continues it.
+    """Suspend the flow, so that a worker with newer code can continue it.
 
-    Return if no such worker has come in time. The field has then been removed from the code. An operator cannot edit a
-    recorded result, so failing the flow would leave no way to finish it.
+    `unknown` describes the stored field that this worker's code lacks. If no newer worker has come in time, assume that
+    the field was removed on purpose, and return. Failing instead would strand the flow, because an operator cannot edit
+    a saved result.
     """
     if outcome := leave_to_newer_code(flow.run.claim.counters, unknown, started=True):
         with flow.waiter:

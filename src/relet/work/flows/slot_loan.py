@@ -1,4 +1,4 @@
-"""Lend the worker slot of an async flow that cannot be suspended to the child jobs that it waits for.
+"""Let child jobs use the worker slot of their parent flow, if that flow waits but cannot be suspended.
 
 Without the loan, a worker whose slots are all held by such flows would never start their child jobs. See
 `relet.work.claiming.slot_lending` for how the worker uses a lent slot.
@@ -13,14 +13,14 @@ from relet.work.runs.run import Run
 
 
 class SlotLoan:
-    """Tracks the jobs and batches to which one run of a flow has lent its slot."""
+    """Tracks which child jobs and batches may use a flow's worker slot while the flow waits for them."""
 
     def __init__(self, run: Run) -> None:
         self._run = run
         self._borrowers: set[bytes] = set()
 
     def lend_to(self, rows: Iterable[StepRow]) -> None:
-        """Lend the slot to the child jobs of these rows, and to no others. Without rows, take the slot back."""
+        """Let only the child jobs of these steps use the flow's worker slot. With no steps, take the slot back."""
         borrowers = {row.batch_id or row.child_id for row in rows if row.child_id is not None}
         for job_id in borrowers - self._borrowers:
             self._run.wait_for(job_id)

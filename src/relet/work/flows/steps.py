@@ -86,7 +86,7 @@ async def _try_shielded(flow: Recorder, row: StepRow, work: StepWork) -> StepRow
     async def attempt() -> StepRow:
         if not may_begin():
             return row
-        # Save the step's start first, so that a later undo knows that the step may have had side effects.
+        # Save the step's start first, so that a later rollback knows that the step may have had side effects.
         if row.undo is not None:
             await flow.save(row)
             if not may_begin():

@@ -46,7 +46,8 @@ _USE_START = "To enqueue a job without waiting for it, write flow.start(task.cal
 def idempotency_key(row: StepRow, generations: Mapping[StepKey, int]) -> str:
     """Return an idempotency key that is unique to a flow step and is the same in all its attempts.
 
-    The key changes when the step must take effect again: in a new round, and when it is reset after it has succeeded.
+    The key changes when the step must take effect again: after the flow restarts from the top, or a retry resets the
+    successful step.
     """
     generation = generations.get((row.name, row.key))
     parts = [row.round, row.name, row.key, *([generation] if generation else [])]
@@ -83,10 +84,10 @@ class StepTry(Run):
 
     @property
     def claim(self) -> Claim:  # pyright: ignore[reportIncompatibleVariableOverride]  the claim of a try is never assigned
-        """A copy of the flow's claimed job (`Claim`) with this step's task name and attempt count.
+        """The flow's job data, adapted to this step by substituting the step's task name and attempt count.
 
-        Its `options` field is a non-empty placeholder. That makes `Run.settle` use the step's retry policy instead of
-        the task's.
+        `options` is a non-empty placeholder, which makes `Run.settle` use the step's retry policy instead of the
+        task's.
         """
         return replace(self._flow.claim, task=self.task.name, counters=Counters(self.row.tries), options="{}")
 
@@ -295,7 +296,7 @@ class StepTry(Run):
 
 
 def _holds_job(result: Any) -> bool:
-    """Return whether a step's result is what `enqueue` or `enqueue_many` returns."""
+    """Return whether a step returned job handles, as `enqueue` and `enqueue_many` do."""
     items = cast("list[object]", result) if type(result) is list else [result]
     return any(isinstance(item, Job) for item in items)
 

@@ -1,6 +1,6 @@
-"""The job that undoes a flow's steps.
+"""The job that rolls back a flow, by running the compensating (undo) task of each step.
 
-It is a flow itself. It needs only the stored steps of the original flow and the tasks that they name, not that flow's
+This job is itself a flow. It needs only the original flow's saved steps and the tasks that they name, not that flow's
 code.
 """
 
@@ -39,7 +39,10 @@ CANCEL_BATCH_SIZE = 500
 
 
 async def wait_for_earlier_undo(flow: FlowMethods) -> Outcome | None:
-    """Return the outcome that makes a new flow wait, if an earlier flow with its unique key is still being undone."""
+    """Make a new flow wait while an earlier flow with the same unique key is being rolled back.
+
+    Return the outcome that suspends the new flow, or None if it may start.
+    """
     if flow.journal.flow is not None:
         return None
 
@@ -65,10 +68,10 @@ class Undo:
         self._generations: dict[StepKey, int] = {}
 
     async def run(self) -> None:
-        """Cancel the flow's unfinished child jobs and undo its dead child flows, then undo its steps, newest first.
+        """Roll back the flow.
 
-        An undo that fails permanently does not block the others. At the end, raise Reject with a list of the steps that
-        were not undone.
+        First cancel its unfinished child jobs and roll back its failed child flows. Then undo its steps, newest first.
+        A step that cannot be undone does not block the others. At the end, raise Reject with a list of such steps.
         """
         not_undone: list[str] = []
         for row in reversed(await self._call_store(self._read_and_cancel)):
@@ -85,9 +88,9 @@ class Undo:
             raise error
 
     async def _keep_keys_for_descendants(self) -> None:
-        """If this job holds keys of its flow, suspend it until the flow's child jobs and their undo jobs have ended.
+        """Keep the flow's unique key and order key reserved until its child jobs and their rollbacks have ended.
 
-        It polls, because a stored wait could close a cycle with a job that joins the line of this job later.
+        This polls, because a stored dependency could deadlock with a later job that has the same order key.
         """
         run = self._flow.run
         if run.options.unique is None and run.options.order is None:
@@ -130,7 +133,7 @@ class Undo:
         return [row for row in rows if row.undo is not None]
 
     def _log_final_children(self, rows: Sequence[StepRow]) -> None:
-        """Log each child flow whose steps had undo tasks, but stay in effect because that flow has succeeded."""
+        """Warn of each child flow that has reversible steps but is not rolled back, because it already succeeded."""
         for row in rows:
             if row.child_id is not None and self._is_final_flow(row) and self._had_undos(row.child_id):
                 self._flow.run.warn(
@@ -143,7 +146,7 @@ class Undo:
         return row.has_succeeded and row.undo is None and (task is None or bool(task.spec.flow))
 
     def _had_undos(self, flow_id: bytes) -> bool:
-        """Return whether a step of this flow, or of one of its child flows, had an undo task."""
+        """Return whether any step of this flow or its child flows declared a compensating task with `undo=`."""
         with self._app.shared.use() as store:
             rows = store.insights.steps(flow_id)
         return any(row.undo for row in rows) or any(
@@ -151,9 +154,10 @@ class Undo:
         )
 
     def _undo_dead_child_flows(self, rows: Sequence[StepRow]) -> None:
-        """Release the undo jobs of the child flows that have died with their undo held."""
+        """Start the rollback of each failed child flow that was not rolled back automatically."""
         for job_id in (row.child_id for row in reversed(rows) if row.child_id and not row.has_succeeded):
-            with self._app.shared.use() as store, suppress(Refused):  # A user may have undone it a moment ago.
+            # Ignore a refusal, because a user may have just started the same rollback.
+            with self._app.shared.use() as store, suppress(Refused):
                 child = store.insights.flow(job_id)
                 if child is not None and child.state is State.DEAD and child.undo_id and not child.released:
                     try:
@@ -221,7 +225,7 @@ class Undo:
         if not may_have_acted or (task := self._task(row.task)).spec.flow:
             return None
         # This task cannot be run again here, because it is implemented only by a remote worker.
-        # Report a failure instead. Retrying the undo job then retries the remote job.
+        # Mark the step as failed, so that retrying the rollback also retries the remote job.
         if task.spec.executor == "remote":
             self._failed.append(replace(ended, error=f"its remote job may have had its effect: {ended.error}"))
             return None

@@ -41,7 +41,7 @@ class Waiter(ABC):
     """
 
     unwinds_with: type[BaseException] = UnwindFlow
-    """The exception that makes the flow's code leave its function."""
+    """The exception that is raised inside the flow's function to exit it when the flow is suspended or stopped."""
 
     def __init__(self, run: Run) -> None:
         self.halted: Outcome | None = None
@@ -62,7 +62,7 @@ class Waiter(ABC):
         self._run = run
         self._thread = get_ident()
         self._active_calls = 0
-        """The number of flow method calls in progress, whether waiting or working."""
+        """The number of calls such as `flow.step` or `flow.sleep` that are in progress, whether waiting or working."""
         self._stuck = False
         """True if the flow seems stuck on something other than a flow method such as `flow.step`.
 
@@ -74,7 +74,7 @@ class Waiter(ABC):
         run.on_wake = self._stop_waiting
 
     def check_caller(self) -> None:
-        """Refuse a flow method that is called inside a step or from another thread."""
+        """Refuse a call such as `flow.step` if it is made inside another step or from another thread."""
         if RUNNING.get(self._run) is not self._run:
             raise UsageError(
                 "A flow method, such as flow.step or flow.sleep, was called inside a step. "
@@ -89,7 +89,7 @@ class Waiter(ABC):
             )
 
     def run_call(self, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
-        """Run the work of a flow method that the flow's code has called."""
+        """Run the coroutine that implements a call such as `flow.step`."""
         return work
 
     def notify(self) -> None:  # noqa: B027  a plain flow is suspended as soon as it waits
@@ -151,10 +151,10 @@ class Waiter(ABC):
         return []
 
     def halt_with_error(self, error: Exception) -> NoReturn:
-        """Halt the run, and make the attempt fail with this error.
+        """Stop the run and fail the attempt with this error, without letting the flow's code catch it.
 
-        The error is not recorded, so code that caught it would take a path that the next run may not take. The flow's
-        code therefore sees only a BaseException, and every later flow method halts too.
+        The error is not saved with a step, so handling it could lead the flow down a path that the next run does not
+        take. The flow's code sees only a BaseException, and so does every later call such as `flow.step`.
         """
         self.set_engine_error(error)
         raise self.unwinds_with from error
@@ -166,7 +166,7 @@ class Waiter(ABC):
             self.halted = Outcome(Ended.FAILURE)
 
     def _with_calling_frames(self, error: Exception) -> Exception:
-        """Add the lines of the flow's code to the error's traceback, because the error is not raised through them."""
+        """Add the flow's own stack frames to the error's traceback, so that users see which line caused it."""
         traceback = error.__traceback__
         frame = inspect.currentframe() if traceback is None else traceback.tb_frame
         while frame is not None and not self._is_outermost(frame) and (frame := frame.f_back) is not None:
@@ -178,9 +178,7 @@ class Waiter(ABC):
         """Return whether the callers of this frame belong to the worker and not to the flow."""
 
     async def halt(self, outcome: Outcome | None = None) -> NoReturn:
-        """Stop the calling code of the flow permanently, and keep the flow's other asyncio tasks from starting new
-        work.
-        """
+        """Stop executing the flow at this point, and keep its other asyncio tasks from starting new work."""
         self.halted = self.halted or outcome
         while True:
             await self.park(())

@@ -1,1 +1,1 @@
-"""Takes one run of a job from its claim to its outcome."""
+"""Executes jobs, from the moment a worker has claimed one until its result is ready to be saved."""

@@ -56,7 +56,7 @@ class RunHost(Protocol):
         ...
 
     def note(self, note: JobUpdate) -> None:
-        """Queue a job update (log line, progress, usage or step record) to be written to the store."""
+        """Queue a job update (a log line, progress, a cost or a flow step) to be written to the store."""
         ...
 
     def lease_left_us(self, session_id: bytes) -> int:
@@ -103,7 +103,7 @@ class RunContextBackend(ABC):
     record_hook: Callable[[StepRow, bool], bool] | None = None
     """A test hook, called before and after each flow step is saved. It returns False to simulate a worker crash."""
     between_steps: ReplayedCode | None = None
-    """The handler for the reports of a flow's own code, while that flow's function is running."""
+    """For a running flow, the object that deduplicates the logs, progress and costs reported outside its steps."""
     on_progress: Callable[[], object] | None = None
     pace: Pace | None
     """The call counter and sleep timer of a continuous run, which calls its function repeatedly until it is stopped.
@@ -130,7 +130,7 @@ class RunContextBackend(ABC):
     _finished = False
     """True once the task's function has finished."""
     _unwritten: dict[LineKey, Line] | None = None
-    """The log lines and usage entries of this run that have not been written to the store yet."""
+    """The log lines and cost entries of this run that have not been written to the store yet."""
     _awaited: tuple[bytes, ...] = ()
     """The ids of the jobs and batches that the task's function is waiting for."""
 
@@ -165,7 +165,7 @@ class RunContextBackend(ABC):
         self._new_context().log(message, level="warning")
 
     def reset_failures(self) -> None:
-        """Reset the job's failure and crash counters, because its flow has recorded a new step."""
+        """Reset the job's failure and crash counters, because the job is a flow that has just saved a new step."""
         if self.on_progress is not None:
             self.on_progress()
         self.claim = replace(self.claim, counters=Counters(releases=self.claim.counters.releases))
@@ -199,7 +199,7 @@ class RunContextBackend(ABC):
         self.host.note(note)
 
     def forget_written(self, line: Line) -> None:
-        """Remove a log line or usage entry from this run's pending writes, because the store has replied to it."""
+        """Stop tracking a log line or cost entry as unsaved, because the store has replied to its write."""
         if self._unwritten is not None:
             self._unwritten.pop(key_of(line), None)
 
@@ -278,7 +278,7 @@ class RunContextBackend(ABC):
             self._outage_error = error
         self.roll_back()
         # The rollback also undid earlier `ctx.transaction()` blocks of this run.
-        # Warn, because the task may catch the error and succeed without those writes.
+        # Warn, because the task may catch the error and succeed although its earlier writes are lost.
         if self._entered_again:
             self._entered_again = False
             self.context.log(_EARLIER_BLOCKS_ROLLED_BACK, level="warning")

@@ -41,7 +41,7 @@ def report_run_end(settle: Settle, emit: Emitter) -> None:
 
 
 def report_failed_step(record: StepRecord, task: str, emit: Emitter) -> None:
-    """Emit the event of a failed attempt of a step. `task` is the name of the flow."""
+    """Emit an event that reports a failed attempt of a flow step. `task` is the name of the flow."""
     row = record.row
     emit(
         "step.failed",

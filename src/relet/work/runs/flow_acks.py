@@ -19,7 +19,7 @@ _SHOW = WriteMode.SHOW
 
 
 def acknowledge(runs: Mapping[ClaimKey, Run], records: Sequence[StepRecord], answers: Sequence[Recorded] = ()) -> None:
-    """Give each running flow the store's reply for the steps that it requested to save.
+    """Notify each running flow of whether its steps were saved.
 
     Empty `answers` mean that the store refused the whole transaction because of its content.
     """

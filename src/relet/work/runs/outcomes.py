@@ -40,12 +40,12 @@ def failure(error: BaseException, *, retryable: bool, spares: tuple[str, ...] = 
 def flow_failure(error: BaseException) -> Outcome:
     """Return the outcome of a flow that failed because of a failed step or child job.
 
-    The outcome includes the traceback of that step or job, if there is one. The flow gives up and is undone, unless a
-    defect caused the failure.
+    It includes the traceback of that step or job, if there is one. The flow is not retried. Its steps are rolled back,
+    unless a bug caused the failure.
     """
     stacks = (cause.stack for cause in causes(error) if isinstance(cause, (StepFailed, JobFailed)))
     if stack := next(stacks, ""):
-        # Keep the notes that the flow or its hooks have added to the error, as a traceback does.
+        # Keep any notes that were attached with `add_note`, as Python's own traceback does.
         notes = [note for note in getattr(error, "__notes__", ()) if isinstance(note, str)]
         stack = storable(clip("\n".join([stack.rstrip("\n"), *notes]), STACK_CHARS)) if notes else stack
     else:

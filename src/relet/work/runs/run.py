@@ -59,7 +59,7 @@ class Executor(Protocol):
 
 
 class Run(RunContextBackend):
-    """One execution of a claimed job, from the claim to the outcome."""
+    """One execution of a job on a worker, from when the job is claimed until it ends."""
 
     kwargs: Mapping[str, Any]
     begun: bool
@@ -67,7 +67,7 @@ class Run(RunContextBackend):
     began: int
     """The value of `ticks()` when the function was started, or 0 if it has not started."""
     committed: tuple[LineKey, ...] = ()
-    """The log lines and usage entries that were committed in the task's own transaction."""
+    """The log lines and cost entries that were committed in the task's own transaction."""
     _completed_args: str | None = None
 
     def __init__(
@@ -155,11 +155,11 @@ class Run(RunContextBackend):
 
     @property
     def stored_args(self) -> str:
-        """The job's arguments as JSON. After `load_input`, they include the previous result of its chain."""
+        """The job's arguments as JSON. In a chain, `load_input` adds the previous job's result to them."""
         return self._completed_args or self.claim.args
 
     def load_input(self) -> Outcome | None:
-        """Read the previous result of the job's chain from the store, if the job takes one and it was not read yet.
+        """Load the previous job's result from the store, if this job is in a chain and still needs it as an argument.
 
         Return an outcome if the job cannot start.
         """
@@ -181,10 +181,10 @@ class Run(RunContextBackend):
         return None
 
     def decode(self) -> Outcome | None:
-        """Decode the job's arguments into `args` and `kwargs`.
+        """Decode the job's arguments into `args` and `kwargs`, and return None on success.
 
-        Return None if they match the function. If they have a parameter or field that this code lacks, return an
-        outcome that leaves the job to newer code. For any other mismatch, return a failure.
+        If an argument or field is unknown, return an outcome that requeues the job for a worker with newer code. For
+        any other mismatch, return a failure.
         """
         known = self.registered
         args = self.claim.args
@@ -242,9 +242,10 @@ class Run(RunContextBackend):
         if self.registered.spec.flow and is_final_flow_error(error):
             return flow_failure(error)
         spares = self.task.spares(self.claim.queue, error)
-        retries = (self.registered.spec.retry, self._policy().retry)  # They differ if a step was given `retry=`.
+        # The two retry policies differ if a flow step overrides its task's policy with `retry=`.
+        retries = (self.registered.spec.retry, self._policy().retry)
         retryable = all(is_retryable(retry, error) for retry in retries)
-        # A flow that raises any other error has not given up, so its parent must not be undone either.
+        # An unexpected error in a flow's own code counts as a bug, so neither it nor its parent is rolled back.
         defect = bool(self.registered.spec.flow) or all(is_defect(error, retry.give_up_on) for retry in retries)
         return failure(error, retryable=retryable, spares=spares, defect=defect)
 
@@ -335,7 +336,7 @@ class Run(RunContextBackend):
         if effects is None:
             return outcome, None
         # A stop request rolls back the task's writes even if its function has already returned.
-        # The run must then not count as a success.
+        # A run whose writes were rolled back must not count as a success.
         if self.stop is not None:
             outcome = self._stop_outcome(self.stop)
         try:
@@ -354,7 +355,7 @@ class Run(RunContextBackend):
         return outcome, None
 
     def _commit(self, effects: EffectsTransaction, settle: Settle) -> SettleAnswer:
-        """Commit the task's own writes, the job's success, and its pending logs and usage in one transaction.
+        """Commit the task's own writes, the job's success, and its pending logs and costs in one transaction.
 
         A crash afterwards therefore loses none of them.
         """

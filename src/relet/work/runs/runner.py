@@ -52,9 +52,9 @@ class SettledElsewhere(NamedTuple):
     ended: Ended
     answer: SettleAnswer
     written: Collection[LineKey]
-    """The log lines and usage entries that were committed in the task's own `ctx.transaction()`."""
+    """The log lines and cost entries that were committed in the task's own `ctx.transaction()`."""
     flags: int
-    """The job's `Flag` bits, as the store returned them with the claim."""
+    """The job's `Flag` bits, as they were when the worker claimed the job."""
     ran: RunTiming
 
 
@@ -73,7 +73,7 @@ class Runner:
         self.ended: deque[tuple[bytes, Settle] | SettledElsewhere] = deque()
         """Finished runs, queued for the consumer thread."""
         self.notes: deque[JobUpdate] = deque()
-        """Job updates (logs, progress, usage, step records), queued for the consumer thread."""
+        """Job updates (logs, progress, costs, flow steps), queued for the consumer thread to save."""
         self.breaker_results: deque[GuardedOutcome] = deque()
         """The results of runs that circuit breakers guard, queued for the consumer thread."""
         self.breakers = WorkerBreakers()
@@ -115,7 +115,7 @@ class Runner:
             self.session = session_id
 
     def fence(self, session_id: bytes, reason: str) -> bool:
-        """Stop all runs of a session whose lease is lost or about to expire, and start no more of its claims.
+        """Stop all jobs of a worker session whose lease is lost or about to expire, and start no more of them.
 
         Return True on the first call for the session. The call may come late, so a session that was opened in the
         meantime is not affected.
@@ -198,7 +198,7 @@ class Runner:
         self.continuous[run.key] = run
         if run.timeout_us is not None and run.stop is None:
             self._set_timer(RunTimer(self._clock.steady() + run.timeout_us, run, Ended.TIMEOUT, run.pace.completed))
-            # A stop was requested meanwhile. The timeout has replaced the grace period timer, so restore it.
+            # If a stop was requested meanwhile, restore its grace period timer, which was just overwritten.
             if run.stop is not None:
                 self._set_timer(RunTimer(self._clock.steady() + self._cancel_grace_us, run, None))
 
@@ -249,7 +249,7 @@ class Runner:
                 self.stop(run, RunStop(Ended.CANCEL, reason), grace_us)
 
     def lose(self, keys: Iterable[ClaimKey]) -> None:
-        """Stop the runs of claims that this worker no longer holds."""
+        """Stop these running jobs, because this worker no longer owns them."""
         for key in keys:
             if (run := self.runs.get(key)) is not None:
                 self.stop(
@@ -330,8 +330,7 @@ class Runner:
         self.abandoned += 1
         self._emit_for_run("job.abandoned", run)
         if run.effects is not None:
-            # Roll back in a new thread, because the task's thread may be using the connection and block it for a long
-            # time.
+            # Roll back in a new thread, because the task's thread may keep the connection busy for a long time.
             Thread(target=run.roll_back, name="relet-undo", daemon=True).start()
 
     def _emit_for_run(self, event: str, run: Run) -> None:
@@ -409,9 +408,7 @@ class Runner:
         (self.on_record if isinstance(note, StepRecord) and note.writing is not _SHOW else self.on_note)()
 
     def forget_written(self, lines: Iterable[Line]) -> None:
-        """Remove these log lines and usage entries from their runs' pending writes, because the store has replied to
-        them.
-        """
+        """Stop tracking these log lines and cost entries as unsaved, because the store has replied to their write."""
         for line in lines:
             if (run := self.runs.get((line.job_id, line.epoch))) is not None:
                 run.forget_written(line)

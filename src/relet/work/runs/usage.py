@@ -16,18 +16,21 @@ from relet.store.port.values import JobUsage
 
 
 class UsageTotals:
-    """The usage of each active run and of the whole worker, by unit, as integer multiples of 10^-12. Thread-safe."""
+    """Totals of what jobs report spending, such as tokens or money, per running job and for the whole worker.
+
+    Amounts are kept by unit, as integer multiples of 10^-12. Thread-safe.
+    """
 
     def __init__(self, emit: Emitter) -> None:
         self._emit = emit
         self._lock = Lock()
         self.open: defaultdict[ClaimKey, Counter[str]] = defaultdict(Counter)
-        """The usage of the runs that have not finished yet."""
+        """What each running job has spent so far, by unit (such as tokens or USD)."""
         self._total: Counter[str] = Counter()
         self._runs = 0
 
     def add(self, entry: JobUsage) -> None:
-        """Add a usage entry to the total of its run."""
+        """Add an amount that a job has spent, such as tokens or money, to the total of its run."""
         amount = total_of(entry.amount)
         if amount is None:
             return
@@ -35,7 +38,7 @@ class UsageTotals:
             self.open[entry.job_id, entry.epoch][unit_of(entry.kind, entry.unit)] += amount
 
     def close(self, claim: Claim) -> None:
-        """Log the usage of a run that has finished, with any outcome, and the worker's new total.
+        """Log what a finished run has spent, whether or not it succeeded, and the worker's new total.
 
         For a continuously repeated task, this also happens after each call of its function.
         """

@@ -105,7 +105,7 @@ def _task_in(value: Any, name: str) -> AnyTask | None:
     """
     if getattr(value, "name", None) == name and hasattr(value, "codec") and hasattr(value, "fn"):
         return cast("AnyTask", value)
-    # An undo task is found through its flow: if `value` is that flow, search the tasks of its app.
+    # A flow's rollback task cannot be imported directly, so look it up in the flow's app.
     is_task = issubclass(type(value), Task)
     tasks = getattr(value.app if is_task else value, "tasks", None)
     return cast("Mapping[str, AnyTask]", tasks).get(name) if isinstance(tasks, Mapping) else None
@@ -118,8 +118,8 @@ def _rerun_main(main: MainModule) -> ModuleType:
     loaded = sys.modules.get("__mp_main__")
     if loaded is not None:
         return loaded
-    # In a child process, `__main__` is still `guard.py`.
-    # Point it at the worker's main module, because task names are derived from that.
+    # In a child process, `__main__` is still the launcher script `guard.py`.
+    # Point `__main__` at the worker's main module, because task names are derived from it.
     current_main = sys.modules["__main__"]
     current_main.__spec__ = find_spec(main.module) if main.module else None
     current_main.__file__ = main.file or None

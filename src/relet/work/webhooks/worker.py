@@ -65,7 +65,7 @@ class WebhookWorker:
         return self._make_worker(app, settings, emit=emit, clock=clock, chores=webhook_sender_tasks)
 
     def burst_parts(self) -> Sequence[BurstParts]:
-        """Return the sender's threads, which a burst must wait for, or none if the sender has not started."""
+        """Return the webhook sender's threads, if it has started. A `--burst` worker exits only when they are idle."""
         return () if self._worker is None else self._worker.burst_parts()
 
     def drain(self, grace: float) -> None:
