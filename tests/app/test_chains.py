@@ -92,6 +92,17 @@ def test_partial_call_gets_the_result_of_the_previous_step(t, build, expected):
     assert jobs[-1].result() == expected
 
 
+@pytest.mark.parametrize("empty", [group, lambda: chain(group()), lambda: group(chain(group()))])
+def test_step_after_an_empty_group_still_waits_for_the_step_before_it(t, empty):
+    _, last = chain(add.options(delay="1h").call(1, 1), empty(), echo.partial()).enqueue()
+    t.run_until_idle()
+    assert last.state is State.WAITING
+
+    t.play("1h")
+
+    assert last.state is State.SUCCEEDED
+
+
 def test_result_of_an_existing_unique_job_keeps_its_place_in_the_group(t):
     add.options(unique="a").enqueue(10, 10)
     jobs = chain(group(add.call(1, 1), add.options(unique="a").call(2, 2), add.call(3, 3)), echo.partial()).enqueue()

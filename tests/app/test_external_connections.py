@@ -1,8 +1,8 @@
-"""Test enqueues on the caller's own connection that are interrupted, cancelled or pipelined."""
+"""Test enqueues on the caller's own connection that are rolled back, interrupted, cancelled or pipelined."""
 
 import asyncio
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -15,7 +15,7 @@ import pytest
 from sqlalchemy import event
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
-from relet import App
+from relet import App, chain, group
 from tests.app.work import work_off
 from tests.support.sqlite import put_database
 
@@ -28,6 +28,29 @@ def app_with_task(url: str) -> Iterator[tuple[App, Any]]:
         def ship(number: int) -> None: ...
 
         yield app, ship
+
+
+WRITES: dict[str, Callable[[Any, object], Any]] = {
+    "chain.enqueue": lambda ship, tx: chain(ship.call(1)).enqueue(tx=tx),
+    "chain.aenqueue": lambda ship, tx: chain(ship.call(1)).aenqueue(tx=tx),
+    "group.enqueue": lambda ship, tx: group(ship.call(1)).enqueue(tx=tx),
+    "group.aenqueue": lambda ship, tx: group(ship.call(1)).aenqueue(tx=tx),
+    "app.emit": lambda ship, tx: ship.app.emit("paid", tx=tx),
+    "app.aemit": lambda ship, tx: ship.app.aemit("paid", tx=tx),
+}
+
+
+@pytest.mark.parametrize("method", WRITES)
+def test_chain_group_or_event_is_stored_only_if_the_callers_transaction_commits(tmp_path: Path, method: str) -> None:
+    count_rows = "select (select count(*) from relet_job) + (select count(*) from relet_event)"
+    put_database(file := tmp_path / "shop.db")
+    with app_with_task(f"sqlite:///{file}") as (_, ship), closing(sqlite3.connect(file)) as db:
+        for end, expected in ((db.rollback, 0), (db.commit, 1)):
+            db.execute("begin")
+            if asyncio.iscoroutine(result := WRITES[method](ship, db)):
+                asyncio.run(result)
+            end()
+            assert db.execute(count_rows).fetchone() == (expected,)
 
 
 def test_interrupted_enqueue_writes_complete_job_or_nothing(tmp_path: Path) -> None:

@@ -10,12 +10,15 @@ import psycopg
 import pytest
 
 from relet import App
+from relet.clock import DAY
 from relet.errors import Refused, StoreError, StoreMoved, UsageError
 from relet.store.move.copier import Progress
 from relet.store.move.protocol import open_move
 from relet.store.open import open_store, store_location
+from relet.store.port.store import Store
 from tests.move.conftest import POSTGRES, NewStore, move, move_until, with_jobs
 from tests.move.office import dump, run_sql
+from tests.store.helpers import Worker
 from tests.support.waiting import until
 
 BEFORE_SWITCH = ("reserved", "closed", "copying", "verifying", "verified")
@@ -144,6 +147,23 @@ def test_copy_that_differs_is_detected(source: str, target: str, table: str, is_
     run_sql(target, "drop trigger spoil")
     move(source, target)
     assert dump(target) == dump(source)
+
+
+TARGET_USES: dict[str, Callable[[App, Store], object]] = {
+    "Workers are running": lambda _, store: Worker(store, lease_us=DAY),
+    "already has events": lambda app, _: app.emit("paid"),
+    "rows in its inbox": lambda app, _: run_sql(app.url, "insert into relet.inbox (task) values ('mail')"),
+}
+
+
+@pytest.mark.parametrize("reason", TARGET_USES)
+def test_target_that_is_in_use_is_refused_even_if_it_has_no_jobs(source: str, target: str, reason: str):
+    with closing(App(target)) as app, closing(open_store(target)) as store:
+        TARGET_USES[reason](app, store)
+        with pytest.raises(Refused, match=reason):
+            move(source, target)
+    assert is_open(source)
+    assert is_open(target)
 
 
 def test_worker_that_starts_after_the_checks_stops_the_move(source: str, target: str):

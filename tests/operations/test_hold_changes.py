@@ -66,6 +66,14 @@ def test_a_job_let_through_by_a_throttle_is_still_blocked_by_a_pause_that_also_m
     assert may_start(store) == [False]
 
 
+def test_job_that_matches_two_throttles_runs_once_both_have_let_it_through(app: App, t: Harness):
+    app.customers.hold("acme", rate="1/h")
+    app.customers.hold("0", field="args.n", rate="1/h")
+    charges(app, "acme")
+    t.play("10s")
+    assert states(app, "acme") == ["succeeded"]
+
+
 def test_pausing_a_throttled_customer_discards_the_rate_and_end_time_of_the_throttle(
     app: App, t: Harness, store: Store
 ):

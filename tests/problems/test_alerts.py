@@ -7,7 +7,7 @@ import pytest
 
 from relet.clock import DAY, MINUTE, SECOND, SystemClock
 from relet.job.alert_destination import Destination
-from relet.job.alerts import FLOOD_KEY, MAX_ALERTS_PER_HOUR, Alert, AlertState
+from relet.job.alerts import AFTERMATH_US, FLOOD_KEY, MAX_ALERTS_PER_HOUR, Alert, AlertState
 from relet.job.severity import Severity
 from relet.maintain.alert_round import HOLD_US, AlertRound
 from relet.runtime.events import silent
@@ -182,6 +182,23 @@ def test_effect_of_an_outage_gets_its_own_alert_only_if_it_does_not_clear(shop: 
 
     (late,) = chat_entries(chat)[4:]
     assert "1 job waits in queue default" in late
+
+
+@pytest.mark.parametrize(
+    ("severity", "expected_us"), [("critical", 3 * MINUTE), ("warning", AFTERMATH_US + 2 * MINUTE)]
+)
+def test_effect_that_outlasts_its_cause_gets_time_to_clear_unless_it_is_critical(severity: Severity, expected_us: int):
+    state = AlertState()
+    for now in (0, MINUTE):
+        state.observe([problem("cause")], {"effect"}, "warning", now)
+        state.note_effects({"cause": ["effect"]}, now)
+
+    for now in range(2 * MINUTE, expected_us + 1, MINUTE):
+        assert "effect" not in state.announced
+        state.observe([problem("effect", severity)], (), "warning", now)
+        state.note_effects({}, now)
+
+    assert "effect" in [alert.key for alert in state.unsent]
 
 
 def test_flood_of_dead_letters_does_not_resolve_a_failed_undo(

@@ -327,6 +327,14 @@ def test_application_that_embeds_the_dashboard_can_authenticate_users_itself(app
         assert client.post(f"{API}/queues/email/pause", json={}, headers={"x-user": "ann"}).status_code == 403
 
 
+@pytest.mark.parametrize("csrf", ["", "own token"])
+def test_user_of_an_embedded_dashboard_has_only_the_scopes_that_the_application_grants(app: App, csrf: str):
+    visitor = Visitor("ann", Role.ADMIN, "browser", ["jobs.*"], csrf)
+
+    with TestClient(make_site(app, identify=lambda _: visitor).asgi, base_url=ROOT) as client:
+        assert [client.get(f"{API}/{path}").status_code for path in ("jobs", "tokens")] == [200, 403]
+
+
 def test_user_unknown_to_the_application_that_embeds_the_dashboard_can_sign_in_with_a_token(app: App, bearer: Bearer):
     """A user whom the host application authenticated gets no sign-out button, and signs out in that application."""
 

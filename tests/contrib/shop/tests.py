@@ -6,6 +6,7 @@ from contextlib import suppress
 from datetime import timedelta
 from io import StringIO
 from uuid import uuid4
+from zoneinfo import ZoneInfo
 
 import pytest
 from django.contrib.auth.models import Permission, User
@@ -61,6 +62,13 @@ class Backend(TestCase):
             result = tasks.echo.using(run_after=timezone.now() + timedelta(hours=1)).enqueue()
             assert result.enqueued_at <= timezone.now()
         assert [jobs_of_test().play("59m"), jobs_of_test().play("1m")] == [0, 2]
+
+    def test_naive_times_are_in_the_time_zone_of_the_project_even_if_a_request_activates_another(self):
+        with self.settings(USE_TZ=False, TIME_ZONE="Asia/Tokyo"), timezone.override("America/Lima"):
+            due = timezone.now() + timedelta(hours=1)
+            job_id = tasks.echo.using(run_after=due).enqueue().id
+            assert tasks.echo.get_result(job_id).task.run_after == due
+        assert app.job(job_id).info().run_at == due.replace(tzinfo=ZoneInfo("Asia/Tokyo"))
 
     def test_result_keeps_run_after_before_and_after_the_run(self):
         for use_tz in (True, False):

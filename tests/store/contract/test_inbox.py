@@ -8,11 +8,12 @@ import pytest
 from relet import App
 from relet.app.inbox import InboxJobs
 from relet.job.state import State
-from relet.runtime.clock import MINUTE, SECOND
+from relet.runtime.clock import DAY, MINUTE, SECOND
 from relet.store.port.pending_work import PendingWork
 from relet.store.port.rows import DeadFilter, JobFilter
 from tests.store.beds import PostgresBed
-from tests.store.helpers import IDS, Worker
+from tests.store.contract.test_budgets import budget, cost_update
+from tests.store.helpers import IDS, Worker, put_new
 
 app = App("sqlite:///:memory:")
 
@@ -100,6 +101,21 @@ def test_rows_of_a_closed_queue_wait_in_order_and_block_no_others(store, bed):
     assert [json.loads(job.args)["n"] for job in jobs(store)] == [9, 0, 1, 2, 3]
 
 
+def test_row_waits_for_an_exhausted_budget_only_until_its_period_ends(store, bed):
+    budget(store, "1 USD/day", on_exceeded="reject")
+    put_new(store)
+    worker = Worker(store)
+    worker.turn(updates=cost_update(worker.take(), "1"))
+    insert(bed, "note", (None, None))
+    process(store)
+    assert jobs(store, State.READY) == []
+
+    bed.advance(DAY)
+
+    process(store)
+    assert [job.task for job in jobs(store, State.READY)] == ["note"]
+
+
 def test_jobs_with_an_order_key_run_in_the_order_of_their_rows(store, bed):
     insert(bed, "book", *[({"account": 1, "n": n}, None) for n in range(5)])
     while process(store, limit=2).rows:
@@ -151,6 +167,19 @@ def test_dead_letter_keeps_the_row_and_can_be_retried(store, bed):
     store.resolve_dependencies(10)
     assert [job.id for job in jobs(store, State.READY)] == [misspelled.id]
     assert [line.key for line in store.insights.lines(limit=5)] == ["account:1"]
+
+
+def test_jobs_and_dead_letters_from_the_inbox_are_encrypted(store, bed):
+    store.use_keys("k" * 43)
+    secret = "1984-03-01"
+    valid = {"order": 1, "day": secret}
+    insert(bed, "ship", (valid, None), (valid, {"delay": f"until {secret}"}), (f"born on {secret}", None))
+
+    process(store)
+
+    assert [job.state for job in jobs(store) if secret in job.args] == [State.READY, State.DEAD, State.DEAD]
+    for table in ("job", "dead", "inbox"):
+        assert secret not in str(bed.rows(f"select * from relet.{table}")), table
 
 
 def test_blobs_and_invalid_text_on_sqlite(store, bed):

@@ -17,6 +17,7 @@ from relet.store.port.store import Store
 from relet.store.port.values import Reclaimed
 from tests.store.beds import Bed
 from tests.store.helpers import LEASE_US, Worker, decide, ids, new, news, put, put_new
+from tests.store.overtaking import before_next_write
 
 
 def state_of(store: Store, job_id: bytes) -> State:
@@ -42,6 +43,19 @@ def test_all_jobs_of_a_worker_are_requeued_when_its_lease_expires(store: Store, 
     assert store.reclaim_expired() == [Reclaimed(worker.id, "gone", 5, 0, 0)]
 
     assert set(ids(Worker(store).claim())) == set(expected)
+
+
+def test_worker_that_renews_its_expired_lease_during_a_reclaim_keeps_its_job(store: Store, other: Store, bed: Bed):
+    put_new(store)
+    worker = Worker(other)
+    claim = worker.take()
+    bed.advance(LEASE_US)
+    before_next_write(store, worker.renew)
+
+    assert store.reclaim_expired() == []
+
+    assert other.poll_session(worker.id).live
+    assert state_of(store, claim.job_id) is State.RUNNING
 
 
 def test_reclaiming_the_jobs_of_a_dead_worker_a_second_time_has_no_effect(store: Store, bed: Bed):

@@ -12,7 +12,7 @@ from relet.job.requirements import CURRENT_FLOWS
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.work.flows.conftest import postgres_in_ci
-from tests.work.flows.queries import row, steps, undo_job
+from tests.work.flows.queries import row, steps, undo_dead, undo_job
 from tests.work.flows.shop import Shop
 
 
@@ -110,6 +110,25 @@ def test_retry_is_refused_for_an_unfinished_child_and_for_a_held_child_flow(app:
     t.play("4d")
     with pytest.raises(Refused, match="no longer be undone: order"):
         app.dead.retry_from(job.id, "order")
+
+
+def test_retry_is_refused_until_a_child_flow_has_been_undone(app: App, t: Harness):
+    shop = Shop(app)
+    shop.breaks(ship=NameError())
+
+    @app.task(retry=1)
+    def parent(flow: Flow) -> None:
+        flow.run(shop.order.call())
+
+    job = parent.enqueue()
+    t.play("2d")
+    (child,) = app.dead.list(task=shop.order)
+    undo_dead(app, app.job(child.id))
+    with pytest.raises(Refused, match="have not ended: order"):
+        app.dead.retry_from(job.id, "order")
+    t.run_until_idle()
+    assert shop.money == 0
+    assert app.dead.retry_from(job.id, "order") == ["order"]
 
 
 def test_reset_child_job_is_replaced_by_one_with_the_new_arguments(app: App, t: Harness):

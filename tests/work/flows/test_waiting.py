@@ -10,6 +10,9 @@ import pytest
 
 from relet import App, Context, Flow, Reject, Task
 from relet.clock import DAY
+from relet.store.db.script import run_script
+from relet.store.flows.delivery import store_event
+from relet.store.port.flows import NewEvent
 from relet.testing import Harness
 from tests.store.beds import Bed
 from tests.store.helpers import Worker
@@ -129,6 +132,24 @@ def test_event_wakes_all_waiting_flows_even_if_that_takes_several_transactions(
     assert (t.run_until_idle(skip_ahead=True), t.clock.now()) == (6, began)
     jobs[0].cancel()
     assert (app.emit("go"), t.run_until_idle()) == (5, 5)
+
+
+@pytest.mark.parametrize("limit", [2, 3, 4])
+def test_maintenance_delivers_an_event_to_all_waiting_flows_whatever_its_batch_size(
+    app: App, t: Harness, asks: Task[[], str], bed: Bed, limit: int
+):
+    jobs = [asks.enqueue() for _ in range(3)]
+    t.run_until_idle()
+    store = bed.open()
+    # An emit in the application's own transaction only stores the event, and leaves its delivery to maintenance.
+    with vars(store)["_db"].write() as tx:
+        run_script(tx, store_event(NewEvent(app.ids.job(), "approved", '{"by": "ann"}', "ann")))
+
+    for _ in jobs:
+        store.deliver(limit)
+
+    t.play("1h")
+    assert [job.result(0) for job in jobs] == ["ann"] * 3
 
 
 @pytest.mark.slow
