@@ -256,7 +256,8 @@ def test_starting_worker_waits_up_to_its_timeout_when_the_database_has_no_free_c
 def test_sql_statement_that_times_out_is_retried_without_failing_the_job(
     pg_harness: Harness, monkeypatch: pytest.MonkeyPatch, limit: str
 ) -> None:
-    monkeypatch.setitem(pg_connection.TIMEOUTS, limit, "150")
+    settings_sql = pg_connection._SET_SESSION_SETTINGS + f"; set {limit} = 150".encode()
+    monkeypatch.setattr(pg_connection, "_SET_SESSION_SETTINGS", settings_sql)
     job = tasks.rest.enqueue(pg_harness.marks_path, 0.3)
     worker = pg_harness.worker(lease="5s")
     until(lambda: pg_harness.marks("began"))
