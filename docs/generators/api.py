@@ -22,6 +22,7 @@ from docs.generators.signatures import (
 )
 from relet import App, Batch, Call, Context, Enqueue, Flow, Job, Routine, Task
 from relet.app.admin_api import AdminMixin
+from relet.app.chains import Chain, Group
 from relet.app.dead import DeadConditions
 from relet.app.jobs import JobConditions
 from relet.app.options import CallOptions, TaskOptions
@@ -52,6 +53,8 @@ PUBLIC_OBJECTS = (
     PublicObject("enqueue", Enqueue, "Enqueue"),
     PublicObject("ctx.lease", Lease, "Lease", "effects"),
     PublicObject("flow", Flow, "Flow", "flows"),
+    PublicObject("chain(…)", Chain, "Chains", "dependencies"),
+    PublicObject("group(…)", Group, "Groups", "dependencies"),
     PublicObject("batch", Batch, "Batches", "dependencies"),
     PublicObject("app.batches", type(_APP.batches), ""),
     PublicObject("app.jobs", type(_APP.jobs), "Many jobs"),
@@ -143,6 +146,8 @@ INTERNAL = {
         "prices",
         "tracing",
     },
+    "chain(…)": {"steps"},
+    "group(…)": {"steps"},
     "routine": {"kind"},
     "schedule": {"kind"},
     "app.schedules": {"definition"},

@@ -18,7 +18,7 @@ def test_result_of_dead_job_raises_with_error_and_stack(app: App) -> None:
 
     job = fails.enqueue()
     work_off(app)
-    with pytest.raises(JobFailed, match=r"dead after 1 failed attempts: ValueError: no such card") as caught:
+    with pytest.raises(JobFailed, match=r"dead after 1 failed attempt: ValueError: no such card") as caught:
         job.result()
     assert (caught.value.error, caught.value.attempts, caught.value.job_id) == ("ValueError: no such card", 1, job.id)
     assert "in fails" in caught.value.stack

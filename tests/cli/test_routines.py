@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
+import pytest
+
 from relet.job.outcome import Ended
 from relet.job.recurrence import Recurrence
 from relet.job.schedule import Mode, Schedule, ScheduleKind
@@ -90,3 +94,13 @@ def test_operator_can_pause_or_disable_a_scheduled_task_and_give_a_reason(cli: C
     row = cli("routines", "show", "process", "--json").json["routine"]
     assert (row["state"], row["disable_reason"]) == ("disabled", "enough")
     assert cli("routines", "pause", "fetch", "nobody").status == 3
+
+
+@pytest.mark.usefixtures("shop", "fresh_modules")
+@pytest.mark.parametrize("command", ["why", "routines show", "routines trigger", "routines pause"])
+def test_routine_that_is_only_in_the_code_asks_for_a_worker(cli: Cli, command: str) -> None:
+    Path("reports.py").write_text("from relet import App\napp = App()\n@app.routine(every='1d')\ndef nightly(): ...\n")
+    declared = cli(*command.split(), "nightly", "-A", "reports")
+    assert declared.status == 3
+    assert "Workers register routines when they start" in declared.err
+    assert "There is no routine" in cli(*command.split(), "weekly", "-A", "reports").err

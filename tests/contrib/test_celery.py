@@ -9,7 +9,7 @@ from unittest.mock import create_autospec
 
 import pytest
 
-from relet import App
+from relet import App, chain, group
 from relet.cli.celery_import import cron_of
 from relet.job.cron import parse
 from relet.job.moment import from_at, to_at
@@ -89,6 +89,8 @@ def test_using_a_celery_method_or_option_raises_an_error_that_names_the_relet_eq
 
         for thing, name, hint in (
             (charge, "delay", r"charge\.enqueue"),
+            (chain(charge.call()), "delay", r"\.enqueue\(\)"),
+            (group(charge.call()), "apply_async", r"\.enqueue\(\)"),
             (app, "send_task", "enqueue_by_name"),
             (charge.enqueue(), "revoke", r"job\.cancel"),
         ):

@@ -86,8 +86,10 @@ def test_email_is_not_sent_unencrypted_unless_asked_and_refused_recipients_are_r
 def test_private_address_is_not_contacted_unless_it_is_allowed(cli: Cli, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.delenv("RELET_WEBHOOK_ALLOW")
     with Receiver() as service:
-        assert "webhook_allow" in cli("alerts", "add", "slack", service.url).err
-        assert "webhook_allow" in cli("alerts", "add", "email", f"smtp://127.0.0.1:{service.port}", *TO).err
+        for channel in (("slack", service.url), ("email", f"smtp://127.0.0.1:{service.port}", *TO)):
+            error = cli("alerts", "add", *channel).err
+            assert "failed: 127.0.0.1 is not a public address" in error
+            assert "webhook_allow" in error
     assert service.connections == 0
 
 

@@ -9,11 +9,12 @@ from collections.abc import Iterable, Iterator
 from typing import Any, cast
 
 from relet.app.handles import Job
+from relet.app.migration_hints import ChainAdvice
 from relet.app.task import Call, CallResults, PartialCall
 from relet.errors import UsageError
 
 
-class _Composition:
+class _Composition(ChainAdvice):
     def __init__(self, steps: Iterable[Step]) -> None:
         self.steps = tuple(steps)
         for step in self.steps:

@@ -24,6 +24,7 @@ from relet.job.textsafe import storable
 from relet.operations import jobs
 from relet.operations.python import OperationApp, run_and_count
 from relet.records import AttemptInfo, BondInfo, JobInfo, LogEntry, UsageEntry
+from relet.records.formatting import plural
 from relet.runtime.clock import FAR_FUTURE, SECOND, Clock
 from relet.store.connections.current import RUNNING, waiting_for
 from relet.store.connections.end_watcher import poll_interval_us
@@ -322,7 +323,7 @@ class Job(JobAdvice, Generic[R_co]):
         row = polled.row
         if row.state is State.DEAD:
             raise JobFailed(
-                f"{self._label(row)} is dead after {row.attempt} failed attempts: {row.error}. "
+                f"{self._label(row)} is dead after {plural(row.attempt, 'failed attempt')}: {row.error}. "
                 "It stays in the dead letters; run it again with app.dead.retry(id).",
                 job_id=self.id,
                 error=row.error or "",
@@ -342,7 +343,8 @@ class Job(JobAdvice, Generic[R_co]):
                 "commits, and never if it was rolled back."
             )
         return NotFound(
-            f"Job {self.id} is not in the store: its id is wrong, or it was deleted after its retention period."
+            f"Job {self.id} is not in the store: its id is wrong, the transaction that enqueued it has not committed, "
+            "or it was deleted after its retention period."
         )
 
     def _label(self, row: JobRow) -> str:

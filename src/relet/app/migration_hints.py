@@ -41,6 +41,7 @@ _JOB_ADVICE = {
     "ready": "job.state.ended",
     "task_id job_id message_id": "job.id",
 }
+_CHAIN_ADVICE = {"delay apply_async": ".enqueue(), which returns a list of the jobs"}
 _OPTION_ADVICE = (
     # Each row is (option names in other job queues, the equivalent Relet option, the advice to show).
     # A row's advice is shown only by functions that accept its Relet option.
@@ -121,6 +122,12 @@ class TaskAdvice(_AdviceBase, table=_TASK_ADVICE):
 
 class AppAdvice(_AdviceBase, table=_APP_ADVICE):
     """Makes the app methods of other job queues, such as `send_task`, raise an error that shows the Relet way."""
+
+    __slots__ = ()
+
+
+class ChainAdvice(_AdviceBase, table=_CHAIN_ADVICE):
+    """Makes Celery's ways to start a chain or a group, such as `delay`, raise an error that shows the Relet way."""
 
     __slots__ = ()
 

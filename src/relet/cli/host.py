@@ -117,6 +117,11 @@ class CommandHost(ExitStack):
         return {} if app is None else app.tasks
 
     @property
+    def schedules_of_code(self) -> Mapping[str, object]:
+        """The routines that the App declares, or an empty mapping if there is no App."""
+        return {} if self.app is None else self.app.schedules_of_code
+
+    @property
     def breakers_of_code(self) -> Mapping[str, Breaker]:
         """The circuit breakers that the App declares, or an empty mapping if there is no App."""
         return {} if self.app is None else self.app.breakers_of_code

@@ -15,7 +15,7 @@ from relet.job.ids import SHOWN_DIGITS, ShortId
 from relet.job.state import State
 from relet.job.why.schedule import explain_schedule
 from relet.operations import jobs
-from relet.operations.not_found import look_up
+from relet.operations.not_found import UnregisteredRoutine, look_up
 from relet.operations.short_ids import resolve_batch_id, resolve_job_id
 from relet.operations.why import why
 from relet.records.jobs import WhyJob
@@ -82,6 +82,8 @@ def _known_names(store: Store) -> dict[str, set[str]]:
 
 def _explain_job(host: CommandHost, text: str) -> WhyJob:
     if ShortId.parse(text) is None:
+        if text in host.schedules_of_code:
+            raise UnregisteredRoutine(text)
         raise NotFound(_not_found_message(host.store, text))
     try:
         return host.perform(why, id=resolve_job_id(host.store, text))

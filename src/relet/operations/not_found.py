@@ -41,6 +41,16 @@ class Missing(NotFound):
         super().__init__(f"There is no {noun} {name!r}{why and f' {why}'}. Nothing was changed. {advice}")
 
 
+class UnregisteredRoutine(NotFound):
+    """The App declares this routine, but the store does not have it."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(
+            f"The store has no routine {name!r} yet, although your code declares it. "
+            "Workers register routines when they start, so start or restart one with this code: relet worker"
+        )
+
+
 def _suggest(name: str, known: list[str]) -> str | None:
     """Return the only known name that ends in `name` ("shop.charge" for "charge"), or else the closest spelling."""
     suffix_matches = [candidate for candidate in known if name and candidate.endswith((f":{name}", f".{name}"))]

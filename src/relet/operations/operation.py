@@ -102,6 +102,11 @@ class Host(Protocol):
         ...
 
     @property
+    def schedules_of_code(self) -> Mapping[str, object]:
+        """The routines that are declared in this process's code, by name."""
+        ...
+
+    @property
     def breakers_of_code(self) -> Mapping[str, Breaker]:
         """The circuit breakers that are declared in this process's code, by name."""
         ...

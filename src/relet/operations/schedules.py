@@ -18,7 +18,7 @@ from relet.job.schedule import Schedule, ScheduleKind, check_references
 from relet.job.suggest import nearest
 from relet.job.why.schedule import explain_schedule
 from relet.operations import bulk
-from relet.operations.not_found import Missing
+from relet.operations.not_found import Missing, UnregisteredRoutine
 from relet.operations.operation import AnyOperation, Id, Input, Invocation, Name, Note, Operation, PageSize, act, query
 from relet.operations.visitor import Role
 from relet.records.formatting import parse_point_in_time
@@ -226,6 +226,8 @@ class ScheduleOperations:
         kind = self.kind.value
         row = insights.schedule(name)
         if row is None:
+            if self.kind is ScheduleKind.ROUTINE and name in call.app.schedules_of_code:
+                raise UnregisteredRoutine(name)
             raise Missing(kind, name, (other.definition.name for other in insights.schedules(kind)))
         if row.definition.kind is not self.kind:
             raise NotFound(f"{name!r} is a {row.definition.kind}, not a {kind}. Nothing was changed.")

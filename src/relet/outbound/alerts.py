@@ -80,6 +80,8 @@ class AlertSender:
         message = email_message(alerts, self._source, self._destination, self._clock.now())
         try:
             refused = send_email(self._destination.url, message, self._allowed, TIMEOUT_US / SECOND)
-        except (OSError, UnicodeError, Unreachable) as error:
+        except Unreachable as refusal:
+            return SendResult(0, str(refusal))
+        except (OSError, UnicodeError) as error:
             return SendResult(0, describe(error))
         return SendResult(len(alerts), f"the mail server refused {', '.join(refused)}" if refused else "")

@@ -112,6 +112,8 @@ class WebhookPoster:
                 text = await self._exchange(backend, url, headers, body, responses)
         except TimeoutError:
             error = "" if responses else f"no answer within {self._timeout_us // SECOND} s"
+        except Unreachable as refusal:
+            error = str(refusal)
         except Exception as failure:  # noqa: BLE001  no behaviour of the receiver may raise here
             error = "" if responses else describe(failure, 500)
         finally:

@@ -129,6 +129,10 @@ class Settings(msgspec.Struct, frozen=True):
         """Return a copy with these flags applied. Derived defaults, such as the heartbeat interval, are recomputed."""
         return self._from_given({**self.given, **from_flags(flags)})
 
+    def with_arguments(self, arguments: Mapping[str, object]) -> Settings:
+        """Like `override`, but for keyword arguments in Python code, so that errors do not mention flags."""
+        return self._from_given({**self.given, **from_code(arguments)})
+
     @classmethod
     def _from_given(cls, given: Mapping[str, Given]) -> Settings:
         values: dict[str, Any] = {}

@@ -108,12 +108,14 @@ class Setting(msgspec.Struct, frozen=True):
         return f"Write {self._format_assignment(given, self.kind.show(suggestion))}{leave_out}."
 
     def _format_assignment(self, given: Given | None, text: str) -> str:
-        """Format an assignment of `text` in the syntax of the value's source: a flag, a TOML key or an environment
-        variable.
+        """Format an assignment of `text` in the syntax of the value's source: a flag, an argument, a TOML key or an
+        environment variable.
         """
         source = given.source if given else ""
         if source.startswith("flag"):
             return f"{self.flag} {text}"
+        if source.startswith("argument"):
+            return f"{self.name}={text!r}"
         if source.endswith(".toml"):
             return f"{self.name} = {self.kind.toml(text)}"
         return f"{source if source in self.env else self.env[0]}={text}"

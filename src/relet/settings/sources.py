@@ -23,6 +23,8 @@ FILES = ("relet.toml", "pyproject.toml")
 """The names of the settings files, from lowest to highest precedence."""
 OTHER_TABLES = ("up",)
 """The TOML tables in a settings file that are not settings, and are read by other modules."""
+_SYNONYMS = {"concurrency": "slots", "worker_concurrency": "slots", "threads": "slots", "max_jobs": "slots"}
+"""The setting to suggest for a name from another job queue."""
 
 
 def from_flags(values: Mapping[str, object]) -> GivenSettings:
@@ -139,7 +141,7 @@ def _setting_named(key: str, where: str) -> Setting:
     setting = BY_NAME.get(key.replace("-", "_"))
     if setting is not None:
         return setting
-    suggestion = closest(key, BY_NAME)
+    suggestion = _SYNONYMS.get(key) or closest(key, BY_NAME)
     advice = f"Did you mean {suggestion}?" if suggestion else f"The settings are: {', '.join(BY_NAME)}."
     raise SettingsError(f"{key!r} in {where} is not a setting.\nIts value would have no effect.\n{advice}")
 

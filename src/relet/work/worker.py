@@ -107,7 +107,7 @@ class Worker(WorkerContextManager):
         `slots=20, queues={"billing": 3}, lease="10s"`. `chores` builds the list of its maintenance tasks. With
         `burst`, the worker ends by itself once it has run everything that is due.
         """
-        self.settings = settings.override(given) if given else settings
+        self.settings = settings.with_arguments(given) if given else settings
         if burst is not None and (self.settings.seat or self.settings.tier):
             raise UsageError(
                 "A standby worker leaves jobs to other workers, so it cannot run a burst. Nothing was run. "
