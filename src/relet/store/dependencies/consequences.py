@@ -37,7 +37,7 @@ FAILED = "failed"
 RETRYABLE = "retryable"
 """The outcome of a failed batch that can still succeed if its dead jobs are retried.
 
-Children with `hold` keep waiting for it. The other children record it as `FAILED`.
+Dependent jobs that are set to wait for a retry (`hold`) keep waiting. The others treat the batch as `FAILED`.
 """
 GONE = "gone"
 """The outcome recorded for a parent that no longer exists in the store."""
@@ -141,7 +141,7 @@ def consequences(
         yield SqlStep(
             "outbox_notify", [{"job_id": job_id, "event": f"job.{to}"} for job_id, _, to in sorted(to_notify)]
         )
-    # With `later`, a periodic maintenance task starts the next job of each order key instead.
+    # With `later`, periodic maintenance releases the next job of each ordered sequence instead.
     if ordered and not later:
         unblocked += yield from _advance_order_keys(ordered, successors)
     return (yield from _admit(unblocked, left, due, pauses, later=later))
@@ -187,10 +187,10 @@ def _admit(
 
 
 def _advance_order_keys(ended: Sequence[Moved], successors: undo_keys.Successors) -> SqlScript[list[Moved]]:
-    """Let the next job proceed for each order key of these ended jobs. Jobs with the same order key run one at a time.
+    """Unblock the jobs that had to run in order after these ended jobs.
 
-    The lines of flows that are being undone go to their `successors` instead. Return the next jobs that are not ready
-    yet. They must still pass limits, or get a position in a queue that tenants share.
+    If a flow is being rolled back, its entry in `successors` runs next instead. Return the unblocked jobs that are not
+    ready yet. They must still pass limits, or get a position in a queue that tenants share.
     """
     if undos := [moved.job_id for moved in ended if moved.flags & _UNDO and moved.to is not State.DEAD]:
         successors = successors | (yield from undo_keys.blocking_flows(undos))
@@ -252,8 +252,7 @@ def apply_ended_edges(edges: Sequence[Row], flags: dict[bytes, int]) -> SqlScrip
         flags = flags | (yield from lock_children(late))
     failed = {child: (parent, outcome) for child, parent, need, outcome in edges if not satisfied(need, outcome)}
     merged = sorted(child for child in failed if flags.get(child, 0) & Flag.MERGED)
-    # Enqueue calls with the same unique key may have been merged into one job.
-    # Such a job still runs if at least one of those calls has no failed parent.
+    # One job may stand for several enqueue calls with the same unique key. It runs if any call has no failed parent.
     for (child,) in (yield from _fetch("edge_has_viable_call", "job_id", merged)):
         del failed[child]
     still_viable = [child for child in sorted(done) if child in flags and child not in failed]

@@ -44,8 +44,9 @@ def key_range(task: str, key: str) -> dict[str, Any]:
 def serialize_next_runs(jobs: Iterable[Row]) -> SqlScript[set[bytes]]:
     """Keep jobs with the same unique key from running at once, even if they were enqueued concurrently.
 
-    `jobs` holds (id, task, stored key) rows of waiting jobs that the caller has locked. Each next run among them is made
-    to wait for the other jobs with its key that do not wait for it. Return the ids of the jobs that got a new dependency.
+    `jobs` lists (id, task, stored key) of waiting jobs that the caller has locked. A job that was queued behind a
+    duplicate is made to wait for every other job with its key, except the jobs that already wait for it. Return the ids
+    of the jobs that got a new dependency.
     """
     delayed: set[bytes] = set()
     for job_id, task, key in jobs:
@@ -61,10 +62,10 @@ def serialize_next_runs(jobs: Iterable[Row]) -> SqlScript[set[bytes]]:
 
 
 def run_first(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
-    """Give a dead job its unique key back for a retry. Return the job that prevents this, or None on success.
+    """Give a dead job its unique key back for a retry. Return the conflicting job, or None on success.
 
-    Other jobs with the key prevent it, unless they wait for the dead job, for example behind it in its line. Refusing
-    the retry would then block both, so they become its next runs.
+    Another job with the key is not a conflict if it waits for the dead job, for example because the two must run in
+    order. Refusing the retry would block both, so the other job is queued behind the retry.
     """
     take_key = SqlStep("retry_unique", [{"task": task, "key": key, "job_id": job_id}], fetch=True)
     ((first,),) = yield take_key

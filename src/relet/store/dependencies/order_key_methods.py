@@ -20,11 +20,11 @@ from relet.store.dependencies.consequences import consequences, release_jobs
 from relet.store.port.isolation import Selection
 
 MAX_JOBS_STARTED = 2_000
-"""The approximate number of newly enqueued jobs with order keys that one transaction processes."""
+"""The approximate number of new jobs that one transaction processes, among jobs that must run in order."""
 
 
 class OrderKeyMethods(StoreMethods):
-    """The store methods for order keys. See `relet.store.port.order.OrderPort`."""
+    """The store methods for jobs that must run in order. See `relet.store.port.order.OrderPort`."""
 
     @retry_transient
     def release_line(self, job_id: bytes) -> bool:
@@ -52,7 +52,7 @@ class OrderKeyMethods(StoreMethods):
 
 
 def _advance_stalled(stalled: Sequence[Row], tx: Tx, selection: Selection) -> None:
-    """Let the next job run for order keys that are stuck because their first job has finished or is a dead letter.
+    """Unblock sequences of ordered jobs that are stuck behind a finished or dead job.
 
     Each row of `stalled` is (order key, id of the first job, whether that job has finished).
     """
@@ -64,10 +64,9 @@ def _advance_stalled(stalled: Sequence[Row], tx: Tx, selection: Selection) -> No
 
 
 def start_selected_lines(tx: Tx, selection: Selection) -> int:
-    """Release the first job of each selected order key that has newly enqueued jobs, and leave the other keys for
-    later.
+    """Let the first job run in each selected sequence of ordered jobs that has new jobs.
 
-    Return how many keys were selected.
+    The other sequences are left for later. Return how many were selected.
     """
     arrivals: dict[bytes, str] = dict(tx.all("isolated_arrivals", limit=selection.read_limit))  # type: ignore[arg-type]  # two columns
     candidates = [(key, arrival) for arrival, keys in arrivals.items() for key in _keys_or_text(keys)]
@@ -97,10 +96,7 @@ def _keys_or_text(keys: str) -> list[str]:
 
 
 def start_arrivals(tx: Tx, limit: int) -> int:
-    """Let the first newly enqueued job run for each order key that has no current job.
-
-    Return the number of new jobs processed.
-    """
+    """Let the first new job run in each idle sequence of ordered jobs. Return the number of new jobs processed."""
     taken = list[dict[str, bytes]]()
     jobs = 0
     for arrival, size in tx.all("order_arrivals", limit=limit):
@@ -113,8 +109,6 @@ def start_arrivals(tx: Tx, limit: int) -> int:
 
 
 def advance(tx: Tx, steps: SqlScript[order_keys.Heads]) -> None:
-    """Run the SQL that a function of `order_keys` yields, then release the jobs that have become first in line for
-    their order keys.
-    """
+    """Run the SQL `steps` that change sequences of ordered jobs, and release the jobs that are now first."""
     if heads := run_script(tx, steps):
         run_script(tx, consequences(run_script(tx, release_jobs(heads))))

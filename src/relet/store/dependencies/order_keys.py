@@ -22,14 +22,14 @@ MAX_JOBS_PER_JOIN = 1_000
 """The most jobs that one `order_join` statement takes. It must not exceed the increment of the sequence `order_seq`."""
 
 Heads = dict[bytes, int]
-"""Jobs that have just become the first of their order keys, with their flags.
+"""The flags, by job id, of jobs that have just reached the front of a sequence of ordered jobs.
 
-They are still locked in `waiting`. The caller must release them, subject to their due time, limits and fair share.
+The jobs are still locked in `waiting`. The caller must release them, subject to their due time, limits and fair share.
 """
 
 
 def keys_of(jobs: Iterable[NewJob]) -> list[tuple[bytes, str]]:
-    """Return (job id, order key) for each job that has an order key."""
+    """Return (job id, order key) for each job that must run in order with other jobs of the same key."""
     return [(job.id, job.options.order) for job in jobs if job.options.order is not None]
 
 
@@ -47,7 +47,7 @@ def join(jobs: Sequence[tuple[bytes, str]]) -> SqlScript[None]:
 
 
 def start(keys: Iterable[str]) -> SqlScript[Heads]:
-    """For each of these order keys that has no current job (head), make its first waiting job the current one."""
+    """Select the first waiting job to run in each of these sequences of ordered jobs, if the sequence is idle."""
     return (yield from _advance((yield from _lock_or_create(keys))))
 
 
@@ -110,38 +110,33 @@ def bring_forward(parents: Collection[bytes]) -> SqlScript[Heads]:
 
 
 def lock(job_ids: Sequence[bytes]) -> SqlScript[dict[bytes, str]]:
-    """Lock the order keys for which one of these jobs is first in line. Return the keys by job id."""
+    """Lock the sequences of ordered jobs in which one of these jobs is first. Return their keys by job id."""
     rows = yield SqlStep("order_lock", [{"job_id": job_id} for job_id in job_ids], fetch=True)
     return {job_id: key for key, job_id in rows}
 
 
 def leave(job_ids: Sequence[bytes]) -> SqlScript[Heads]:
-    """For each order key whose current job is one of these, make the next waiting job current.
-
-    Return the new current jobs.
-    """
+    """Remove these jobs from the front of their sequences of ordered jobs. Return the jobs that are now first."""
     rows = yield SqlStep("order_leave", [{"job_id": job_id} for job_id in job_ids], fetch=True)
     return (yield from _advance(sorted(key for (key,) in rows)))
 
 
 def continuing(dead: Sequence[bytes]) -> SqlScript[list[bytes]]:
-    """Return the dead jobs whose options allow later jobs with the same order key to run anyway."""
+    """Return the dead jobs whose options let the jobs ordered after them run despite the failure."""
     rows = yield SqlStep("job_options", [{"job_id": job_id} for job_id in dead], fetch=True)
     return [job_id for job_id, options in rows if options_of(options).order_continues]
 
 
 def _lock_or_create(keys: Iterable[str]) -> SqlScript[list[str]]:
-    """Lock the rows of these order keys, creating any that are missing.
+    """Lock the rows of these sequences of ordered jobs, creating any that are missing.
 
-    Return the new keys, which have no current job yet.
+    Return the keys of the new sequences, which have no first job yet.
     """
     return [key for (key,) in (yield SqlStep("order_open", [{"keys": _json(sorted(set(keys)))}], fetch=True))]
 
 
 def _advance(keys: Sequence[str]) -> SqlScript[Heads]:
-    """Make the next waiting job the current one for each of these locked order keys, and delete the keys that have no
-    jobs left.
-    """
+    """Move each of these locked sequences of ordered jobs on to its next job, and delete the empty sequences."""
     if not keys:
         return {}
     new_heads = yield SqlStep("order_advance", [{"keys": _json(keys)}], fetch=True)

@@ -224,10 +224,11 @@ def _notify_chunk(tx: Tx, parent: bytes, outcome: str, past: bytes, selection: S
 
 
 def _resolve_jobs(tx: Tx, untold: Sequence[bytes]) -> tuple[set[bytes], set[bytes]]:
-    """Resolve the dependencies of these jobs. Return the parents that could not be handled, and the jobs that have just
-    got another dependency. These jobs, and the children of these parents, are left for later.
+    """Link these new jobs to their parents. Return the parents and the jobs that must be handled later.
 
-    Such a parent is locked by another transaction, or must first be moved to the front of the line for its order key.
+    A parent is postponed, with its children, if another transaction has locked it. It is also postponed if it must
+    first move to the front of its sequence of ordered jobs. A job is postponed if it has just gained another
+    dependency.
     """
     edges = _open_edges(tx, untold)
     parents = {parent for _, parent in edges}
@@ -246,10 +247,11 @@ def _open_edges(tx: Tx, job_ids: Sequence[bytes]) -> list[Row]:
 
 
 def _with_new_edges(tx: Tx, unique_jobs: Sequence[bytes], known_edges: Sequence[Row]) -> set[bytes]:
-    """Return those of these locked jobs with unique keys that wait for more than `known_edges`.
+    """Return the jobs in `unique_jobs` that have gained dependencies beyond `known_edges`.
 
-    An enqueue may have merged more parents into such a job before it was locked. A next run may also have to wait for
-    another job with its key. Both are checked under the lock, or a concurrent resolution would count an edge twice.
+    A duplicate enqueue may have added parents to a job before the job was locked. A job may also have to wait for
+    another job with its unique key. The jobs must be locked, or a concurrent transaction would count a dependency
+    twice.
     """
     if not unique_jobs:
         return set()

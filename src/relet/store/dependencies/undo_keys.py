@@ -21,13 +21,14 @@ from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies import order_keys
 
 Successors = dict[bytes, bytes]
-"""Maps jobs that head a line to the jobs that take their place."""
+"""Maps the first job in a sequence of ordered jobs to the job that takes its place."""
 
 
 def inherit_keys(flow_ids: Iterable[bytes]) -> SqlScript[Successors]:
-    """Give the keys of these ended flows to those of their undo jobs that are about to be released.
+    """Pass each ended flow's keys to the job that is about to roll it back, so that the next flow with the same key
+    waits.
 
-    Call this before the undo jobs are notified. Pass the result to `pass_lines` once order keys may be locked.
+    Call this before the rollback jobs are notified. Pass the result to `pass_lines` once order keys may be locked.
     """
     successors: Successors = {}
     rows = yield SqlStep("undo_to_release", [{"job_id": flow_id} for flow_id in flow_ids], fetch=True)
@@ -45,22 +46,27 @@ def inherit_keys(flow_ids: Iterable[bytes]) -> SqlScript[Successors]:
             yield SqlStep("undo_take_key", [undo | {"task": task + UNDO_SUFFIX, "key": flow.unique}])
         if is_head:
             successors[flow_id] = undo_id
-        elif flow.order is not None:  # The line has moved on, so the undo job joins its end.
+        # The jobs ordered after the flow have already proceeded, so the rollback job queues behind them.
+        elif flow.order is not None:
             yield SqlStep("order_step_back", [undo])
             yield from order_keys.join([(undo_id, flow.order)])
     return successors
 
 
 def blocking_flows(undo_ids: Iterable[bytes]) -> SqlScript[Successors]:
-    """Map each of these finished undo jobs to its flow, if that flow is dead and must go on blocking its line."""
+    """Find the dead flows that must keep blocking the jobs ordered after them, although their rollback has ended.
+
+    Return the flow ids by the id of the rollback job.
+    """
     rows = yield SqlStep("undo_dead_flow", [{"job_id": undo_id} for undo_id in undo_ids], fetch=True)
     return {undo_id: flow_id for undo_id, flow_id, options in rows if not options_of(options).order_continues}
 
 
 def pass_lines(successors: Mapping[bytes, bytes], also_lock: Sequence[bytes] = ()) -> SqlScript[None]:
-    """Make each successor the head of its predecessor's line.
+    """Replace the first job in sequences of ordered jobs, as `successors` specifies.
 
-    `also_lock` are the heads of other lines that this transaction changes, because all must be locked in one pass.
+    All sequences that a transaction changes must be locked in one pass. `also_lock` lists the first jobs of the other
+    such sequences.
     """
     if successors:
         yield from order_keys.lock(sorted({*successors, *also_lock}))

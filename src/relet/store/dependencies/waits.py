@@ -34,21 +34,21 @@ def waits_for(waiters: Collection[bytes], awaited: bytes) -> SqlScript[bool]:
 
 
 def line_waits_for(order_key: str, awaited: Collection[bytes]) -> SqlScript[bool]:
-    """Return whether a job at the end of this line would wait for any of the jobs or batches in `awaited`."""
+    """Return whether a job ordered after all jobs with this key would wait for a job or batch in `awaited`."""
     return bool(awaited) and (yield from _Search(awaited).starting_at((), order_key))
 
 
 def would_wait_for_itself(job_id: bytes, options: Options, parents: Collection[bytes]) -> SqlScript[bool]:
-    """Return whether an existing job would wait for itself if it also waited for these jobs or batches.
+    """Return whether adding these parents to an existing job would create a dependency cycle.
 
-    After an answer of False, other transactions that could close a cycle with this change wait until the commit.
+    If not, other transactions that could complete a cycle are blocked until this transaction commits.
     """
     if job_id in parents:
         return True
     new_parents = yield from _without_parents_of(job_id, set(parents))
     if not new_parents:
         return False
-    # A parent with a unique key may be getting this job as its own parent in a concurrent transaction.
+    # A concurrent transaction may be adding the reverse dependency to a parent that has a unique key.
     may_be_awaited = options.order is not None or options.batch is not None or (yield from is_awaited(job_id, options))
     if not may_be_awaited and not (yield from _fetch("unique_key_of", new_parents)):
         return False
@@ -58,7 +58,10 @@ def would_wait_for_itself(job_id: bytes, options: Options, parents: Collection[b
 
 
 def is_awaited(job_id: bytes, options: Options) -> SqlScript[bool]:
-    """Return whether a flow or a child waits for this job, or a child waits for its batch. Its line does not count."""
+    """Return whether a flow or a dependent job waits for this job, or a dependent job waits for its batch.
+
+    Jobs that only run after this job because they share its order key do not count.
+    """
     if options.flow is not None:
         return True
     batches = [] if options.batch is None else [bytes.fromhex(options.batch)]
@@ -66,17 +69,19 @@ def is_awaited(job_id: bytes, options: Options) -> SqlScript[bool]:
 
 
 class _Search:
-    """A breadth-first search for any of the `targets`, along everything that jobs and batches wait for."""
+    """A breadth-first search of the dependency graph of jobs and batches, for any of the `targets`."""
 
     def __init__(self, targets: Collection[bytes]) -> None:
         self._targets = set(targets)
         self._target_positions: list[Row] | None = None
         self._searched_before: dict[str, int] = {}
-        """For each order key, the position before which its line has been searched."""
+        """For each sequence of ordered jobs, the position before which all jobs have been searched."""
         self._unplaced: dict[bytes, str] | None = None
 
     def starting_at(self, waiters: Collection[bytes], order_key: str | None = None) -> SqlScript[bool]:
-        """Return whether the search finds a target, starting at `waiters` and at the end of the line `order_key`."""
+        """Return whether `waiters`, or a job ordered last under `order_key`, would wait for one of the search's
+        targets.
+        """
         level = set(waiters)
         if order_key is not None:
             level |= yield from self._ahead_of_line_end(order_key)
@@ -99,7 +104,10 @@ class _Search:
         return awaited
 
     def _ahead_of_position(self, key: str, place: int) -> SqlScript[set[bytes]]:
-        """Return the jobs ahead of this position in a line that are targets or can lead to one."""
+        """Return the jobs to search next among those before this position in a sequence of ordered jobs.
+
+        A job is included if it is a target of the search or can lead to one.
+        """
         start = self._searched_before.get(key, _LINE_START)
         if place <= start:
             return set()
@@ -113,7 +121,10 @@ class _Search:
         return {job_id for (job_id,) in rows}
 
     def _ahead_of_line_end(self, key: str, job_id: bytes | None = None) -> SqlScript[set[bytes]]:
-        """Return the jobs ahead of `job_id`, which joins its line at the commit, or ahead of any job that joins later."""
+        """Return the jobs that run before a job that is appended to this sequence of ordered jobs.
+
+        The appended job is `job_id`, which joins the sequence at the commit, or any job that joins later.
+        """
         ahead = yield from self._ahead_of_position(key, _LINE_END)
         for other, other_key in (yield from self._unplaced_jobs()).items():
             if other == job_id:
@@ -129,16 +140,16 @@ class _Search:
 
 
 def _awaited_key_holders(flows: Collection[bytes]) -> SqlScript[set[bytes]]:
-    """Return the jobs that still hold a unique key that one of these flows needs for a child job."""
+    """Return the jobs that block these flows from enqueueing a child job, by holding the child's unique key."""
     reasons = yield from _fetch("waits_refused_children", flows)
     holders = {holder for (reason,) in reasons if (holder := awaited_key_holder(reason))}
     return {job_id for job_id, *_ in (yield from _fetch("unique_key_of", holders))}
 
 
 def _without_parents_of(job_id: bytes, nodes: set[bytes]) -> SqlScript[set[bytes]]:
-    """Omit the nodes that the job already waits for, because those cannot be waiting for the job.
+    """Remove the job's existing parents from a search for dependency cycles, because they cannot wait for the job.
 
-    A search therefore does not walk a whole chain again for each link that is added to a job.
+    This avoids walking a whole chain again for each dependency that is added.
     """
     rows = [{"child_id": job_id, "parent_id": node} for node in sorted(nodes)]
     return nodes - {parent for (parent,) in (yield SqlStep("edge_open", rows, fetch=True))}

@@ -1,4 +1,4 @@
-"""Let the jobs that a flow enqueues into a closed queue that cannot empty without them. This module does no I/O.
+"""Let a running flow enqueue its child jobs even though the queue is closed. This module does no I/O.
 
 A queue that was closed by `max_backlog` or for a drain waits for its flows to finish, and a flow waits for its child
 jobs. The flow's own queue, and the queues of the flows that wait for it, therefore stay open to the flow.

@@ -49,9 +49,10 @@ def store_event(event: NewEvent) -> SqlScript[int]:
 
 
 def deliver_event(tx: Tx, event_id: bytes, limit: int) -> tuple[int, int]:
-    """Deliver an event that has a position to up to `limit` flow steps that wait for it.
+    """Deliver an event to up to `limit` flow steps that wait for it.
 
-    Return how many steps were found, and how many of them received an earlier event instead.
+    The event must already have its position in the delivery order. Return how many steps were found, and how many of
+    them received an earlier event instead.
     """
     waits = tx.all("event_waits", id=event_id, limit=limit)
     answers = _answer_waits(tx, waits)

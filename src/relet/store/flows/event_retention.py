@@ -1,4 +1,4 @@
-"""Find the events that no flow can ask for any more, and the dead letters that need no events."""
+"""Delete old events that no flow can receive any more, and mark the dead jobs whose retry would need no events."""
 
 from __future__ import annotations
 

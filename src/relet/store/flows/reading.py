@@ -15,9 +15,8 @@ from relet.store.port.flows import FlowFilter, FlowRow
 from relet.store.port.page import ANY_TEXT, LAST_ID, page_size
 
 _ABANDONED = 2
-"""The value of `flow.released` when the undo job was cancelled or deleted before it succeeded.
-
-See the statement `undo_abandoned`.
+"""The value of the column `flow.released` if the flow's rollback job was cancelled or deleted before it succeeded. See
+the statement `undo_abandoned`.
 """
 
 
@@ -104,7 +103,7 @@ def flows_among(tx: Tx, job_ids: Iterable[bytes]) -> list[FlowRow]:
 
 
 def steps_of_round(tx: Tx, flow: FlowRow) -> list[StepRow]:
-    """Return the records of a flow's current round, in the order in which the flow first asked for them."""
+    """Return the steps saved since the flow last started over, in the order in which it first requested them."""
     rows = map(step_of, tx.all("step_all", job_id=flow.job_id, state=ANY_TEXT))
     return sorted((row for row in rows if row.round == flow.round), key=lambda row: row.seq)
 

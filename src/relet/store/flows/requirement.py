@@ -1,4 +1,4 @@
-"""Keep workers with an older version of Relet away from flows whose records they would misread."""
+"""Keep workers with an older version of Relet away from flows whose saved steps they would misread."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from relet.store.db.db_connection import Tx
 
 
 def require_current_workers(tx: Tx, job_id: bytes) -> None:
-    """Add the requirement that only workers of this version offer to a job, unless the job already has it.
+    """Keep workers with an older version of Relet from claiming this job, by adding a requirement that they lack.
 
-    The caller must have locked the job's state row. The job may be in any state.
+    The requirement is added only once. The caller must have locked the job's state row. The job may be in any state.
     """
     for *_, stored in tx.all("stored_arguments", job_id=job_id):
         needs: list[str] = msgspec.json.decode(stored or "[]")

@@ -1,8 +1,8 @@
-"""Reset the records of a dead flow from a chosen step on, so that a retry runs them again.
+"""Reset the saved steps of a dead flow from a chosen step on, so that a retry runs them again.
 
-A reset record moves to the negated round, which no wait, undo or display reads. If the flow asks for it again, it gets
-a new record. The inactive one supplies the generation of its idempotency key, and the point after which a wait hears
-events.
+A step is reset by negating its column `round`, which hides the row from waits, rollbacks and displays. When the step
+runs again, it gets a new row. The hidden row determines the step's new idempotency key, and the point after which a
+waiting step receives events.
 """
 
 from __future__ import annotations
@@ -24,9 +24,10 @@ from relet.store.port.flows import FlowRow
 
 
 def records_to_reset(tx: Tx, job_id: bytes, step: str) -> list[StepRow]:
-    """Return the record with this label, and all that the dead flow first asked for after it.
+    """Return the saved steps that run again if a dead flow is retried from the step labelled `step`.
 
-    Raises NotFound if the flow has no such step, and Refused if the records cannot be reset.
+    They are that step and all steps first requested after it. Raises NotFound if the flow has no such step, and Refused
+    if the steps cannot be reset.
     """
     flow = next(iter(flows_among(tx, [job_id])), None)
     if flow is None or flow.undoes is not None:
@@ -45,7 +46,7 @@ def records_to_reset(tx: Tx, job_id: bytes, step: str) -> list[StepRow]:
 
 
 def _refuse_lost_effects(tx: Tx, flow: FlowRow, rows: Sequence[StepRow]) -> None:
-    """Raise Refused if resetting these records would forget an effect that must be undone, or a job that still runs."""
+    """Raise Refused if resetting these flow steps would lose track of a running job or of work to roll back."""
     prefix = f"Flow {id_text(flow.job_id)} cannot be retried from {rows[0].label}"
     children = {row.child_id: row for row in rows if row.child_id is not None}
     child_flows = flows_among(tx, children)
@@ -68,13 +69,16 @@ def _refuse_lost_effects(tx: Tx, flow: FlowRow, rows: Sequence[StepRow]) -> None
 
 
 def reset_records(tx: Tx, rows: Sequence[StepRow]) -> None:
-    """Make these records of one flow inactive. The caller has assigned event positions and locked the dead letter."""
+    """Deactivate these saved steps of a dead flow, so that a retry runs them again.
+
+    The caller must have called `assign_positions` and locked the dead letter.
+    """
     params = [asdict(row) | {"n": int(row.has_succeeded)} for row in sorted(rows, key=lambda row: (row.name, row.key))]
     for name in ("step_keep_reset", "wait_erase"):
         tx.many(name, params)
     (flow,) = flows_among(tx, [rows[0].job_id])
     tx.run("flow_mark_reset", job_id=flow.job_id)
-    # Older workers know no generations, so they would run or undo a step under its earlier idempotency key.
+    # Exclude older workers, which would run or roll back a reset step under its previous idempotency key.
     require_current_workers(tx, flow.job_id)
     if flow.undo_id is not None and tx.all("round_lock_undo", job_id=flow.undo_id):
         require_current_workers(tx, flow.undo_id)

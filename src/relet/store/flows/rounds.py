@@ -1,4 +1,4 @@
-"""End the round of a flow that has called `flow.again`, and start its next round."""
+"""Start the next iteration ("round") of a flow that has restarted itself with `flow.again`."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ from relet.store.port.flows import NextRound, StepRecord
 
 
 def begin_next_round(tx: Tx, record: StepRecord, next_round: NextRound) -> None:
-    """End the round of this record as a success, unless it has already ended. The caller has checked the fence.
+    """End a flow's iteration as a success and start the next one, unless that has already happened.
 
-    Raises UsageError if a child job of the round is unfinished.
+    The caller must have checked that the worker still owns the job. Raises UsageError if a child job of the iteration
+    is unfinished.
     """
     row = record.row
     (flow,) = flows_among(tx, [row.job_id])
@@ -39,7 +40,10 @@ def begin_next_round(tx: Tx, record: StepRecord, next_round: NextRound) -> None:
 
 
 def _save_cursors(tx: Tx, row: StepRow, next_round: NextRound) -> None:
-    """Store, for each name, the last event that the round has received. Call this before the flow's mark moves."""
+    """Save the last event received under each name, so that the flow's next iteration continues after that event.
+
+    Call this before the flow's `event_mark` is updated.
+    """
     assign_missing_positions(tx, [*next_round.mailboxes, *(name for name, _ in next_round.received)])
     tx.run("cursor_erase_waits", job_id=row.job_id)
     for name in next_round.mailboxes:

@@ -13,9 +13,9 @@ from relet.store.flows.waits import wait_params_of
 
 
 def skip_step(tx: Tx, job_id: bytes, step: str, by: str) -> StepRow:
-    """Make the sleep or wait with this label due now, mark it so that its flow is woken, and return its earlier row.
+    """End a flow's sleep or timed wait early, so that the flow is woken. Return the step as it was before.
 
-    Raises NotFound if the flow has no such step, and Refused if the step cannot be skipped.
+    `step` is the step's label. Raises NotFound if the flow has no such step, and Refused if the step cannot be skipped.
     """
     flow = next(iter(flows_among(tx, [job_id])), None)
     if flow is None or flow.state.ended:

@@ -19,9 +19,9 @@ from relet.store.port.flows import FlowRow, StepRecord
 
 
 def enqueue_undo(tx: Tx, records: Mapping[bytes, StepRecord]) -> None:
-    """Create an undo job for each of these flows that has none yet.
+    """Give each of these flows a standby job that can roll back its steps, unless the flow already has one.
 
-    The caller has locked the flows' rows in `running`.
+    The caller must have locked the flows' rows in `running`.
     """
     created = tx.each("undo_name", [{"job_id": flow, "id": records[flow].undo_id} for flow in sorted(records)])
     rows = [
@@ -31,15 +31,15 @@ def enqueue_undo(tx: Tx, records: Mapping[bytes, StepRecord]) -> None:
     if rows:
         for name in ("undo_job", "undo_flow", "undo_waiting", "undo_edge", "flow_flag"):
             tx.many(name, rows)
-        # Encrypt the undo job's empty arguments, so that only workers that can decrypt the flow's steps claim it.
+        # Encrypt the rollback job's empty arguments, so that only workers that can decrypt the steps claim it.
         if tx.cipher is not None:
             run_script(tx, set_arguments({undo: tx.cipher.keys.encrypt("{}") for _, undo in created}))
 
 
 def release_needed_undos(tx: Tx, job_ids: Iterable[bytes]) -> None:
-    """Let the undo jobs of these flows run, if they have steps to undo.
+    """Start rolling back these flows, which are failing on purpose and will not be retried.
 
-    The flows are failing on purpose, without further retries.
+    A flow with no steps to roll back is skipped.
     """
     for (job_id,) in tx.each("undo_needed", [{"job_id": job_id} for job_id in sorted(job_ids)]):
         release_undo(tx, job_id)
@@ -110,7 +110,8 @@ def reopen_flow(tx: Tx, flow: FlowRow) -> list[bytes]:
         for name in ("flow_next_round", "round_new_mark", "cursor_erase_all"):
             tx.run(name, job_id=flow.job_id)
         return []
-    if flow.undo_state is not State.WAITING:  # The undo job was cancelled. Storing the next step creates a new one.
+    # The flow's rollback job was cancelled. Storing the next step creates a new one.
+    if flow.undo_state is not State.WAITING:
         tx.run("flow_without_undo", job_id=flow.job_id)
     tx.all("step_lock_children", job_id=flow.job_id)
     tx.run("step_recovered", job_id=flow.job_id, round=flow.round)

@@ -1,6 +1,6 @@
-"""Keep an undo job and a flow with the same unique key from running at once. This module does no I/O.
+"""Keep a flow from running while another flow with the same unique key is being rolled back.
 
-`relet.store.dependencies.undo_keys` describes how the undo job gets the key.
+`relet.store.dependencies.undo_keys` describes how the rollback ("undo") job gets the key. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -15,22 +15,25 @@ from relet.store.dependencies.waits import waits_for
 
 
 def undo_holding(task: str, key: str) -> SqlScript[bytes | None]:
-    """Return the unfinished undo job that has inherited this unique key of a flow task, if any."""
+    """Return the job that is still rolling back a flow with this task and unique key, if any."""
     rows = yield SqlStep("undo_with_key", [{"task": task + UNDO_SUFFIX, "key": key}], fetch=True)
     return rows[0][0] if rows else None
 
 
 def undo_ahead_of(flow_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
-    """Return the undo job that this new flow must wait for, if any.
+    """Return the job that this new flow must wait for because it rolls back a flow with the same unique key, if any.
 
-    An undo job that waits for the new flow, for example behind it in a line, does not count: neither could run.
+    A rollback job that itself waits for the new flow (for example by an order key) is ignored, to avoid a deadlock.
     """
     undo_id = yield from undo_holding(task, key)
     return None if undo_id is None or (yield from waits_for([undo_id], flow_id)) else undo_id
 
 
 def wait_for_undos(flow_ids: Sequence[bytes]) -> SqlScript[None]:
-    """Make these new flows, which have just been settled as `scheduled`, wait for the undo jobs that hold their keys."""
+    """Make these new flows wait until earlier flows with the same unique keys have been rolled back.
+
+    The new flows must just have moved from `running` to `scheduled`.
+    """
     for flow_id, task, options in (yield SqlStep("flow_unique_key", [{"job_id": job} for job in flow_ids], fetch=True)):
         if undo_id := (yield from undo_ahead_of(flow_id, task, options_of(options).unique or "")):
             row = {"job_id": flow_id, "child_id": flow_id, "parent_id": undo_id, "run_at": None}
@@ -42,11 +45,11 @@ def wait_for_undos(flow_ids: Sequence[bytes]) -> SqlScript[None]:
 
 
 def rival_of_undo(flow_id: bytes, undo_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
-    """Return a job whose unique key keeps this undo job of a dead flow from running, or None.
+    """Return a job that blocks the rollback of a dead flow by holding the same unique key, or None.
 
-    A job that waits for the flow or its undo job, for example behind it in its line, cannot start and is no rival.
+    A job that waits for the flow or its rollback (for example by an order key) cannot start, so it is ignored.
     """
-    # Taking the key and giving it back makes a concurrent enqueue wait for the commit, and so find the undo job.
+    # Briefly take the unique key, so that a concurrent enqueue waits for the commit and sees the rollback job.
     yield SqlStep("retry_unique", [{"task": task, "key": key, "job_id": flow_id}], fetch=True)
     yield SqlStep("cancel_unique", [{"job_id": flow_id}])
     for other, _ in (yield SqlStep("unique_runs", [key_range(task, key)], fetch=True)):
@@ -57,7 +60,10 @@ def rival_of_undo(flow_id: bytes, undo_id: bytes, task: str, key: str) -> SqlScr
 
 
 def rival_of_retry(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
-    """Return the undo job that keeps this dead flow from being retried, or the flow that does so for a dead undo job."""
+    """Return the job whose unique key blocks the retry of this dead job, or None.
+
+    A dead flow can be blocked by a job that rolls back another flow. A dead rollback job can be blocked by a flow.
+    """
     if task.endswith(UNDO_SUFFIX):
         for (flow_id,) in (yield SqlStep("undo_of_flow", [{"job_id": job_id}], fetch=True)):
             return (yield from rival_of_undo(flow_id, job_id, task.removesuffix(UNDO_SUFFIX), key))
@@ -65,9 +71,10 @@ def rival_of_retry(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None
 
 
 def unfinished_descendant(flow_id: bytes, undo_id: bytes) -> SqlScript[bytes | None]:
-    """Return a child job of this flow, or an undo job below it, that must end before the flow's keys are free.
+    """Return an unfinished child job of this flow, or an unfinished job that rolls back one of its descendants.
 
-    A job that waits for the flow's undo job `undo_id` does not count, because it cannot end first.
+    The flow's keys stay taken until all such jobs have ended. A job that waits for the flow's own rollback job
+    `undo_id` is ignored, because it cannot end first.
     """
     flows = [flow_id]
     while flows:

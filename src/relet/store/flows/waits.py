@@ -1,6 +1,6 @@
-"""Write the records of waits for events, and choose the winner of `flow.first`.
+"""Store the flow steps that wait for events, and decide which of several awaited events came first.
 
-`delivery.py` describes how events are ordered, and the order in which their waits are locked.
+`delivery.py` describes how events are ordered, and the order in which the waiting steps are locked.
 """
 
 from __future__ import annotations
@@ -14,23 +14,26 @@ from relet.store.flows.reading import step_key_params, step_of
 from relet.store.port.flows import StepRecord
 
 CURSOR_ROUND = 0
-"""The value of `step.round` for a cursor: the position up to which a flow's earlier rounds have read an event's name."""
+"""The value of the column `step.round` that marks a row as a read cursor instead of a step.
+
+The cursor stores how far a flow's earlier iterations have read the events with one name.
+"""
 
 
 def assign_positions(tx: Tx) -> None:
-    """Give a position to every committed event that has none. Call this before locking any step row."""
+    """Number the newly committed events, which fixes their delivery order. Call this before locking any step row."""
     tx.all("event_positions_lock")
     tx.run("event_positions_assign")
 
 
 def assign_missing_positions(tx: Tx, names: Iterable[str]) -> None:
-    """Assign positions if that could give an event to a wait with one of these record names."""
+    """Number the new events for delivery, but only if a flow step with one of these names could receive one."""
     if tx.each("event_named_without_position", [{"event": event} for event in {event_of(name) for name in names}]):
         assign_positions(tx)
 
 
 def wait_params(key: Row) -> dict[str, Any]:
-    """Return the primary key of a wait's record and the name of its event, as SQL parameters."""
+    """Return the primary key of a waiting flow step and the name of the awaited event, as SQL parameters."""
     return step_key_params(key) | {"event": event_of(key[2]), "pending": 0}
 
 
@@ -39,9 +42,10 @@ def wait_params_of(row: StepRow) -> dict[str, Any]:
 
 
 def start_after_previous_events(tx: Tx, records: Sequence[StepRecord]) -> None:
-    """Make each new wait skip the events that its mailbox, or an earlier round of its flow, has already received.
+    """Keep a flow from receiving an event twice, by starting each new wait after the events already received.
 
-    A wait that replaces a reset record skips all events from before the reset.
+    That covers earlier reads of the same mailbox and earlier iterations of the flow. If an operator has reset the step,
+    the wait skips all events from before the reset.
     """
     if reset := [
         wait_params_of(record.row) | {"reset_name": record.reset_name} for record in records if record.reset_name
@@ -61,10 +65,10 @@ def start_after_previous_events(tx: Tx, records: Sequence[StepRecord]) -> None:
 
 
 def keep_earliest_event(tx: Tx, rows: Sequence[StepRow]) -> StepRow:
-    """Return the one of these waits that has received the earliest event, and delete the others if it is the winner.
+    """Return the step whose event came first, when a flow waits for one of several events.
 
-    It is the winner only if `rows` shows it as done, which means that the worker has found its value to be valid.
-    Otherwise the worker must check the returned row, and call again.
+    The other steps are deleted if `rows` shows that step as done, which means that the worker has validated the event's
+    value. Otherwise the worker must validate the returned step and call again.
     """
     ordered = sorted(rows, key=lambda row: (row.name, row.key))
     waits = [wait_params_of(row) for row in ordered]
@@ -81,7 +85,7 @@ def keep_earliest_event(tx: Tx, rows: Sequence[StepRow]) -> StepRow:
 
 
 def share_events(tx: Tx, records: Sequence[StepRecord]) -> None:
-    """Let the child jobs that these records have just enqueued receive the events that reach their flow, if they ask to."""
+    """Let new child jobs receive the same events as their parent flow, for the steps that set `shares_events`."""
     rows = [
         {"job_id": record.row.job_id, "child_id": record.row.child_id} for record in records if record.shares_events
     ]

@@ -1,4 +1,4 @@
-"""Withdraw the waits, sleeps and child jobs of a branch that a flow's code has cancelled."""
+"""Clean up after a flow cancels one of its concurrent branches: remove its waits, sleeps and unstarted child jobs."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from relet.store.jobs.reorder import PENDING_STATES
 
 
 def abandon_records(tx: Tx, rows: Sequence[StepRow]) -> list[StepRow]:
-    """Delete these records of one flow if they are open, and cancel their child jobs. Return their current rows.
+    """Delete these steps of a flow if they are unfinished, and cancel their child jobs. Return the current rows.
 
-    A child job that has started keeps running, and keeps its record. A cancelled child job loses its record, so that a
-    later run that still needs the job enqueues it again instead of failing with JobCancelled. A deleted record is
-    returned as open and without a child job.
+    A child job that has started keeps running, and its step is kept. The step of a cancelled job is deleted, so that a
+    later run can enqueue the job again instead of failing with JobCancelled. A deleted step is returned as open and
+    without a child job.
     """
     stored = {found[2:4]: step_of(found) for found in tx.each("step_one", [asdict(row) for row in rows])}
     open_rows = [row for _, row in sorted(stored.items()) if row.state is StepState.OPEN]
     children = {row.child_id: row for row in open_rows if row.child_id is not None}
-    # The lock order is described in `flows/delivery.py`. A job that ends locks its own row before its record.
+    # Lock a child job before its flow step, as a finishing job does. See `flows/delivery.py` for the order.
     unstarted = _lock_unstarted(tx, sorted(children))
     deleted = [row for row in open_rows if row.child_id is None] + [children[job_id] for job_id in unstarted]
     if deleted:

@@ -80,7 +80,8 @@ class DeadLetterMethods(StoreMethods):
         notify_remaining_children(self._db, [job_id])
         with self._db.write() as tx:
             if tx.all("event_without_position"):
-                assign_positions(tx)  # A reset wait hears only the events that get their position later.
+                # Number the existing events now, so that the steps being reset receive only later events.
+                assign_positions(tx)
             if not (letters := _lock_letters(tx, [job_id])):
                 return None
             refuse_child_retry(tx, job_id, options_of(letters[0].options).flow)

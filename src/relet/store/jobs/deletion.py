@@ -43,7 +43,7 @@ def refuse_if_needed(tx: Tx, job_id: bytes, *, is_dead: bool) -> None:
 
 
 def unneeded(tx: Tx, job_ids: Sequence[bytes], *, is_dead: bool) -> list[bytes]:
-    """Return the jobs whose deletion `refuse_if_needed` would allow."""
+    """Return the jobs that can be deleted because no unfinished job needs them. See `refuse_if_needed`."""
     rows = [{"job_id": job_id, "dead": int(is_dead)} for job_id in job_ids]
     needed = {job_id for job_id, _ in tx.each("deletion_blocker", rows)}
     for flow in flows_among(tx, job_ids):

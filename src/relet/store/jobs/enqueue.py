@@ -101,7 +101,7 @@ def write_waiting_jobs_and_batches(
     unlinked: list[NewJob] = []
     for job in topological_order(jobs) if any(map(starts_waiting, jobs)) else ():
         if starts_waiting(job) and job.id not in answers:
-            # A conflict over a unique key is checked for cycles, so the store must show what the earlier jobs wait for.
+            # Store the earlier jobs' dependencies first, because a unique key conflict triggers a check for cycles.
             if job.options.unique is not None and (job.after or job.options.order is not None):
                 yield from _link_to_batches_and_lines(unlinked, answers)
                 unlinked = []
@@ -118,7 +118,7 @@ def write_waiting_jobs_and_batches(
 
 
 def _link_to_batches_and_lines(jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued]) -> SqlScript[None]:
-    """Add these jobs, which have just been written, to their batches and to the lines of their order keys."""
+    """Add these newly written jobs to their batches, and to the sequences of jobs that must run in order."""
     created = [job for job in jobs if answers[job.id].created]
     members = [{"batch_id": bytes.fromhex(job.options.batch), "job_id": job.id} for job in created if job.options.batch]
     yield SqlStep("member_new", members)
@@ -126,7 +126,7 @@ def _link_to_batches_and_lines(jobs: Sequence[NewJob], answers: Mapping[bytes, E
 
 
 def _refuse_waiting_for_own_flow(jobs: Sequence[NewJob]) -> SqlScript[None]:
-    """Raise UsageError if one of these jobs, which have just been written, is a flow's child and waits for that flow."""
+    """Raise UsageError if a newly written child job depends on its own parent flow, which would be a deadlock."""
     children: dict[str, list[NewJob]] = {}
     for job in jobs:
         if job.options.flow is not None and (job.after or job.options.order or job.options.unique):
@@ -207,7 +207,7 @@ class KeyOwners:
         return job if placed == job.after else replace(job, after=placed)
 
     def _holders_for_batch(self, batch: bytes) -> Iterator[bytes]:
-        """Yield the existing jobs because of which jobs of this batch were skipped as duplicates of a unique key."""
+        """For each job of this batch that was skipped as a duplicate, yield the existing job with its unique key."""
         if self._members is None:
             self._members = {}
             for job in self._jobs:

@@ -1,4 +1,4 @@
-"""Enqueue the job of a `flow.start`, and store its id as the result of the flow's record."""
+"""Enqueue the job that a flow requests with `flow.start`, and save the job's id as the result of that step."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ from relet.store.port.values import Enqueued
 
 
 def start_job(tx: Tx, session_id: bytes, record: StepRecord, job: NewJob) -> tuple[Recorded, list[Enqueued]]:
-    """Enqueue the job and finish the record, under the fence. Return the replies to both writes.
+    """Enqueue a job for a flow, and save the job's id as the step's result. Return the replies to both writes.
 
-    The recorded id is that of another job if the call was merged into the holder of its unique key.
+    Nothing is written unless the worker still owns the flow. If the job is a duplicate of one with the same unique key,
+    the existing job's id is saved.
     """
     (fence,) = write_records(tx, session_id, [replace(record, writing=WriteMode.FENCE)])
     if fence.row is None:

@@ -63,7 +63,7 @@ class HoldMethods(StoreMethods):
 
 
 def mark_held(tx: Tx, claims: Sequence[Claim]) -> tuple[Claim, ...]:
-    """Return the claims, with `Claim.hold` set on each one whose customer is paused or throttled now."""
+    """Return the claimed jobs, marking in `Claim.hold` each job whose customer is paused or throttled now."""
     return apply_holds(claims, starmap(CustomerHold, tx.all("hold_active"))) if claims else ()
 
 

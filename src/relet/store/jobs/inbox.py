@@ -1,4 +1,4 @@
-"""Replace the rows of the inbox by jobs, or by dead letters if they are invalid."""
+"""Turn the rows that SQL clients insert into the table `inbox` into jobs. Invalid rows become dead letters."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _REFUSALS = (Refused, NotFound, UsageError)
 
 
 class InboxMethods(StoreMethods):
-    """The store method that processes the inbox."""
+    """The store method that creates jobs from the rows that SQL clients insert into the table `inbox`."""
 
     def process_inbox(self, builder: InboxJobBuilder, limit: int) -> InboxBatch:
         batches = self._write_batch("inbox rows", partial(_process_rows, builder), limit)
@@ -34,7 +34,7 @@ class InboxMethods(StoreMethods):
 
 
 class InboxReading(StoreMethods):
-    """The query that summarizes the inbox."""
+    """The query that summarizes the job requests waiting in the table `inbox`."""
 
     def inbox(self, cap: int) -> list[InboxGroup]:
         return [
@@ -97,7 +97,10 @@ def _enqueue_each(tx: Tx, jobs: Sequence[tuple[InboxRow, NewJob]], waiting: set[
 
 @contextmanager
 def _undone_if_refused(tx: Tx) -> Generator[None]:
-    """Run the block in a savepoint. Any error except a refusal rolls back the whole transaction anyway."""
+    """Run the block in a savepoint, so that a refused enqueue rolls back only the block's writes.
+
+    Any other error rolls back the whole transaction.
+    """
     tx.connection.execute("savepoint relet_inbox")
     try:
         yield

@@ -1,4 +1,4 @@
-"""Queries for jobs in any state, for their history, and for the jobs that wait in line for an order key."""
+"""Queries for jobs in any state, for their history, and for sequences of jobs that must run in order."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class JobReading(StoreMethods):
     """Read-only queries for jobs and their attempts, logs and usage."""
 
     def job(self, job_id: bytes) -> JobRow | None:
-        # Beginning a transaction reveals a switchover. A single statement would still be answered by the old primary.
+        # Use a transaction to detect a change of the primary server. The old one would still answer a lone query.
         with self._db.read() as tx:
             return read_job(tx, job_id)
 
@@ -128,10 +128,7 @@ class OrderReading(StoreMethods):
 
 
 def line_row(tx: Tx, key: str) -> LineRow | None:
-    """Read the first job and the backlog of an order key inside an open transaction.
-
-    Returns None if it has no first job.
-    """
+    """Read the first job and the backlog of a sequence of ordered jobs. Returns None if it has no first job."""
     for job_id, waiting in tx.all("insight_line", key=key, cap=ORDER_KEY_COUNT_CAP):
         if head := read_job(tx, job_id):
             return LineRow(key, head, int(waiting))

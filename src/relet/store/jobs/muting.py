@@ -1,4 +1,4 @@
-"""Muted failure causes. Dead letters with a muted cause are resolved automatically, so they need no operator."""
+"""Let operators ignore ("mute") a known kind of failure, so that its dead letters are resolved automatically."""
 
 from __future__ import annotations
 
@@ -16,13 +16,11 @@ from relet.store.port.isolation import Selection
 from relet.store.port.rows import MutedRow
 
 MAX_DEAD_EXAMINED = 10_000
-"""The maximum number of dead letters, newest first, that are examined when they are grouped by failure cause or a cause
-is muted.
-"""
+"""The maximum number of dead letters, newest first, that are examined to group or ignore similar failures."""
 
 
 class MutingMethods(StoreMethods):
-    """Store methods that mute and unmute failure causes."""
+    """Store methods that turn the automatic resolving of dead letters on or off for one kind of failure."""
 
     @retry_transient
     def mute(self, cause: str, by: str, notes: str) -> int | None:
@@ -58,7 +56,7 @@ class MutingMethods(StoreMethods):
 
 
 class MutedReading(StoreMethods):
-    """The read-only query for muted failure causes."""
+    """The query that lists the kinds of failure whose dead letters are resolved automatically."""
 
     def muted(self) -> list[MutedRow]:
         with self._db.read() as tx:
@@ -70,7 +68,7 @@ def _read_muted(tx: Tx) -> list[MutedRow]:
 
 
 def _reopen(tx: Tx, muted: MutedRow) -> int:
-    """Reopen the dead letters that were resolved because this cause was muted, and return their number."""
+    """Reopen the dead letters that were resolved automatically for this kind of failure. Return their number."""
     causes = group_by_cause(tx.all("muted_resolved", since_at=muted.muted_at, by=muted.muted_by, cap=MAX_DEAD_EXAMINED))
     jobs = [job_id for cause in causes if cause.key == muted.cause for job_id in cause.jobs]
     return sum(tx.many("dead_reopen", [{"job_id": job_id, "notes": ""} for job_id in sorted(jobs)])) if jobs else 0
@@ -86,7 +84,7 @@ def _resolve_selected(causes: Sequence[tuple[Cause, MutedRow]], tx: Tx, selectio
 
 
 def _resolve(tx: Tx, cause: Cause, by: str, notes: str) -> int:
-    """Resolve all dead letters of this cause, and return their number."""
+    """Resolve all dead letters in this group of similar failures, and return their number."""
     resolution = {"by": storable(by), "notes": storable(f"muted: {notes}" if notes else "muted")}
     count = sum(tx.many("muted_resolve", [{"job_id": job_id, **resolution} for job_id in sorted(cause.jobs)]))
     tx.run("muted_count", cause=cause.key, done=count, at=cause.last_at)

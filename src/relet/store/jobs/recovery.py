@@ -128,7 +128,9 @@ class SessionMethods(StoreMethods):
 
 
 def _claim_from_row(row: Row) -> Claim:
-    """Rebuild a valid claim from its row. Its position in the queue is no longer stored or needed, so `seq` is 0."""
+    """Rebuild the `Claim` of a running job from its row. `seq` is 0, because the queue position is no longer stored or
+    needed.
+    """
     job_id, epoch, task, queue, rank, flags, attempt, crashes, suspicions, releases, *facts = row
     counters = Counters(attempt, crashes, suspicions, releases)
     args, options, created_at, claimed_at, cancel = facts

@@ -152,7 +152,10 @@ def _make_ready_again(jobs: Sequence[PendingJob]) -> SqlScript[set[bytes]]:
 
 
 def _make_due_now(jobs: Sequence[PendingJob]) -> SqlScript[list[Moved]]:
-    """Make jobs due now, so that only their parents and limits can hold them back. Return the moves for `consequences`."""
+    """Make jobs due now, so that only their parents and limits can delay them.
+
+    Return the state changes, which the caller must pass to `consequences`.
+    """
     waiting, scheduled, _ = _by_state(jobs, [{"job_id": job.job_id, "run_at": None} for job in jobs])
     yield SqlStep("reorder_due", waiting)
     yield SqlStep("recall_scheduled", scheduled)
@@ -189,9 +192,9 @@ def postpone_until(job_id: bytes, flags: int, state: State, run_at: int, *, late
 def _adjust_time_limits(
     tx: Tx, jobs: Sequence[PendingJob], due: Mapping[bytes, int], limits: Mapping[bytes, TimeLimits]
 ) -> None:
-    """Restore the given `limits`. Of the other jobs, drop an expiry or deadline that would pass before the job is due.
+    """Keep postponed jobs from expiring, by dropping any expiry or deadline that would pass before the job is due.
 
-    A user who postpones a job wants it to run.
+    A user who postpones a job wants it to run. Jobs listed in `limits` get the values given there instead.
     """
     affected = job_params(job.job_id for job in jobs if job.job_id in due or job.job_id in limits)
     rows: list[Params] = []

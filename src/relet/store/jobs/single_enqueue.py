@@ -28,7 +28,7 @@ class SingleResult(NamedTuple):
     """The result of trying to enqueue a job in one round trip."""
 
     answer: Enqueued | None
-    """None if nothing was written, and the job needs the general statements."""
+    """The result of the enqueue. None if this fast path wrote nothing, so the caller must use the general one."""
     notifications: str | None = None
     """The notifications that the caller must send after its commit, if any."""
     was_cancelled: bool = False

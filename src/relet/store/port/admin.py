@@ -46,11 +46,11 @@ class BulkItem(NamedTuple):
 
 
 class JobTies(NamedTuple):
-    """The facts outside a job's own row that decide how a bulk action treats the job."""
+    """Facts that decide how a bulk action treats a job, such as whether the job has parents or is a flow."""
 
     has_parents: bool
     is_flow: bool
-    """Whether the job is a flow that has started, or undoes one."""
+    """Whether the job is a flow that has started, or a job that rolls back a flow's completed steps."""
     is_held: bool
     """Whether the job was postponed because its customer is paused or throttled."""
 
@@ -122,7 +122,7 @@ class AdminPort(Protocol):
     def snooze_many(
         self, due: Mapping[bytes, int | None], limits: Mapping[bytes, TimeLimits] | None = None
     ) -> dict[bytes, State | None]:
-        """Do the same as `snooze` for many jobs in one transaction.
+        """Change the due times of many jobs in one transaction, as `snooze` does for one job.
 
         To restore the expiries and deadlines that an earlier snooze has dropped, pass them as `limits`.
         """
@@ -131,9 +131,9 @@ class AdminPort(Protocol):
     def resolve_many_dead(
         self, notes: Mapping[bytes, str], resolved: bool, by: str, epochs: Mapping[bytes, int] | None = None
     ) -> list[bytes]:
-        """Do the same as `resolve_dead` for the jobs in `notes`, and return the ids of the changed dead letters.
+        """Mark the dead letters of the jobs in `notes` as resolved or unresolved. Return the ids of the changed ones.
 
-        With `epochs`, a job is skipped unless it died in the claim with that number.
+        `epochs` gives the expected number of the run in which each job died. A job that died in another run is skipped.
         """
         ...
 
@@ -187,7 +187,7 @@ class AdminPort(Protocol):
         ...
 
     def note_cause(self, cause: str, note: str, by: str) -> bool:
-        """Replace the operator's note on a failure cause. Returns False if the cause has no history."""
+        """Replace the operator's note on a group of similar failures. Returns False if the group has no history."""
         ...
 
     def save_view(self, name: str, query: str, by: str) -> None:
@@ -227,9 +227,10 @@ class AdminInsights(Protocol):
         ...
 
     def waiting_bulk_items(self, action_id: bytes, limit: int, before: bytes | None) -> list[BulkItem]:
-        """Return the newest pending items before the job id `before` whose jobs are `waiting`, newest first.
+        """Return a page of the jobs in the state `waiting` that a bulk action has yet to handle, newest first.
 
-        They all lie within a run of `limit` pending items, so a short page does not mean that it is the last.
+        The page starts before the job id `before`. It is drawn from `limit` consecutive pending items, so a short page
+        is not necessarily the last.
         """
         ...
 
@@ -242,7 +243,7 @@ class AdminInsights(Protocol):
         ...
 
     def job_ties(self, job_ids: Sequence[bytes]) -> dict[bytes, JobTies]:
-        """Return for each of these jobs whether it has parents, is a flow, or is held."""
+        """Return for each job whether it has parents, is a flow, or is postponed by a customer's pause or throttle."""
         ...
 
     def bulk_counts(self, action_id: bytes) -> dict[str, int]:
@@ -278,7 +279,7 @@ class AdminInsights(Protocol):
         ...
 
     def cause_histories(self, causes: Sequence[str]) -> dict[str, CauseHistory]:
-        """Return the stored history of each of these failure causes, by cause key."""
+        """Return the stored history of each of these groups of similar failures, by the group's key."""
         ...
 
     def views(self) -> list[tuple[str, str, str]]:

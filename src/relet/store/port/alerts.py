@@ -10,7 +10,10 @@ from relet.job.severity import Severity
 from relet.runtime.clock import MINUTE
 
 MAX_DELAY_US = 10 * MINUTE
-"""The longest delay of a channel's next check. A later time means that the clock was set back, and counts as due."""
+"""The longest time until an alert channel next checks for problems to report.
+
+A check that is scheduled even later means that the clock was set back, so that check runs now.
+"""
 
 
 class AlertChannelRow(NamedTuple):
@@ -27,12 +30,12 @@ class AlertChannelRow(NamedTuple):
     failing_since: int | None
     error: str
     next_at: int
-    """The time of the next check for problems. While a process holds the channel, it is the end of that hold."""
+    """The time of the alert channel's next check for problems. While the channel is leased, the lease's end."""
     is_due: bool
 
 
 class AlertPort(Protocol):
-    """Store methods for alert channels. One process at a time holds a channel, and only it sends to that channel."""
+    """Store methods for alert channels. A process leases a channel first, so only one sends to it at a time."""
 
     def put_alert_channel(
         self, name: str, destination: Destination, severity: Severity, dashboard: str, by: str
@@ -53,11 +56,14 @@ class AlertPort(Protocol):
         ...
 
     def claim_alert_channel(self, name: str, token: bytes, hold_us: int) -> AlertState | None:
-        """Hold a channel under a new random `token`, and return its state. Returns None if the channel is not due."""
+        """Lease an alert channel so that only the caller sends to it, and return the channel's state.
+
+        `token` is a new random value that identifies the lease. Returns None if the channel is not due for a check.
+        """
         ...
 
     def save_alert_state(self, name: str, token: bytes, state: AlertState, delay_us: int) -> bool:
-        """Store a channel's state, and make it due after the delay. Returns False if it is no longer held by `token`."""
+        """Save an alert channel's state and schedule its next check. Returns False if the lease `token` was lost."""
         ...
 
     def record_alert_attempt(self, name: str, error: str) -> None:

@@ -29,18 +29,18 @@ class WriteMode(StrEnum):
     BLAME = "blame"
     """Mark this failed step as the cause of the flow's failure, so that retrying the flow runs the step again."""
     REFUSE = "refuse"
-    """Reject the event that a waiting flow has received, because its value is invalid, and wait for the next event."""
+    """Reject an event whose value is invalid, so that the flow goes on waiting for the next event."""
     FENCE = "fence"
-    """Check the fence and update the flow's job, but write no row."""
+    """Check that the worker still owns the flow's job, and update that job without saving a step."""
     NUMBER = "number"
-    """Store the `result_no` of a finished record, and change nothing else."""
+    """Store only `result_no`, the position of a finished step in the order in which the flow received its results."""
     START = "start"
-    """Enqueue one job, and save the record with that job's id as its value. Only `record_steps` accepts this mode."""
+    """Enqueue one job, and save its id as the flow step's result. Only `record_steps` accepts this mode."""
     ABANDON = "abandon"
-    """Delete an open wait or sleep, or cancel a child job that has not started and delete its record.
+    """Delete an unfinished step, because the flow's code has cancelled the branch that waited for the step.
 
-    The flow's code has cancelled the branch that waited for it. Only `record_steps` accepts this mode, and then all its
-    records must have it.
+    The step is a wait, a sleep, or a child job that has not started. Such a job is cancelled. Only `record_steps`
+    accepts this mode, and one call cannot mix it with other modes.
     """
 
 
@@ -66,18 +66,21 @@ class StepRecord(msgspec.Struct, frozen=True, gc=False):
     The job's counts of failed attempts, crashes and suspected crashes are then reset.
     """
     undo_id: bytes | None = None
-    """The id for a new undo job (the job that would undo the flow's steps). Ignored if the flow already has one."""
+    """The id for the job that would roll back the flow's completed steps. Ignored if the flow has such a job."""
     undo_options: str | None = None
     needs_current_workers: bool = False
     """True if older versions of Relet would misread the flow from now on, so that their workers must not claim it."""
     previous_key: str | None = None
-    """For a new record of a mailbox, the key of the record that has received the previous event."""
+    """The key of the step that received the previous event, if the flow reads a series of events (a mailbox)."""
     reset_name: str | None = None
-    """For a new wait, the name of the reset record that it replaces. The wait hears only events since that reset."""
+    """The name of the step that this new wait replaces, after an operator has retried the flow from a chosen step.
+
+    The new wait receives only the events emitted since that retry.
+    """
     progress: tuple[float, str] | None = None
     """The percentage and the message to show while the flow waits."""
     shares_events: bool = False
-    """True if the new child job of this record receives the events that reach its flow."""
+    """True if the child job that this step enqueues can receive the same events as its parent flow."""
     max_attempts: int = 0
     """The step's maximum number of attempts, set when an attempt has failed. It is only logged, and is not stored."""
 
@@ -112,43 +115,45 @@ class FlowRow(NamedTuple):
     state: State
     created_at: int
     round: int
-    """The flow's current round, starting at 1.
+    """The number of the flow's current iteration, starting at 1.
 
-    A new round begins when the flow is retried after its steps were undone, or calls `flow.again`.
+    The number increases when the flow restarts itself with `flow.again`, or is retried after its steps were rolled
+    back.
     """
     undo_id: bytes | None
-    """The id of the job that is prepared to undo the flow's steps if needed. That job is deleted when the flow
-    succeeds.
+    """The id of the standby job that rolls back the flow's completed steps if needed.
 
-    The job covers only the current round, that is, the steps run since the flow was last undone and retried.
+    The standby job covers only the steps since the flow last started over. It is deleted when the flow succeeds.
     """
     undo_state: State | None
-    """The state of the job that would undo the flow's steps. `waiting` means that the undo has not been triggered."""
+    """The state of the job that rolls back the flow's steps. `waiting` means that no rollback was triggered."""
     undoes: bytes | None
-    """If this row describes an undo job, the id of the flow that it undoes."""
+    """If this job rolls back the completed steps of a flow, the id of that flow."""
     released: bool
     """True if the flow is in the dead letters and the job that undoes its steps has been allowed to run."""
     abandoned: bool = False
-    """True if the undo job was cancelled or deleted before it succeeded, so some steps may not have been undone."""
+    """True if the flow's rollback may be incomplete, because the rollback job was cancelled or deleted."""
     round_at: int | None = None
-    """The time of the flow's latest call of `flow.again`, or None if it has made none."""
+    """The time at which the flow last restarted itself with `flow.again`, or None if it never has."""
     was_reset: bool = False
-    """True if a retry from a chosen step has reset records of the current round."""
+    """True if an operator has retried the flow from a chosen step since the flow last started over."""
 
 
 class NextRound(NamedTuple):
-    """What a flow that calls `flow.again` passes on to its next round."""
+    """The data that a flow carries into its next iteration when it restarts itself with `flow.again`."""
 
     args: str
     """The new arguments as JSON."""
     received: Sequence[StepKey]
-    """For each name, the last wait whose result the flow's code has received in the ending round."""
+    """For each event name, the last waiting step whose result the flow received before restarting itself."""
     mailboxes: Sequence[str]
-    """The record names of the mailboxes that the ending round has read from."""
+    """The step names of the event streams (mailboxes) that the flow read from before restarting itself."""
 
 
 class EventHorizon(NamedTuple):
-    """The point up to which events reach no unfinished or dead job, as an event number and as a time."""
+    """The cutoff for deleting events, as an event number and a time. No unfinished or dead job can receive earlier
+    events.
+    """
 
     event_mark: int
     since_at: int
@@ -224,31 +229,35 @@ class FlowPort(Protocol):
         ...
 
     def retry_flow_from(self, job_id: bytes, step: str, by: str, *, dry_run: bool = False) -> list[StepRow] | None:
-        """Retry a dead flow, after resetting the record with this label and all that were first asked for after it.
+        """Retry a dead flow from the step labelled `step`, so that this step and all later ones run again.
 
-        Returns those records, or None if the job is not in the dead letters. Raises NotFound if the flow has no such
-        step, Refused if a record cannot be reset, and UniqueConflict as `retry_dead` does.
+        Steps are ordered by when the flow first requested them. Returns the steps that were reset, or None if the job
+        is not in the dead letters. Raises NotFound if the flow has no such step, Refused if a step cannot be reset, and
+        UniqueConflict as `retry_dead` does.
         """
         ...
 
     def skip_step(self, job_id: bytes, step: str, by: str) -> StepRow:
-        """Make the open sleep or wait with this label due now, wake its flow, and return the step's earlier row.
+        """End a flow's sleep or timed wait early, and wake the flow. Return the step as it was before the change.
 
-        Raises NotFound if the flow has no such step, and Refused if it is not an open sleep or wait with a timeout.
+        `step` is the step's label. Raises NotFound if the flow has no such step, and Refused if the step is not an
+        unfinished sleep or wait with a timeout.
         """
         ...
 
     def keep_earliest_event(self, session_id: bytes, record: StepRecord, rows: Sequence[StepRow]) -> Recorded:
-        """Decide a `flow.first` under the fence of `record`, and return the one of its waits that has the earliest event.
+        """Return the step whose event came first, when a flow waits for one of several events (`flow.first`).
 
-        If `rows` shows that wait as done, it is marked as the winner and the others are deleted.
+        If `rows` shows that step as done, the step is marked as the winner and the other steps are deleted. Nothing is
+        written unless the worker still owns the job of `record`.
         """
         ...
 
     def begin_round(self, session_id: bytes, record: StepRecord, next_round: NextRound) -> Recorded:
-        """End the round of `record` as a success and start the next one, under the fence. The job stays running.
+        """Start the next iteration of a flow that has called `flow.again`. The current one counts as a success.
 
-        Raises UsageError if a child job of the round is unfinished.
+        The job stays running. Nothing is written unless the worker still owns the job. Raises UsageError if a child job
+        of the current iteration is unfinished.
         """
         ...
 
@@ -257,20 +266,21 @@ class FlowPort(Protocol):
         ...
 
     def mark_plain_dead(self, plain_tasks: Collection[str], after: bytes, limit: int) -> bytes | None:
-        """In one page of dead letters, mark those of these tasks as not being flows, so that they keep no events.
+        """Mark the dead jobs of these tasks as not being flows, so that old events need not be kept for their retry.
 
-        Returns the cursor for the next page, or None after the last page.
+        Handles one page of dead letters. Returns the cursor for the next page, or None after the last page.
         """
         ...
 
     def event_horizon(self) -> EventHorizon:
-        """Return the point up to which no job can ask for events. This reads every unfinished and dead job."""
+        """Return the cutoff before which no job needs events any more. This reads every unfinished and dead job."""
         ...
 
     def prune_events(self, older_us: int, limit: int, horizon: EventHorizon | None = None) -> int:
-        """Delete the events that are older than `older_us` and behind the horizon, and return the number deleted.
+        """Delete events that are older than `older_us` and that no job needs any more. Return the number deleted.
 
-        `horizon` defaults to the current one. An event that a mailbox has not read is kept.
+        `horizon` is the cutoff from `event_horizon`, by default the current one. An event is kept while it is unread in
+        a flow's mailbox.
         """
         ...
 
@@ -294,11 +304,13 @@ class FlowInsights(Protocol):
         ...
 
     def undo_ahead_of(self, job_id: bytes, task: str, key: str) -> bytes | None:
-        """Return the undo job that this new flow must wait for, because it has inherited the same unique key."""
+        """Return the job that is still rolling back an earlier flow with this unique key. The new flow must wait for
+        it.
+        """
         ...
 
     def unfinished_descendant(self, flow_id: bytes, undo_id: bytes) -> bytes | None:
-        """Return a child job of a flow that is being undone, or an undo job below it, that has not ended yet."""
+        """Return an unfinished job that a flow's rollback must wait for: a child job, or a descendant's rollback job."""
         ...
 
     def flows(self, wanted: FlowFilter) -> list[FlowRow]:
@@ -317,7 +329,7 @@ class FlowInsights(Protocol):
         ...
 
     def step_generations(self, job_id: bytes, round_: int) -> dict[StepKey, int]:
-        """Return, for each record of this round that has been reset, how often it had succeeded before a reset."""
+        """Count the earlier successes of each step that an operator has reset, in the flow's iteration `round_`."""
         ...
 
     def steps_named(self, job_id: bytes, round_: int, keys: Sequence[StepKey]) -> list[StepRow]:

@@ -13,7 +13,10 @@ from relet.job.job import NewJob
 
 
 class InboxRow(NamedTuple):
-    """One row of the inbox, as its producer wrote it. `args` and `options` should be JSON objects."""
+    """A request for a job that a SQL client has inserted into the table `inbox`.
+
+    The row is not validated yet. `args` and `options` should be JSON objects.
+    """
 
     id: int
     task: str
@@ -22,7 +25,7 @@ class InboxRow(NamedTuple):
 
 
 class InboxRejection(NamedTuple):
-    """The dead letter for an invalid row of the inbox."""
+    """The dead letter that replaces an invalid job request in the table `inbox`."""
 
     job: NewJob
     error: str
@@ -30,31 +33,31 @@ class InboxRejection(NamedTuple):
 
 
 class InboxBatch(NamedTuple):
-    """The result of one transaction that processed rows of the inbox."""
+    """The result of one transaction that turned rows of the table `inbox` into jobs."""
 
     rows: int
     """The number of rows that were enqueued, rejected, or set to wait for a closed queue."""
     rejections: Sequence[InboxRejection] = ()
     is_busy: bool = False
-    """True if nothing was done because another worker is processing the inbox."""
+    """True if nothing was done, because another worker is already turning rows of the table `inbox` into jobs."""
 
 
 class InboxGroup(NamedTuple):
-    """The rows of one task that wait in the inbox for the same reason."""
+    """A summary of the job requests in the table `inbox` that have the same task and wait for the same reason."""
 
     task: str
     closed_queue: str
-    """The queue that refused their jobs, or "" if no worker has processed them yet."""
+    """The closed queue that these job requests wait for, or "" if no worker has processed the requests yet."""
     rows: int
     oldest_at: int
 
 
 class InboxJobBuilder(Protocol):
-    """Builds jobs from rows of the inbox, without I/O."""
+    """Builds jobs from the rows that SQL clients insert into the table `inbox`. It does no I/O."""
 
     @property
     def task_names(self) -> Sequence[str]:
-        """The tasks whose jobs it can build. Rows of other tasks stay in the inbox."""
+        """The tasks that this builder knows. Requests for other tasks stay in the table `inbox`."""
         ...
 
     def build(self, row: InboxRow) -> NewJob:
@@ -67,19 +70,19 @@ class InboxJobBuilder(Protocol):
 
 
 class InboxPort(Protocol):
-    """The store methods for the inbox."""
+    """The store methods for the table `inbox`, through which SQL clients enqueue jobs."""
 
     def process_inbox(self, builder: InboxJobBuilder, limit: int) -> InboxBatch:
-        """Replace up to `limit` of the oldest rows by their jobs, and invalid rows by dead letters.
+        """Turn up to `limit` of the oldest rows of the table `inbox` into jobs. Invalid rows become dead letters.
 
-        A row whose queue is closed stays, and is passed over until the queue is open.
+        A row whose queue is closed stays in the table, and is skipped until the queue reopens.
         """
         ...
 
 
 class InboxInsights(Protocol):
-    """The read-only queries for the inbox."""
+    """The read-only queries for the table `inbox`, through which SQL clients enqueue jobs."""
 
     def inbox(self, cap: int) -> list[InboxGroup]:
-        """Summarize the oldest `cap` rows. The group that has waited longest comes first."""
+        """Summarize the oldest `cap` job requests in the table `inbox`. The longest-waiting group comes first."""
         ...

@@ -212,11 +212,14 @@ class Insights(
         ...
 
     def unused_features(self) -> frozenset[str]:
-        """Return which of flows, batches, lines, routines, limits, webhooks, costs and bulk have no stored data."""
+        """Return the names of the features that have no data in this store.
+
+        The possible names are "flows", "batches", "lines", "routines", "limits", "webhooks", "costs" and "bulk".
+        """
         ...
 
     def standby_undos(self, cap: int) -> int:
-        """Count the waiting jobs that will run only if their flow has to be undone. At most `cap` jobs are examined."""
+        """Count the standby jobs that run only if a flow's steps must be rolled back. Examines at most `cap` jobs."""
         ...
 
     def search(self, text: str, before: bytes | None = None, window: int = 1_000) -> SearchResult:
@@ -305,7 +308,10 @@ class Insights(
         ...
 
     def has_move_record(self) -> bool:
-        """Return whether the store is part of a move. In an open store, that means that history is still missing."""
+        """Return whether this store's data is being moved to or from another database.
+
+        If the store already accepts work, True means that the history of finished jobs is not fully copied yet.
+        """
         ...
 
     def schema(self) -> tuple[int, int]:

@@ -13,7 +13,7 @@ class LineRow(NamedTuple):
     key: str
     head: JobRow
     waiting: int
-    """The number of jobs that wait behind the first job of this order key, counted up to 10,000."""
+    """The number of jobs that wait behind the first one in this sequence of ordered jobs, counted up to 10,000."""
 
 
 class OrderPort(Protocol):
@@ -24,17 +24,14 @@ class OrderPort(Protocol):
     """
 
     def release_line(self, job_id: bytes) -> bool:
-        """Let the next job with the same order key proceed without waiting for this job, which is left unchanged.
+        """Unblock the jobs that must run in order after this job. The job itself is left unchanged.
 
-        Returns False if the job is not the first one of an order key.
+        Returns False if the job is not the first among the jobs with its order key.
         """
         ...
 
     def skip_dead(self, job_id: bytes, by: str, notes: str) -> bool:
-        """Resolve a dead letter, and unblock the jobs behind it that share its order key.
-
-        Returns False if it is not dead.
-        """
+        """Resolve a dead letter, and unblock the jobs that must run in order after it. Returns False if it is not dead."""
         ...
 
     def sweep_lines(self, after: str, limit: int) -> str | None:
@@ -48,12 +45,12 @@ class OrderPort(Protocol):
 
 
 class OrderInsights(Protocol):
-    """Read-only queries for the ordered queues of order keys."""
+    """Read-only queries for jobs that run one at a time, in order, because they share an order key."""
 
     def lines(self, after: str = "", limit: int = 50, *, blocked: bool = False) -> list[LineRow]:
-        """Return a page of order keys, each with the job that is first in its queue, sorted by key.
+        """Return a page of the sequences of jobs that must run in order, each with its first job, sorted by key.
 
-        With `blocked`, return only keys whose first job is in the dead letters.
+        With `blocked`, return only the sequences whose first job is in the dead letters.
         """
         ...
 

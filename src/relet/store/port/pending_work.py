@@ -30,7 +30,7 @@ class PendingWork(Enum):
     """
     FAN_OUT = auto()
     ORDER_KEYS = auto()
-    """At least one order key has jobs."""
+    """There are jobs that must run one at a time, in order, because they have an order key."""
     FLOWS = auto()
     """An event, or the outcome of a child job, has not been delivered to its flow yet."""
     WAITING = auto()
@@ -44,7 +44,8 @@ class PendingWork(Enum):
     MUTED = auto()
     """A new dead letter may need to be resolved automatically.
 
-    Set if an operator has muted a failure cause and a run has finished in the last two or three minutes.
+    Set if an operator has chosen to ignore (mute) some kind of failure, and a run has finished in the last two or three
+    minutes.
     """
     HOLDS = auto()
     BULK = auto()
@@ -53,9 +54,12 @@ class PendingWork(Enum):
     WEBHOOKS = auto()
     """An event has not been turned into webhook deliveries yet, or a delivery is ready to be sent."""
     ALERTS = auto()
-    """An alert channel is due for a check of the problems."""
+    """It is time to check whether an alert channel has problems to report."""
     INBOX = auto()
-    """The inbox has a row of one of this worker's tasks that does not wait for a closed queue."""
+    """A SQL client has requested a job for one of this worker's tasks, through the table `inbox`.
+
+    Requests that wait for a closed queue do not count.
+    """
     SESSION_CHANGED = auto()
     """The worker must call `Store.poll_session` even if it is idle.
 

@@ -34,7 +34,10 @@ class StuckJobs(NamedTuple):
 
 
 class ProblemFacts(NamedTuple):
-    """The signs of trouble that no other query returns cheaply."""
+    """The data from which operational problems are detected, such as stuck jobs and failing queues.
+
+    It includes only what no other query returns cheaply.
+    """
 
     worker_seen_at: int | None
     """The time of the last sign of life from any worker, or None if no worker has ever run."""
@@ -43,14 +46,14 @@ class ProblemFacts(NamedTuple):
     failing: dict[str, HealthRow]
     """The queues and workers with too many failed runs, by `queue:NAME` or `worker:NAME`."""
     schedules: list[ScheduleRow]
-    """The schedules that no operator has stopped, without their unfinished runs."""
+    """The schedules that no operator has stopped. Their lists of unfinished runs are not filled in."""
 
 
 class ProblemInsights(Protocol):
     """The read-only queries for the list of problems."""
 
     def problem_facts(self, cap: int, schedules: int) -> ProblemFacts:
-        """Read the facts, looking at up to `cap` candidates for each `StuckReason`.
+        """Read the data from which problems are detected. Examines up to `cap` jobs for each `StuckReason`.
 
         Up to `schedules` schedules are returned: first the failing ones, and then the ones that are due soonest.
         """

@@ -100,7 +100,7 @@ class JobRow(NamedTuple):
 
     @property
     def starts(self) -> int:
-        """The number of times that the job's function was started. It excludes claims that were given back first."""
+        """How often the job's function was started. A worker that returned the job unstarted does not count."""
         return self.epoch and options_of(self.options).starts(self.epoch)
 
     @property
@@ -159,7 +159,7 @@ class DeadRow(NamedTuple):
 
 
 class MutedRow(msgspec.Struct, frozen=True):
-    """A muted failure cause. Dead letters with this cause are resolved automatically."""
+    """A kind of failure that an operator has chosen to ignore. Its dead letters are resolved automatically."""
 
     cause: str
     task: str
@@ -169,11 +169,9 @@ class MutedRow(msgspec.Struct, frozen=True):
     muted_by: str
     notes: str
     jobs: int
-    """The number of dead letters that were resolved because this cause is muted."""
+    """The number of dead letters that were resolved automatically because this kind of failure is ignored."""
     last_at: int | None
-    """The failure time of the latest dead letter that was resolved automatically because this failure cause
-    is muted.
-    """
+    """The failure time of the latest dead letter of this kind that was resolved automatically."""
 
 
 class QueueRow(NamedTuple):
@@ -187,7 +185,7 @@ class QueueRow(NamedTuple):
     closed_at: int | None = None
     closed_by: str | None = None
     close_reason: str | None = None
-    # The fields up to here are the columns of the SQL statement `queue_settings`.
+    # The fields above are the columns of the SQL statement `queue_settings`.
     ready: int = 0
     running: int = 0
     scheduled: int = 0
@@ -430,7 +428,7 @@ class DeadFilter(msgspec.Struct, frozen=True):
     error_like: str | None = None
     """A substring of the error text as it is displayed, that is, with secrets redacted. Case is ignored."""
     causes: tuple[str, ...] | None = None
-    """Match only dead letters whose failure cause has one of these keys."""
+    """Match only dead letters in these groups of similar failures, which are given by their keys."""
     failed_after: int | None = None
     failed_before: int | None = None
     resolved: bool | None = False

@@ -285,9 +285,9 @@ class Store(
         ...
 
     def lane_ends(self, lanes: Sequence[Lane]) -> list[int]:
-        """Return the position of the current end of each lane (queue and priority), or its `after` if that is later.
+        """Return the last queue position for each (queue, priority) in `lanes`, but at least its `Lane.after`.
 
-        A worker that has found no more jobs in a lane can start its next search at that position.
+        A worker that has found no more jobs can start its next search at that position.
         """
         ...
 
@@ -373,7 +373,8 @@ class Store(
     ) -> frozenset[PendingWork]:
         """Return the kinds of maintenance work that may be pending now or within `soon_us`, using one statement.
 
-        `depth_us` is the interval at which queue depths are recorded. Only the inbox rows of `tasks` count.
+        `depth_us` is the interval at which queue depths are recorded. Job requests in the table `inbox` count only if
+        they are for one of `tasks`.
         """
         ...
 
@@ -533,17 +534,17 @@ class Store(
         ...
 
     def unmute(self, cause: str, *, reopen: bool = False) -> int | None:
-        """Stop resolving the dead letters of this cause automatically. With `reopen`, also reopen the ones that muting
-        resolved.
+        """Stop resolving the dead letters of this kind of failure automatically.
 
-        Returns the number reopened, or None if the cause was not muted.
+        With `reopen`, also reopen the dead letters that were resolved in that way. Returns the number reopened, or None
+        if the failure was not being ignored.
         """
         ...
 
     def resolve_muted(self, since: int) -> int:
-        """Resolve dead letters that have a muted failure cause and failed since `since`. Returns the number resolved.
+        """Resolve the dead letters since `since` whose kind of failure an operator has chosen to ignore.
 
-        Only the newest 10,000 dead letters are examined.
+        Returns the number resolved. Only the newest 10,000 dead letters are examined.
         """
         ...
 

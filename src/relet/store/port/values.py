@@ -100,7 +100,7 @@ class ReadyPosition(NamedTuple):
 
 
 class JobProgress(NamedTuple):
-    """A progress report of a running job. The store ignores it unless the claim is still valid."""
+    """A progress report of a running job. The store ignores the report if the worker no longer owns the job."""
 
     job_id: bytes
     epoch: int
