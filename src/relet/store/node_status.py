@@ -37,7 +37,7 @@ def query_nodes(url: str) -> NodeStatusReport:
 
 
 def stale_read_reason(url: str) -> str:
-    """Return why reads from this machine's cluster replica may be out of date, or "". No other node is contacted."""
+    """Return why this machine's copy of the cluster's database may be out of date, or "". Contacts no other node."""
     if not is_cluster(url):
         return ""
     from relet.store.cluster.config import locate

@@ -105,7 +105,7 @@ class SharedStore:
 
     @property
     def end_watcher(self) -> EndWatcher:
-        """The watcher of the jobs and batches for which this process waits."""
+        """The object that wakes this process's callers when the jobs or batches that they wait for have ended."""
         pid = os.getpid()
         return self._watcher_by_pid.get(pid) or self._watcher_by_pid.setdefault(
             pid, EndWatcher(self._ended_among, SystemClock())

@@ -20,11 +20,17 @@ class ReplayedCode(Protocol):
     """The code between the steps of a flow, which runs again each time the flow resumes."""
 
     def unless_replayed(self, report: Callable[[], object]) -> None:
-        """Call `report`, now or a little later, unless an earlier run of the flow has passed this point."""
+        """Call `report` only the first time that a flow reaches this point, and not each time the flow resumes.
+
+        The call may happen a little later.
+        """
         ...
 
     def warn_once(self, message: str) -> None:
-        """Add a warning to the job's log, unless this run has given it or an earlier run has passed this point."""
+        """Add a warning to the flow's log without repeating it.
+
+        The warning is skipped if this run has already logged it, or if an earlier run got past this point in the code.
+        """
         ...
 
 
@@ -43,12 +49,12 @@ class Running(Protocol):
 
     @property
     def flow_claim(self) -> Claim | None:
-        """The claim of the flow that this run or step belongs to, or None in any other job."""
+        """The running flow's job as the worker claimed it, or None if the calling code is not part of a flow."""
         ...
 
     @property
     def between_steps(self) -> ReplayedCode | None:
-        """The flow's own code if that is the caller, or None in a step and in any other job."""
+        """A handle on the flow if the caller is flow code outside any step. None inside a step or an ordinary job."""
         ...
 
     def wait_for(self, job_id: bytes) -> None:
@@ -107,7 +113,7 @@ def waiting_for(job_id: bytes) -> Generator[None]:
 
 
 def unless_replayed(report: Callable[[], object]) -> None:
-    """Call `report`, unless the caller is the code of a flow that is being replayed."""
+    """Call `report`, unless a resumed flow is only re-executing code that it has already run."""
     run = RUNNING.get(None)
     if run is None or (code := run.between_steps) is None:
         report()

@@ -14,7 +14,10 @@ FIRST_INTERVAL_US = 3 * MS
 SHORT_INTERVAL_US = 10 * MS
 MAX_INTERVAL_US = 250 * MS
 INTERVAL_PER_WAIT_US = 50
-"""The least time between two queries for each waiting caller, so that thousands of them cannot occupy the connection."""
+"""The minimum interval between polls for ended jobs grows by this much for each waiting caller.
+
+This keeps thousands of callers from occupying the connection.
+"""
 
 
 def poll_interval_us(waited_us: int) -> int:
@@ -33,7 +36,7 @@ class EndWatcher:
         self._find_ended = find_ended
         self._clock = clock
         self._waits: dict[Future[None], tuple[bytes, int]] = {}
-        """The awaited id of each caller, and the time at which the caller began to wait."""
+        """For each caller, the id of the job or batch that it waits for, and the time at which it began to wait."""
         self._changed = Condition()
         self._polling = Lock()
         self._is_running = False
@@ -79,7 +82,7 @@ class EndWatcher:
             started = self._clock.steady()
             try:
                 self._poll()
-                # Leave the connection to other calls for half of the time, even if the server is far away.
+                # Poll for at most half of the time, so that other calls get the connection even if queries are slow.
                 backoff_us = min(self._clock.steady() - started, MAX_INTERVAL_US)
             except Exception:  # noqa: BLE001  the callers' own reads report the error
                 backoff_us = MAX_INTERVAL_US

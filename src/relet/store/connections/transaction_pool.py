@@ -22,7 +22,7 @@ class TransactionPool:
 
     @contextmanager
     def borrow(self) -> Generator[Store]:
-        """Lend a connection for the block. One that has died while it was idle reconnects by itself."""
+        """Lend a connection for the duration of the block. A connection that broke while idle reconnects by itself."""
         store = self._pop_idle() or self._open_store()
         with ExitStack() as closing:
             closing.callback(store.close)

@@ -1,4 +1,7 @@
-"""Recognize a store that `relet move` has closed. The package `store/move/` does the closing."""
+"""Detect a store that is closed because `relet move` is moving, or has moved, its data to another database.
+
+The package `store/move/` closes such a store.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,10 @@ from relet.errors import StoreMoved
 from relet.store.db.db_connection import Row
 
 MOVE_TABLE = "store_move"
-"""The table that records a move. It exists only while a move is in progress, and in the store that a move has left."""
+"""The table that tracks the move of a store to another database.
+
+The table exists only during a move, and afterwards in the old database.
+"""
 READ_REFUSAL = f"select refusal from relet.{MOVE_TABLE} where refusal <> ''"
 REFUSAL_PREFIX = "This store was closed by relet move"
 
@@ -17,13 +23,13 @@ _REFUSAL = re.compile(rf"(?:ConstraintError: )?({REFUSAL_PREFIX}.*)")
 
 
 def raise_if_closed(refusals: Sequence[Row]) -> None:
-    """Raise StoreMoved if the query `READ_REFUSAL` has returned a row."""
+    """Raise StoreMoved if a move to another database has closed this store. `refusals` are the rows of `READ_REFUSAL`."""
     if refusals:
         raise StoreMoved(refusals[0][0])
 
 
 def moved_error(driver_error: BaseException) -> StoreMoved | None:
-    """Return the error to raise if the triggers of a closed store have refused a write, and otherwise None."""
+    """Return StoreMoved if a write failed because a move to another database has closed the store, or else None."""
     while driver_error.__cause__ is not None:  # SQLAlchemy and Django wrap the driver's error.
         driver_error = driver_error.__cause__
     match = _REFUSAL.match(str(driver_error))

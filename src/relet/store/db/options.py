@@ -11,7 +11,7 @@ from relet.job.job import Options, TimeLimits, decode_options, encode_options, o
 
 
 def with_false_start(text: str | None) -> str | None:
-    """Return a job's stored options with one more claim counted that did not start the job.
+    """Return a job's stored options, updated to count that a worker claimed the job but did not start it.
 
     Options that a newer version has written are kept. Unreadable options are returned unchanged.
     """

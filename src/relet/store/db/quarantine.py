@@ -19,7 +19,7 @@ R = TypeVar("R")
 FIRST_RETRY_US = SECOND
 MAX_RETRY_US = MINUTE
 FAILED_RETRIES = 10
-"""The most retries of quarantined items (such as jobs that made maintenance fail) that may fail in one batch."""
+"""The number of failed retries after which a maintenance batch stops retrying items that caused errors before."""
 SEARCH_US = 500 * MS
 """The longest time that a failed maintenance batch spends searching for the jobs or other items that caused the
 failure.
@@ -46,9 +46,9 @@ class _Failure:
 
     @property
     def has_failed_alone(self) -> bool:
-        """Whether the item has failed when tried by itself.
+        """Whether maintenance has failed on this job or other item alone.
 
-        If not, it was only part of a failing batch and may be healthy.
+        If not, the item was only part of a failing batch and may be healthy.
         """
         return self.delay_us > 0
 
@@ -59,9 +59,8 @@ class _FailingItems:
 
     failures: dict[Item, _Failure] = field(default_factory=dict[Item, _Failure])
     skipped_rows: int = 0
-    """The number of rows that the previous batch skipped because they belong to quarantined items.
-
-    One item can have many rows.
+    """The number of rows that the previous maintenance batch skipped because their job or other item causes errors. One
+    item can have many rows.
     """
 
 
@@ -166,7 +165,7 @@ class Quarantine(Isolation):
             return
         failures.pop(batch_item, None)
         if len(selection.skipped) > max(len(failures), batch.piece.skipped_rows):
-            # Quarantined rows used up part of the query's limit, so more rows may be waiting to be processed.
+            # Rows that are known to fail used up part of the query's limit, so more rows may be waiting.
             self.more_work = self.more_work or batch.limit != NO_LIMIT
         batch.piece.skipped_rows = len(selection.skipped)
         due = self._due(batch.piece, list(dict.fromkeys(selection.skipped)))

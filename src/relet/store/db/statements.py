@@ -43,7 +43,7 @@ SHARED_BLOCKS = (
     "inbox_has_rows",
     "inbox_open_values",
 )
-"""The blocks that are parts of other statements."""
+"""The names of the SQL fragments that other statements include."""
 
 _NAME = re.compile(r"\n-- name: (\w+)[ \t]*$", re.MULTILINE)
 _PARAM = re.compile(r"(?<![:\w]):([a-z_]\w*)")

@@ -85,10 +85,10 @@ def open_atomic_block() -> str | None:
 
 
 class OrmConnections:
-    """Keeps track of the Django connections of all threads, so that async code can rule out an open transaction.
+    """Tracks the Django connections of all threads, so that async code can cheaply see that no transaction is open.
 
-    Asking the ORM's thread instead costs more than the enqueue itself. Django reports each new connection. The
-    connections of a thread that is older than this object are known only after `add_current_thread`.
+    Asking the ORM's thread instead would cost more than the enqueue itself. Django reports each new connection.
+    Connections of threads that started before this object are known only after `add_current_thread`.
     """
 
     def __init__(self) -> None:
@@ -226,12 +226,15 @@ def _is_store_database(wrapper: Any, location: StoreLocation, in_test: bool) -> 
 
 
 def _may_have_other_address(wrapper: Any, location: StoreLocation, in_test: bool) -> bool:
-    # A test never connects to the store that the program uses otherwise.
+    # Under test, never connect to the application's real store.
     return not in_test and location.engine == "postgres" and wrapper.vendor == "postgresql"
 
 
 def _identity_of(wrapper: Any) -> list[tuple[Any, ...]]:
-    """Ask Django's database for its identity, on a separate connection if Django's is not open or cannot be used."""
+    """Return the rows that identify the PostgreSQL server and database behind a Django connection.
+
+    The query uses a separate connection if Django's is not open or cannot be used.
+    """
     if wrapper.connection is None or wrapper.connection.info.transaction_status == _FAILED:
         from psycopg.conninfo import make_conninfo
 

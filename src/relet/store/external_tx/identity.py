@@ -12,9 +12,10 @@ IDENTITY_SQL = """
 select cast(extract(epoch from pg_postmaster_start_time()) as text) || '/' || cast(oid as text)
 from pg_catalog.pg_database where datname = current_database()
 """
-"""Returns a text that identifies one database on one running server. It needs no privilege.
+"""A query whose result identifies one database on one running server. The query needs no privilege.
 
-An id in a table or the server's system identifier would not do, because a restored backup or a branch has the same.
+An id in a table or the server's system identifier would not work, because a restored backup or a database branch shares
+those values with the original.
 """
 
 
@@ -36,7 +37,9 @@ class DatabaseIdentity:
         self._verdicts: dict[Endpoint, bool] = {}
 
     def verdict(self, endpoint: Endpoint) -> bool | None:
-        """Return whether the endpoint leads to the store's database, or None if that takes a `compare`."""
+        """Return whether this address leads to the store's database, or None if the caller must find out with
+        `compare`.
+        """
         if endpoint not in self._verdicts and endpoint in self._own_endpoints():
             self._verdicts[endpoint] = True
         return self._verdicts.get(endpoint)
@@ -79,7 +82,7 @@ def read_identity(conninfo: str) -> list[tuple[Any, ...]]:
 
 
 def endpoint_of(keywords: Mapping[str, object]) -> Endpoint:
-    """Return the endpoint that libpq keywords name."""
+    """Build the `Endpoint` (the address of a database) from libpq connection parameters."""
     host, port, database, user, options = (
         str(keywords.get(name) or "") for name in ("host", "port", "dbname", "user", "options")
     )

@@ -204,7 +204,7 @@ class Transactions:
         if external.engine == "sqlite":
             return location.in_memory or location.is_file(external.execute("pragma database_list", {}))
         endpoint = external.endpoint
-        # An endpoint that was refused is checked again, because a failover may have changed where it leads.
+        # Recheck an address that led to another database before, because a failover may have changed its target.
         return location.identity.verdict(endpoint) or location.identity.compare(
             endpoint, external.execute(IDENTITY_SQL, {})
         )
@@ -216,7 +216,10 @@ class Transactions:
         )
 
     def _explain_missing_tables(self, steps: ExternalScript[T]) -> ExternalScript[T]:
-        """Raise TablesMissing or StoreMoved instead of the driver's error about Relet's tables. Others pass through."""
+        """Run the statements, translating driver errors about Relet's tables into TablesMissing or StoreMoved.
+
+        All other errors pass through unchanged.
+        """
         try:
             return (yield from steps)
         except Exception as error:
@@ -239,7 +242,8 @@ class Transactions:
         general = self._dialect.script(jobs, batches)
         if self.location.engine == "sqlite":
             return (yield from _in_savepoint(general))
-        # A missing function would abort the transaction. The general statements work, or name the missing tables.
+        # Check that the SQL function exists, because calling a missing one would abort the caller's transaction.
+        # Without it, the general statements either work or report the missing tables.
         if not self._has_functions:
             ((self._has_functions,),) = yield SqlStep("enqueue_single_exists", [{"schema": self._schema}], fetch=True)
         if self._has_functions and (job := single_job(jobs, batches)) is not None:
@@ -254,7 +258,7 @@ class Transactions:
         return (yield from _in_savepoint(general))
 
     def _holding_notifications(self, script: EnqueueScript, after_commit: AfterCommit) -> EnqueueScript:
-        """Run the script so that its notifications do not make the caller's commit wait for other commits."""
+        """Run an enqueue so that waking the workers (NOTIFY) does not make the caller's commit wait for other commits."""
         ((is_held,),) = yield SqlStep("notifications_hold", [{}], fetch=True)
         answers = yield from script
         if is_held:
@@ -347,7 +351,10 @@ class Transactions:
 
 
 def _raise_cancellation() -> ExternalScript[None]:
-    """Have the server repeat a cancellation that `enqueue_single` caught, so that the caller gets its driver's error."""
+    """Make the server raise a "query cancelled" error, so that the caller gets its driver's usual exception.
+
+    This is needed because the SQL function `enqueue_single` has caught the original cancellation.
+    """
     yield (
         "do $$ begin raise query_canceled using message = "
         "'The enqueue was cancelled, on request or by statement_timeout. The job was not written.'; end $$"

@@ -120,9 +120,10 @@ def _write_outcomes(
 
 
 def _handle_false_starts(tx: Tx, settles: Sequence[Settle], answers: Sequence[SettleAnswer]) -> None:
-    """Record in the jobs' options which of the accepted claims ended before the job's function was called.
+    """Record in a job's options that a worker claimed the job but never called its function.
 
-    A flow that waits before it has started has found an undo job with its unique key, and now waits for that job.
+    Only outcomes that the store has accepted count. A new flow stops in this way if an earlier flow with its unique key
+    is still being rolled back. The new flow is then made to wait for that rollback.
     """
     unstarted = [
         settle

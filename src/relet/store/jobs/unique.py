@@ -75,7 +75,7 @@ def needs_resolving(answer: Enqueued) -> bool:
 
 
 def unique_key_params(job: NewJob) -> dict[str, Any]:
-    """Return the SQL parameters for finding the jobs with this job's unique key, including their next runs."""
+    """Return the SQL parameters that find the job with this job's unique key, and the duplicates queued behind it."""
     return {"new_id": job.id} | key_range(job.task, job.options.unique or "")
 
 
@@ -173,17 +173,17 @@ def _handle_conflict(job: NewJob, params: Sequence[dict[str, Any]], holder: KeyH
 
 
 def _would_close_cycle(job: NewJob, holder: KeyHolder, action: ConflictAction) -> SqlScript[bool]:
-    """Return whether a job would wait for itself if the new job were merged into the existing job with its unique key
-    (`holder`), or replaced it.
+    """Return whether resolving a unique key conflict with `action` would create a dependency cycle.
 
-    The new job must then become a next run. That is always safe, because nothing waits for a new job.
+    The action merges the new job into the existing job (`holder`), or replaces that job. In case of a cycle, the new
+    job must be queued behind the existing one instead. That is always safe, because nothing waits for a new job.
     """
     parents = [after.parent_id for after in job.after]
     if parents and (yield from would_wait_for_itself(holder.job_id, holder.options, parents)):
         return True
     if action is not ConflictAction.REPLACE or job.options.order is None:
         return False
-    # The replacement joins the end of its line, and takes over the children and the batch of the existing job.
+    # The new job would run last among the jobs with its order key, and inherit the old job's children and batch.
     taken_over = [child for (child,) in (yield SqlStep("edge_open_children", [{"job_id": holder.job_id}], fetch=True))]
     if holder.options.batch is not None:
         taken_over.append(bytes.fromhex(holder.options.batch))
@@ -310,7 +310,8 @@ def _relax_parents(job: NewJob, holder: KeyHolder) -> SqlScript[bool]:
     ended = yield SqlStep("parent_outcome", [{"parent_id": parent} for parent in others], fetch=True)
     met = {parent for parent, outcome in ended if satisfied(others[parent], outcome)}
     params = {after.parent_id: after.when for after in job.after if after.parent_id not in met}
-    if params and holder.flags & Flag.MERGED:  # The parents of each merged call are tracked separately.
+    # The job stands for several duplicate enqueue calls, whose parents are tracked separately.
+    if params and holder.flags & Flag.MERGED:
         return False
     needs |= {row[0]: row[1] for row in (yield SqlStep("edge_needs", [holder_params], fetch=True))}
     rows = [holder_params | {"parent_id": parent} for parent in parents_to_relax(params, needs)]

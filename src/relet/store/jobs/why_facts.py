@@ -126,7 +126,7 @@ def limit_wait_of(tx: Tx, job_id: bytes) -> LimitWait | None:
 
 
 def _order_key_position(tx: Tx, job_id: bytes) -> OrderPosition | None:
-    """Return a job's position among the jobs of its order key, or None if it is not queued under one."""
+    """Return a job's position in its sequence of jobs that must run in order, or None if it is in no sequence."""
     for (key,) in tx.all("insight_line_of", job_id=job_id):
         return OrderPosition(
             key, is_head=True, others=int(tx.all("insight_line", key=key, cap=ORDER_KEY_COUNT_CAP)[0][1])

@@ -27,7 +27,7 @@ from relet.store.port.page import ANY_TEXT, page_size
 from relet.store.port.values import LimitPause
 
 USAGE_RETENTION_US = 35 * DAY
-"""How long the usage row of an expired budget window is kept if nothing was spent since."""
+"""How long the record of a budget's spending is kept after its time window ends, if nothing more is spent."""
 
 
 # These are the values of the column `budget_use.untold`, which marks an alert that has not been sent yet.
@@ -76,7 +76,7 @@ def _crossed_thresholds(before: BudgetUsage | None, after: BudgetUsage) -> tuple
 
 
 def _lock_usage(tx: Tx, name: str, key: str) -> BudgetUsage:
-    """Lock the usage row of a budget and key, creating it if necessary, and return it."""
+    """Lock and return what one key (such as a tenant) has spent of a budget, creating the row if necessary."""
     tx.run("budget_usage_new", budget=name, key=key)
     return _usage_from_row(tx.all("budget_usage_lock", budget=name, key=key)[0])
 
@@ -111,7 +111,7 @@ def _limit_pauses(rule: BudgetRule, key: str, until_at: int) -> list[LimitPause]
 
 
 def prune_budget_usage(tx: Tx, _selection: Selection) -> int:
-    """Delete the usage rows of budget windows that ended long ago."""
+    """Delete the records of budget spending for time windows that ended long ago."""
     return tx.run("budget_prune", older_us=USAGE_RETENTION_US)
 
 

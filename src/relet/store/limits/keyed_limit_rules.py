@@ -26,7 +26,7 @@ from relet.store.port.rows import GateRow, LimitRow
 from relet.store.port.values import VerifyResult
 
 MAX_KEYS_TO_RECHECK = 100
-"""The maximum number of limit keys whose waiting jobs are rechecked at once when a keyed limit is changed.
+"""The most keys (such as customers) whose waiting jobs are rechecked at once when a per-key limit changes.
 
 Background maintenance rechecks the remaining keys within a second.
 """
@@ -152,7 +152,7 @@ class KeyedLimitReading(StoreMethods):
 
 
 def gate_rows(tx: Tx, keys: list[GateKey], cap: int = COUNT_CAP) -> list[GateRow]:
-    """Return the current usage of these (limit name, key) pairs."""
+    """Return how much of its concurrency or rate limit each (limit name, key) pair is using now."""
     now = now_in(tx)
     rows: list[GateRow] = []
     for name, key in keys:

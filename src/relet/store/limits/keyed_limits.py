@@ -38,7 +38,7 @@ from relet.store.port.values import LimitPause
 _FAIR = int(Flag.FAIR)
 _RESUMES = int(Flag.RESUMES)
 MAX_WAITERS_CHECKED = 100
-"""The maximum number of waiting jobs that one transaction checks per limit key.
+"""The most waiting jobs that one transaction checks for each key of a limit, such as one customer.
 
 The next transaction checks the rest.
 """
@@ -141,8 +141,9 @@ def free_marked(marked: Sequence[Row]) -> SqlScript[None]:
 
 
 def lock_gates_and_rules(keys: Iterable[GateKey]) -> SqlScript[None]:
-    """Lock these limit keys and their rules, so that no other transaction admits a job through them until
-    the commit.
+    """Lock these keys of concurrency or rate limits, so that no other transaction starts jobs under them.
+
+    The limits' rules are locked too. The locks last until the commit.
     """
     ordered = sorted(set(keys))
     yield from _lock_rules({name for name, _ in ordered})
@@ -191,9 +192,9 @@ def _key_params(keys: Iterable[GateKey]) -> list[dict[str, Any]]:
 
 
 def _read_waiters(to_check: Mapping[GateKey, int]) -> SqlScript[list[Candidate]]:
-    """Return the first waiting jobs of each limit key, as many as `to_check` specifies for that key.
+    """Return the first jobs that wait for each (limit name, key) pair. `to_check` gives the number per pair.
 
-    One extra job per key is included, only to show which job is next.
+    One extra job per pair is included, only to show which job is next.
     """
     rows = [{"limit_name": name, "key": key, "most": to_check[name, key] + 1} for name, key in sorted(to_check)]
     return [_candidate_from_row(row) for row in (yield SqlStep("gate_waiters", rows, fetch=True))]
@@ -205,8 +206,7 @@ def _lock_rules(names: Collection[str]) -> SqlScript[dict[str, _Rule]]:
     stored_names = {name for name, *_ in rows}
     rules = {name: _Rule(rule) for name in names if (rule := default_rule(name)) is not None}
     unknown = [{"rule": name, "until_at": FOREVER} for name in sorted(set(names) - stored_names - rules.keys())]
-    # For an undeclared limit, lock a placeholder row, so that a concurrent declaration waits for our commit.
-    # That declaration then sees the jobs that this transaction leaves waiting for the limit.
+    # Lock a placeholder row for an undeclared limit, so that a concurrent declaration sees our waiting jobs.
     if unknown:
         yield SqlStep("gate_unknown", unknown)
         rows += yield SqlStep("gate_rules", unknown, fetch=True)
@@ -216,11 +216,11 @@ def _lock_rules(names: Collection[str]) -> SqlScript[dict[str, _Rule]]:
 
 
 LockedGates = dict[GateKey, tuple[int | None, int | None]]
-"""Maps each locked limit key to (the end of its pause, the time at which its waiting jobs are checked next)."""
+"""Maps each locked (limit name, key) pair to (the end of its pause, the next time to check its waiting jobs)."""
 
 
 def _lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
-    """Lock these limit keys in the given order, creating their rows if necessary."""
+    """Lock the rows of these (limit name, key) pairs in the given order, creating any that are missing."""
     locked: LockedGates = {}
     missing = list(keys)
     while missing:  # Repeat until every row is locked, because a newly inserted row may be pruned before it is locked.
@@ -232,10 +232,10 @@ def _lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
 
 
 def _try_lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
-    """Lock these limit keys, skipping any that another transaction has locked.
+    """Lock the rows of these (limit name, key) pairs, skipping any that another transaction has locked.
 
-    Use this instead of `_lock_gates` when the transaction already holds some keys, because waiting out of order could
-    deadlock.
+    Use this instead of `_lock_gates` when the transaction already holds some of these locks, because waiting out of
+    order could deadlock.
     """
     yield SqlStep("gate_new", _key_params(keys))
     rows = yield SqlStep("gate_try_lock", _key_params(keys), fetch=True)
@@ -243,7 +243,7 @@ def _try_lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
 
 
 def _read_usage(locked: LockedGates, rules: Mapping[str, _Rule], now: int) -> SqlScript[dict[GateKey, KeyedLimit]]:
-    """Return the current usage of each locked limit key: its slots, its rate counters and its pause."""
+    """Return the occupied slots, the rate counters and the pause of each locked (limit name, key) pair."""
     keys = sorted(locked)
     counted = [key for key in keys if rules[key[0]].rule.concurrency is not None]
     slots = {(name, key): count for name, key, count in (yield SqlStep("gate_slots", _key_params(counted), fetch=True))}
@@ -257,7 +257,7 @@ def _read_usage(locked: LockedGates, rules: Mapping[str, _Rule], now: int) -> Sq
 
 
 def tallies_at(rules: Mapping[GateKey, QueueRule], now: int) -> SqlScript[defaultdict[GateKey, list[LimitTally]]]:
-    """Return the rate counters of these limit keys.
+    """Return the counts of recent job starts that the rate limits use, for each (limit name, key) pair.
 
     A job that was admitted but has not started yet counts as if it started now.
     """
@@ -327,7 +327,7 @@ def _write_decision(decision: Decision) -> SqlScript[Admitted]:
 
 
 def _write_next_checks(gates: Mapping[GateKey, KeyedLimit], locked: LockedGates) -> SqlScript[None]:
-    """Store the time at which each limit key's waiting jobs must be checked next, if that time has changed."""
+    """Store when to recheck the jobs that wait for each (limit name, key) pair, if that time has changed."""
     rows = [
         {"limit_name": name, "key": key, "line_at": -1 if gate.next_at is None else gate.next_at}
         for (name, key), gate in sorted(gates.items())
@@ -337,7 +337,7 @@ def _write_next_checks(gates: Mapping[GateKey, KeyedLimit], locked: LockedGates)
 
 
 class FreedSlot(NamedTuple):
-    """A slot of a keyed limit that has just been freed."""
+    """The capacity in a per-key concurrency or rate limit that a job has just given up."""
 
     key: GateKey
     units: int

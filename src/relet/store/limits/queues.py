@@ -92,9 +92,9 @@ def all_queues(tx: Tx, cap: int, only: str = ANY_TEXT) -> list[QueueRow]:
 
 
 def _count_waiting(tx: Tx, cap: int) -> Counter[str]:
-    """Count the waiting jobs of each queue, without the undo jobs, which run only if their flow is abandoned.
+    """Count the waiting jobs of each queue, excluding the standby jobs that only roll back flows.
 
-    Nothing is subtracted if the count reached the cap, because callers recognise an incomplete count by that total.
+    Nothing is excluded if the count reached `cap`, because callers recognise an incomplete count by that total.
     """
     rows = tx.all("queue_waiting", cap=cap)
     waiting = _sum_by_queue(rows)

@@ -28,9 +28,9 @@ _MAX_ADDITION = 10**17 * ONE
 
 
 def write_spend(tx: Tx, entries: Sequence[JobUsage]) -> list[LimitPause]:
-    """Add newly stored usage entries to the cost totals and charge them to budgets.
+    """Add the costs that jobs have just reported to the totals, and charge them to budgets.
 
-    Return the keyed limits that must be paused as a result.
+    Return the per-key limits that must be paused because a budget is used up.
     """
     if not entries:
         return []

@@ -86,7 +86,7 @@ class RunStatsMethods(StoreMethods):
     """The store methods that write run statistics and queue depths, shared by all database engines."""
 
     def add_run_stats(self, news: PendingStats) -> None:
-        # If the stored run counts cannot be added, add only `news`. `count_ends` reports the bad row later.
+        # If a stored run count is damaged, add only this worker's new statistics. `count_ends` reports the damage.
         with_turns = partial(self._add_figures, news, MAX_PENDING_COUNTS)
         self.isolation.with_fallback("add figures", with_turns, partial(self._add_figures, news, 0))
 

@@ -22,7 +22,7 @@ from relet.store.relational.webhooks import subscribed_webhooks
 
 
 class CauseMethods(StoreMethods):
-    """Store methods that maintain the history of failure causes."""
+    """Store methods that record when each group of similar failures first appeared and when it came back."""
 
     @retry_transient
     def track_causes(self, since: int = 0) -> None:
@@ -49,16 +49,16 @@ class CauseMethods(StoreMethods):
 
 
 def _recurred_causes(tx: Tx, causes: Sequence[Cause], histories: Mapping[str, CauseHistory]) -> set[str]:
-    """Return the keys of the known causes that have new dead letters, and no unresolved ones from before.
+    """Return the keys of the groups of similar failures that have come back after being resolved.
 
-    While an incident goes on, the latest known failure of a cause is usually still unresolved. Older dead letters are
-    read only if it is not.
+    Such a group has new dead letters, and no unresolved older ones. During an incident, a group's latest known failure
+    is usually still unresolved, which saves reading the older dead letters.
     """
     renewed = [known for cause in causes if (known := histories.get(cause.key)) and cause.first_at > known.last_at]
     quiet = [known for known in renewed if known.key not in (_open_causes(tx, known.last_at, known.last_at) or ())]
     if not quiet:
         return set()
-    # Check each cause only up to its own latest known failure, because later dead letters are the new ones.
+    # Check each group of failures only up to its latest known failure, because later dead letters are new.
     until_at = max(known.last_at for known in quiet)
     older = _open_causes(tx, min(known.first_at for known in quiet), until_at)
     if older is None:
@@ -67,7 +67,10 @@ def _recurred_causes(tx: Tx, causes: Sequence[Cause], histories: Mapping[str, Ca
 
 
 def _open_causes(tx: Tx, since_at: int, until_at: int) -> dict[str, int] | None:
-    """Return the time of the first unresolved dead letter of each cause in a period, or None if there are too many."""
+    """Return when each group of similar failures had its first unresolved dead letter in this period.
+
+    Returns None if there are too many dead letters to examine.
+    """
     failures = tx.all("cause_failures", since_at=since_at, until_at=until_at, cap=MAX_DEAD_EXAMINED)
     if len(failures) >= MAX_DEAD_EXAMINED:
         return None
@@ -83,9 +86,10 @@ def _write_history(tx: Tx, cause: Cause, before: CauseHistory | None, history: C
 
 
 def _notify_webhooks(tx: Tx, cause: Cause, event: str) -> None:
-    """Notify webhooks of a new or recurring failure cause.
+    """Notify webhooks that a kind of failure has appeared for the first time or has come back.
 
-    Skips muted causes, and old dead letters that are examined for the first time, for example after an upgrade.
+    Skips failures that an operator has chosen to ignore. Also skips old dead letters that are examined for the first
+    time, for example after an upgrade.
     """
     job = read_job(tx, cause.jobs[0])
     is_old = cause.first_at < int(tx.all("session_now")[0][0]) - DAY
@@ -101,7 +105,7 @@ def _read_histories(tx: Tx, causes: Sequence[str]) -> dict[str, CauseHistory]:
 
 
 class CauseReading(StoreMethods):
-    """Read-only queries for the history of failure causes."""
+    """Read-only queries for the history of groups of similar failures."""
 
     def cause_histories(self, causes: Sequence[str]) -> dict[str, CauseHistory]:
         with self._db.read() as tx:

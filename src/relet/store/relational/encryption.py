@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 SCAN_PAGE_SIZE = 200
 SCAN_PAGE_BYTES = 2_000_000
-"""A page ends early once its values have this size, because other writers wait for the transaction that rewrites it."""
+"""The size at which a page of values to re-encrypt ends early, so that other writers are not blocked for long."""
 
 
 class EncryptionMethods(StoreMethods):

@@ -173,7 +173,7 @@ class FlowMethods(EventRetentionMethods, ABC):
     def skip_step(self, job_id: bytes, step: str, by: str) -> StepRow:
         with self._db.write() as tx:
             row = skip_step(tx, job_id, step, by)
-        # The skip is committed. If waking the flow fails, maintenance retries and reports errors.
+        # The change to the step is committed. If waking the flow fails, maintenance retries and reports errors.
         with suppress(Exception):
             self._write_selected(wake_flows, Selection(MAX_WAITS_ANSWERED))
         return row

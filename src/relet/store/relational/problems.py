@@ -1,4 +1,4 @@
-"""Read the facts for the list of problems. `relet.store.port.problems` documents them."""
+"""Read the data from which operational problems are detected. See `relet.store.port.problems`."""
 
 from __future__ import annotations
 

@@ -190,7 +190,10 @@ class RelationalStore(
         return RelationalEffects(self._db, session_id, self)
 
     def reset_for_reuse(self) -> bool:
-        """Decline, because opening a file is cheap, and its pragmas and functions cannot be reset."""
+        """Return False, so that the connection is closed instead of reused.
+
+        Opening a SQLite file is cheap, and a connection's pragmas and functions cannot be reset.
+        """
         return False
 
     def begin(self) -> StoreTransaction:

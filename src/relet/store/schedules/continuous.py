@@ -92,9 +92,9 @@ def _find_surplus_runs(tx: Tx, selection: Selection) -> list[SurplusRun]:
 
 
 def _surplus_of(name: str, row: ScheduleRow | None, runs: Sequence[_Run]) -> Iterator[SurplusRun]:
-    """Yield the runs of a continuous schedule that must be cancelled.
+    """Yield the jobs of a continuously running schedule that must be cancelled. `runs` is sorted oldest first.
 
-    `runs` is sorted oldest first. If there are more runs than the schedule has replicas, the newest are cancelled.
+    If more copies are running than the schedule specifies, the newest are cancelled.
     """
     reason = _stop_reason(name, row)
     if row is None or reason:

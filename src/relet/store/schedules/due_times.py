@@ -31,7 +31,8 @@ class DueTimeMethods(StoreMethods):
         stored = ScheduleProgress(settled_until, next_at)
         try:
             progress = progress_after_zone_change(definition_of(definition), stored, now)
-        except UsageError:  # This host cannot evaluate the schedule. That is reported when the schedule is due.
+        # This host cannot compute the schedule's due times. The error is reported when the schedule is due.
+        except UsageError:
             return
         if progress != stored:
             times = {"settled_at": progress.settled_until, "next_at": progress.next_at, "former_at": next_at}

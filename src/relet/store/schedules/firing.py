@@ -89,7 +89,10 @@ def check_schedules(tx: Tx, names: Sequence[str], ids: MakeIds) -> tuple[FiringR
 
 
 def _plan_trials(tx: Tx, rows: Sequence[ScheduleRow], now: int) -> tuple[list[PlannedRun], tuple[str, ...]]:
-    """Check disabled schedules. Return the trial runs to create, and the names of the schedules that have recovered."""
+    """Check whether schedules that were disabled after repeated failures can run again.
+
+    Return the trial runs to create, and the names of the schedules that have recovered.
+    """
     if not rows:
         return [], ()
     trials, recovered = check_disabled(tx, rows, _closed_queues(tx, rows), now)

@@ -91,8 +91,8 @@ class ScheduleMethods(StoreMethods, ABC):
     def _is_up_to_date(self, schedule: Schedule) -> bool:
         """Return whether the stored schedule already equals this one, so that writing it can be skipped.
 
-        The result may be out of date, because no replica confirms the read. It is therefore used only for schedules
-        declared in code, and not for changes that an operator requests.
+        On a replicated database, this read may be out of date. It is therefore used only for schedules declared in
+        code, and not for changes that an operator requests.
         """
         with self._db.read() as tx:
             stored = read_schedule_rows(tx, [schedule.name])
@@ -152,12 +152,13 @@ class ScheduleMethods(StoreMethods, ABC):
                 return False
             now = now_in(tx)
             progress = restarted_progress(stored, now)
-            # A schedule that stays disabled after it is resumed may be due for a trial run.
+            # A resumed schedule may still be disabled by failures, and may be due for a run that tests its recovery.
             next_at = now if statement == "schedule_resume" and stored.recovers else progress.next_at
             return tx.run(statement, schedule=name, settled_at=progress.settled_until, next_at=next_at) > 0
 
     def next_firing(self) -> int | None:
-        # If a damaged schedule breaks this query, return now, so that `fire_due` reports it and fires the others.
+        # If a damaged schedule breaks this query, return the current time, so that `fire_due` runs. That call reports
+        # the damaged schedule and fires the others.
         return self.isolation.with_fallback(
             "next firing", self._next_firing, lambda: int(self._read_rows("session_now")[0][0])
         )
@@ -323,7 +324,8 @@ def _update_schedule(tx: Tx, row: ScheduleRow, schedule: Schedule, by: str, now:
         )
     except UsageError:  # This host does not know the schedule's time zone.
         progress = progress_from_now(anchored, now)
-    if row.disabled_by == "relet":  # The new definition may allow a trial run, so check for that at once.
+    # Failures have disabled this schedule. Check at once whether its new definition allows a trial run.
+    if row.disabled_by == "relet":
         progress = progress._replace(next_at=now)
     tx.run(
         "schedule_change",

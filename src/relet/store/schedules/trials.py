@@ -17,20 +17,23 @@ from relet.store.db.db_connection import Tx
 from relet.store.port.rows import ScheduleRow
 
 RECHECK_US = MINUTE
-"""The interval between checks while a trial is unfinished or cannot begin."""
+"""How often a schedule that failures have disabled is rechecked while its trial run is unfinished or blocked."""
 
 
 class TrialChecks(NamedTuple):
     """The result of checking disabled schedules."""
 
     trials: list[tuple[ScheduleRow, int]]
-    """The schedules that need a trial run now, each with the due time to record for it."""
+    """The disabled schedules that should run once now to test their recovery, each with the due time to record."""
     recovered: list[str]
     """The names of the schedules that were enabled, because a run has succeeded."""
 
 
 def check_disabled(tx: Tx, rows: Sequence[ScheduleRow], closed_queues: Collection[str], now: int) -> TrialChecks:
-    """Check these locked schedules, and store when each must be checked next."""
+    """Decide which schedules that failures have disabled need a trial run, and enable the ones that have recovered.
+
+    Also store when each must be checked next. The caller must have locked the schedules.
+    """
     checks = TrialChecks([], [])
     for row in rows:
         schedule = row.definition
@@ -41,7 +44,7 @@ def check_disabled(tx: Tx, rows: Sequence[ScheduleRow], closed_queues: Collectio
             )
             checks.recovered.append(schedule.name)
             continue
-        # A routine that runs only when it is triggered has its trial at the next trigger.
+        # A schedule without due times gets no automatic trial run. Its next trigger tests its recovery.
         check_at = None if schedule.mode is Mode.TRIGGERED else row.trial_at
         if check_at is not None and check_at <= now:
             if not (row.live or row.unmet or schedule.queue in closed_queues):

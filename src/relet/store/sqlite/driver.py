@@ -110,7 +110,7 @@ class ApswDriver(Driver):
         return self.execute("pragma busy_timeout")[0][0]
 
     def execute_without_waiting(self, sql: str) -> None:
-        # Every write calls this, so it avoids the pragma, which SQLite prepares again each time.
+        # Avoid the timeout pragma, which SQLite would have to prepare again for every write.
         timeout_ms = self._busy_timeout_ms
         self.raw.set_busy_timeout(0)
         try:

@@ -19,17 +19,23 @@ from relet.runtime.clock import FAR_PAST, MS, Clock, pause
 from relet.store.sqlite.notifier import datagram_socket
 
 ANNOUNCE_AFTER_US = 4 * MS
-"""How long a connection waits before it announces itself. Strict alternation would cost a worker's commit for each job."""
+"""How long a connection waits for SQLite's write lock before it asks other writers to let it go first.
+
+Without the delay, a producer and a worker would alternate strictly, and the worker would commit once per job.
+"""
 BACK_TO_BACK_US = 2 * MS
 """A write counts as back to back if it begins this soon after the connection's previous one."""
 MAX_YIELD_US = 10 * MS
 IGNORE_US = 20 * MAX_YIELD_US
-"""How long announcements are ignored after a waiter has not taken the lock, for example because it is frozen."""
+"""How long a writer stops giving way after a waiting connection failed to take the write lock.
+
+That happens, for example, if the waiting process is frozen.
+"""
 POLL_US = 200
 
 
 class FairLock:
-    """One connection's part in sharing the write lock of the file at `path`. With an empty path it does nothing."""
+    """Makes one connection share the write lock of the SQLite file at `path` fairly. An empty path disables it."""
 
     def __init__(self, path: str, clock: Clock) -> None:
         self._address = f"\0relet/waiter/{crc32(os.fsencode(path))}" if path and sys.platform == "linux" else ""
@@ -43,7 +49,7 @@ class FairLock:
         self._committed_at = self._clock.steady()
 
     def let_waiter_go_first(self) -> None:
-        """Before a back-to-back write, wait briefly until an announced waiter has taken the lock."""
+        """Pause briefly between two consecutive writes, if another connection has asked to get the write lock first."""
         began = self._clock.steady()
         if not self._address or began - self._committed_at > BACK_TO_BACK_US or began < self._ignore_until:
             return
@@ -55,7 +61,10 @@ class FairLock:
                 pause(POLL_US)
 
     def keep_waiting(self, waited_us: int) -> None:
-        """Announce this connection if it has waited for long enough, and no other waiter is announced."""
+        """Ask other writers to let this connection go first, once it has waited long enough for the write lock.
+
+        Only one connection can ask at a time.
+        """
         if self._address and self._announcement is None and waited_us >= ANNOUNCE_AFTER_US:
             try:
                 self._announcement = datagram_socket()
@@ -64,7 +73,7 @@ class FairLock:
                 self.stop_waiting()
 
     def stop_waiting(self) -> None:
-        """Withdraw this connection's announcement, if it has made one."""
+        """Withdraw this connection's request to get the write lock next, if it has made one."""
         if self._announcement is not None:
             self._announcement.close()
             self._announcement = None

@@ -53,7 +53,7 @@ class ClaimLimits:
         return min(most, self._capacity.get(queue, most))
 
     def is_out_of_units(self, queue: str) -> bool:
-        """Return whether a rate of the queue is used up, so that only resuming flows may be claimed from it."""
+        """Return whether the queue has reached a rate limit. Workers may then claim only flows that are resuming."""
         return queue in self._out_of_units
 
     def counted_marker(self, queue: str) -> int | None:
