@@ -16,8 +16,8 @@ Statuses = Mapping[int, NodeStatus]
 
 
 def advise(cluster: Cluster, responding: Statuses, foreign: Sequence[int], today: date) -> tuple[str, ...]:
-    """Return a next step for every failure. `foreign` lists the nodes that belong to another cluster."""
-    # A wrong configuration file causes other failures, whose usual steps would not help.
+    """Return advice for the operator on each failure. `foreign` lists the nodes that belong to another cluster."""
+    # A wrong configuration file causes further failures, for which the usual advice would not help.
     if foreign:
         steps = [next_step(Obstacle.OTHER_CLUSTER, cluster, foreign[0])]
     else:
@@ -32,7 +32,7 @@ def _with_majority(responding: Statuses) -> list[int]:
 
 
 def _address_steps(cluster: Cluster, responding: Statuses) -> Iterator[str]:
-    """Compare the addresses in `cluster.toml` with those under which the nodes joined, which etcd keeps using."""
+    """Yield advice if a node's address in `cluster.toml` differs from the one it joined with, which etcd still uses."""
     if not responding:
         return
     urls = responding[_most_current(responding)].peer_urls
@@ -91,14 +91,14 @@ def _warnings(cluster: Cluster, responding: Statuses, today: date) -> Iterator[s
 
 
 def _most_current(responding: Statuses) -> int:
-    """Return the node whose replica has the most log entries."""
+    """Return the number of the node whose copy of the database is the most up to date."""
     return max(
         responding, key=lambda node: responding[node].applied or responding[node].opened_at_entry, default=NODES[0]
     )
 
 
 def _restore_step(cluster: Cluster, responding: Statuses) -> str:
-    """Return how to create a new cluster from the most current replica, as the end of a sentence."""
+    """Return advice on rebuilding the cluster from the most up-to-date node, worded as the end of a sentence."""
     node = _most_current(responding)
     arguments = shlex.join([str(cluster.folder(node).replica), *cluster.config.nodes])
     return (

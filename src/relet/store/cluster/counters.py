@@ -32,7 +32,10 @@ def read_counters(driver: Driver) -> Counters:
 
 
 def counter_statements(driver: Driver, before: Counters, *, removed_table: bool) -> list[str]:
-    """Return the statements that repeat the open transaction's changes to the counters. Raises UsageError."""
+    """Return SQL with which other nodes repeat this transaction's changes to SQLite's counters.
+
+    An example is an `autoincrement` sequence. Raises UsageError.
+    """
     after = read_counters(driver)
     if after.application_id != before.application_id:
         raise UsageError(
@@ -42,13 +45,12 @@ def counter_statements(driver: Driver, before: Counters, *, removed_table: bool)
     statements = [] if after.user_version == before.user_version else [f"pragma user_version = {after.user_version}"]
     for table in before.sequences | after.sequences:
         value = after.sequences.get(table)
-        # Other nodes insert the rows after these statements, which raises a sequence that is below the largest id.
-        # Raise it here too. The next id stays the same, because SQLite chooses one above both values.
+        # Raise a sequence to its table's largest id, as the inserts on other nodes will. The next id is unaffected.
         largest = _largest_id(driver, table)
         if largest is not None and (not isinstance(value, int) or value < largest):
             value = max(largest, _as_integer(driver, value))
             driver.execute(_set_sequence(driver, table, value))
-        # A table that was dropped and created again has lost its sequence on the other nodes, whatever its value here.
+        # Recreating a table resets its sequence on the other nodes, whatever the sequence's value on this node.
         if removed_table or value != before.sequences.get(table):
             statements.append(_set_sequence(driver, table, value))
     return statements

@@ -37,7 +37,7 @@ LONG_TRANSACTION_HOLD_US = 10 * SECOND
 Other nodes must wait for such a transaction, because Relet could not rerun the user's code after a write conflict.
 """
 READ_CATCH_UP_US = 2 * SECOND
-"""The longest time for which a read that found nothing waits for the replica to catch up with the log."""
+"""How long a read that found nothing waits for this node's database to catch up with the cluster."""
 
 
 class _Attempt:
@@ -86,7 +86,7 @@ class ClusterDbConnection(SqliteDbConnection):
         self._recorder: ChangeRecorder
         self._depth = 0
         self._is_current = False
-        """True if the replica is known to contain every write that was acknowledged before the current call began."""
+        """True if this node's database is known to have every write that was acknowledged before the current call."""
         self._has_read = False
 
     def _attach_recorder(self, driver: Driver) -> Driver:
@@ -132,9 +132,10 @@ class ClusterDbConnection(SqliteDbConnection):
                 self.writer.log.release_memory()
 
     def _catch_up_after_empty_read(self) -> bool:
-        """Wait briefly for the replica to catch up after an empty read, and return whether to repeat the read.
+        """After a read found nothing, let this node catch up with the cluster. Return whether to repeat the read.
 
-        If the node is stopped or refuses writes, for example without a majority, the replica's result is accepted.
+        The wait is brief. If the node is stopped or refuses writes, for example without a majority, the empty result is
+        accepted.
         """
         if self._is_current or not self._has_read or (state := self.writer.node.state()) is None or state.obstacle:
             return False
@@ -150,11 +151,11 @@ class ClusterDbConnection(SqliteDbConnection):
             return self._recorder.replica.position()
 
     def catch_up(self) -> None:
-        """Wait until the replica contains every write that was acknowledged before this call. Raises StoreError."""
+        """Wait until this node's database has every write that was acknowledged before this call. Raises StoreError."""
         self._await_turn(Queued(self.writer.head(), -1))
 
     def confirm_reads(self) -> None:
-        """Catch up with the log so that a read can prove that something is missing, or raise StoreUnavailable."""
+        """Catch up with the cluster, so that a "not found" result can be trusted. Raises StoreUnavailable on failure."""
         if self._is_current:
             return
         with suppress(StoreError, NoAnswer):
@@ -232,7 +233,7 @@ class ClusterDbConnection(SqliteDbConnection):
         self._recorder.run_script(statements)
 
     def request_comparison(self) -> int:
-        """Append a log entry that makes every node hash its replica for comparison, and return the entry's number."""
+        """Make every node hash its copy of the database for comparison. Return the number of the requesting log entry."""
 
         def append() -> int:
             with self._replicated_write(compare=True):
@@ -330,12 +331,12 @@ class ClusterDbConnection(SqliteDbConnection):
         else:
             self._is_current = True
             self.writer.leave()
-            # The write has taken effect. Waiting for the replica only lets the caller read its own write.
+            # The write has taken effect. Wait for the local database only so that the caller can read its own write.
             with suppress(StoreError):
                 self.writer.wait(lambda _: self.position().number > attempt.after.number)
 
     def _confirm_current(self, seen: Position) -> None:
-        """Raise Overtaken if a transaction that wrote nothing based its decision on an outdated replica."""
+        """Raise Overtaken if a transaction that wrote nothing has read outdated data, so that it is run again."""
         if not self._is_current and (head := self.writer.head()) > seen.number:
             self._start_over(Queued(head, -1))
         self._is_current = True

@@ -36,7 +36,7 @@ These keys sort just before the key of the replicated log, so one etcd watch del
 """
 PART_PREFIX = b"part/"
 PAGE_REVISIONS = 8
-"""The number of etcd revisions, and so the most log entries, that one request for a backlog reads."""
+"""The number of etcd revisions that a lagging node reads per request. Each holds at most one log entry."""
 MEAN_BYTES = 24_000
 """The target for the mean size of etcd requests, which bounds etcd's memory.
 
@@ -46,7 +46,7 @@ sent to lower the mean.
 
 
 def load_entry(etcd: Etcd, pair: KeyValue) -> LoggedEntry:
-    """Return the log entry in one version of the log's etcd key, and read its parts if it has any. Raises Trimmed."""
+    """Decode a log entry from its etcd value, fetching the pieces of a large entry that was split. Raises Trimmed."""
     data = pair.value
     if data[0] == SPLIT_FORMAT:
         reads: list[Request] = [{"key": key, "revision": pair.mod_revision - 1} for key in data[1:].split()]
@@ -90,7 +90,7 @@ class EtcdLog:
             has_version(own + b"\xff", 0, QUEUE_PREFIX + b"\xff"),
         )
         self._stored_parts: set[bytes] = set()
-        """The keys of the parts that etcd has confirmed, which are not sent again after a lost reply."""
+        """The etcd keys of the pieces of a large log entry that are already stored, so that a retry skips them."""
         self._padding_requests = 0
 
     def append(self, after: int, data: bytes, ticket: WriterTicket) -> LoggedEntry | Queued:
@@ -111,12 +111,12 @@ class EtcdLog:
                 if not reply.succeeded:
                     return reply
                 self._stored_parts.add(key)
-        # This also deletes the parts of other writers, whose position in the log is now taken.
+        # This also deletes the partial uploads of other writers, which have lost this position in the log.
         delete_parts: Request = {"request_delete_range": prefix_range(PART_PREFIX)}
         return self._put_if_next(after, ticket, LOG_KEY, data[:1] + b" ".join(starts), leave, delete_parts)
 
     def _put_if_next(self, after: int, ticket: WriterTicket, key: bytes, value: bytes, *more: Request) -> Reply:
-        """Write a key if this writer may append the entry that follows `after`. Otherwise join the writer queue."""
+        """Write an etcd key if this writer may append the log entry after `after`. Otherwise queue up to write."""
         queued: Request = {"key": self._ticket_key(ticket), "target": "CREATE", "create_revision": ticket.join_revision}
         when = (has_version(LOG_KEY, after), *((queued,) if ticket.join_revision else self._no_other_node_queued))
         reply = self._etcd.transact(put(key, value), *more, when=when, otherwise=self._join_requests(ticket))

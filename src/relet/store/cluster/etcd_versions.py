@@ -39,7 +39,7 @@ def version_text(version: Version) -> str:
 
 
 def version_conflict(program: Version, member: MemberVersions) -> str:
-    """Return why `program` must not run beside this member or on its data, or "" if it may."""
+    """Return why the etcd executable `program` is incompatible with this etcd member or its data, or "" if it is not."""
     current = (member.cluster or member.server)[:2]
     if not current:
         return ""
@@ -71,8 +71,8 @@ def stored_versions(folder: NodeFolder) -> MemberVersions:
     """Return the versions with which the etcd in this folder last took part in the cluster."""
     with suppress(OSError, msgspec.DecodeError):
         return msgspec.json.decode(folder.etcd_versions.read_bytes(), type=MemberVersions)
-    # Earlier versions of Relet did not write that file. In etcd's database, each value directly follows its key.
-    # Freed pages may still hold older values.
+    # Earlier versions of Relet did not save etcd's versions, so search etcd's database file instead.
+    # In that file each value directly follows its key, and freed pages may still hold older values.
     with (
         suppress(OSError, ValueError),
         (folder.etcd / "data/member/snap/db").open("rb") as file,

@@ -25,7 +25,10 @@ The fields are overwritten in place, which works on a full disk too.
 """
 
 STARTING = "has not compared its clock with another node yet"
-"""The first obstacle of every node. Writers wait for it to end, whereas any other obstacle makes them fail at once."""
+"""The reason for which a node refuses writes while it starts.
+
+Writers wait until this reason is cleared. Any other reason makes them fail at once.
+"""
 
 
 class NodeState(NamedTuple):
@@ -82,8 +85,7 @@ class NodeFolder:
                 return NodeState(
                     int.from_bytes(data[:_BARRIER_BYTES]), text.decode(errors="replace"), any(full), format_
                 )
-            # Unlock explicitly. Closing the file would leave it locked if a child that was just forked has inherited
-            # it.
+            # Unlock explicitly, because closing the file would leave it locked if a forked child has inherited it.
             fcntl.flock(file, fcntl.LOCK_UN)
         return None
 

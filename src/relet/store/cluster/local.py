@@ -159,7 +159,7 @@ class LocalCluster:
         self._until(lambda: sum(map(_is_ready, self.statuses(*nodes).values())) == len(nodes or self.running))
 
     def compare(self) -> dict[int, str]:
-        """Return the hashes of the running nodes' replicas, all taken at the same log entry."""
+        """Return a hash of each running node's copy of the database, all taken at the same point in the log."""
         return maintenance.compare(locate(self.url(self.leader())))[1]
 
     def _until(self, poll: Callable[[], T | None]) -> T:

@@ -13,18 +13,21 @@ import msgspec
 from relet.errors import SchemaMismatch, StoreUnavailable, Unstorable
 
 REPLAY_FORMAT = 2
-"""The format of log entries that use the field `Entry.earlier`."""
+"""The format version of log entries that include SQL for every node to execute (the field `Entry.earlier`)."""
 SPLIT_FORMAT = 3
-"""The format of log entries that are stored in several parts. Nodes that read it also know `Entry.compare_counters`."""
+"""The format version of large log entries that are split. It also introduced `Entry.compare_counters`."""
 FORMAT = SPLIT_FORMAT
 """The newest log entry format that this version can read. Each entry is written in the oldest format that fits it."""
 
 PART_BYTES = 1_000_000
 """The size above which an entry is stored in parts, because etcd is designed for small values."""
 MAX_ENTRY_BYTES = 8_000_000
-"""The maximum size of an entry in one piece. etcd accepts larger ones, but then cannot read its own write-ahead log."""
+"""The maximum size of a log entry that is not split.
+
+etcd accepts larger values, but then cannot read its own write-ahead log.
+"""
 MAX_SPLIT_ENTRY_BYTES = 64_000_000
-"""The maximum size of an entry in parts. All other writes wait while the parts are sent."""
+"""The maximum size of a log entry that is split into pieces. All other writes wait while the pieces are sent."""
 
 
 class Replayed(msgspec.Struct, frozen=True, array_like=True):
@@ -54,14 +57,14 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     wakes: bool = False
     """True if the transaction made jobs ready, so that idle workers should be woken."""
     compare: bool = False
-    """True if every node must hash its replica when it reaches this entry, so that the replicas can be compared."""
+    """True if every node must hash its copy of the database at this log entry, so that the copies can be compared."""
     earlier: tuple[bytes | Replayed, ...] = ()
     """The transaction's changes in order, except for the final row changes, which are in the field `patchset`.
 
     Each element is either a set of encoded row changes or a SQL statement that every node executes itself.
     """
     compare_counters: bool = False
-    """True if the hash that `compare` requests includes SQLite's counters (see `counters.py`)."""
+    """True if the comparison of the nodes' databases includes SQLite's counters, such as `autoincrement` sequences."""
 
     def encode(self, common_format: int = FORMAT) -> bytes:
         """Serialize and compress the entry. Raises Unstorable if it is too large for the log.

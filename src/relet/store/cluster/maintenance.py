@@ -82,7 +82,7 @@ def _refuse_old_nodes(cluster: Cluster, steps: Sequence[SchemaStep]) -> None:
 
 
 def backup(cluster: Cluster, target: Path) -> str:
-    """Write the local replica to `target` as a plain SQLite store.
+    """Back up this node's copy of the database to `target`, as a plain SQLite store.
 
     Returns the reason why the backup may lack acknowledged writes, or "" if it has all of them.
     """

@@ -83,7 +83,7 @@ _NEXT_STEPS = {
 
 
 def next_step(kind: Obstacle, cluster: Cluster, node: int) -> str:
-    """Return what an operator should do about an obstacle on this node. Commands are enclosed in backticks."""
+    """Return advice for the operator of a node that refuses writes for this reason. Commands are in backticks."""
     ranges = (f"{address.url.removeprefix('https://')}-{address.peer.port}" for address in cluster.addresses.values())
     return _NEXT_STEPS[kind].format(
         node=node,

@@ -37,7 +37,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     Messages show it after the node's name, as in "node 2 sees no majority".
     """
     next_step: str = ""
-    """What an operator should do about the obstacle."""
+    """What an operator should do so that the node accepts writes again."""
     head: int = 0
     applied: int | None = None
     synced: int | None = None
@@ -47,7 +47,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """
     synced_revision: int = 0
     opened_at_entry: int = -1
-    """The replica's last entry when the node opened it, or -1. Unlike `applied`, this is known without a majority."""
+    """The number of the last log entry in the node's database when the node opened it, or -1.
+
+    Unlike `applied`, this number is known even if the cluster has no majority.
+    """
     compared: int = 0
     digest: str = ""
     log_bytes: int = 0
@@ -75,7 +78,7 @@ def fetch_statuses(cluster: Cluster, context: SSLContext, nodes: Sequence[int] =
 
 
 def poll_nodes(cluster: Cluster, context: SSLContext, nodes: Sequence[int] = NODES) -> dict[int, NodeStatus | NoAnswer]:
-    """Do the same as `fetch_statuses`, but also return the errors of the requests that failed in time."""
+    """Query the nodes in parallel, and return each one's status or error. Nodes that take too long are omitted."""
     replies: dict[int, NodeStatus | NoAnswer] = {}
     clock = SystemClock()
 

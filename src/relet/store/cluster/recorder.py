@@ -134,7 +134,10 @@ class ChangeRecorder:
         return statements, tuple(self._earlier), b"" if self._session.is_empty else self._session.patchset()
 
     def counter_changes(self, statements: Sequence[str]) -> list[str]:
-        """Return the SQL that sets the changed counters after these schema statements. Raises UsageError."""
+        """Return SQL that replicates changes to SQLite's counters, such as `autoincrement` sequences.
+
+        Other nodes run it after the schema statements `statements`. Raises UsageError.
+        """
         return counter_statements(
             self.replica.driver, self._counters, removed_table=any(map(_REMOVES_TABLE.match, statements))
         )

@@ -35,9 +35,10 @@ _INBOX_GUARD_FUNCTION = "insert_into_a_cluster_only_through_app_transaction"
 INBOX_GUARD = (
     f"create trigger relet_inbox_guard before insert on relet_inbox begin select {_INBOX_GUARD_FUNCTION}(); end"
 )
-"""Creates the trigger that stops other programs from inserting into the inbox of a replica, which would bypass the log.
+"""SQL for a trigger that stops other programs from inserting into a node's table `inbox`.
 
-Only Relet's connections have the function that it calls. Other programs get an error that shows the function's name.
+Such rows would not be replicated. The trigger calls a function that only Relet's connections have, so other programs
+get an error that shows the function's name.
 """
 
 
@@ -51,7 +52,7 @@ class Position(NamedTuple):
 
 
 class Damaged(Exception):
-    """The replica can no longer apply the log and has to be replaced."""
+    """This node's copy of the database can no longer apply the replicated log, and has to be replaced."""
 
 
 def connect(file: Path) -> ApswDriver:
@@ -104,7 +105,7 @@ class Replica:
         self.driver.execute(f"pragma application_id = {REPLICA_APPLICATION_ID}")
 
     def unmark(self) -> None:
-        """Turn the replica back into a plain database."""
+        """Turn a copy of a cluster node's database back into a standalone SQLite store."""
         self.driver.execute("drop trigger if exists relet_inbox_guard")
         self.driver.execute("drop table if exists relet_copy; pragma application_id = 0")
 

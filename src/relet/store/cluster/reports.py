@@ -15,7 +15,7 @@ from relet.store.cluster.etcd import Etcd, prefix_range
 from relet.store.cluster.etcd_log import node_of
 
 KEEP_BYTES = 256 * 2**20
-"""The maximum amount of log that is kept for an absent node. A node that falls further behind downloads a replica."""
+"""The most bytes of log that are kept for an absent node. Beyond that, the node must download the whole database."""
 FULL_BYTES = 2**30
 """The log size at which writes are refused if the log cannot be trimmed. This is well below etcd's own quota."""
 
@@ -34,7 +34,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     """The newest schema version that the node's version of Relet knows."""
     compared: int = 0
     digest: str = ""
-    """The hash of the node's replica, taken at the log entry whose number is in the field `compared`."""
+    """The hash of the node's copy of the database, taken at the log entry whose number is in the field `compared`."""
     format: int = 1
     """The newest log entry format that the node can read."""
 
@@ -64,7 +64,7 @@ def common_format(reports: Mapping[int, NodeReport]) -> int:
 
 
 def is_outvoted(node: int, reports: Mapping[int, NodeReport]) -> bool:
-    """Return whether the other two replicas were equal at the last comparison while this node's replica differed."""
+    """Return whether this node's database differed from the other two at the last comparison, while those two matched."""
     if len(reports) < len(NODES) or len({report.compared for report in reports.values()}) > 1:
         return False
     one, other = (report.digest for number, report in reports.items() if number != node)

@@ -91,7 +91,7 @@ class ClusterInsights(SqliteInsights):
         return True
 
     def job(self, job_id: bytes) -> JobRow | None:
-        """Return None only if the job does not exist on any node, because the caller may then enqueue it again."""
+        """Return a job, or None if it exists on no node. A stale None could make the caller enqueue the job twice."""
         if (row := super().job(job_id)) is not None:
             return row
         self.catch_up()

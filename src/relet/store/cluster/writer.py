@@ -21,7 +21,7 @@ T = TypeVar("T")
 NODE_RESTART_WAIT_US = 2 * SECOND
 """The time for which a write waits for the local node process if that is not running."""
 NODE_START_WAIT_US = 10 * SECOND
-"""The time for which a write waits for a starting node to compare its clock."""
+"""How long a write waits for a starting node to check its clock against another node's."""
 
 
 class LocalNode(Protocol):

@@ -1,4 +1,7 @@
-"""The conditions for a move. Each function returns what prevents the move and how to fix that, or an empty string."""
+"""Check whether a store can be moved to another database.
+
+Each check returns a message that names the problem and its fix, or an empty string.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +14,16 @@ _WORK = {"job": "jobs", "inbox": "rows in its inbox", "event": "events"}
 
 
 def refuse(obstacle: str) -> None:
-    """Raise Refused if there is an obstacle."""
+    """Raise Refused with the message `obstacle`, unless the message is empty."""
     if obstacle:
         raise Refused(obstacle)
 
 
 def running_workers(url: str, tx: Transaction) -> str:
-    """Check for workers, because a job that runs during a move could not save its result, and would run again."""
+    """Return an error message if workers are running on the store that is to be moved, or else an empty string.
+
+    A job that runs during the move could not save its result, and would run again.
+    """
     workers = tx.live_workers()
     if not workers:
         return ""
@@ -48,7 +54,7 @@ def target_in_use(url: str, tx: Transaction) -> str:
 
 
 def target_taken(target: Database, origin: str) -> str:
-    """Check that a target with a record is overwritten only by the store that the record is about."""
+    """Return an error message if the target database is taken by a different move, or else an empty string."""
     record = target.record
     if record is None:
         return ""

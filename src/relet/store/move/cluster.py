@@ -1,4 +1,7 @@
-"""A cluster as one side of a move. The fence and the rows reach the other nodes through the replicated log."""
+"""Move a store's data into or out of a cluster.
+
+The copied rows, and the triggers that block other writes, reach the other nodes through the replicated log.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Copy rows from a closed source to the target in pages of bounded size, and verify them."""
+"""Copy a store's rows to another database in pages of bounded size, and verify them. The source accepts no writes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from relet.store.move.tables import COPIED, DETAILS, JOBS, OWNER_COLUMNS, ROW_FI
 
 PAGE_ROWS = 2_000
 PAGE_BYTES = 1_000_000
-"""The size of one transaction, unless a single row is larger. It is well below the limit of a cluster."""
+"""The most data that one transaction copies, unless a single row is larger. A cluster allows much more."""
 PARTITIONED_DAYS = 31
 """The number of past days that get partitions on PostgreSQL. Older jobs go to the default partition."""
 
@@ -32,7 +32,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Progress(NamedTuple):
-    """A report that a move has reached a stage, or has advanced in it. History counts jobs, and the others rows."""
+    """A progress report on moving a store. The stage that copies history counts jobs, and other stages count rows."""
 
     stage: Literal["reserved", "closed", "copying", "verifying", "verified", "switched", "opened", "history", "left"]
     done: int = 0
@@ -43,7 +43,7 @@ Report = Callable[[Progress], None]
 
 
 class _Checksum(msgspec.Struct):
-    """The number of some rows, and a hash of them that does not depend on their order."""
+    """A row count and an order-independent hash of the rows, used to verify a copy."""
 
     rows: int = 0
     total: int = 0
@@ -54,7 +54,10 @@ class _Checksum(msgspec.Struct):
 
 
 class Copier:
-    """Copies the columns that both stores have. The other columns are caches, which may stay null."""
+    """Copies rows from the old store to the new one.
+
+    Only the columns that both stores have are copied. The other columns are caches, which may stay null.
+    """
 
     def __init__(self, source: Database, target: Database, needed: NeededIds, report: Report) -> None:
         self._source = source
@@ -70,7 +73,7 @@ class Copier:
                 self._tables[name] = Table(name, tuple(sorted(columns)))
 
     def copy_unfinished_work(self) -> None:
-        """Fill the empty target with everything except the history, and verify it. Raises StoreError."""
+        """Copy everything except the history of finished jobs to the empty target, and verify it. Raises StoreError."""
         checksums = {name: _Checksum() for name in COPIED}
         done = 0
         with self._source.read() as source:
@@ -92,7 +95,7 @@ class Copier:
             yield from source.scan(table, _row_filter(table.name))
 
     def _verify(self, expected: Mapping[str, _Checksum], total: int) -> None:
-        """Read the whole target after the last commit, which also reveals what triggers have added or changed."""
+        """Verify the finished copy by reading the whole target, which also reveals rows that triggers added or changed."""
         done = 0
         with self._target.read() as target:
             for name, checksum in expected.items():
@@ -108,7 +111,7 @@ class Copier:
                     raise _mismatch(name)
 
     def copy_history(self) -> None:
-        """Copy the remaining history, newest first. The target may be in use. Raises StoreError."""
+        """Copy the remaining finished jobs, newest first. The target store may already be in use. Raises StoreError."""
         record = self._target.record
         assert record is not None, "The target is reserved before anything is copied."
         if record.history_below == LOWEST_ID:
@@ -119,13 +122,13 @@ class Copier:
         job_count = PAGE_ROWS
         while (below := record.history_below) != LOWEST_ID:
             with self._source.read() as source:
-                # Measuring a job reads it, so measure few more jobs than the previous page could hold.
+                # Finding a job's size requires reading the job, so try at most twice as many as the last page held.
                 low, job_count = _next_range(source, below, min(2 * job_count, PAGE_ROWS))
                 for name in filter(DETAILS.__contains__, self._filled):
                     for page in _pages(self._history_rows(source, name, low, below)):
                         self._target.write(partial(self._put_history, {name: page}))
                 jobs = {name: list(self._history_rows(source, name, low, below)) for name in JOBS}
-            # A job appears in one commit with its state row, after all its details.
+            # Write a job and its state in one commit, after its details such as logs, so it never appears incomplete.
             record = msgspec.structs.replace(record, history_below=low)
             self._target.advance(record, partial(self._put_history, jobs))
             done += job_count
@@ -138,11 +141,11 @@ class Copier:
         return self._needed.without(rows, table.columns.index(owner))
 
     def _put_history(self, pages: Mapping[str, Sequence[Row]], target: Transaction) -> None:
-        """Write rows and verify them before the commit, because retention may delete them right after it."""
+        """Copy rows of finished jobs, and verify them before the commit. Afterwards, pruning could delete them."""
         for name, page in pages.items():
             table = self._tables[name]
             owner = table.columns.index(OWNER_COLUMNS[name])
-            # If a job has been enqueued again under its old id since the switch, the new job must stay intact.
+            # Do not overwrite a job that has since been enqueued in the new store under the same id.
             taken = set(target.scan_ids(Table("job", ("id",)), "id", [row[owner] for row in page]))
             if rows := [row for row in page if (row[owner],) not in taken]:
                 target.put(table, rows)
@@ -151,7 +154,7 @@ class Copier:
 
 
 def clear(target: Database) -> None:
-    """Delete the rows of a reserved target, for example those of an interrupted copy."""
+    """Empty the database that a store is being moved to, for example after an interrupted copy."""
     while True:
         with target.read() as tx:
             filled = [name for name in COPIED if tx.has_rows(name, _row_filter(name))]
@@ -181,7 +184,7 @@ def _pages(rows: Iterable[Row]) -> Iterator[list[Row]]:
 
 
 def _next_range(source: Transaction, below: bytes, limit: int) -> tuple[bytes, int]:
-    """Return the lowest id and the number of the next jobs that fit into one page. The last range has no jobs."""
+    """Choose the next page of jobs to copy, and return its lowest id and its job count. The last page is empty."""
     low = LOWEST_ID
     job_count = 0
     page_bytes = 0

@@ -1,6 +1,6 @@
-"""One side of a move: access to a store's raw rows, which also works while the store is closed.
+"""Read and write the raw rows of a store that is being moved, even while the store refuses all other use.
 
-The SQL of a move is built from table names, so it is not among the named statements. Values are never decrypted.
+This SQL is built from table names, so it is not among the named statements. Values are never decrypted.
 """
 
 from __future__ import annotations
@@ -99,21 +99,21 @@ class Transaction(ABC):
 
     @abstractmethod
     def finish_filling(self, counters: Mapping[str, int]) -> None:
-        """Set the state that is not in the copied rows: counters, sequences and the triggers of webhooks."""
+        """Complete a copied store by setting what its rows do not carry: counters, sequences and webhook triggers."""
 
     @abstractmethod
     def set_fence(self, refusal: str) -> None:
-        """Make all other writes to Relet's tables fail with this message. An empty message removes the fence."""
+        """Make all other writes to Relet's tables fail with this message. An empty message allows writes again."""
 
     @abstractmethod
     def bypassing_fence(self) -> AbstractContextManager[None]:
-        """Let this transaction write to a closed store during the block."""
+        """Let this transaction write during the block, although the store refuses writes because it is being moved."""
 
     def create_partitions(self, days: Sequence[int]) -> None:  # noqa: B027  only PostgreSQL needs it
-        """Prepare an empty target for the jobs of the past days that start at these times."""
+        """Create daily table partitions in an empty target store. `days` has the start times of the past days."""
 
     def make_portable(self) -> None:  # noqa: B027  only PostgreSQL needs it
-        """Complete the deferred work of this engine that another engine would not do."""
+        """Prepare the rows for another database engine, by completing deferred work that only this engine would do."""
 
     def owns_tables(self) -> bool:
         """Return whether this connection may add and remove triggers on Relet's tables."""
@@ -126,7 +126,7 @@ class Transaction(ABC):
         return bool(self.execute(f"select 1 from relet.{table} where {condition} limit 1", **params))
 
     def origin(self) -> str:
-        """Return the store's identity, which moves with its jobs."""
+        """Return the store's unique id, which stays the same when the store moves to another database."""
         return self.execute("select name from relet.origin")[0][0]
 
     def live_workers(self) -> list[str]:
@@ -138,7 +138,7 @@ class Transaction(ABC):
         return msgspec.json.decode(self.execute(f"select record from relet.{MOVE_TABLE}")[0][0], type=MoveRecord)
 
     def replace_record(self, old: MoveRecord | None, new: MoveRecord | None) -> None:
-        """Store the new record, and close or open the store as that record requires."""
+        """Save the new status of the move, and block or allow writes to the store as that status requires."""
         if old is None:
             self.execute(_CREATE_RECORD)
         refusal = new.refusal if new else ""
@@ -151,13 +151,13 @@ class Transaction(ABC):
 
 
 class Database(ABC):
-    """The source or the target of a move."""
+    """A database that a store is being moved from or to."""
 
     engine: str
     url: str
     """The URL without secrets, and with an absolute path."""
     record: MoveRecord | None = None
-    """The store's record of a move, as this process last saw it."""
+    """The status of the move that is saved in this database, as this process last saw it."""
     version = 0
     """The schema version that `load` found, or 0 if there was no store."""
 
@@ -176,18 +176,24 @@ class Database(ABC):
     def close(self) -> None: ...
 
     def load(self) -> None:
-        """Read `record` and `version`, without creating or changing anything."""
+        """Read the move's status (`record`) and the schema version, without creating or changing anything."""
         with self.read() as tx:
             self.record = tx.record()
             if "schema_version" in tx.table_names():
                 self.version = tx.execute("select coalesce(max(version), 0) from relet.schema_version")[0][0]
 
     def write(self, work: Callable[[Transaction], object]) -> None:
-        """Run `work` in a transaction that the fence lets through. Raises Refused if the record has changed."""
+        """Run `work` in a transaction that may write even while the move blocks all other writes.
+
+        Raises Refused if another process has changed the move's status.
+        """
         self.advance(self.record, work)
 
     def advance(self, record: MoveRecord | None, work: Callable[[Transaction], object] | None = None) -> None:
-        """Replace the record and then run `work`, in one transaction. Raises Refused if the record has changed."""
+        """Save the move's new status and then run `work`, in one transaction.
+
+        Raises Refused if another process has changed the status.
+        """
 
         def checked(tx: Transaction) -> None:
             if tx.record() != self.record:

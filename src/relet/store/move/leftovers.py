@@ -1,4 +1,4 @@
-"""Find the SQLite stores that were left behind when a project's URL was changed without a move."""
+"""Find SQLite stores whose jobs were left behind because the store URL was changed without `relet move`."""
 
 from __future__ import annotations
 

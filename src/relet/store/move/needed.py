@@ -1,6 +1,6 @@
-"""Find the jobs, batches and webhook messages that must be in the target before it takes work.
+"""Find the jobs, batches and webhook messages that must be copied before a moved store can be used.
 
-These are the unfinished jobs and everything that they can still read, such as the result of a finished parent.
+They are the unfinished jobs and everything that those jobs can still read, such as the result of a finished parent.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ _ROOTS = (
     ("firing", "job_id", "job_id is not null and ended_at is null"),
     ("once", "job_id", "status is null"),
 )
-"""Where the search starts: a table, its column with ids, and a condition on its rows."""
+"""The starting points of the search for data that must be copied first, as (table, id column, row condition)."""
 
 Reference = tuple[str, str, tuple[str, ...]]
-"""A table, an indexed column that holds a needed id, and the columns whose ids are then needed too."""
+"""A link to follow when finding the rows to copy first: (table, indexed id column, columns with related ids)."""
 
 _DIRECT: tuple[Reference, ...] = (
     ("edge", "child_id", ("parent_id",)),
@@ -35,20 +35,20 @@ _DIRECT: tuple[Reference, ...] = (
     ("member", "job_id", ("batch_id",)),
     ("delivery", "sender_id", ("id", "job_id")),
 )
-"""The references that are followed only from the roots. A job reads its parents, but not their parents."""
+"""The links that are followed only one level from unfinished work. A job reads its parents, but not theirs."""
 
 _TRANSITIVE: tuple[Reference, ...] = (
     ("step", "job_id", ("child_id", "batch_id")),
     ("flow", "job_id", ("undo_id", "undoes")),
     ("member", "batch_id", ("job_id",)),
 )
-"""The references that are followed to any depth, because undoing a flow also undoes its finished child flows."""
+"""The links between jobs that are followed to any depth, because a flow's rollback includes its child flows."""
 
 
 class NeededIds:
-    """A set of ids in a temporary file, so that its size is not limited by memory.
+    """The ids that must be copied before a moved store can be used. A temporary file holds them, to save memory.
 
-    A closed source never changes, so a move that is resumed finds the same set again.
+    The source does not change during a move, so a resumed move finds the same ids again.
     """
 
     def __init__(self) -> None:
@@ -57,7 +57,7 @@ class NeededIds:
         self._db.execute("begin")
 
     def collect(self, source: Transaction) -> None:
-        """Fill the set from the source."""
+        """Collect the ids of the source store's unfinished work, and of everything that this work can still read."""
         for table, column, condition in _ROOTS:
             self._add(source.scan(Table(table, (column,)), condition), 0)
         self._follow(source, _DIRECT, 0)
@@ -74,7 +74,10 @@ class NeededIds:
                     self._add(source.scan_ids(Table(table, referenced), column, ids), depth + 1)
 
     def _parent_flows(self, source: Transaction) -> Iterator[Row]:
-        """Yield the flows that started the roots. For example, the child of a cancelled flow must not be retried."""
+        """Yield the parent flows of the unfinished jobs, which must be copied together with those jobs.
+
+        For example, the parent is needed to refuse a retry of a cancelled flow's child.
+        """
         if not source.has_rows("flow"):
             return
         for ids in self.pages(0):
@@ -87,7 +90,7 @@ class NeededIds:
         self._db.raw.executemany("insert or ignore into needed values (?, ?)", values)
 
     def pages(self, depth: int | None = None) -> Iterator[list[bytes]]:
-        """Yield the ids in ascending pages: all of them, or those that are `depth` references away from a root."""
+        """Yield the collected ids in ascending pages. With `depth`, only those that many links from unfinished work."""
         sql = f"select id from needed where id > ? and depth = coalesce(?, depth) order by id limit {_PAGE_IDS}"
         last = b""
         while page := [row[0] for row in self._db.execute(sql, (last, depth))]:
@@ -95,7 +98,7 @@ class NeededIds:
             last = page[-1]
 
     def without(self, rows: Iterable[Row], position: int) -> Iterator[Row]:
-        """Yield the rows whose id in the column at `position` is not in the set."""
+        """Yield the rows whose id is not among the collected ids. `position` is the index of the id column."""
         for row in rows:
             if not self._db.execute("select 1 from needed where id = ?", (row[position],)):
                 yield row

@@ -1,7 +1,7 @@
-"""Create a cluster from a SQLite store, and close that store as a move does.
+"""Create a cluster from a SQLite store, and block further use of the old store.
 
-The whole file becomes the first replica, so the application's own tables come along. Writing `cluster.toml` is what
-opens the new store, because no node can start without it.
+The whole file becomes the first node's database, including the application's own tables. The new store becomes usable
+when `cluster.toml` is written, because no node can start without that file.
 """
 
 from __future__ import annotations
@@ -39,10 +39,11 @@ def is_working_store(file: Path) -> bool:
 
 @contextmanager
 def first_node(cluster: Cluster, file: Path | None) -> Generator[NodeFolder]:
-    """Set up the first node of a new cluster from `file`. The block must write `cluster.toml`.
+    """Set up the first node of a new cluster from `file`. The `with` block must write `cluster.toml`.
 
-    A working store is closed, and is reopened after an error. A backup or a replica is not changed, so that it can be
-    restored again. After a kill, the call can be repeated. Raises Refused, UsageError or StoreError.
+    If the file is a store in use, it is closed to further work, and reopened after an error. A backup or another node's
+    database is left unchanged, so that it can be restored again. The call can be repeated after a crash. Raises
+    Refused, UsageError or StoreError.
     """
     if file is None or not is_working_store(file):
         yield members.create_first_node(cluster, file)

@@ -1,4 +1,4 @@
-"""A PostgreSQL schema as one side of a move. The role must own Relet's tables, as it must for a migration."""
+"""Move a store's data into or out of PostgreSQL. The database role must own Relet's tables, as for a migration."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ DERIVED_SEQUENCES = {
     "ran_id_seq": ("ran", "id"),
     "uncounted_id_seq": ("uncounted", "id"),
 }
-"""The sequences that SQLite lacks, each with the table and the column whose highest value it must exceed."""
+"""The PostgreSQL sequences that SQLite lacks. After a copy, each must exceed the values in its (table, column)."""
 SUSPENDED_TRIGGERS = {"event": "event_committed"}
-"""The triggers that would change copied rows, by table."""
+"""The triggers, by table, that are disabled during a copy because they would change the copied rows."""
 
 _PARTITIONED = ("job", "finished")
 _FETCH_ROWS = 250
@@ -64,7 +64,7 @@ _SEPARATE_POSITIONS = """update relet.ready r set seq = p.free
           from (select job_id, queue, rank, seq, row_number() over (partition by queue, rank order by seq, ctid) as n
                 from relet.ready) numbered) p
     where p.free <> p.seq and r.job_id = p.job_id"""
-"""Gives ready jobs with equal positions the next free ones, in the same order. SQLite requires unique positions."""
+"""SQL that renumbers ready jobs that share a queue position, keeping their order. SQLite needs unique positions."""
 
 
 class PostgresTransaction(Transaction):
@@ -187,13 +187,15 @@ class PostgresTransaction(Transaction):
         return self.execute(sql)[0][0]
 
     def set_fence(self, refusal: str) -> None:
-        present = self.table_names()  # A move can be rolled back by a newer Relet, which knows more tables.
+        # Some tables may be missing, because a newer Relet that knows more tables can roll back the move.
+        present = self.table_names()
         self._lock_order[:] = [table for table in self._lock_order if table in present]
         self._lock_tables()
         self.execute("drop function if exists relet.refuse_moved() cascade")
         if not refusal:
             return
-        self.execute(f"grant select on relet.{MOVE_TABLE} to public")  # Every role reads it when it opens the store.
+        # Every database role must be able to read the move's status when it opens the store.
+        self.execute(f"grant select on relet.{MOVE_TABLE} to public")
         self.execute(_FENCE_FUNCTION)
         triggers = (
             f'create trigger moved before insert or update or delete on "{self._schema}".{table} '
@@ -203,10 +205,11 @@ class PostgresTransaction(Transaction):
         self._tx.connection.execute("; ".join(triggers).encode())
 
     def _lock_tables(self) -> None:
-        """Wait for the transactions that use Relet's tables, without causing a deadlock that could end one of them.
+        """Lock Relet's tables without causing a deadlock that could abort another transaction.
 
-        The first lock blocks no producer, and waits long enough for autovacuum to give way. The second gives up before
-        the server checks for deadlocks. The next attempt then starts with the table that was busy.
+        The tables are locked in two passes. The first blocks no enqueue, and waits long enough for autovacuum to give
+        way. The second gives up before the server checks for deadlocks. The next attempt then starts with the table
+        that was busy.
         """
         tables = ", ".join(f"relet.{table}" for table in self._lock_order)
         self.execute(f"lock table {tables} in share update exclusive mode")
@@ -257,7 +260,7 @@ class PostgresDatabase(Database):
             try:
                 with self._transaction(self._db.write()) as tx:
                     tx.execute("select pg_advisory_xact_lock(hashtext(:name))", name=f"relet move {self._schema}")
-                    # Each store relies on the other's commits, so a crash of the server must not undo one.
+                    # Commit durably, because the source and the target of a move each rely on the other's commits.
                     if tx.execute("show synchronous_commit") == [("off",)]:
                         tx.execute("set local synchronous_commit = on")
                     return work(tx)

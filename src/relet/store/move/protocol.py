@@ -1,4 +1,4 @@
-"""The steps of a move, in an order that never lets both stores take work. `DESIGN.md` explains it."""
+"""Move a store to another database, in steps that never let both databases accept work. See `DESIGN.md`."""
 
 from __future__ import annotations
 
@@ -32,22 +32,22 @@ _SAME_STORE = "The source and the target are the same store. Nothing was changed
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """What a move will do."""
+    """A preview of what moving a store to another database will do."""
 
     jobs: dict[str, int]
-    """The source's jobs by state."""
+    """The number of jobs in each state in the store that is to be moved."""
     settings: dict[str, int]
     """The number of the source's schedules, limits, budgets, webhooks, alert channels and tokens."""
     replaced: dict[str, int]
-    """What the target holds now, and will lose."""
+    """The counts of the existing data in the target database, which the move will delete."""
     application_tables: list[str]
-    """The other tables in the source's database, which stay there."""
+    """The tables in the source database that do not belong to Relet, and so are not moved."""
     obstacles: list[str]
     """The reasons why the move cannot start yet."""
 
 
 def open_database(url: str) -> Database:
-    """Return one side of a move, without connecting yet. Raises UsageError."""
+    """Return the database that a store is moved from or to, without connecting yet. Raises UsageError."""
     if is_postgres(url):
         require_psycopg()
         from relet.store.move.postgres import PostgresDatabase
@@ -76,7 +76,7 @@ def open_move(source_url: str, target_url: str) -> Generator[Move]:
 
 
 def close_source(source: Database, record: MoveRecord) -> None:
-    """Fence the source, so that it never changes again. Raises Refused if it has workers."""
+    """Block all further writes to the store that is being moved. Raises Refused if workers are running on it."""
 
     def finish(tx: Transaction) -> None:
         refuse(checks.running_workers(source.url, tx))
@@ -95,11 +95,14 @@ class Move:
 
     @property
     def has_switched(self) -> bool:
-        """Whether the target is responsible for the jobs, so that the move cannot be rolled back."""
+        """Whether the new database has taken over the jobs, after which the move cannot be rolled back."""
         return self.source.record is not None and self.source.record.phase in (Phase.SWITCHED, Phase.LEFT)
 
     def _load_source(self) -> None:
-        """Read the source's record. Read the target's first, so that a copy never seems abandoned when it is not."""
+        """Read the move's status from the source database.
+
+        The target's status must be read first, or a copy in progress could seem abandoned.
+        """
         source = self.source
         source.load()
         if not source.version:
@@ -134,7 +137,10 @@ class Move:
             )
 
     def _target_is_ours(self) -> bool:
-        """Return whether the target was reserved for this source and, after the switch, has the chosen copy."""
+        """Return whether the target database was reserved for moving this source.
+
+        Once the source has handed over its jobs, the target must also hold the exact copy that the source has accepted.
+        """
         record = self.target.record
         if record is None or record.phase not in TARGET_PHASES:
             return False
@@ -175,7 +181,10 @@ class Move:
         return list(filter(None, found))
 
     def run(self, report: Report, *, wait_for_history: bool = False) -> None:
-        """Start the move, or continue it. With `wait_for_history`, the switch comes after the history."""
+        """Start or continue moving the store.
+
+        With `wait_for_history`, the new store takes over only after all finished jobs have been copied too.
+        """
         self._load()
         if not self.has_switched and not self._has_verified_copy():
             refuse("\n".join(self._obstacles()))
@@ -184,7 +193,7 @@ class Move:
             with closing(NeededIds()) as needed:
                 with self.source.read() as tx:
                     needed.collect(tx)
-                    # A bulk action would overlook the finished jobs that have not arrived yet.
+                    # An unfinished bulk action needs the history first, or it would miss the uncopied jobs.
                     wait_for_history |= tx.has_rows("bulk_action", "ended_at is null")
                 self._transfer(Copier(self.source, self.target, needed, report), report, wait_for_history)
         if self._target_is_ours():
@@ -196,7 +205,7 @@ class Move:
         return bool(leaving and copy and copy.phase is Phase.VERIFIED and copy.move_id == leaving.move_id)
 
     def _close_both(self, report: Report) -> None:
-        """Reserve and empty the target, and only then close the source, to keep the pause short."""
+        """Block the use of both stores for the copy. The target is reserved and emptied first, to keep downtime short."""
         source = self.source
         target = self.target
         move_id = source.record.move_id if source.record else _new_id()
@@ -236,9 +245,10 @@ class Move:
         report(Progress("left"))
 
     def roll_back(self, *, dry_run: bool = False) -> str:
-        """Reopen the source, and empty the target. Return the reason if the target could not be emptied.
+        """Abort the move: reopen the source and empty the target. Return the reason if the target was not emptied.
 
-        The target stays closed and names the source, so that a program with the new URL cannot leave jobs in it.
+        The target keeps refusing work, with an error that names the source. A program with the new URL therefore cannot
+        leave jobs there.
         """
         target_problem = ""
         try:
@@ -282,6 +292,6 @@ def _new_id() -> str:
 
 
 def _count(tx: Transaction, labels: dict[str, str]) -> dict[str, int]:
-    """Return the number of rows by label, for those of the tables that have rows."""
+    """Count the rows of each table, and return the counts by display label. Empty tables are omitted."""
     present = tx.table_names()
     return {label: rows for table, label in labels.items() if table in present and (rows := tx.count(table))}

@@ -1,4 +1,4 @@
-"""The record that each of the two stores keeps about a move."""
+"""The status of a store's move to another database. The source and the target each save their own."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ class Phase(StrEnum):
     """How far a move has come in one store. The first three phases are the source's, and the others the target's."""
 
     LEAVING = "leaving"
-    """The source is closed, and the move can still be rolled back."""
+    """The old store refuses work, and the move to the new store can still be rolled back."""
     SWITCHED = "switched"
-    """The target is responsible for the jobs, but still needs the source for the history."""
+    """The new store has taken over the jobs, but finished jobs must still be copied from the old store."""
     LEFT = "left"
-    """Nothing in this store is needed any more."""
+    """The move is complete, and nothing in this old store is needed any more."""
     FILLING = "filling"
-    """The target is closed, and has an incomplete copy."""
+    """The new store accepts no work yet, and its copy of the data is incomplete."""
     VERIFIED = "verified"
-    """The target is closed, and has a correct copy of the unfinished work."""
+    """The new store has a verified copy of the unfinished jobs, but accepts no work yet."""
     OPEN = "open"
-    """The target takes work, and the history is being copied."""
+    """The new store accepts work, while the finished jobs are still being copied to it."""
 
 
 TARGET_PHASES = (Phase.FILLING, Phase.VERIFIED, Phase.OPEN)
@@ -32,19 +32,22 @@ LOWEST_ID = bytes(16)
 
 
 class MoveRecord(msgspec.Struct, frozen=True):
-    """A store's part in a move. Every write of a move first checks that this record is unchanged."""
+    """The status of a move between two databases, as saved in one of them.
+
+    Every write of the move first checks that no other process has changed this status.
+    """
 
     phase: Phase
     move_id: str
-    """Identifies one closing of the source. A copy is valid only as long as the source has stayed closed."""
+    """An id that changes each time the source store is closed for a move. Reopening the source invalidates any copy."""
     origin: str
-    """The identity of the source, from its table `origin`."""
+    """The unique id of the store that is being moved, from its table `origin`."""
     other_url: str
     """The URL of the other store, without secrets."""
     copy_id: str = ""
-    """Identifies one attempt to fill the target. At the switch, the source records which attempt may be opened."""
+    """The id of one attempt to copy the data. On handing over its jobs, the source saves which copy may be used."""
     history_below: bytes = ABOVE_ALL_IDS
-    """The history with lower ids than this has not been copied yet."""
+    """The progress of copying the history: finished jobs with ids below this one are not copied yet."""
 
     def in_phase(self, phase: Phase) -> MoveRecord:
         return msgspec.structs.replace(self, phase=phase)

@@ -1,4 +1,4 @@
-"""A SQLite file as one side of a move."""
+"""Move a store's data into or out of a SQLite file."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _FOREIGN_TEXT = {"inbox": ("task", "args", "options")}
 
 
 class SqliteTransaction(Transaction):
-    """A transaction on a SQLite file, or on the replica of a cluster node."""
+    """A transaction on a SQLite file, or on a cluster node's local copy of the database."""
 
     def __init__(self, tx: SqliteTx) -> None:
         self._tx = tx
@@ -104,7 +104,7 @@ class SqliteTransaction(Transaction):
 
     @contextmanager
     def bypassing_fence(self) -> Generator[None]:
-        # No other connection ever sees the flag, because it is reset before the commit.
+        # Other connections stay blocked, because the flag that permits writes is reset before the commit.
         self.execute(f"update relet.{MOVE_TABLE} set bypass = 1")
         yield
         self.execute(f"update relet.{MOVE_TABLE} set bypass = 0")

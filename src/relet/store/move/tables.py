@@ -1,4 +1,4 @@
-"""What a move does with each of Relet's tables. A test fails if a table is missing here."""
+"""Specify how each of Relet's tables is copied to another database. A test fails if a table is not listed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ WHOLE = (
     *("health", "health_change", "watched", "outage", "muted", "cause", "saved_view", "deployment"),
     *("token", "visit", "once", "common_secret", "origin", "alert_channel", "outbox", "webhook"),
 )
-"""The tables that are copied completely before the switch, in this order.
+"""The tables that are copied completely, in this order, before the new store takes over.
 
 `queue` follows `share`, whose trigger writes to it. `webhook` is last, so that no copied row causes a webhook event.
 """
@@ -34,18 +34,19 @@ DETAILS = {
     "bulk_action": "id",
     "audit": "id",
 }
-"""The history that may arrive before its job, in pages of its own."""
+"""The tables with the details of finished jobs, such as logs. They may be copied separately, before their jobs."""
 
 JOBS = {"flow": "job_id", "finished": "job_id", "job": "id"}
-"""The history that arrives in one commit.
+"""The tables whose rows for a finished job are copied in one commit.
 
-`job` is last, because the triggers of webhooks ignore the rows of a job that does not exist yet.
+`job` is last so that no webhook fires: the webhook triggers ignore rows whose job does not exist yet.
 """
 
 OWNER_COLUMNS = DETAILS | JOBS
 """The tables that hold history, each with the id column that starts its primary key.
 
-A row is copied before the switch if unfinished work needs that id (see `needed.py`), and otherwise after it.
+Rows that unfinished jobs need are copied before the new store takes over (see `needed.py`). The other rows are copied
+afterwards.
 """
 
 COPIED = (*OWNER_COLUMNS, *WHOLE)
@@ -57,10 +58,13 @@ NOT_COPIED = {
 }
 
 ROW_FILTERS = {"done_last": "what <> 'timeline' and substr(what, 1, 6) <> 'steady'"}
-"""The condition for a row to be copied, for tables that also describe the server or its clock."""
+"""SQL conditions, by table, that keep rows about the old server or its clock from being copied."""
 
 NOT_FENCED = frozenset({"done_last"})
-"""After a failover of PostgreSQL, every connection writes to this table, including the connection of the move."""
+"""The tables that stay writable while a store is being moved.
+
+After a PostgreSQL failover, every connection writes to `done_last`, including the connection that moves the store.
+"""
 
 COUNTERS = ("ready", "event")
 """The counters that both engines have. PostgreSQL keeps each in a sequence with the suffix `_seq`."""

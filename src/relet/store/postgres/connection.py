@@ -62,7 +62,11 @@ At stricter levels, workers that claim jobs at the same time would get errors. A
 lock would not see what the lock's holder committed.
 """
 RELET_SETTINGS = TIMEOUTS | PLANNER_SETTINGS | {"relet_wake.by_notice": "on"}
-"""All settings of Relet's transactions. The last one offers to send notifications after the commit."""
+"""All PostgreSQL settings of Relet's transactions.
+
+`relet_wake.by_notice` tells the server that this client can send the workers' wake-up notifications itself, after the
+commit.
+"""
 USE_DEFAULT_SETTINGS = "; ".join(f"set local {name} to default" for name in (TIMEOUTS | PLANNER_SETTINGS)).encode()
 """SQL that restores the server's default timeouts and planner settings for the current transaction."""
 USE_RELET_SETTINGS = "; ".join(f"set local {name} = '{value}'" for name, value in RELET_SETTINGS.items()).encode()

@@ -123,7 +123,10 @@ class PostgresTx:
         return self.wire.connection
 
     def bind(self, name: str, rows: Sequence[Params]) -> list[Bound]:
-        """Encode a named statement for `together`: once per row, or once for all rows if it takes arrays."""
+        """Encode a named statement and its parameters, so that `together` can send it with others in one round trip.
+
+        The result has one entry per row, or one for all rows if the statement takes arrays.
+        """
         statement = self._statements[name]
         rows = self._encrypted(name, rows)
         if rows and takes_arrays(statement.names):
@@ -151,7 +154,7 @@ class PostgresTx:
         return self._decrypted(name, [row for result in self._execute_rows(name, rows) for row in result.rows])
 
     def _execute_rows(self, name: str, rows: Sequence[Params]) -> list[StatementResult]:
-        """Run a statement once for all rows if it has a form for that, and otherwise once per row."""
+        """Run a statement for all parameter rows: once if it has a multi-row version, and otherwise once per row."""
         if not rows:
             return []
         statement = self._statements[name]
@@ -319,7 +322,10 @@ class PostgresDbConnection(ReconnectingConnection):
 
     @contextmanager
     def without_savepoint(self) -> Generator[PostgresTx]:
-        """Run a statement in the user's open transaction. It must bring its own settings, and catch its own errors."""
+        """Run a statement directly in the user's open transaction, without a savepoint.
+
+        The statement must apply its own settings and catch its own errors.
+        """
         wire = self._open_tx_wire
         assert wire is not None, "The caller has checked that a transaction is open."
         _require_open_transaction(wire.connection)
@@ -355,7 +361,7 @@ class PostgresDbConnection(ReconnectingConnection):
             )
 
     def _send_held_notifications(self) -> None:
-        """Send the notifications that the server has handed back, once their transaction has ended.
+        """Wake workers with the notifications that were deferred until the end of the transaction.
 
         A failure is not raised, because the jobs are committed and workers also poll.
         """

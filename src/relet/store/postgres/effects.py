@@ -48,14 +48,15 @@ class PostgresEffects(RelationalEffects):
         return super().settle(settle, updates)
 
     def _write_outcome(self, settle: Settle, updates: JobUpdates) -> SettleAnswer:
-        """Write a plain success and its log lines in one round trip, and anything else statement by statement."""
+        """Save how a run ended. A simple success and its logs take one round trip, and other cases one per statement."""
         tx = self._tx
         assert isinstance(tx, PostgresTx)
         if updates.records or not (fits_one_round_trip(updates) and all_plain([settle])):
             tx.execute(*APPLY_RELET_SETTINGS)
             return super()._write_outcome(settle, updates)
         before = [APPLY_RELET_SETTINGS]
-        if updates:  # Lock in the same order as the general statements do.
+        # Take locks in the same order as the slower, general code, to avoid deadlocks.
+        if updates:
             before += tx.bind("session_lock_shared", [{"session_id": self._session_id}])
             before += tx.bind("settle_lock", [fence_of(self._session_id, settle)])
             before += bind_logs_and_progress(tx, self._session_id, [settle], updates)

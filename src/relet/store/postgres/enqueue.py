@@ -125,7 +125,7 @@ def insert_with_dependencies(
     for group in group_by_flags(job for job in plain if not has_share(job)):
         insert_jobs(tx, schema, group, repeatable=repeatable)
     unique = [job for job in jobs if job.options.unique is not None]
-    # If a job waits for another job with the same unique key, that job must get the key, or it would wait for itself.
+    # If a child and its parent share a unique key, the parent must get the key, or the child would wait for itself.
     if unique and any(job.after for job in jobs):
         unique = [job for job in topological_order(jobs) if job.options.unique is not None]
     answers, already_written = take_unique_keys(tx, schema, unique) if unique else ({}, set[bytes]())
@@ -177,7 +177,7 @@ def insert_fair_share_jobs(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], 
 
 
 def insert_ordered_jobs(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], *, repeatable: bool) -> None:
-    """Insert jobs that are due now and wait only for earlier jobs of their order key, like `insert_jobs`."""
+    """Insert jobs that must run in order, like `insert_jobs`. They must be due now and wait for nothing else."""
     statement = _statement(schema, "part_ordered", repeatable)
     run_insert(tx, statement, _chunk_values(statement, jobs, _order_key_columns), len(jobs))
 

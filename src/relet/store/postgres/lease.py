@@ -16,11 +16,11 @@ from relet.store.postgres.arrays import ids, integers
 from relet.store.postgres.db_connection import PostgresDbConnection
 
 LIST_CLAIMS_TIMEOUT_MS = 2_000
-"""How long a lease renewal may spend listing all claims of its session before it checks only the known ones."""
+"""How long a lease renewal may spend listing all of a worker's running jobs before it checks only the known ones."""
 
 
 def read_session_state(tx: Tx, session_id: bytes, known: KnownClaims = None) -> SessionStatus:
-    """Return the session's valid claims (only those in `known`, if given) and any operator requests for it."""
+    """Return the jobs that a worker still owns (only those in `known`, if given), and any operator requests for it."""
     if known is None:
         return recovery.read_session_status(tx, session_id)
     known_ids = ids([job_id for job_id, _ in known])

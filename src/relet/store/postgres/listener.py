@@ -17,7 +17,10 @@ from relet.store.postgres.wire import Wire
 RETRY_US = SECOND
 """The shortest pause between two attempts to connect."""
 PAUSE_FACTOR = 50
-"""The pause is also this many times as long as the failed attempt took, because the worker claims no jobs meanwhile."""
+"""After a failed attempt to connect, pause for at least this multiple of the attempt's duration.
+
+The worker claims no jobs while it connects, so slow attempts must be rare.
+"""
 
 
 class DirectListener:

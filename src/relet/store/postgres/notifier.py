@@ -10,7 +10,7 @@ from relet.store.postgres.db_connection import PostgresDbConnection
 BUSY_US = SECOND // 20
 """How long a worker must keep finding jobs before it is marked as awake, so that enqueues stop notifying it."""
 IDLE_GAP_US = 3 * MS
-"""A worker that has emptied its queues, and then makes no claim for this long, is not busy."""
+"""A worker counts as idle if it has emptied its queues and then requests no jobs for this long."""
 
 
 class PostgresNotifier:
@@ -54,7 +54,7 @@ class SleepState:
 
     @property
     def is_awake(self) -> bool:
-        """Whether the session is marked as awake."""
+        """Whether the worker is marked as busy, so that enqueues do not notify it."""
         return not self._marked_asleep
 
     def begin_turn(self, now: int) -> None:

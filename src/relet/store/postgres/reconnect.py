@@ -34,7 +34,7 @@ POOLED_TIMELINE_CHECK_US = SECOND
 The check is needed because a pooler keeps the client's connection open during a failover.
 """
 HELD_NOTIFICATION = "RL001"
-"""The SQLSTATE of the notice in which the server hands a notification back to this client."""
+"""The SQLSTATE of the notice with which the server asks this client to send a NOTIFY itself, after the commit."""
 
 
 _CLOCK = SystemClock()
@@ -55,7 +55,7 @@ class ReconnectingConnection:
         self.listener = b""
         """The id of the worker session whose notifications this connection accepts."""
         self.held_notifications: set[str] = set()
-        """The notifications that the SQL function `wake` has handed back, to be sent after the commit."""
+        """The wake-up notifications for workers that the SQL function `wake` has deferred until after the commit."""
         self.committing = False
         """Whether a commit may have been sent and not yet acknowledged."""
         self.unreplicated = ""
@@ -280,7 +280,7 @@ class ReconnectingConnection:
             wire.connection.add_notice_handler(self._on_notice)
             if self.pooled:
                 return self._is_transaction_pooled(wire)
-            # The numbers differ if user code has prepared statements of its own, or has deallocated Relet's.
+            # The counts of prepared statements differ if user code has prepared its own, or has deallocated Relet's.
             return reset_session(wire.connection) == wire.prepared_count
         except psycopg.Error:
             return False

@@ -47,7 +47,7 @@ _INSERT = re.compile(r"(insert into \S+ \(.*?\))\s(.*?)(\s(?:on conflict|returni
 
 
 def bind_set(statement: Prepared, rows: Sequence[Params]) -> Bound:
-    """Return the set form of a statement, with the arrays that hold these rows."""
+    """Return the multi-row version of a statement, with these parameter rows encoded as arrays."""
     columns = zip(*map(statement.values, rows), strict=True)
     return set_form(statement), list(map(of_encoded, _parameter_types(statement.sql), columns))
 

@@ -181,7 +181,7 @@ class PostgresStore(RelationalStore):
     def _enqueue_encrypted(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
         job = single_job(jobs, batches)
         external = self._db.in_long_transaction
-        # A job without flags needs only one plain statement, unless an error must leave a transaction usable.
+        # An ordinary job needs only a simple insert, unless an open transaction must stay usable after an error.
         answer = self._enqueue_single(job) if job is not None and (job.flags or external) else None
         if answer is None:
             return super()._enqueue_encrypted(jobs, batches)

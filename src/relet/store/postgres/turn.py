@@ -77,7 +77,7 @@ class TurnStatementResult(msgspec.Struct, frozen=True):
     limited: tuple[LimitedQueue, ...] = ()
     walk_us: int | None = None
     first_rows: Sequence[Row] = ()
-    """The rows of the first statement in the round trip."""
+    """The result rows of the first of the statements that were sent together in one round trip."""
 
 
 @cache

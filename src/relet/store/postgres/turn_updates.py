@@ -61,7 +61,10 @@ def run_turn_with_updates(
 
 
 def bind_updates(tx: PostgresTx, session_id: bytes, successes: Sequence[Settle], updates: JobUpdates) -> list[Bound]:
-    """Return the statements that lock the worker's session, and then write updates that satisfy `fits_one_round_trip`."""
+    """Return the statements that lock the worker's session and then save logs, progress and successful flow steps.
+
+    The updates must satisfy `fits_one_round_trip`.
+    """
     if not updates:
         return []
     if updates.records:

@@ -157,8 +157,8 @@ class ScheduleMethods(StoreMethods, ABC):
             return tx.run(statement, schedule=name, settled_at=progress.settled_until, next_at=next_at) > 0
 
     def next_firing(self) -> int | None:
-        # If a damaged schedule breaks this query, return the current time, so that `fire_due` runs. That call reports
-        # the damaged schedule and fires the others.
+        # If a damaged schedule breaks this query, return the current time, so that `fire_due` runs.
+        # That call reports the damaged schedule and fires the others.
         return self.isolation.with_fallback(
             "next firing", self._next_firing, lambda: int(self._read_rows("session_now")[0][0])
         )

@@ -28,7 +28,7 @@ They require no follow-up work, apart from releasing the job's unique key.
 """
 
 ONLY_RESUMING = {"until_seq": 0, "flags": int(Flag.RESUMES)}
-"""The filters that narrow a claim to the flows that resume at the front of a lane."""
+"""The SQL parameters with which a worker claims only resuming flows, which wait at the front of their queue."""
 _END_OF_LANE = 2**63 - 1
 
 MAX_SEPARATE_LANES = 64

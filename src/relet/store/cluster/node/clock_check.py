@@ -23,7 +23,8 @@ class ClockWatch:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._confirmed_offset: int | None = None
-        """The difference between the wall clock and the monotonic clock when another node last agreed."""
+        """The wall clock minus the monotonic clock, as of the last time that another node confirmed this node's time.
+        """
         self.error = ""
         """How the clock differs from the other nodes, or empty if it is not known to be wrong."""
 
@@ -37,10 +38,11 @@ class ClockWatch:
         return self._clock.now() - self._clock.steady()
 
     def compare(self, skews_us: Mapping[int, int], offset: int) -> None:
-        """Take in how far each responding node's clock is ahead. `offset` is from before these were measured.
+        """Decide whether to trust the local clock, given how far each responding node's clock is ahead.
 
-        One node that agrees confirms the clock. Only two nodes that agree with each other overrule a trusted clock, so
-        a machine that boots with a wrong clock does not stop its only peer.
+        `offset` is the wall clock minus the monotonic clock, read before those measurements. One node that agrees
+        confirms the clock. Only two nodes that agree with each other overrule a trusted clock, so a machine that boots
+        with a wrong clock does not stop its only peer.
         """
         skews = list(skews_us.values())
         is_outvoted = len(skews) == 2 and abs(skews[0] - skews[1]) <= MAX_CLOCK_ERROR_US
@@ -55,7 +57,7 @@ class ClockWatch:
 
 
 class ClockCheck:
-    """Compares the clocks every `COMPARE_US`, and at every step while the local clock is not trusted."""
+    """Compares this node's clock with the other nodes' every `COMPARE_US`, and on every call while it is not trusted."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -66,7 +68,8 @@ class ClockCheck:
         node = self._node
         if self._watch.is_trusted and node.clock.steady() - self._compared_at < COMPARE_US:
             return
-        self._publish()  # After a jump of the clock, writes stop before the other nodes have replied.
+        # If the clock has jumped, stop writes now instead of waiting for the other nodes to reply.
+        self._publish()
         offset = self._watch.offset()
         statuses = fetch_statuses(node.cluster.reread(), node.tls, node.others)
         self._watch.compare({other: status.skew_us for other, status in statuses.items()}, offset)

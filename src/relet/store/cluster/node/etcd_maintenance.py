@@ -19,18 +19,24 @@ from relet.store.cluster.reports import NodeReport, trim_point
 INSPECT_US = 5 * SECOND
 SHRINK_TIMEOUT_US = 5 * MINUTE
 MAX_QUOTA_SHARE = 0.75
-"""The share of etcd's quota below which the space alarm is cleared. The margin keeps it from returning at once."""
+"""The fraction of its storage quota below which etcd's out-of-space alarm is cleared.
+
+The margin keeps the alarm from returning at once.
+"""
 
 
 class _Peer(msgspec.Struct, frozen=True, rename={"urls": "peerURLs"}):
-    """A member, as etcd lists it on the peer port."""
+    """A member of the etcd cluster, as listed by the API on etcd's peer port."""
 
     urls: tuple[str, ...]
     name: str = ""
 
 
 class EtcdMaintenance:
-    """Runs in its own thread, because shrinking etcd's file can take minutes."""
+    """Records etcd's versions and members, and frees its space.
+
+    This runs in its own thread, because shrinking etcd's file can take minutes.
+    """
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
@@ -60,15 +66,19 @@ class EtcdMaintenance:
     def _record_versions(self) -> None:
         versions = fetch_versions(self._address, self._node.tls)
         if versions.cluster and versions != self._saved:
-            with suppress(OSError):  # The follower reports a full disk.
+            # Ignore a full disk, which the thread that applies the replicated log already reports.
+            with suppress(OSError):
                 save_versions(self._node.folder, versions)
                 self._saved = versions
 
     def _recover_space(self) -> None:
-        """Trim the log, shrink this member's file, and clear the alarm once every running member has room."""
+        """Recover from etcd's out-of-space alarm, by trimming the log and shrinking this node's etcd file.
+
+        The alarm is cleared once every running member has room.
+        """
         node = self._node
         statuses = fetch_statuses(node.cluster.reread(), node.tls, node.others) | {node.number: node.status}
-        # The reports in etcd are out of date, because the alarm also stops the nodes from writing them.
+        # The nodes' progress reports in etcd are out of date, because etcd accepts no writes while it is full.
         progress = {
             number: NodeReport(status.synced or 0, status.synced_revision) for number, status in statuses.items()
         }
@@ -83,7 +93,7 @@ class EtcdMaintenance:
             self._clear_space_alarms()
 
     def _shrink_file(self) -> None:
-        """Defragment etcd's file. That blocks the member, so it may take at most a tenth of the time."""
+        """Defragment etcd's file. etcd is blocked meanwhile, so at most a tenth of all time is spent on this."""
         clock = self._node.clock
         began_at = clock.steady()
         with suppress(NoAnswer):

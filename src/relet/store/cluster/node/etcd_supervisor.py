@@ -105,7 +105,8 @@ def _join(node: NodeContext, program: EtcdProgram) -> dict[str, str]:
         address = cluster.addresses[other]
         try:
             with closing(Etcd(address, node.tls)) as etcd:
-                etcd.call("cluster/member/list")  # Only a running member can help with the checks.
+                # Confirm that the other node's etcd is running, because the checks before joining need it.
+                etcd.call("cluster/member/list")
                 check_ports(node.cluster.addresses[node.number], address, node.tls)
                 _check_version(program, fetch_versions(address, node.tls), f"node {other}")
                 return join(node.cluster, node.folder, etcd)

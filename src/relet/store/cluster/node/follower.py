@@ -44,7 +44,8 @@ class Follower:
         self._writer_queue = writer_queue
         self._etcd = node.etcd()
         self._history = node.etcd()
-        """A second connection, which reads the parts of large entries while the first one carries the watch."""
+        """A second etcd connection, which fetches the pieces of large log entries while the first one streams changes.
+        """
         self._watch_timeout_us = WATCH_TIMEOUT_US
 
     def step(self) -> None:
@@ -112,7 +113,7 @@ class Follower:
                 raise
 
     def _apply_backlog(self, replica: Replica) -> Position:
-        """Apply missing log entries page by page until few enough remain for a watch, and return the new position."""
+        """Catch up on missed log entries page by page, until few enough remain to stream. Return the new log position."""
         while True:
             heads = self._etcd.transact(get_metadata(LOG_KEY)).pairs()
             position = replica.position()

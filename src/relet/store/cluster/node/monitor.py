@@ -28,9 +28,9 @@ ELECTION_GRACE_US = 5 * SECOND
 After that, writes are refused at once.
 """
 MAX_UNLOCKED_CHECKS = 4
-"""The number of checks that must find the replica unlocked before this node loses its right to write next.
+"""The number of checks that must find the local database unlocked before this node loses its right to write next.
 
-A live writer locks the replica as soon as it may write, so an unlocked replica means that the writer has died.
+A live writer locks the database as soon as it may write, so an unlocked database means that the writer has died.
 """
 
 
@@ -54,7 +54,7 @@ class Monitor:
         requested_at = self._node.clock.steady()
         holder = self._writer_queue.holder()
         try:
-            # The status comes first, because an etcd with a corruption alarm refuses to read the log.
+            # Read etcd's status before the log, because etcd refuses to read the log once it has detected corruption.
             status = self._etcd.call("maintenance/status")
             self._report_etcd_errors(status)
             head = read_head(self._etcd)

@@ -38,7 +38,7 @@ class PeriodicTasks:
         self._quarantine = Quarantine("lapse leases", node.clock, node.emit)
         self._leases = LeaseWatch(self._db, node.clock.boot(), self._quarantine)
         self._last_reports: dict[int, NodeReport] = {}
-        """The last report of each node, which still tells its log format while its replica is being replaced."""
+        """The last progress report of each node, kept to know its log format while the node replaces its database."""
         self._checked_at: int | None = None
         """The time at which the previous round of periodic tasks checked the leases, or None if it did not
         check them.
@@ -69,7 +69,7 @@ class PeriodicTasks:
         self._trim_log(reports)
 
     def _publish_report(self) -> dict[int, NodeReport]:
-        """Sync the replica to disk, publish this node's report, and return the reports of all nodes.
+        """Sync the local database to disk and publish its log position. Return the progress reports of all nodes.
 
         The sync must come first, because the log is trimmed up to the reported positions.
         """

@@ -20,7 +20,7 @@ CONNECT_TIMEOUT_S = 2
 
 
 def check_ports(own: NodeAddress, member: NodeAddress, context: SSLContext) -> None:
-    """Raise CannotStart unless etcd's ports are free here, and this node and a running member reach each other."""
+    """Raise CannotStart if etcd's ports are in use locally, or if this node and `member` cannot reach each other."""
     with ExitStack() as listeners:
         for address in (own.client.listen_address, own.peer.listen_address):
             try:

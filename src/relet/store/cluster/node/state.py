@@ -38,7 +38,8 @@ class NodeContext:
         withdrawn before a replacement.
         """
         self.outvoted = Event()
-        """Set when the other two replicas have the same hash and this node's replica differs."""
+        """Set when this node's copy of the database differs from the other two nodes' copies, which match each other.
+        """
         self._emit = emit
         self._lock = Lock()
         self._obstacles = {Obstacle.STARTING: STARTING}
@@ -70,7 +71,7 @@ class NodeContext:
         self.set_obstacles({other: "" for other in Obstacle if other.prevents_etcd_start} | {kind: text})
 
     def set_obstacles(self, texts: Mapping[Obstacle, str]) -> None:
-        """Set or clear several reasons at once, so that no write is accepted in between."""
+        """Set or clear several reasons for refusing writes at once, so that no write is accepted in between."""
         with self._lock:
             self._obstacles.update(texts)
             present = ((kind, text) for kind, text in self._obstacles.items() if text)
