@@ -297,8 +297,7 @@ class SqliteDbConnection:
                 waited_until = now = self._real.steady()
                 self._fair_lock.keep_waiting(now - began)
                 if now > deadlock_check_at:
-                    # Check for a deadlock again later, because the connection that holds the lock may be leaked by
-                    # then.
+                    # Check for a deadlock again later, when the connection with the lock may have been leaked.
                     deadlock_check_at = now + (now - began)
                     self.raise_if_caller_holds_lock()
                 if now > deadline:
