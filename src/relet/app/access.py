@@ -63,9 +63,9 @@ class EncryptionKeys(AdminNamespace):
         return run_operation(self._app, keys.rotate, by, force=force)
 
     def hash(self, value: object) -> str:
-        """Return the hash that replaces `value` when a key template, such as `order="mail:{email:hash}"`, uses `:hash`.
+        """Return the hash that stands for `value` in a job's key, so that you can look the job up.
 
-        Use it to look up the jobs with such a key: `app.lines[f"mail:{app.keys.hash(email)}"]`. Raises UsageError if
-        the setting `hash_key` is not set.
+        For example, the task option `order="mail:{email:hash}"` stores a hash instead of the address. Find those jobs
+        with `app.lines[f"mail:{app.keys.hash(email)}"]`. Raises UsageError if the setting `hash_key` is not set.
         """
         return hashed(value, self._app.settings.hash_key)

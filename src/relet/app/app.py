@@ -190,19 +190,23 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         return self.breakers[checked_name]
 
     def budget(self, name: str, amount: str, **given: Unpack[BudgetOptions]) -> Budget:
-        """Declare a spending limit per hour, day, week or month (UTC):
-        `app.budget("claude", "20 USD/day", queue="ai")`.
+        """Declare a spending limit per hour, day, week or month (UTC): `app.budget("claude", "20 USD/day",
+        queue="ai")`.
 
-        The budget sums the usage that jobs report in its unit (here USD), optionally only for one `queue`, `task`,
-        `model` ("claude*") or `tenant`. The event `budget.warned` is emitted when the fraction `warn` (0.8) is spent.
+        A budget adds up what jobs report spending, for example with `ctx.cost`. Only amounts in the budget's unit, such
+        as USD, count. To count only part of the spending, pass a `queue`, `task`, `model` ("claude*") or `tenant`. The
+        event `budget.warned` is emitted when the fraction `warn` (by default 0.8) is spent.
 
-        When the budget is used up, the queues listed in `closes` (by default `queue`) are paused until the period ends.
-        With `on_exceeded="reject"`, they refuse new jobs instead. If `limit` names a shared `Limit`, that limit is
-        paused too. With `per="tenant"`, each tenant has its own amount, and the limit is paused only for the tenant
-        that has spent it. Running jobs continue.
+        When a budget is used up, Relet pauses its `queue` until the period ends. Running jobs continue. To choose which
+        queues are paused, list them in `closes`. With `on_exceeded="reject"`, the queues refuse new jobs instead of
+        pausing.
 
-        Each worker of this app writes the budget to the store when it starts, unless it was changed at run time
-        (`app.budgets["claude"].set(…)`, `relet budgets set`). Raises UsageError.
+        A used-up budget can also stop the jobs that share a rate or concurrency `Limit`. Pass that limit's name as
+        `limit`. With `per="tenant"`, each tenant gets the full amount, and the `Limit` stops only the jobs of a tenant
+        that has spent it.
+
+        Each worker of this app saves the declared budget in the store when it starts. A change made at run time
+        (`app.budgets["claude"].set(…)`, `relet budgets set`) takes precedence. Raises UsageError.
         """
         check_option_names("app.budget()", BudgetOptions, given)
         checked_name = budget_name(name)
@@ -218,12 +222,12 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
     def routine(
         self, cls: type[Routine] | None = None, /, *, name: str | None = None, **given: Unpack[RoutineOptions]
     ) -> Any:
-        """Declare a periodic task from a function, `@app.routine(every="1m", depends_on=["fetch-data"])`, or from a `Routine`
-        class, `clean_up = app.routine(CleanUp)`.
+        """Declare a periodic task: `@app.routine(every="1m", depends_on=["fetch-data"])`. You can also pass a `Routine`
+        class: `clean_up = app.routine(CleanUp)`.
 
-        Its name is that of the function or class, with hyphens. Each run is an ordinary job. A worker of this app writes the
-        definition to the store when it starts; from then on the workers create one job per due time between them, with no
-        separate scheduler. Control it with `app.routines["fetch-data"]`. Raises DefinitionError.
+        The periodic task is named after its function or class, with hyphens. Each run is an ordinary job. No separate
+        scheduler is needed: a worker saves the schedule when it starts, and the workers together create one job each
+        time it is due. Control the task with `app.routines["fetch-data"]`. Raises DefinitionError.
         """
         check_option_names("app.routine()", RoutineOptions, given)
 
@@ -233,7 +237,7 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         return declare if cls is None else declare(cls)
 
     def default_cron_zone(self, kind: ScheduleKind, name: str) -> str:  # noqa: ARG002  Django's app overrides this
-        """Return the time zone for a routine or schedule whose cron rule names none."""
+        """Return the default time zone for cron schedules that do not specify one."""
         return "UTC"
 
     def _declare_routine(self, fn: Callable[..., Any], name: str | None, given: RoutineOptions) -> Task[..., Any]:

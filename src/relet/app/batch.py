@@ -33,11 +33,15 @@ from relet.records.jobs import BatchInfo
 
 _CALLBACK_TRIGGERS = {"on_complete": ParentEnd.END, "on_success": ParentEnd.SUCCESS, "on_failure": ParentEnd.FAILURE}
 _POINTLESS_OPTIONS = {"on_complete": "hold", "on_success": "run", "on_failure": "hold"}
-"""For each kind of callback, the value of `on_dep_failure` that contradicts its trigger."""
+"""For each kind of batch callback, the value of the option `on_dep_failure` that is rejected. That value would
+contradict the condition under which the callback runs.
+"""
 
 
 def _trigger_of(name: str, call: Call[Any], batch_id: bytes) -> After:
-    """Return a callback's dependency on its batch. Raises UsageError if its `on_dep_failure` can have no effect."""
+    """Return the dependency that makes a callback job wait for its batch. Raises UsageError if the callback has an
+    `on_dep_failure` option that could have no effect.
+    """
     need = _CALLBACK_TRIGGERS[name]
     if not isinstance(call, Call):  # pyright: ignore[reportUnnecessaryIsInstance]  the enqueue reports the wrong type
         return After(batch_id, need)

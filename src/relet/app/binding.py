@@ -39,9 +39,8 @@ class BoundTransaction:
     def __init__(self, tx: object | None, *, own: bool = False) -> None:
         self.tx = tx
         self.own = own
-        """True if Relet opened the transaction (`app.transaction()`), and False if the caller passed in its own.
-
-        If True, enqueues need no `tx` argument, because the app's store connection is already in the transaction.
+        """True if Relet opened the transaction, in `app.transaction()`. The app's own connection is then already in it,
+        so enqueues need no `tx` argument. False if the caller opened the transaction.
         """
         self.over = False
         self._pid = os.getpid()
@@ -60,10 +59,9 @@ Binding = ContextVar[BoundTransaction | None]
 
 @contextmanager
 def bind_transaction(binding: Binding, new: BoundTransaction) -> Generator[None]:
-    """Set the context variable `binding` to the transaction `new` within this block.
+    """Make the enqueues inside this block use the transaction `new`, by storing it in the context variable `binding`.
 
-    Raises UsageError if the code that should use the transaction runs in another `contextvars` context and would not
-    see it.
+    Raises UsageError if the enqueuing code runs in another `contextvars` context and would not see the transaction.
     """
     _raise_if_in_pooled_generator(sys._getframe())  # pyright: ignore[reportPrivateUsage]  the only way to inspect the caller
     token = binding.set(new)

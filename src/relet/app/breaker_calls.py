@@ -34,7 +34,9 @@ REFRESH_US = SECOND
 """How long a circuit breaker's state is cached before it is read from the store again."""
 
 MAX_UNREPORTED = 1_000
-"""The most entries that a circuit breaker's buffer of call successes and failures keeps during a store outage."""
+"""While the store is down, a circuit breaker buffers the successes and failures of calls. This is the maximum number of
+entries in that buffer.
+"""
 
 WRITER_TIMEOUT_S = 2.0
 """The seconds to wait for the background thread to write call outcomes, or to get permission for a trial call."""
@@ -114,9 +116,7 @@ class BreakerCalls:
         self._refreshed_at = FAR_PAST
         self._unreported: list[int] = []
         self._in_flight: list[values.BreakerReport] = []
-        """The reports of call outcomes that the background thread is writing, and that the store has not
-        yet confirmed.
-        """
+        """The call successes and failures that the background thread is currently writing to the store."""
         self._error = ""
 
     # ── before and after a call ───────────────────────────────────────────────────────────────────────────────────
@@ -211,7 +211,7 @@ class BreakerCalls:
         out.
         """
         with suppress(StoreError, FutureTimeout):
-            # Wait twice, because more call outcomes may arrive while the first ones are being written.
+            # Wait twice, because more calls may finish while the first results are being written to the store.
             for _ in range(2):
                 if self._writer.busy:
                     self._writer.submit(_do_nothing).result(WRITER_TIMEOUT_S)

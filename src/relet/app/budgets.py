@@ -46,9 +46,10 @@ class Budget(Handle):
             return False
 
     def lift(self, key: str = "", *, by: str = "") -> bool:
-        """Reopen the queues and limits that this exhausted budget has stopped, for the rest of the current period.
+        """Allow spending beyond this used-up budget until its period ends, so that the jobs that it stopped can run
+        again.
 
-        Returns False if the budget had stopped nothing. Raises NotFound.
+        Returns False if the budget had not stopped any queue or shared limit. Raises NotFound.
         """
         return bool(run_and_count(self._app, budgets.lift, by, name=self.name, key=key))
 

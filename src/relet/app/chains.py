@@ -91,7 +91,10 @@ def _as_iterable(step: Any) -> Iterable[Any]:
 def _link(
     step: Step, parents: tuple[Call[Any], ...], results: CallResults | None
 ) -> tuple[tuple[Call[Any], ...], CallResults | None]:
-    """Make a step wait for `parents` and receive `results`. Return the same two values for the step after it."""
+    """Connect a step of a chain to the previous step, so that it waits for `parents` and receives `results`.
+
+    Returns the `parents` and `results` for the next step.
+    """
     if isinstance(step, Call):
         linked = set(step.parents)  # A nested chain has linked its own steps already.
         step.after(*(parent for parent in parents if parent not in linked))

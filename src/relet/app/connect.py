@@ -105,7 +105,7 @@ class ConnectionMixin:
 
     def _create_shared_store(self) -> SharedStore:
         """Create the store connection that all threads share. It holds only a weak reference to the app."""
-        # The app is still alive whenever this weak proxy is used, because only the app uses the shared store.
+        # This weak proxy is safe: only the app uses the connection, so the app is alive whenever it is used.
         weak_app = weakref.proxy(self)
 
         def open_app_store() -> Store:

@@ -110,10 +110,12 @@ class Dead(AdminNamespace):
         self._app.shared.note_written(as_uuid(job_id).bytes)
 
     def retry_from(self, job_id: UUID | str, step: str, *, dry_run: bool = False, by: str = "") -> Sequence[str]:
-        """Retry a dead flow, and run `step` and all later steps again. Return their labels; `dry_run` only lists them.
+        """Retry a permanently failed flow from a chosen step. That step and all later ones run again, even if they
+        succeeded. Returns the labels of these steps. With `dry_run`, nothing is changed.
 
-        `step` is a label such as "link" or "mail[ann]". Raises NotFound, UniqueConflict, and Refused if one of those
-        steps would have to be undone first or is an unfinished child job.
+        Pass the label of the first step to repeat as `step`, such as "link" or "mail[ann]". Raises Refused if a step to
+        repeat is an unfinished child job, or if its `undo` function (such as a refund) would have to run first. Also
+        raises NotFound and UniqueConflict.
         """
         from relet.operations import flows
 
@@ -175,23 +177,24 @@ class Dead(AdminNamespace):
         run_operation(self._app, dead.delete, by, id=as_uuid(job_id))
 
     def causes(self, *, task: AnyTask | str | None = None, queue: str | None = None) -> list[CauseInfo]:
-        """Group the newest 10,000 unresolved dead letters by task and error into causes, the most frequent first."""
+        """Group similar failures by task and error, and return the largest group first. Only the newest 10,000
+        unresolved dead letters are read.
+        """
         return run_operation(
             self._app, causes.ls, task=task_name_of(task), queue=queue, limit=causes.MOST_FAILURES
         ).causes
 
     def muted(self) -> list[MutedCause]:
-        """List the muted causes, the latest first.
-
-        A cause is a group of dead letters with the same task and error. New dead letters of a muted cause are marked as
-        resolved automatically.
+        """List the errors that were silenced with `mute`, the latest first. A new dead letter with the same task and
+        error is marked as resolved automatically.
         """
         return run_operation(self._app, causes.muted).muted
 
     def mute(self, cause: str, *, by: str = "", note: str = "") -> int:
-        """Resolve all present and future dead letters of a cause (a group with the same task and error).
+        """Silence a known error: mark all present and future dead letters with the same task and error as resolved.
 
-        `cause` is a key from `causes()`. Returns the number of dead letters that were resolved now. Raises NotFound.
+        `cause` is the key of a group of similar failures, from `app.dead.causes()`. Returns the number of dead letters
+        that were resolved now. Raises NotFound.
         """
         return run_operation(self._app, causes.mute, by, causes=[cause], note=note).jobs
 

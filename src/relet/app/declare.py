@@ -274,9 +274,7 @@ def _is_context(hint: object) -> bool:
 
 
 def _is_reloaded(before: Any, now: Any) -> bool:
-    """Return whether `now` is a new definition of the same function, as after a module reload or a notebook cell that
-    is run twice.
-    """
+    """Return whether the same function is being defined again, as after a module reload or a repeated notebook cell."""
     same = (before.__module__, before.__qualname__) == (now.__module__, now.__qualname__)
     return same and "<" not in now.__qualname__
 

@@ -244,9 +244,10 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         return [self._parent_result(row) for row in rows]
 
     def stored_parent_results(self, job_id: bytes) -> list[str]:
-        """Return the JSON results of the jobs that this job depends on, with null for each that did not succeed.
+        """Return the JSON results of this job's parents, which are the jobs that it depends on.
 
-        The list ends before the first parent that succeeded and was deleted since. Raises Refused and StoreError.
+        A parent that did not succeed gives null. If a successful parent has been deleted, the list stops before it.
+        Raises Refused and StoreError.
         """
         with self.shared.use() as store:
             rows = store.insights.results(job_id)
@@ -266,7 +267,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     def _write_jobs(
         self, jobs: Sequence[NewJob], tx: object | None, batches: Sequence[NewBatch] = ()
     ) -> list[Enqueued]:
-        """Write the jobs inside the enqueue hooks, if there are any."""
+        """Write the jobs to the store, and run any `around_enqueue` hooks around the write."""
         jobs = after_running_flow(jobs)
         if not self.around.enqueues:
             return self._store_jobs(jobs, tx, batches)
@@ -376,7 +377,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         return joined
 
     def _warn_in_atomic_block(self) -> None:
-        """Warn, once per app, if the caller is in a Django `atomic()` block that the job cannot join."""
+        """Warn, once per app, if a job is enqueued in a Django `atomic()` block but cannot be part of that transaction."""
         if (alias := open_atomic_block()) is None:
             return
         self._warned_in_atomic = True
@@ -402,7 +403,7 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
         if (binding is not None and binding.is_active) or self.shared.is_brought:
             return False
         location = StoreLocation(self._program_url or self.url) if self._is_overridden else self.transactions.location
-        # An enqueue that cannot join also goes through the ORM's thread once, where it issues the warning.
+        # If jobs cannot be written in Django's transaction, use the ORM's thread once anyway, to warn about that.
         may_warn = not (self._warned_in_atomic or self._is_overridden)
         return await has_orm_transaction(
             location, self._orm_connections, in_test=self._is_overridden, anywhere=may_warn

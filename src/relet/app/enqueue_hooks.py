@@ -31,7 +31,7 @@ class OutgoingJob(NamedTuple):
 
 
 class Enqueue:
-    """One call that enqueues jobs, as an `around_enqueue` hook receives it."""
+    """The argument of an `around_enqueue` hook: the jobs being enqueued, and the headers to store with them."""
 
     __slots__ = ("_created", "_jobs", "headers", "trace")
 
@@ -41,7 +41,8 @@ class Enqueue:
         self.headers: dict[str, str] = {}
         """Strings to store with each job. Set them before the `yield`. The job's runs read them in `ctx.headers`."""
         self.trace: dict[str, str] = {}
-        """The carrier into which a tracing library injects its context. Runs read it as JSON in `ctx.trace`."""
+        """A dictionary for a tracing library to fill with its trace context. The task reads it as JSON in `ctx.trace`.
+        """
 
     @property
     def jobs(self) -> list[OutgoingJob]:
@@ -51,10 +52,10 @@ class Enqueue:
 
 @contextmanager
 def run_enqueue_hooks(hooks: Sequence[Hook], jobs: Sequence[NewJob]) -> Generator[tuple[Sequence[NewJob], set[bytes]]]:
-    """Run the hooks around a block that writes jobs. Raises UsageError if the hooks set invalid headers.
+    """Run the `around_enqueue` hooks around a block that writes jobs. Raises UsageError for invalid headers.
 
-    Yield the jobs to write, which carry the hooks' headers and trace context, and a set. The block adds the ids of the
-    jobs that it has created to that set.
+    Yields two values. The first is the jobs to write, with the hooks' headers and trace context added. The second is a
+    set, to which the block must add the id of each job that it creates.
     """
     created: set[bytes] = set()
     if not hooks or not jobs:
@@ -91,9 +92,9 @@ def _check_size(headers: Mapping[str, str]) -> None:
 
 
 def _with_context(jobs: Sequence[NewJob], headers: dict[str, str], trace: Mapping[str, str]) -> Sequence[NewJob]:
-    """Return copies of the jobs that carry these headers and this trace context.
+    """Return copies of the jobs with these headers and this trace context added.
 
-    A job that copies another one keeps the original's headers, because they belong to its arguments.
+    A job that repeats an earlier job keeps that job's headers, just as it keeps its arguments.
     """
     if not headers and not trace:
         return jobs

@@ -89,18 +89,19 @@ class FlowContext(Context):
 
     @property
     def idempotency_key(self) -> str:
-        """A key that is unique to this flow and the same in all its runs, until the flow calls `again`.
+        """A key to pass to services that must act only once for this flow. It stays the same across retries and
+        resumes, and changes when the flow restarts itself with `flow.again`.
 
-        It is the same in all steps. A step reads its own key from its `Context`, or from `relet.current()`.
+        The flow's idempotency key is the same in all steps. For a key that is unique to one step, use that step's
+        `Context` or `relet.current()`.
         """
         self._methods.note_key_read()
         return str(self.job_id if self._round == 1 else uuid5(self.job_id, f"round {self._round}"))
 
     @property
     def enqueued_at(self) -> datetime:
-        """The time at which the flow was enqueued or last called `again`, in UTC.
-
-        Use it to distinguish flows that began before a deploy from later ones.
+        """The time at which the flow was enqueued, or last restarted itself with `flow.again`, in UTC. Use it to
+        distinguish flows that began before a deploy from later ones.
         """
         return from_at(self._created_at)
 
@@ -115,7 +116,7 @@ class FlowContext(Context):
         return scoped
 
     def _turns(self, key: Key | None) -> Iterator[Self]:
-        """Return the views of this flow for the first, second and later events of a mailbox."""
+        """Return `flow.under(n)` for each event of a `flow.each` loop, so that each iteration saves its own steps."""
         return map((self if key is None else self.under(key)).under, count(1))
 
     def _full_key(self, key: object) -> str:
@@ -225,8 +226,9 @@ class Flow(FlowContext):
     def start(self, call: Call[Any], /, *, key: Key | None = None, name: str | None = None) -> UUID:
         """Enqueue `call` exactly once, and return the job's id without waiting for the job.
 
-        The job is independent: the flow never cancels or undoes it. If its unique key is taken, the call's
-        `on_conflict` applies, so this may return the id of an existing job or raise UniqueConflict.
+        The started job is independent of the flow, which never cancels it or reverses its effects. If another job has
+        the same unique key, the option `on_conflict` applies. The call may then return that job's id or raise
+        UniqueConflict.
         """
         return run_synchronously(self._methods.start(call, name, self._full_key(key)))
 
@@ -274,10 +276,11 @@ class Flow(FlowContext):
     def each(
         self, event: str, type_: Any = Any, /, *, idle: Duration | None = None, key: Key | None = None
     ) -> Iterator[tuple[Self, Any]]:
-        """Yield `(turn, value)` once for every event of this name since the flow was enqueued, in order.
+        """Loop over all events of this name since the flow was enqueued, in order: `for turn, value in flow.each(…)`.
 
-        `turn` is `flow.under(n)` for the n-th event, so its steps need no keys. The loop ends after waiting for `idle`.
-        An event whose value does not fit the type is skipped, with a line in the job's log.
+        In a `flow.each` loop, run steps on the yielded `turn` instead of on `flow`. It is `flow.under(n)` for the n-th
+        event, so each iteration saves its own step results without explicit keys. The loop ends when no event arrives
+        for the duration `idle`. An event with a value of the wrong type is logged in the job's log and skipped.
         """
         for turn in self._turns(key):
             if (message := run_synchronously(self._methods.next_message(event, type_, idle, turn._prefix))) is None:
@@ -435,7 +438,7 @@ class AsyncFlow(FlowContext):
         return _Mailbox(self._turns(key), lambda turn: self._methods.next_message(event, type_, idle, turn._prefix))
 
     async def again(self, /, *args: Any, **kwargs: Any) -> NoReturn:
-        """End this round and run the flow again with these arguments, as `Flow.again` does."""
+        """Restart the flow from its beginning with these arguments, as `Flow.again` does."""
         await self._methods.again(args, kwargs)
 
     @must_be_awaited
@@ -445,9 +448,10 @@ class AsyncFlow(FlowContext):
 
 
 class _Mailbox(AsyncIterator[tuple[R, Any]]):
-    """The iterator of `AsyncFlow.each`.
+    """The async iterator over events that `AsyncFlow.each` returns.
 
-    It is not an async generator, because asyncio would start a task to close one that the flow's code has left early.
+    An async generator is not used, because asyncio would start an extra task to close it if the flow left the loop
+    early.
     """
 
     def __init__(self, turns: Iterator[R], receive: Callable[[R], Awaitable[tuple[str, Any] | None]]) -> None:

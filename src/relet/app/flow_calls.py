@@ -12,7 +12,9 @@ Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
 def must_be_awaited(method: Method) -> Method:
-    """Make it an engine error to test the coroutine of this `AsyncFlow` method for truth, which would always succeed."""
+    """Decorate an `AsyncFlow` method to catch a forgotten `await`. Using its coroutine as a condition then raises an
+    error instead of always being true.
+    """
 
     @wraps(method)
     def call(flow: Any, /, *args: Any, **kwargs: Any) -> FlowCall:
@@ -22,7 +24,9 @@ def must_be_awaited(method: Method) -> Method:
 
 
 class FlowCall(Coroutine[Any, Any, Any]):
-    """A coroutine without a truth value. It passes everything else on to the coroutine that it wraps."""
+    """A coroutine wrapper that raises an error when it is used as a condition, to catch a forgotten `await`. It
+    otherwise behaves like the wrapped coroutine.
+    """
 
     __slots__ = ("_coroutine", "_halt_with_error")
 

@@ -1,4 +1,6 @@
-"""Validate a task that is declared as a flow, and create the companion task that undoes its steps."""
+"""Validate a task that is declared as a durable flow, and create its undo task. The undo task compensates for the
+finished steps of an abandoned flow, for example with a refund.
+"""
 
 from __future__ import annotations
 

@@ -35,10 +35,7 @@ class Flows:
         return [*iterate_items(self._app, flows.ls, lambda page: page.flows, before=before, limit=limit, **filters)]
 
     def show(self, job_id: UUID | str) -> FlowSteps:
-        """Return a flow with its steps, including the steps of the job that undoes it, if there is one.
-
-        Raises NotFound.
-        """
+        """Return a durable flow with its steps, and any undo steps that compensate for them. Raises NotFound."""
         return run_operation(self._app, flows.steps, id=job_id)
 
     def skip(self, job_id: UUID | str, step: str, *, by: str = "") -> None:

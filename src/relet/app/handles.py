@@ -36,9 +36,9 @@ R_co = TypeVar("R_co", covariant=True)
 Numbered = TypeVar("Numbered", LogLine, JobUsage)
 
 REREAD_INTERVAL_US = 2 * SECOND
-"""How often a waiting caller reads its own job, even though the process's `EndWatcher` has not woken it."""
+"""How often a caller that waits for a job polls it directly, in case the shared `EndWatcher` misses the job's end."""
 OWN_POLL_SLOWDOWN = 25
-"""How much faster the poll interval grows for a caller that cannot share the watcher's cheap query."""
+"""The factor by which polling backs off faster when a caller must poll its job without the shared `EndWatcher`."""
 MAX_DEPENDENCIES = 1_000
 
 
@@ -182,7 +182,7 @@ class Job(JobAdvice, Generic[R_co]):
 
     @property
     def usage(self) -> list[UsageEntry]:
-        """The usage and cost entries that the job reported in all attempts."""
+        """The costs and consumed quantities, such as tokens, that the job reported in all its attempts."""
         return [
             UsageEntry.of(use)
             for use in self._read_all_pages(lambda store, after: store.insights.usage(self._id_bytes, after))
@@ -190,9 +190,8 @@ class Job(JobAdvice, Generic[R_co]):
 
     @property
     def cost(self) -> dict[str, Decimal]:
-        """The job's total usage by unit, failed attempts included: `job.cost["USD"]`.
-
-        This data is deleted with the job.
+        """The job's total spending by unit, as in `job.cost["USD"]`. It includes failed attempts, and is deleted with
+        the job.
         """
         return sum_by_unit((unit_of(entry.kind, entry.unit), entry.amount) for entry in self.usage)
 
@@ -387,7 +386,8 @@ def poll_until_ended(
             now = clock.steady()
             if now >= deadline:
                 raise ResultTimeout(timeout_message(polled, format_us(deadline - began)))
-            if app.shared.is_brought:  # The watcher's connection may not see what the caller's own connection sees.
+            # The thread that watches for finished jobs has its own connection, which may not see the caller's writes.
+            if app.shared.is_brought:
                 polled = yield Pause(min(deadline - now, poll_interval_us(OWN_POLL_SLOWDOWN * (now - began))))
             else:
                 with app.shared.end_watcher.watch(waited_for, now - began) as ended:

@@ -25,7 +25,9 @@ R = TypeVar("R")
 
 HookKind = Literal["run", "enqueue", "worker"]
 StepHook = Callable[[Context, StepRow], AbstractContextManager[object]]
-"""A function that returns a context manager for one try of a flow step, given the step's context and row."""
+"""A hook that wraps one attempt of a flow step. It takes the step's context and database row, and returns a context
+manager.
+"""
 
 _ARGUMENTS: Mapping[HookKind, str] = {
     "run": "it is called with only the Context of the run",
@@ -142,9 +144,10 @@ class Around:
         """The hook of a tracing integration around each request to the HTTP API. It receives the request's headers."""
 
     def integrate(self, name: str, enqueue: Callable[..., Any], run: Callable[..., Any], step: StepHook) -> None:
-        """Register the hooks of an integration such as Sentry, and remove those that it has registered before.
+        """Register the hooks of an integration such as Sentry, replacing its earlier ones.
 
-        They become the outermost hooks, because the app's own hooks may fail, or turn an error into a `Snooze`.
+        An integration's hooks wrap the app's own hooks. They can then see when an app's hook fails or turns an error
+        into a `Snooze`.
         """
         for hooks, hook in ((self.enqueues, Hook(enqueue, "enqueue")), (self.runs, Hook(run, "run"))):
             hooks[:] = [hook, *(other for other in hooks if other.name != hook.name)]

@@ -1,4 +1,4 @@
-"""Build jobs from the rows that SQL clients insert into the inbox. This module does no I/O."""
+"""Build jobs from rows of the inbox table, through which programs enqueue with a plain SQL INSERT. Does no I/O."""
 
 from __future__ import annotations
 
@@ -21,16 +21,17 @@ from relet.runtime.clock import Clock, Ids
 from relet.store.port.inbox import InboxRejection, InboxRow
 
 UNREADABLE_ARGS = "unreadable_args"
-"""The argument in which a dead letter keeps the text of an `args` column that is not a JSON object.
+"""The name of the argument that preserves invalid input when a job is enqueued by SQL.
 
-The task has no such parameter, so a retry cannot run it with its default arguments by mistake.
+If the row's `args` column is not a JSON object, the job becomes a dead letter with the raw text in this argument. The
+task has no such parameter, so a retry cannot run it with its default arguments by mistake.
 """
 _NOT_OPTIONS = ("task", "args", "by_name")
 _MAX_OPTIONS_SHOWN = 2000
 
 
 class InboxJobs:
-    """Builds the jobs of these tasks as `app.enqueue_by_name` does. See `InboxJobBuilder`."""
+    """Converts rows that were enqueued by SQL INSERT into jobs, as `app.enqueue_by_name` would. See `InboxJobBuilder`."""
 
     def __init__(self, tasks: Mapping[str, AnyTask], ids: Ids, clock: Clock) -> None:
         self._tasks = tasks
@@ -66,7 +67,8 @@ class InboxJobs:
             encoded = msgspec.json.encode(arguments).decode()
         with suppress(Exception):
             task = task.options(**_parse_options(row, self._clock.now()))
-        with suppress(Exception):  # The task's keys may need an argument that is missing or invalid.
+        # Building the job's keys, such as its unique key, fails if an argument is missing or invalid.
+        with suppress(Exception):
             return task.job_of(job_id, encoded, lambda: arguments)
         return NewJob(job_id, task.name, task.spec.queue, task.spec.priority, encoded, needs=task.spec.needs)
 
@@ -80,7 +82,7 @@ def _parse_object(text: str | bytes | None, column: str) -> dict[str, Any]:
 
 
 def _parse_options(row: InboxRow, now: int) -> CallOptions:
-    """Parse a row's options, which are those of the HTTP request that enqueues a job. Raises UsageError."""
+    """Parse the options of a job that was enqueued by SQL. They are the same as in the HTTP API. Raises UsageError."""
     given = _parse_object(row.options, "options")
     if not given:
         return {}

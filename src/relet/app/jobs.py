@@ -58,7 +58,7 @@ class JobConditions(TypedDict, total=False):
     error: str
     """Select jobs whose last error contains this text."""
     causes: Sequence[str]
-    """Select dead jobs with one of these causes. Pass keys from `app.dead.causes()`."""
+    """Select the dead jobs in these groups of similar failures. Pass the groups' keys from `app.dead.causes()`."""
     resolved: bool
     """Select dead jobs that are marked as resolved (True), or that are not (False)."""
     ended_since: datetime | Duration

@@ -16,10 +16,11 @@ from relet.store.port.page import page_size
 
 
 class OrderLine:
-    """The unfinished jobs that share one order key, and so run one at a time: `app.lines["account:7"]`.
+    """A group of unfinished jobs that run one at a time, in order: `app.lines["account:7"]`. The task option `order`
+    gives them all the same key.
 
-    Each method raises NotFound if the key has no such jobs. If you pass a job id as `head`, the method raises Refused
-    unless that job is still the first in the order.
+    Each method raises NotFound if no unfinished job has this `order` key. To avoid acting on the wrong job, pass the id
+    of the job that you expect to be first as `head`. The method raises Refused if another job is first.
     """
 
     def __init__(self, app: OperationApp, key: str) -> None:
@@ -27,31 +28,29 @@ class OrderLine:
         self.key = key
 
     def status(self) -> LineInfo:
-        """Return the first unfinished job with this order key, and how many jobs wait behind it."""
+        """Return the first unfinished job in this group of jobs that run in order, and how many wait behind it."""
         return run_operation(self._app, lines.show, key=self.key, limit=1).line
 
     def waiting(self, *, limit: int = 50) -> list[JobInfo]:
-        """Return the jobs that wait behind the first job with this order key, in the order in which they will run."""
+        """Return the jobs that wait behind the first job of this ordered group, in the order in which they will run."""
         return run_operation(self._app, lines.show, key=self.key, limit=page_size(limit)).jobs
 
     def retry(self, *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Retry the first job with this order key now, keeping it first.
-
-        Raises Refused unless it is dead or scheduled.
+        """Retry the first job in this group of jobs that run in order. It runs now, and stays ahead of the others.
+        Raises Refused unless the job is dead or scheduled.
         """
         return run_operation(self._app, lines.retry, by, key=self.key, head=head)
 
     def skip(self, reason: str = "", *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Skip the first job with this order key, so that the next one can run.
-
-        A dead job is marked as resolved. Any other job is cancelled, and the next job runs once it has stopped.
+        """Give up on the first job in this group of jobs that run in order, so that the next one can run. If the first
+        job has failed permanently, it is marked as resolved. Otherwise it is cancelled, and the next job runs once it
+        has stopped.
         """
         return run_operation(self._app, lines.skip, by, key=self.key, head=head, reason=reason)
 
     def release(self, *, head: UUID | str | None = None, by: str = "") -> Change:
-        """Let the later jobs with this order key run without waiting for the first one.
-
-        The first job is not changed, so it may run at the same time as the others, or after them.
+        """Unblock a group of jobs that run in order, by letting the others go ahead of the first job. The first job is
+        not cancelled or changed, so it may run at the same time as the others, or after them.
         """
         return run_operation(self._app, lines.release, by, key=self.key, head=head)
 
@@ -60,18 +59,16 @@ class OrderLine:
 
 
 class OrderLines(AdminNamespace):
-    """`app.lines`: the ordered queues (lines) of jobs that share an order key.
-
-    Get one with `app.lines["account:7"]`.
+    """`app.lines`: the groups of jobs that run one at a time, in order, because the task option `order` gives them the
+    same key. Get one group with `app.lines["account:7"]`.
     """
 
     def __getitem__(self, key: str) -> OrderLine:
-        """Return the handle for this order key's jobs, without reading the store."""
+        """Return a handle to the jobs that run in order under this key, without reading the store."""
         return OrderLine(self._app, key)
 
     def list(self, *, blocked: bool = False, after: str = "", limit: int = 50) -> list[LineInfo]:
-        """Return a page of the order keys that have unfinished jobs, starting after the key `after`.
-
-        With `blocked`, return only keys whose first job is dead and holds up the others.
+        """Return a page of the groups of unfinished jobs that run in order, starting after the key `after`. With
+        `blocked`, return only groups that are stuck because their first job has failed permanently.
         """
         return run_operation(self._app, lines.ls, blocked=blocked, after=after, limit=page_size(limit)).lines

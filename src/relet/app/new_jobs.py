@@ -43,7 +43,7 @@ def build_jobs(calls: Sequence[Call[Any]], ids: Sequence[bytes]) -> list[NewJob]
 
 
 def takes_input(call: Call[Any]) -> TypeGuard[PartialCall[Any]]:
-    """Return whether a chain supplies the first argument of this call."""
+    """Return whether this call is a step of a chain that gets the previous step's result as its first argument."""
     return isinstance(call, PartialCall) and call.input is not None
 
 
@@ -68,7 +68,10 @@ def link_dependencies(calls: Sequence[Call[Any]], jobs: Sequence[NewJob]) -> lis
 
 
 def _with_input(job: NewJob, source: CallResults | None, by_call: Mapping[int, NewJob]) -> NewJob:
-    """Return the job with a record of the parents whose results are its first argument. These parents come first."""
+    """Return the job, set up to receive the results of the chain's previous step as its first argument.
+
+    The jobs of that step are listed first among its dependencies.
+    """
     positions: dict[bytes, int] = {}
     unique_keys: dict[tuple[str, str], bytes] = {}
 

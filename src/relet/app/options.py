@@ -143,8 +143,8 @@ class TaskOptions(TypedDict, total=False):
     Jobs with the same key run one at a time, in the order in which their enqueues were committed.
     """
     order_on_dead: OrderOnDead
-    """What later jobs with the same `order` key do if this one fails permanently: wait for an operator ("hold", the
-    default) or run ("continue").
+    """The action when a job fails permanently while later jobs with the same `order` key wait for it. With "hold" (the
+    default), they wait for an operator. With "continue", they run.
     """
     searchable: Sequence[str]
     """Arguments that stay searchable when arguments are encrypted: ["user.id"]."""
@@ -211,7 +211,9 @@ class CallOptions(TypedDict, total=False):
     fair_by: str | Literal[False] | None
     """A template for the job's tenant, or False to enqueue without a tenant even if the task has `fair_by`."""
     order: str | Literal[False] | None
-    """A template for the order key, or False to enqueue without an order key even if the task has `order`."""
+    """A key such as "account:{account_id}". Jobs with the same key run one at a time, in order. False turns off the
+    task's `order` option for this job.
+    """
     order_on_dead: OrderOnDead | None
     notify: str | None
     """A URL that receives a webhook when the job ends."""

@@ -129,10 +129,10 @@ class RoutineOptions(WhenOptions, total=False):
     blocks: Sequence[str]
     """The names of other periodic tasks that must never run at the same time as this one, on any worker."""
     max_consecutive_failures: int | None
-    """Disable the periodic task after this many of its jobs in a row have failed permanently.
+    """Disable the periodic task after this many of its jobs in a row have failed permanently. None means never.
 
-    It then stays disabled until you enable it. None means never. Without this option the limit is 5, and the disabled
-    task tries again at least hourly, and resumes when it succeeds.
+    If you set a number, the disabled task stays off until you enable it. If you omit the option, the task is disabled
+    after 5 failures. It then still tries at least once an hour, and resumes when a run succeeds.
     """
     queue: str
     priority: Priority

@@ -109,12 +109,12 @@ class DetachedRun:
 
     @property
     def flow_claim(self) -> Claim | None:
-        """The claim of the flow that called this task directly, if any."""
+        """If a running flow called this task as a plain function, the worker's claim on its job. Otherwise None."""
         return None if self._enclosing_run is None else self._enclosing_run.flow_claim
 
     @property
     def between_steps(self) -> ReplayedCode | None:
-        """The code of the flow that called this task directly, outside a step, if any."""
+        """The running flow that called this task as a plain function outside any step, or None."""
         return None if self._enclosing_run is None else self._enclosing_run.between_steps
 
     def wait_for(self, job_id: bytes) -> None:

@@ -1,4 +1,8 @@
-"""Handle an ordinary enqueue inside a flow, which may be repeated by a replay or be merged into the flow itself."""
+"""Guard against two risks of calling `task.enqueue` inside a durable flow.
+
+The enqueue may be repeated each time the flow resumes. A job with the flow's own unique key may also be dropped as a
+duplicate of the flow.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +15,10 @@ from relet.store.connections.current import RUNNING
 
 
 def after_running_flow(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
-    """Return the jobs, with `rerun` set for those that have the calling flow's unique key but other arguments.
+    """Keep the jobs that a flow enqueues from being dropped as duplicates of the flow itself.
 
-    Such a job then runs after the flow. The flow would otherwise count as its duplicate, and the work would be lost.
-    An enqueue outside a step adds a warning to the flow's log.
+    Returns the jobs. A job with the flow's unique key but different arguments gets the option `rerun`, so that it runs
+    after the flow. An enqueue outside a step also adds a warning to the flow's log.
     """
     run = RUNNING.get(None)
     if run is not None and run.between_steps is not None and jobs:

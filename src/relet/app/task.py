@@ -90,7 +90,7 @@ class Call(Generic[R_co]):
 
 
 CallResults = Call[Any] | list[Any]
-"""The call whose result is passed on, or for a group a list of such values."""
+"""The source of a chain step's input: the previous call, or a list of sources if the previous step is a group."""
 
 
 class PartialCall(Call[R_co]):
@@ -101,7 +101,9 @@ class PartialCall(Call[R_co]):
     def __init__(self, task: Task[..., R_co], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         super().__init__(task, args, kwargs)
         self.input: CallResults | None = None
-        """The source of the first argument. Without a previous step it is None, and the call is an ordinary one."""
+        """The chain's previous step, whose result becomes this call's first argument. None if there is no previous
+        step.
+        """
 
 
 class Producer(Protocol):
@@ -299,7 +301,9 @@ class Task(TaskAdvice, Generic[P, R]):
         )
 
     def new_job_with_input(self, job_id: bytes, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NewJob:
-        """Build the job for a call whose first argument a chain supplies later. Raises PayloadError and UsageError."""
+        """Build the job for a chain step, whose first argument will be the previous step's result. Raises PayloadError
+        and UsageError.
+        """
         first = self.codec.input_parameter
         if first is None or self.spec.flow:
             reason = "it is a flow" if self.spec.flow else "it has no positional parameter"
@@ -391,7 +395,10 @@ AnyTask = Task[..., Any]
 
 
 class _ArgumentsWithoutInput(Mapping[str, Any]):
-    """The arguments for key templates, which refuse the parameter that a chain supplies only when the job runs."""
+    """A chain step's arguments, for filling in templates such as `unique="{order_id}"`.
+
+    Reading the first parameter raises an error, because the previous step has not produced its value yet.
+    """
 
     def __init__(self, task: str, missing: str, values: Mapping[str, Any]) -> None:
         self._task = task

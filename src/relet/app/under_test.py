@@ -85,7 +85,7 @@ def _stack_includes(frame: FrameType | None, modules: Sequence[str]) -> bool:
 
 
 def is_chosen_by_test(url_or_settings: object) -> bool:
-    """Return whether the URL or settings that the app is being given come from a test, directly or through a helper.
+    """Return whether a test, or a test's helper, is passing this store URL or these settings to the app.
 
     A URL that is a literal in the program's own code does not count, even if a test calls that code.
     """

@@ -58,9 +58,9 @@ class JobWatcher:
         self._progress = progress
         self._steps: set[str] = set()
         self._finished_steps = (0, 0)
-        """A (count, checksum) pair for the steps at the start of the flow that have finished and were already reported.
+        """The number and checksum of the flow's leading steps that are finished and already reported.
 
-        The resume cursor stores this pair, because a list of all reported steps would make it too long.
+        The resume cursor stores only these two numbers, because a list of all reported steps would be too long.
         """
 
     @classmethod

@@ -94,9 +94,10 @@ class _CsvFile:
                 yield Row(line, {}, str(error))
 
     def _find_header(self) -> tuple[int, str]:
-        """Return the index and the delimiter of the first line that names the most parameters.
+        """Find the CSV header, and return its line index and delimiter.
 
-        If no line names one, the header is the first line that has text, other than Excel's `sep=;`.
+        The header is the first line with the most parameter names of the task. If no line has any, it is the first
+        non-empty line other than Excel's `sep=;`.
         """
         candidates = [
             (index, delimiter)
@@ -159,7 +160,9 @@ class _CsvFile:
         return arguments
 
     def _empty_cell(self, name: str) -> dict[str, Any]:
-        """Return the argument for an empty cell. Omitting it selects the default, or reports it as missing."""
+        """Return the task argument for an empty CSV cell. An omitted argument gets its default, or is reported as
+        missing.
+        """
         if name not in self._parameters or self._parameters[name].default is not Parameter.empty:
             return {}
         if self._types[name] & {type(None), Any}:
@@ -167,7 +170,7 @@ class _CsvFile:
         return {name: ""} if str in self._types[name] else {}
 
     def _value(self, name: str, cell: str) -> object:
-        """Read a cell like `name=value` on the command line, and accept the spellings of spreadsheets."""
+        """Parse a CSV cell like a command-line value, and also accept the value formats that spreadsheets export."""
         types = self._types.get(name, {Any}) - {type(None)}
         if types == {str}:
             return cell
@@ -181,7 +184,7 @@ class _CsvFile:
     def _number(self, name: str, text: str, types: set[Any]) -> object:
         if _INTEGER.fullmatch(text):
             return int(text)
-        # Spreadsheets separate cells by semicolons in the countries that write a thousand as 1.000.
+        # A semicolon delimiter suggests a locale in which 1.000 means one thousand.
         if _MAY_BE_THOUSANDS.fullmatch(text) and ("," in text or self._delimiter == ";" or types == {int}):
             raise UsageError(
                 f"{name}: {text} may or may not have a thousands separator. "

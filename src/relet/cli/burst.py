@@ -1,4 +1,4 @@
-"""The summary and the exit status of `relet worker --burst`."""
+"""The summary and exit status of `relet worker --burst`, which runs the due jobs and then exits."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def report_burst(app: App, burst: Burst, workers: Sequence[Worker], took_us: int, out: Output) -> Exit:
-    """Print what the burst has run and what it leaves in the store, and return the exit status."""
+    """Print how many jobs `relet worker --burst` ran and how many are left, and return the exit status."""
     check_store_answered(burst)
     summary = _summarize(app, burst, workers, took_us)
     out.record(summary, lambda: _lines(summary))
@@ -33,7 +33,7 @@ def report_burst(app: App, burst: Burst, workers: Sequence[Worker], took_us: int
 
 
 def check_store_answered(burst: Burst) -> None:
-    """Raise CommandError if the burst ended because the store kept failing."""
+    """Raise CommandError if `relet worker --burst` stopped early because the database kept failing."""
     if burst.store_failed:
         raise CommandError(
             Exit.UNREACHABLE,

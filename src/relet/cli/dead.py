@@ -296,7 +296,7 @@ def _parse_assignments(assignments: list[str]) -> dict[str, dict[str, Any]]:
 
 
 def _cause_columns(now: int) -> list[Column]:
-    """Return the columns that both tables of causes (dead letters grouped by task and error) have, muted or not."""
+    """Return the columns that all tables of dead letters grouped by task and error have in common."""
     return [
         Column("cause", lambda cause: cause.key),
         Column("jobs", lambda cause: f"{cause.jobs:,}", right=True),

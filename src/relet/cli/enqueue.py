@@ -121,7 +121,7 @@ def _check_file_flags(args: Namespace) -> None:
 def _enqueue_file(host: CommandHost, args: Namespace, out: Output, inputs: dict[str, Any]) -> None:
     from relet.cli.enqueue_file import FileEnqueuer
 
-    # The file is one operation with the name and the input of a single enqueue, so it has one entry in the audit log.
+    # Record the whole file in the audit log as a single enqueue operation, instead of one entry per row.
     operation: Any = replace(enqueue, run=FileEnqueuer(host, args, out).run)
     result = host.perform_with_args(operation, by_name=host.app is None, **inputs)
     out.record(result, lambda: [f"enqueued {plural(result.created, 'job')} of {result.task}"])

@@ -80,7 +80,7 @@ class FileEnqueuer:
         return EnqueuedFile(params.task, len(jobs), created)
 
     def _build_jobs(self, params: EnqueueJob) -> list[tuple[int, NewJob]]:
-        """Return the line and the job of each row. Raises CommandError with the first invalid rows."""
+        """Build a job from each row, paired with its line number. Raises CommandError, listing the first invalid rows."""
         app = self._app
         task = app.tasks.get(params.task)
         options: Any = enqueue_options(params, app.clock.now())

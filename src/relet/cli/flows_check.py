@@ -1,4 +1,4 @@
-"""`relet flows check`: replay unfinished flows against the current code, without changing anything."""
+"""`relet flows check`: test whether unfinished flows can resume under the current code, without changing anything."""
 
 from __future__ import annotations
 

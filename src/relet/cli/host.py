@@ -223,7 +223,7 @@ class CommandHost(ExitStack):
         return perform(call, operation, convert_input(present, operation.input_type)), call.audit
 
     def _announce_time(self, field: str, text: str) -> None:
-        """Print how the command's time was understood, once. Raises UsageError if the time has passed."""
+        """Print, once, the exact date and time that a time flag was parsed as. Raises UsageError if it is in the past."""
         if not (self._time_announced or is_now(text)):
             now = self.now
             self._out.info(f"{field} {time_ahead(require_future(text, now, name=f'--{field}'), now)}")

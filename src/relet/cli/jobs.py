@@ -69,7 +69,7 @@ def run_action(name: str, host: CommandHost, args: Namespace, out: Output) -> in
 
 
 def _point_to_skip(host: CommandHost, out: Output, changes: Sequence[Change]) -> None:
-    """Explain that a snooze does not end a sleep, if one of these jobs is a sleeping flow."""
+    """If one of these jobs is a sleeping flow, tell the user that rescheduling it does not end its `flow.sleep`."""
     for job_id in (change.id for change in changes if change.done):
         rows = host.store.insights.steps(as_uuid(job_id).bytes, only_open=True)
         if timed := [row for row in rows if row.kind in (StepKind.SLEEP, StepKind.WAIT) and row.due_at is not None]:
@@ -212,7 +212,7 @@ def _attempt_lines(attempts: list[AttemptInfo], usage: list[UsageEntry]) -> list
         head = f"{attempt.claim}: {attempt.outcome} on {attempt.worker or '?'} after {took}"
         spent = _spent(use for use in usage if use.claim == attempt.claim)
         head += f", {spent}" if spent else ""
-        # Put ";" after the usage, because the secret filter would hide the word that follows "tokens:".
+        # Put ";" after amounts such as "5 tokens", because redaction would hide any word that follows "tokens:".
         separator = ";" if spent else ":"
         lines.append(f"{head}{separator} {attempt.error}" if attempt.error else head)
         lines += [f"    {line}" for line in attempt.stack.splitlines()]

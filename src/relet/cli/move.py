@@ -117,7 +117,7 @@ def _list_counts(counts: Mapping[str, int]) -> str:
 
 
 class _ProgressPrinter:
-    """Prints each milestone of a move, and a count every few seconds."""
+    """Prints the progress of moving a store to another database: each stage, and a count every few seconds."""
 
     def __init__(self, out: Output) -> None:
         self._out = out

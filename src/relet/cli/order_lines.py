@@ -80,6 +80,8 @@ def run_action(operation: Operation[Change], host: CommandHost, args: Namespace,
 
 
 def _whole_id(host: CommandHost, text: str | None) -> str | None:
-    """Complete a shortened id. A whole id is kept even if its job is gone, so that the operation can refuse it."""
+    """Expand a shortened job id. A full id is returned unchecked, so that the operation itself can reject a missing
+    job.
+    """
     short = None if text is None else ShortId.parse(text)
     return resolve_job_id(host.store, text) if text and short and len(short.digits) < ID_DIGITS else text

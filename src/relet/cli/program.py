@@ -44,7 +44,7 @@ def build(wanted: str | None = None) -> Parser:
 
 
 def _platform_refusal(command: str) -> str:
-    """Return the sentence that refuses a command on this operating system, or "" if the command can run."""
+    """Return an error message if this operating system does not support the command, or else ""."""
     if command not in NEED_POSIX:
         return ""
     from relet.runtime.platform.processes import refusal

@@ -85,7 +85,7 @@ def _print_trial(trial: Trial[Any], out: Output) -> None:
 
 
 def _run_once(args: Namespace, out: Output) -> int:
-    """Run a burst, like `relet worker --burst`, but exit with status 1 if any attempt failed."""
+    """Run all due jobs and exit, like `relet worker --burst`, but with status 1 if any attempt failed."""
     from relet.cli.burst import check_store_answered
     from relet.cli.process_log import logging_to
     from relet.cli.worker import tune_interpreter

@@ -57,7 +57,10 @@ def _explain_schedule(store: Store, name: str) -> Mapping[str, Any] | None:
 
 
 def _explain_name(host: CommandHost, name: str) -> Mapping[str, Any] | None:
-    """Explain a queue or a task by its newest job in each unfinished state. Return None if there is no such name."""
+    """Explain why the jobs of a queue or task are not running, using the newest job in each unfinished state.
+
+    Returns None if no queue or task has this name.
+    """
     if (short := ShortId.parse(name)) and len(short.digits) >= SHOWN_DIGITS:
         return None
     known = _known_names(host.store)

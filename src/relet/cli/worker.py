@@ -243,7 +243,7 @@ def routines_without_timeout(app: App) -> list[str]:
 
 
 def routines_without_schedule(app: App) -> list[str]:
-    """Return the names of the routines that run only when they are triggered."""
+    """Return the names of the `@app.routine` tasks that have no schedule and run only when triggered."""
     return [name for name, schedule in app.schedules_of_code.items() if schedule.mode is Mode.TRIGGERED]
 
 

@@ -204,7 +204,7 @@ class Context:
 
     @property
     def epoch(self) -> int:
-        """The number of times that the job has been claimed, including this run. It equals `lease.token`."""
+        """The number of times that a worker has picked up this job, including this run. It equals `lease.token`."""
         return self._info.epoch
 
     @property
@@ -214,7 +214,7 @@ class Context:
 
     @property
     def headers(self) -> Mapping[str, str]:
-        """The context of the code that enqueued the job, such as a request id, as `around_enqueue` hooks set it."""
+        """Values that `around_enqueue` hooks stored with the job when it was enqueued, such as a request id."""
         return self._info.headers
 
     @property
@@ -224,10 +224,8 @@ class Context:
 
     @property
     def fire(self) -> Fire | None:
-        """Details of the schedule and due time for which this job was created, or None if no schedule created it.
-
-        They are also set for the job of a routine (a scheduled task declared in code), and for a manually triggered
-        run.
+        """The schedule that created this job, and the time for which it was due. None for a job without a schedule. It
+        is also set for a periodic task (`@app.routine`), even if the run was triggered manually.
         """
         fired = self._info.fired
         return None if fired is None else Fire.of(fired)

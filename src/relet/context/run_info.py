@@ -30,7 +30,7 @@ class Fire:
     previous: datetime | None = None
     """The due time for which the schedule created its previous job, or None if this is its first job."""
     missed: int = 0
-    """The number of due times between `previous` and `at` for which no job was created."""
+    """The number of scheduled runs that were skipped between the previous run and this one."""
     cause: str = "due"
     """The reason why the schedule created this job.
 

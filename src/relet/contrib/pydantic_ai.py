@@ -120,7 +120,7 @@ class ReletDurability(durable.BaseDurabilityCapability[Any]):
         request_context: ModelRequestContext,  # noqa: ARG002  pydantic-ai passes it by this name
         response: ModelResponse,
     ) -> ModelResponse:
-        # In a flow, the step that made the model request reports the usage, so a replay does not count it twice.
+        # In a flow, the model request's step reports the tokens, so that a resumed flow does not count them twice.
         if _current_flow() is None:
             _report_usage(response)
         return response
@@ -134,7 +134,7 @@ class ReletDurability(durable.BaseDurabilityCapability[Any]):
 class _Numbering:
     """Assigns sequence numbers to a flow's repeated agent runs, model requests and tool calls.
 
-    They get the same numbers when the flow is replayed, so that their stored results are found again.
+    A resumed flow runs its code from the start and gets the same numbers, so that it finds the stored results.
     """
 
     def __init__(self) -> None:
@@ -169,14 +169,15 @@ class _StepRetry(Retry):
     """The retry policy of one step, which waits at least as long as the provider asked in its `Retry-After` header."""
 
     requested_us: list[int] = field(default_factory=list[int], compare=False)
-    """The wait that the provider requested in each failed try of this run, or 0."""
+    """For each failed try in this run, the model provider's `Retry-After` delay in microseconds, or 0 if it sent none.
+    """
 
     @classmethod
     def of(cls, retry: Retry) -> _StepRetry:
         return cls(**{option.name: getattr(retry, option.name) for option in fields(Retry) if option.init})
 
     def observe(self, error: BaseException) -> None:
-        """Remember the wait that this error requests. Among several models, the first that is available again counts."""
+        """Save the `Retry-After` delay from a model provider's error. If several models failed, use the shortest delay."""
         seconds = min((member.retry_after or 0 for member in provider_errors(error)), default=0)
         self.requested_us.append(int(min(seconds * SECOND, _LONGEST_REQUESTED_WAIT_US)))
 

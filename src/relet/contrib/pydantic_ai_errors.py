@@ -18,19 +18,25 @@ from relet.job.textsafe import clip
 
 _NOTE = "Provider error: "
 _NOTE_CHARS = 12_000
-"""The size limit of the note. A long traceback is shortened in the middle, and its last 16,000 characters are kept."""
+"""The size limit for the error details that are appended to a traceback.
+
+They must fit into its last 16,000 characters, which are kept when a long traceback is shortened.
+"""
 _KEPT_HEADERS = ("retry", "ratelimit", "request-id")
-"""Parts of the names of the response headers that are stored. Other headers may hold cookies or account ids."""
+"""A response header is stored only if its name contains one of these. Other headers may hold cookies or account ids."""
 
 
 def provider_errors(error: BaseException) -> list[ModelAPIError]:
-    """Return the error if it is a provider's, or the error of each model if a `FallbackModel` has failed."""
+    """Return the model provider errors in this exception: itself, or one per model if a `FallbackModel` failed."""
     members = error.exceptions if isinstance(error, FallbackExceptionGroup) else [error]
     return [member for member in members if isinstance(member, ModelAPIError)]
 
 
 def add_details(error: BaseException) -> None:
-    """Add the note from which `rebuild` restores a provider's error. Other errors are left unchanged."""
+    """Attach a model provider error's class and attributes as an exception note, so that `rebuild` can restore it.
+
+    Other errors are left unchanged.
+    """
     members = provider_errors(error)
     if not members:
         return
@@ -53,7 +59,7 @@ def rebuild(failed: StepFailed, model_name: str | None) -> Exception | None:
     if (details := _read_details(failed)) is not None:
         members = [_decode(member) for member in details["errors"]]
         return members[0] if details["group"] is None else FallbackExceptionGroup(details["group"], members)
-    # Older versions stored no details, and a flow must get the same error in every run.
+    # Steps saved by older Relet versions have no error details, but must still raise the same error on each resume.
     if model_name is not None and issubclass(error_class, ModelAPIError):
         base_class = next(cls for cls in error_class.__mro__ if cls.__init__ is ModelAPIError.__init__)
         return base_class(model_name, failed.error)
@@ -61,7 +67,7 @@ def rebuild(failed: StepFailed, model_name: str | None) -> Exception | None:
 
 
 def _read_details(failed: StepFailed) -> dict[str, Any] | None:
-    """Decode the note of the step's own error. The notes of its causes, higher up in the traceback, do not count."""
+    """Decode the error details at the end of a failed step's traceback. Details of chained exceptions are ignored."""
     for line in reversed(failed.stack.split("\n")):
         if line.startswith(_NOTE):
             try:
@@ -92,12 +98,12 @@ def _fits(value: object, limit: int) -> bool:
 
 
 def _decode(stored: dict[str, Any]) -> ModelAPIError:
-    # An HTTP error with a category has a private class that combines two public ones, so search by the public classes.
+    # Match by public base classes, because some pydantic-ai HTTP errors have a private class that combines two.
     known = [cls for cls in vars(exceptions).values() if isinstance(cls, type) and issubclass(cls, ModelAPIError)]
     names = set(stored["classes"])
     fitting = [cls for cls in known if names.issuperset(_public_classes(cls))]
     error_class = max(fitting, key=lambda cls: (len(_public_classes(cls)), -len(cls.__mro__)))
-    # The constructors differ by class, and would format the message a second time.
+    # Bypass the exception's constructor, which differs by class and would format the message again.
     error = error_class.__new__(error_class, stored["attributes"]["message"])
     vars(error).update(stored["attributes"])
     return error

@@ -97,7 +97,8 @@ class _SentryHooks:
                         self._report_run_error(ctx, error, step_errors)
                         raise
             finally:
-                step_errors.clear()  # The tracebacks refer back to this frame.
+                # Break a reference cycle: the saved exceptions' tracebacks refer to this frame.
+                step_errors.clear()
                 self._step_errors.reset(token)
 
     @contextmanager
@@ -150,8 +151,7 @@ def _redact_event(event: Event, _hint: Hint) -> Event:
             _redact_keys(entry, "value")
             for frame in entry.get("stacktrace", {}).get("frames", ()):
                 if (frame.get("module") or "").startswith("relet."):
-                    # Drop the variables of Relet's own frames. They hold job arguments without the names that identify
-                    # secrets.
+                    # Drop the variables of Relet's frames, where job arguments lack the names that redaction needs.
                     frame.pop("vars", None)
                 _redact_keys(frame, "vars", "pre_context", "context_line", "post_context")
     return event
@@ -189,9 +189,9 @@ def _is_error(error: BaseException) -> bool:
 def _capture(
     error: BaseException, *, handled: bool = False, annotate: BaseException | None = None, **scope_fields: Any
 ) -> None:
-    """Send the error to Sentry, and add a note about that to `annotate`, which defaults to the error itself.
+    """Send the error to Sentry, and mark it as reported with an exception note.
 
-    `handled` is False if the job dies of the error.
+    Pass `annotate` to mark another exception instead. `handled` is False if the error makes the job fail permanently.
     """
     # Sentry has no DSN, or `sentry_sdk.init` was not called in this process.
     if sentry_sdk.get_client().transport is None:

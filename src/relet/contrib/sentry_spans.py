@@ -75,7 +75,10 @@ def _with_data(span: Any, attributes: Mapping[str, object]) -> Any:
 
 @contextmanager
 def _entered(span: Any, ctx: Context | None = None) -> Generator[None]:
-    """Make the span current. `Snooze` and the like do not mark it as failed, unless the job of `ctx` dies of them."""
+    """Make this Sentry span current within the block.
+
+    Control-flow exceptions such as `Snooze` mark the span as failed only if they make the job fail permanently.
+    """
     verdict: BaseException | None = None
     with span:
         try:

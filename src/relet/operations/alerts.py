@@ -49,7 +49,7 @@ class PutAlertChannel(OneAlertChannel):
     secret: Address
     """The chat webhook's URL, the mail server's URL, or PagerDuty's integration key."""
     severity: Severity = "warning"
-    """The least serious problems to send."""
+    """The minimum severity that a problem must have to be sent to the channel."""
     dashboard: Address = DEFAULT_DASHBOARD
     """The address at which people reach the web server. Alerts link to it."""
     to: Annotated[list[Address], msgspec.Meta(max_length=50)] = msgspec.field(default_factory=list[str])
@@ -74,7 +74,7 @@ def put(call: Invocation, params: PutAlertChannel) -> AlertChannel:
 
 @act("alerts.delete", "/alerts/{name}", method="DELETE", role=Role.ADMIN)
 def delete(call: Invocation, params: OneAlertChannel) -> AlertChannel:
-    """Delete an alert channel. It gets no recovery for its open alerts."""
+    """Delete an alert channel. The channel is not notified when the problems that it was alerted to end."""
     return call.remove(lambda: _read(call, params.name), lambda: call.store.delete_alert_channel(params.name))
 
 

@@ -100,7 +100,7 @@ class LiftBudget(OneBudget):
     """The budget to lift, which means not enforcing it until its current period ends."""
 
     key: str = ""
-    """The tenant to lift the budget for, if the budget applies per tenant."""
+    """The tenant that may exceed the budget, if the budget applies per tenant."""
 
 
 @act("budgets.lift", "/budgets/{name}/lift")
@@ -154,7 +154,7 @@ def _updated_rule(store: Store, params: SetBudget) -> BudgetRule:
     old_amount = fields.pop("amount")
     unit = fields.pop("unit")
     window = fields.pop("window")
-    # By default a budget stops its own queue. Recompute that default, because the queue may be changing.
+    # A used-up budget stops the queue that it measures by default. Recompute that, as the queue may be changing.
     if before.closes == (before.queue,):
         del fields["closes"]
     return rule_of(name, amount or f"{old_amount} {unit}/{window}", **{**fields, **new})

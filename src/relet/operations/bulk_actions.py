@@ -211,9 +211,10 @@ def _audit_action(call: Invocation, action: BulkAction, changed: int) -> None:
 
 
 def _require_restorable(store: Store, action_id: bytes, *, enqueues: bool) -> None:
-    """Raise Refused if the undo needs an encryption key that this process lacks, or `enqueues` into a closed queue.
+    """Raise Refused if a bulk action cannot be undone now. Only its first jobs are checked, as a sample.
 
-    Cancelling or deleting jobs needs no key, but restoring them does. Only the first jobs are checked, as a sample.
+    Restoring jobs needs their encryption key, although cancelling or deleting them did not. If the undo `enqueues`
+    jobs, their queues must also accept new jobs.
     """
     queues: set[str] = set()
     available = (None, *(store.encryption.key_ids if store.encryption else ()))

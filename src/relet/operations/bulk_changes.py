@@ -71,9 +71,9 @@ class JobSnapshot(msgspec.Struct, frozen=True, array_like=True):
     copy_id: bytes
     """The id of the copy of this job, if the bulk action or its undo enqueues one."""
     provisional: bool = False
-    """Whether `copy_id` is a placeholder, to be replaced with a fresh id when the job is copied.
+    """Whether `copy_id` is still a placeholder, which gets replaced with a fresh id when the job is copied.
 
-    This is false only after the copy was made, and in actions that an older version has started.
+    It is false once the copy exists, and in bulk actions that an older version of Relet started.
     """
     letter: DeadLetterFacts | None = None
     """The job's dead letter, saved when the action retries the job so that an undo can restore it."""
@@ -135,7 +135,7 @@ def _try_change(change: Callable[[], str]) -> str:
 
 
 def _unless_run_again(change: BulkChange) -> BulkChange:
-    """Restrict a change to the jobs that no worker has claimed since they were selected."""
+    """Wrap a bulk change so that it skips jobs that have started another run since the bulk action selected them."""
 
     def restricted(run: BulkRun, jobs: Jobs) -> list[str]:
         unchanged = [(row, snapshot) for row, snapshot in jobs if row.epoch == snapshot.epoch]
@@ -192,10 +192,10 @@ def _run_again(run: BulkRun, jobs: Jobs) -> list[str]:
 def _copy_jobs(
     run: BulkRun, jobs: Jobs, build: Callable[[JobRow, JobSnapshot, JobTies], NewJob | str], *, is_undo: bool
 ) -> list[str]:
-    """Enqueue a copy of each job, in order. `build` returns the copy, or the reason why the job gets none.
+    """Enqueue a copy of each job, in order. `build` returns the copy, or the reason why the job cannot be copied.
 
-    An undo stops at the first job that is refused, because restoring later jobs first would change the order of jobs
-    that have an order key.
+    When a bulk action is being undone, copying stops at the first refused job. Continuing could reorder jobs that must
+    run in order.
     """
     ties = run.store.insights.job_ties(_ids(jobs))
     copies: dict[bytes, NewJob] = {}
@@ -218,7 +218,7 @@ def _copy_jobs(
 
 
 def _enqueue_copies(run: BulkRun, copies: Mapping[bytes, NewJob], *, is_undo: bool) -> dict[bytes, str]:
-    """Enqueue copies, given by the ids of their originals. Return the reasons for the ones that were not enqueued.
+    """Enqueue copies of jobs, keyed by the original job's id. Return the reason for each copy that was not enqueued.
 
     Copies are written together, unless they have a unique key or the store refuses one of them.
     """
@@ -254,7 +254,7 @@ def _why_not_restorable(run: BulkRun, row: JobRow, ties: JobTies) -> str:
 
 
 def _why_not_independent(run: BulkRun, row: JobRow, ties: JobTies) -> str:
-    """Return how the job is tied to other jobs, which its copy would not be. Return "" if it is not."""
+    """Describe the job's links to other jobs, which a copy of it would lose. Return "" if it has none."""
     parents = run.store.insights.parents(row.id) if ties.has_parents else ()
     if not all(_is_unique_key_predecessor(run, row, edge) for edge in parents):
         return "it depends on other jobs, which a copy would not wait for"
@@ -393,7 +393,7 @@ def _reopen(run: BulkRun, jobs: Jobs) -> list[str]:
 
 
 def _set_resolved(run: BulkRun, jobs: Jobs, notes: Mapping[bytes, str], *, resolved: bool) -> list[str]:
-    # The store compares the claim numbers again under its lock, because the jobs were read before this transaction.
+    # A job may have run again since it was read, so the store checks its run count again under a lock.
     epochs = {row.id: snapshot.epoch for row, snapshot in jobs}
     changed = set(run.store.resolve_many_dead(notes, resolved, run.by, epochs))
     return ["" if row.id in changed else _RAN_AGAIN if row.state is State.DEAD else "it is not dead" for row, _ in jobs]
@@ -421,7 +421,10 @@ def _delete(run: BulkRun, jobs: Jobs) -> list[str]:
 
 
 def _back_up(run: BulkRun, job_ids: Sequence[bytes]) -> dict[bytes, str]:
-    """Return as many backups as fit into one transaction, and defer the later jobs. Omit backups that never fit."""
+    """Back up jobs before a bulk delete, and return as many backups as fit into one transaction.
+
+    The remaining jobs are left for the next batch. A job that is too large for any transaction gets no backup.
+    """
     backups: dict[bytes, str] = {}
     size = 0
     for start in range(0, len(job_ids), BACKUPS_PER_READ):
@@ -454,7 +457,7 @@ def _hold(run: BulkRun, jobs: Jobs) -> list[str]:
     if hold is None:
         return ["the customer was resumed"] * len(jobs)
     run.store.park([row.id for row, _ in jobs if hold.blocks_job(row.args, row.options)], hold.name)
-    # A pending job that was not parked is held all the same: a worker has postponed it, or will when it claims it.
+    # The customer's pause also covers the other pending jobs, because workers postpone them when they pick them up.
     return [_refusal_unless(row.state, *PENDING_STATES) for row, _ in jobs]
 
 

@@ -76,10 +76,10 @@ _SEARCH_KEY = "search:"
 
 
 def encode_request(request: BulkRequest) -> str:
-    """Encode a request for the store, in a form that older workers can decode.
+    """Encode a bulk action's request for storage, so that workers of older versions can still decode it.
 
-    They reject the filter `search`, so it is stored among the ids of the required encryption keys. An older worker lacks
-    that "key", and therefore leaves the selection of the jobs to an upgraded process.
+    Older workers would reject the `search` filter, so it is disguised as the id of a required encryption key. An older
+    worker lacks that "key", and therefore leaves selecting the jobs to an upgraded process.
     """
     stored = msgspec.to_builtins(request)
     if search := stored["query"].pop("search"):
@@ -283,16 +283,16 @@ def _change_next_jobs(run: BulkRun, row: BulkRow, token: bytes, selection: Selec
     if items:
         # Ignore errors, because a maintenance task also resolves dependencies and reports any job that fails.
         with suppress(Exception):
-            # Copied jobs that have a limit or an order key cannot start until their dependencies are resolved.
+            # Copied jobs that share a limit or must run in order cannot start until their dependencies are resolved.
             store.resolve_dependencies(STEP_SIZE)
     return len(items)
 
 
 def _next_waiting_items(store: Store, row: BulkRow, limit: int) -> list[BulkItem]:
-    """Return the next entries of a bulk cancel whose jobs wait for other jobs, newest first.
+    """Return the next jobs of a bulk cancel that are waiting for other jobs, newest first.
 
-    These jobs are cancelled first. Otherwise, cancelling the job that one of them waits for would let it start, for
-    example as the next job of an order key. The action's position is null once they are all cancelled.
+    Waiting jobs must be cancelled first. Otherwise, cancelling the job ahead of one could let it start. The bulk
+    action's stored position becomes null once all waiting jobs are cancelled.
     """
     cursor = msgspec.json.decode(row.position, type=SelectionCursor | None) if row.state == "running" else None
     return [] if cursor is None else store.insights.waiting_bulk_items(row.id, limit, cursor.before)

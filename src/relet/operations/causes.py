@@ -25,7 +25,7 @@ Keys = Annotated[list[Name], msgspec.Meta(min_length=1, max_length=100)]
 
 
 class ListCauses(Input):
-    """Filters for the dead letters to group by cause."""
+    """Filters that select the dead letters to group by task and error."""
 
     task: Name | None = None
     queue: Name | None = None
@@ -34,15 +34,15 @@ class ListCauses(Input):
     since: str | float | None = None
     """Match jobs that died at or after this time: an ISO 8601 time, or a duration before now."""
     limit: Annotated[int, msgspec.Meta(ge=1, le=MOST_FAILURES)] = 200
-    """The maximum number of causes to list."""
+    """The maximum number of groups of similar failures to list."""
 
 
 class CauseList(Record, frozen=True):
-    """The causes of dead letters, ordered by their number of jobs, highest first."""
+    """Groups of dead letters with the same task and error, the largest group first."""
 
     causes: list[CauseInfo]
     total: int
-    """The total number of causes, including any beyond `limit`."""
+    """The total number of groups of similar failures, including any beyond `limit`."""
     looked_at: int
     """The number of dead letters that were grouped."""
     all: bool
@@ -50,35 +50,34 @@ class CauseList(Record, frozen=True):
 
 
 class MutedList(Record, frozen=True):
-    """The muted causes (task and error) of dead letters, most recent first.
-
-    Dead letters with a muted cause are resolved automatically.
+    """The known errors that operators have silenced, most recent first. Dead letters with the same task and error are
+    resolved automatically.
     """
 
     muted: list[MutedCause]
 
 
 class MuteCauses(Input):
-    """The keys of the dead-letter causes to mute, as listed by `GET /dead/causes`."""
+    """The groups of similar failures to resolve automatically from now on, by their keys from `GET /dead/causes`."""
 
     causes: Keys
     note: Note = ""
 
 
 class SomeCauses(Input):
-    """The keys of the dead-letter causes to unmute."""
+    """The keys of the groups of similar failures that should no longer be resolved automatically."""
 
     causes: Keys
     reopen: bool = False
-    """Also mark as unresolved the dead letters that were resolved automatically while the cause was muted."""
+    """Also mark as unresolved the dead letters that were resolved automatically while their error was silenced."""
 
 
 class MuteOut(Record, frozen=True):
-    """The number of causes that were muted or unmuted."""
+    """The number of groups of similar failures for which automatic resolving was turned on or off."""
 
     causes: int
     jobs: int
-    """The number of dead letters that were resolved by muting, or reopened by unmuting."""
+    """The number of dead letters that were resolved by silencing their error, or reopened by ending that."""
 
 
 @query("dead.causes", "/dead/causes")
@@ -109,7 +108,7 @@ def ls(call: Invocation, params: ListCauses) -> CauseList:
 
 
 class NoteCause(Input):
-    """A note to attach to a cause of dead letters."""
+    """A note to attach to a group of dead letters with the same task and error."""
 
     cause: Name
     note: Annotated[str, msgspec.Meta(max_length=2_000)] = ""
@@ -117,7 +116,7 @@ class NoteCause(Input):
 
 
 class CauseNote(Record, frozen=True):
-    """The note that is currently attached to a dead-letter cause."""
+    """The current note on a group of dead letters with the same task and error."""
 
     cause: str
     note: RedactedText
@@ -125,7 +124,7 @@ class CauseNote(Record, frozen=True):
 
 @act("dead.note", "/dead/causes/{cause}/note")
 def note(call: Invocation, params: NoteCause) -> CauseNote:
-    """Attach a note to a dead-letter cause.
+    """Attach a note to a group of dead letters with the same task and error.
 
     The note is kept after the dead letters are gone, so it is still there if the error recurs.
     """
@@ -140,13 +139,13 @@ def note(call: Invocation, params: NoteCause) -> CauseNote:
 
 @query("dead.muted", "/dead/muted")
 def muted(call: Invocation, _params: Input) -> MutedList:
-    """List the muted causes, whose dead letters are resolved automatically."""
+    """List the known errors that were silenced (muted), so that their dead letters are resolved automatically."""
     return MutedList([MutedCause.of(row) for row in call.store.insights.muted()])
 
 
 @act("dead.mute", "/dead/mute")
 def mute(call: Invocation, params: MuteCauses) -> MuteOut:
-    """Mute dead-letter causes, so that their existing and future dead letters are resolved automatically."""
+    """Silence known errors: resolve all existing and future dead letters with the same task and error."""
     done = jobs = 0
     for cause in dict.fromkeys(params.causes):
         resolved = call.store.mute(cause, call.by, params.note)
@@ -163,9 +162,9 @@ def mute(call: Invocation, params: MuteCauses) -> MuteOut:
 
 @act("dead.unmute", "/dead/unmute")
 def unmute(call: Invocation, params: SomeCauses) -> MuteOut:
-    """Unmute dead-letter causes, so that their future dead letters are no longer resolved automatically.
+    """Stop automatically resolving new dead letters of errors that were silenced (muted).
 
-    With `reopen`, also mark as unresolved the dead letters that were resolved by muting.
+    With `reopen`, the dead letters that were resolved automatically become unresolved again.
     """
     reopened = [call.store.unmute(cause, reopen=params.reopen) for cause in dict.fromkeys(params.causes)]
     call.audit.done = len(reopened) - reopened.count(None)

@@ -38,9 +38,9 @@ MAX_COUNTED = 2_000
 The cap exists because job arguments, which may identify the customer, have no index.
 """
 MAX_OLDER_COUNTED = 500
-"""If a state has more jobs than `MAX_COUNTED`, this many of its oldest jobs are read too.
+"""The number of old jobs that customer statistics also read when a state has more than `MAX_COUNTED` jobs.
 
-They are taken from other customers than the largest, because its flood would otherwise hide everyone else.
+The busiest customer is excluded from this extra sample, because its jobs would otherwise hide all other customers.
 """
 COUNT_TIME_LIMIT_US = 500 * MS
 
@@ -141,7 +141,7 @@ def _count_jobs(insights: Insights, field: str, since: int) -> tuple[_JobGroups,
         flood = next(group[0] for group, _ in groups.most_common() if group[1] == state)
         older = insights.older_customer_jobs(state, MAX_COUNTED, f'"{flood}"', MAX_OLDER_COUNTED)
         groups.update(_group_jobs(field, older))
-    # An undo job that only stands by is not counted for any customer.
+    # Do not count a job that only waits in case a flow's steps have to be undone.
     for group in [group for group in groups if group[1] == "waiting" and group[2].endswith(UNDO_SUFFIX)]:
         del groups[group]
     return groups, seen
@@ -256,7 +256,7 @@ def resume(call: Invocation, params: OneCustomer) -> HoldChange:
 
 
 def _intended_value(call: Invocation, params: OneCustomer) -> str:
-    """Return the customer's name without pasted spaces, unless a hold or a job has the name with those spaces."""
+    """Strip accidental spaces around a customer's name, unless a job, pause or throttle uses the name with them."""
     value = params.value
     if value.strip() in (value, ""):
         return value

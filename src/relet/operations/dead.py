@@ -49,7 +49,7 @@ class DeadQuery(Input):
     The default is both, or only unresolved ones if `causes` is given.
     """
     causes: Annotated[list[Name], msgspec.Meta(max_length=100)] | None = None
-    """Match dead letters that have one of these cause keys, as listed by `GET /dead/causes`."""
+    """Match dead letters in these groups of similar failures, given by their keys from `GET /dead/causes`."""
 
 
 class ListDead(DeadQuery):

@@ -60,7 +60,7 @@ def ls(call: Invocation, params: ListFlows) -> FlowPage:
 
 @query("jobs.steps", "/jobs/{id}/steps")
 def steps(call: Invocation, params: OneJob) -> FlowSteps:
-    """Show the steps of a flow, and those of the job that undoes it."""
+    """Show the steps of a flow, and any undo steps that compensate for them."""
     job = require_job(call.store, params.id)
     insights = call.store.insights
     flow = insights.flow(job.id)
@@ -135,7 +135,7 @@ class OneStep(OneJob):
 
 
 class StepSkipped(Record, frozen=True):
-    """A flow, and its sleep or wait that is now due."""
+    """The result of skipping a flow's sleep or wait: the flow, and the step that now ends early."""
 
     id: UUID
     step: RedactedText
@@ -161,7 +161,7 @@ class StepsReset(Record, frozen=True):
 
     id: UUID
     steps: list[RedactedText]
-    """The chosen step and all that the flow first reached after it. Their results are discarded."""
+    """The steps that run again: the chosen step and all later ones. Their saved results are discarded."""
     dry_run: bool
 
 
@@ -177,7 +177,7 @@ def retry_from(call: Invocation, params: RetryFrom) -> StepsReset:
 
 
 class UndoStarted(Record, frozen=True):
-    """A dead flow, and the job that undoes it."""
+    """A permanently failed flow, and the undo job that compensates for its finished steps."""
 
     id: UUID
     undo_id: UUID
@@ -185,7 +185,7 @@ class UndoStarted(Record, frozen=True):
 
 @act("dead.undo", "/dead/{id}/undo")
 def undo(call: Invocation, params: OneJob) -> UndoStarted:
-    """Abandon a dead flow: undo its steps, newest first, and cancel its child jobs."""
+    """Abandon a permanently failed flow: run its compensating undo steps, newest first, and cancel its child jobs."""
     job_id = as_uuid(params.id)
     undo_id = call.store.undo_dead(job_id.bytes, call.by)
     if undo_id is None:

@@ -1,7 +1,7 @@
-"""Build the copy of a stored job. Every action that runs a job again, or restores a cancelled one, starts here.
+"""Copy a stored job, to run it again or to restore it after a cancellation.
 
-A copy keeps what the enqueue call specified. It drops what tied the original to other objects, and what the original
-acquired after it was enqueued.
+A copy keeps the arguments and options of the original enqueue. It loses the original's links to a batch, schedule or
+flow, and any state that was added after the enqueue.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ def copy_of(row: JobRow, copy_id: bytes) -> NewJob:
             "This job takes the previous result of its chain, which a copy would not get. Nothing was enqueued. "
             "Retry the job if it is dead, or enqueue the chain again."
         )
-    if options.expires_us == FOREVER_US:  # `restored_copy_of` has switched off the expiry of this job.
+    # This job was restored after a cancellation, and `restored_copy_of` turned off its expiry.
+    if options.expires_us == FOREVER_US:
         options = replace(options, expires_us=None)
     needs = needs_for(args, decode_string_list(row.needs))
     return NewJob(copy_id, row.task, row.queue, row.priority, args, options, needs)
@@ -68,9 +69,9 @@ def restored_copy_of(row: JobRow, copy_id: bytes, run_at: int | None, now: int) 
 
 
 def with_declaration(copy: NewJob, task: Any) -> NewJob:
-    """Return the copy with the current limits and time limits of its task, whose code is loaded.
+    """Update a job's copy with the shared limits and time limits that its task's code declares now.
 
-    The copy never replaces or changes another job that has its unique key.
+    Enqueuing the copy never replaces or changes another job that has the same unique key.
     """
     declared = _as_declared(copy, task)
     return replace(
@@ -83,10 +84,10 @@ def with_declaration(copy: NewJob, task: Any) -> NewJob:
 
 
 def with_arguments(copy: NewJob, args: str, task: Any | None) -> NewJob:
-    """Return the copy with other encoded arguments, and with the keys that its task derives from them.
+    """Give a job's copy new arguments, and recompute the keys that depend on them, such as its unique key.
 
-    `task` is None if its code is not loaded. The old unique key is never kept, because it may stand for the old
-    arguments. A later call with those arguments would then be dropped as a duplicate.
+    `task` is None if its code is not loaded. The old unique key is never kept. Otherwise, a later enqueue with the old
+    arguments could be dropped as a duplicate.
     """
     if task is None:
         return replace(copy, args=args, options=replace(copy.options, unique=None))
@@ -95,7 +96,7 @@ def with_arguments(copy: NewJob, args: str, task: Any | None) -> NewJob:
     options = replace(copy.options, unique=derived.unique, gates=derived.gates, searchable=derived.searchable)
     if derived.order is not None:
         options = replace(options, order=derived.order)
-    elif options.order is not None:  # A job with an order key cannot be merged into another job.
+    elif options.order is not None:  # A job that must run in order may not replace or update a duplicate job.
         declared = replace(declared, on_conflict="existing", rerun=False)
     if _has_declared_tenant(copy, task):
         options = replace(options, fair=derived.fair)
@@ -103,7 +104,7 @@ def with_arguments(copy: NewJob, args: str, task: Any | None) -> NewJob:
 
 
 def _as_declared(job: NewJob, task: Any) -> NewJob:
-    """Return the job that a call of `task` without options would create from the same arguments."""
+    """Return the job that a plain `task.enqueue` would build from this job's arguments, without per-call options."""
     return task.job_of(job.id, job.args, lambda: task.codec.arguments(job.args))
 
 

@@ -332,7 +332,7 @@ def delete_many(call: Invocation, params: ManyJobs) -> Changes:
 
     def delete_batch(batch: list[SelectedJob]) -> Iterator[Change]:
         deleted = call.store.delete_many_finished([job.id for job in batch])
-        # Deleting a skipped job on its own gives the reason why it was skipped.
+        # If the batch delete skipped a job, try to delete that job alone to find out why.
         return (DELETE.result(job.id, deleted[job.id]) if job.id in deleted else delete_one(job.id) for job in batch)
 
     selected = select_jobs(call, params, DELETE)

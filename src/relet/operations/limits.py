@@ -100,7 +100,7 @@ class PauseLimit(OneLimit):
     """The named limit to pause, either entirely or for one key."""
 
     key: str | None = None
-    """The limit key, such as one customer, whose jobs to pause. Null pauses the limit for all keys."""
+    """Pause only the jobs that the limit counts under this key, such as a customer id. Null pauses all its jobs."""
     until: str | float | None = None
     """Resume automatically after this duration or at this time. If null, the pause lasts until it is resumed."""
     reason: Note = ""

@@ -24,19 +24,16 @@ OrderKey = Annotated[str, msgspec.Meta(min_length=1, max_length=512)]
 
 
 class ListLines(Input):
-    """A filter and paging for the list of lines (groups of jobs that share an order key)."""
+    """A filter and paging for listing the groups of jobs that must run in order."""
 
     blocked: bool = False
-    """List only the order keys whose jobs are blocked because the first job has failed permanently."""
+    """List only the groups of ordered jobs that are stuck because their first job has failed permanently."""
     after: str = ""
     limit: PageSize = 50
 
 
 class LinePage(Record, frozen=True):
-    """A page of lines (groups of jobs that share an order key), sorted by key.
-
-    Pass `next` as `after` to get the next page.
-    """
+    """A page of the groups of jobs that must run in order, sorted by key. Pass `next` as `after` for the next page."""
 
     lines: list[LineInfo]
     next: str | None
@@ -44,20 +41,20 @@ class LinePage(Record, frozen=True):
 
 @query("lines.list", "/lines")
 def ls(call: Invocation, params: ListLines) -> LinePage:
-    """List lines. A line consists of the unfinished jobs that share an order key and run one at a time."""
+    """List the groups of unfinished jobs that run one at a time, in order, because they have the same `order` key."""
     rows = call.store.insights.lines(params.after, params.limit, blocked=params.blocked)
     return LinePage([LineInfo.of(row) for row in rows], rows[-1].key if len(rows) == params.limit else None)
 
 
 class ShowLine(Input):
-    """The order key whose jobs to show, and how many of them."""
+    """The key of a group of jobs that run in order, and how many of its jobs to show."""
 
     key: OrderKey
     limit: PageSize = 50
 
 
 class ShownLine(Record, frozen=True):
-    """The jobs that share one order key: the first job, and the next jobs in the order in which they will run."""
+    """One group of jobs that run in order: the first job, and the jobs that wait behind it."""
 
     line: LineInfo
     jobs: list[JobInfo]
@@ -65,25 +62,22 @@ class ShownLine(Record, frozen=True):
 
 @query("lines.show", "/lines/{key}")
 def show(call: Invocation, params: ShowLine) -> ShownLine:
-    """Show the unfinished jobs of one order key."""
+    """Show the unfinished jobs that run one at a time, in order, under one `order` key."""
     line, jobs = _require_line(call, params.key, params.limit)
     return ShownLine(LineInfo.of(line), [JobInfo.of(job) for job in jobs])
 
 
 class Head(Input):
-    """The input that selects the first job (the head) among the jobs that share an order key."""
+    """The input that selects the first job in a group of jobs that run in order."""
 
     key: OrderKey
     head: Id | None = None
-    """The id of the job that the caller expects to be first for this order key.
-
-    If another job is first by now, nothing is done.
-    """
+    """The id of the job that the caller expects to be first in the ordered group. If it is not, nothing is done."""
 
 
 @act("lines.retry", "/lines/{key}/retry")
 def retry(call: Invocation, params: Head) -> Change:
-    """Run the first job of an order key again now, keeping its position.
+    """Retry the first job in a group of jobs that run in order. It runs now, and stays ahead of the others.
 
     The job must be dead or waiting for its next attempt.
     """
@@ -98,16 +92,16 @@ def retry(call: Invocation, params: Head) -> Change:
 
 
 class SkipHead(Head):
-    """The order key whose first job to skip."""
+    """The input for skipping the first job in a group of jobs that run in order."""
 
     reason: Note = ""
 
 
 @act("lines.skip", "/lines/{key}/skip")
 def skip(call: Invocation, params: SkipHead) -> Change:
-    """Skip the first job of an order key, so that the next job runs.
+    """Skip the first job in a group of jobs that run in order, so that the next job runs.
 
-    A dead job is resolved, and any other job is cancelled.
+    A dead job is marked as resolved, and any other job is cancelled.
     """
     head = _require_head(call, params)
     reason = params.reason or "skipped in its line"
@@ -120,9 +114,9 @@ def skip(call: Invocation, params: SkipHead) -> Change:
 
 @act("lines.release", "/lines/{key}/release")
 def release(call: Invocation, params: Head) -> Change:
-    """Let the next jobs of an order key run without waiting for the first job.
+    """Unblock a group of jobs that run in order, by letting the others go ahead of the first job.
 
-    The first job keeps its state. It may run at the same time as the next jobs, or after them.
+    The first job keeps its state. It may run at the same time as the others, or after them.
     """
     head = _require_head(call, params)
     return _report_change(call, head, "released", done=call.store.release_line(head.id))

@@ -85,7 +85,7 @@ class JobQuery(Input):
     error: Name | None = None
     """Match jobs whose last error contains this text, ignoring case."""
     causes: Annotated[list[Name], msgspec.Meta(min_length=1, max_length=100)] | None = None
-    """Match jobs that died of one of these causes (see `GET /dead/causes`).
+    """Match dead jobs in these groups of similar failures, given by their keys from `GET /dead/causes`.
 
     Only unresolved dead letters match, unless `resolved` is true.
     """
@@ -295,12 +295,15 @@ def _term_predicate(store: Callable[[], Store], term: Term) -> RowPredicate:
         return holds
     if term.field in (*_COLUMN_FIELDS, "id", TENANT):
         return lambda row: not holds(row)
-    # A job that cannot be decrypted may be one of the excluded jobs, so an action must not reach it.
+    # An exclusion cannot be checked against undecryptable data, so treat such a job as excluded to be safe.
     return lambda row: not key_of(row.args) and not holds(row)
 
 
 def _readings(store: Callable[[], Store], term: Term) -> Iterator[RowPredicate]:
-    """Yield a test for each meaning of a term. Free text, for example, may also be an id. Raises UsageError."""
+    """Yield a predicate for each way to interpret a search term. For example, a word may be text or a job id.
+
+    Raises UsageError.
+    """
     field, value = term.field, term.value
     _check_term(term)
     if short := term.job_id:

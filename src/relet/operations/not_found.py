@@ -15,9 +15,9 @@ T = TypeVar("T")
 
 
 def look_up(store: Store, read: Callable[[], T]) -> T:
-    """Call `read`, and let its NotFound through only if the store's data was up to date.
+    """Call `read`, but avoid a false NotFound from a cluster node whose data is out of date.
 
-    A cluster node catches up and reads again, or raises StoreUnavailable if it cannot.
+    After a NotFound, the node catches up and reads again. It raises StoreUnavailable if it cannot catch up.
     """
     try:
         return read()

@@ -306,7 +306,7 @@ def query(
 
 
 def _confirming_misses(run: Callable[[Invocation, Any], T]) -> Callable[[Invocation, Any], T]:
-    """Wrap a query so that it never raises NotFound merely because a cluster node's replica is out of date."""
+    """Wrap a query so that it never raises NotFound merely because a cluster node's copy of the data is out of date."""
 
     @wraps(run)
     def run_confirmed(call: Invocation, params: Any) -> T:

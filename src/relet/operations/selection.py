@@ -25,7 +25,7 @@ PAGE_SIZE = 500
 Step = Callable[[bytes], State | None]
 """A function that changes one job and returns the state that the job had before, or None if it does not exist."""
 BatchStep = Callable[[list[bytes]], Mapping[bytes, State | None]]
-"""A function that does the same as a `Step` for many jobs in one transaction."""
+"""A function that changes many jobs in one transaction. It returns each job's previous state, or None if missing."""
 
 
 class OneJob(Input):
@@ -122,7 +122,7 @@ def change_many(
 
 
 def is_undo(store: Store, row: JobRow | None) -> bool:
-    """Return whether this job's purpose is to undo the steps of a flow."""
+    """Return whether this is an undo job, which compensates for the finished steps of an abandoned flow."""
     flow = store.insights.flow(row.id) if row is not None and row.task.endswith(UNDO_SUFFIX) else None
     return flow is not None and flow.undoes is not None
 
@@ -149,9 +149,9 @@ def select_jobs(call: Invocation, params: ManyJobs, rule: StateRule) -> Iterator
 
 
 def oldest_first(jobs: Iterable[SelectedJob]) -> list[SelectedJob]:
-    """Sort the jobs by age, for an action that puts each job at the end of its queue.
+    """Sort jobs oldest first, so that they keep their order when an action requeues them.
 
-    The rows lose their arguments, results and errors, because all of them are held in memory.
+    Arguments, results and errors are dropped from the rows to save memory.
     """
     rows = {job.id: job.row and job.row._replace(args="", result=None, error=None) for job in jobs}
     return [SelectedJob(job_id, rows[job_id]) for job_id in sorted(rows)]

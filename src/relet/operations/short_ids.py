@@ -14,7 +14,7 @@ from relet.store.port.rows import DeadFilter, JobFilter
 from relet.store.port.store import Store
 
 SCAN_WINDOW = 50_000
-"""The number of ids that one query compares with the last digits of an id, for which there is no index."""
+"""The number of jobs that one query scans when searching by the last digits of an id, which have no index."""
 
 
 def resolve_job_id(store: Store, text: str) -> str:
@@ -58,7 +58,7 @@ def resolve_batch_id(store: Store, text: str) -> str:
 
 
 def find_jobs(insights: Insights, short: ShortId, has_time: Callable[[], bool] = lambda: True) -> list[bytes]:
-    """Return the ids of up to two matching jobs. The search goes back from the newest job while `has_time()`."""
+    """Return the ids of up to two jobs that match a shortened id. Search newest first, until `has_time()` is false."""
     if len(short.digits) == ID_DIGITS:
         return [row.id] if (row := insights.job(bytes.fromhex(short.digits))) else []
 
@@ -84,7 +84,7 @@ def _jobs_ending(insights: Insights, short: ShortId, has_time: Callable[[], bool
         least = insights.window(before, SCAN_WINDOW)
         found = list(filter(short.matches, insights.job_ids_ending(short.digits[-SHOWN_DIGITS:], least, before)))
         yield from found
-        # Twelve digits are 48 random bits, so a second match among the older jobs is not worth a search.
+        # Stop at the first match: twelve hex digits are 48 random bits, so a second match is very unlikely.
         if least is None or (found and len(short.digits) >= SHOWN_DIGITS) or not has_time():
             return
         before = least

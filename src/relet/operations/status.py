@@ -33,7 +33,8 @@ def read_status(
     """Read the overall status with a few bounded queries. With the store's `url`, its nodes are checked too."""
     snapshot = read_snapshot(store, url, declared=declared, project=project)
     counts = store.insights.counts(CAP)
-    counts[State.WAITING] = sum(queue.waiting for queue in snapshot.queues)  # This leaves out idle undo jobs.
+    # The queues' counts omit the jobs that only wait in case a flow's steps have to be undone.
+    counts[State.WAITING] = sum(queue.waiting for queue in snapshot.queues)
     return Status(
         url=store.url,
         now=from_at(snapshot.now),

@@ -34,7 +34,7 @@ def tidy_input(operation: AnyOperation, values: Mapping[str, Any]) -> dict[str, 
 
 
 def future_field(operation: AnyOperation, values: Mapping[str, Any]) -> str | None:
-    """Return the given field that holds a new due time or the end of a pause, or None if there is no such field."""
+    """Return the name of the input field that must be a future time, such as a due time or a pause's end, or None."""
     fields = operation.input_type.__struct_fields__
     if "due" in fields:
         return "due" if "due" in values and values.get("verb", "snooze") == "snooze" else None
@@ -43,7 +43,7 @@ def future_field(operation: AnyOperation, values: Mapping[str, Any]) -> str | No
 
 
 def require_future(text: str | float, now: int, *, name: str, zone: tzinfo | None = None) -> int:
-    """Parse a time, and raise UsageError if it passed more than a minute ago. `zone` is the zone of the message."""
+    """Parse a time, and raise UsageError if it passed more than a minute ago. The error shows times in `zone`."""
     at = parse_future_time(text, now, name=name)
     if at < now - MINUTE:
         advice = 'Give a later time, or "now".' if name.endswith("due") else "Give a later time."

@@ -78,7 +78,7 @@ class HoldInfo(Record, frozen=True):
 
     @classmethod
     def of(cls, hold: CustomerHold) -> HoldInfo:
-        """Build the record from a stored hold."""
+        """Build the record from the stored pause or throttle of a customer."""
         times = from_at(hold.created_at), from_at_or_none(hold.until_at)
         return cls(hold.field, hold.value, hold.rate or None, hold.reason, hold.created_by, *times)
 
@@ -91,7 +91,7 @@ class HoldChange(HoldInfo, frozen=True):
     more: bool = False
     """Whether counting stopped at its time limit. If so, `jobs` is a lower bound."""
     suggestion: RedactedText | None = None
-    """A customer with a similar name, if a new pause or throttle matches no job."""
+    """A similar customer name to suggest ("did you mean …?") when a new pause or throttle matches no job."""
 
     @property
     def summary(self) -> str:

@@ -19,7 +19,7 @@ class AlertChannel(Record, frozen=True):
     sends_to: str
     """The recipients of an e-mail channel, or the host name of another service."""
     severity: Severity
-    """The least serious problems that the channel is alerted of."""
+    """The minimum severity that a problem must have to be sent to this channel."""
     dashboard: str
     """The address of the web server, which alerts link to."""
     delivered_at: datetime | None

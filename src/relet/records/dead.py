@@ -69,7 +69,7 @@ class CauseInfo(Record, frozen=True):
     """The first line of the error, without quoted parts, ids and numbers."""
     jobs: int
     newest: UUID
-    """The job id of the newest dead letter with this cause."""
+    """The job id of the newest dead letter in this group of similar failures."""
     first_at: datetime
     last_at: datetime
     first_seen_at: datetime | None = None
@@ -83,13 +83,13 @@ class CauseInfo(Record, frozen=True):
     note: RedactedText = ""
     noted_by: RedactedText = ""
     trend: tuple[int, ...] = ()
-    """The number of jobs that died of this cause in each of the last 24 hours, oldest hour first."""
+    """The number of jobs that failed permanently with this error in each of the last 24 hours, oldest hour first."""
     message: RedactedText = ""
-    """The first line of the newest error with this cause."""
+    """The first line of the newest error in this group of similar failures."""
 
     @classmethod
     def of(cls, cause: Cause, history: CauseHistory | None = None) -> CauseInfo:
-        """Build the record from a cause and its stored history, if it has one."""
+        """Build the record from a group of similar failures and the group's stored history, if any."""
         known = history or CauseHistory(cause.key, cause.first_at, cause.last_at)
         times = from_at(cause.first_at), from_at(cause.last_at)
         past = from_at(known.first_at), from_at_or_none(known.returned_at), known.note, known.noted_by
@@ -106,18 +106,15 @@ class CauseInfo(Record, frozen=True):
 
 
 class MutedCause(Record, frozen=True):
-    """A cause of dead letters (a task and an error) that an operator has muted.
-
-    New dead letters with this cause are resolved automatically.
-    """
+    """A known error of one task that an operator has silenced. New dead letters with it are resolved automatically."""
 
     key: str
     task: str
     line: RedactedText
     jobs: int
-    """The number of dead letters that were resolved automatically because this cause is muted."""
+    """The number of dead letters that were resolved automatically because an operator silenced this error."""
     last_at: datetime | None
-    """The time at which a job last died of this cause while it was muted."""
+    """The time at which a job last failed permanently with this error after the error was silenced."""
     notes: RedactedText
     muted_by: RedactedText
     muted_at: datetime

@@ -55,7 +55,7 @@ class StepInfo(Record, frozen=True):
     """The last error, even if a later try succeeded."""
     stack: RedactedText
     undo: str | None
-    """The name of the task that undoes the step."""
+    """The name of the step's undo task, which compensates for it if the flow is abandoned, such as a refund."""
     child_id: UUID | None
     batch_id: UUID | None
     """The id of the batch that groups the child jobs started by one `run_all` call."""
@@ -157,9 +157,8 @@ class FlowInfo(Record, frozen=True):
     """The state of the flow's job. A flow that is waiting is `scheduled`."""
     created_at: datetime
     round: int
-    """The number of the flow's current pass from its first step, starting at 1.
-
-    It increases when the flow is retried after its steps were undone.
+    """The number of times that the flow has started from scratch, beginning at 1. It increases when the flow is retried
+    after its finished steps were undone (rolled back).
     """
     open_steps: list[StepInfo]
     """The steps that the flow is currently running or waiting for.
@@ -168,14 +167,13 @@ class FlowInfo(Record, frozen=True):
     """
     undo_id: UUID | None
     undo_state: State | None
-    """The state of the job that undoes the flow's steps.
-
-    `waiting` means that it will run only if the flow is abandoned.
+    """The state of the undo job, which compensates for the flow's finished steps. `waiting` means that the undo job
+    will run only if the flow is abandoned.
     """
 
     @property
     def activity(self) -> str:
-        """What the flow is doing, such as "sleeping" or "waiting for event". It is the state if the flow is not idle."""
+        """The reason why the flow is idle, such as "sleeping" or "waiting for event", or else its job's state."""
         kinds = {step.kind for step in self.open_steps} if self.state is State.SCHEDULED else set[str]()
         return next((text for kind, text in _ACTIVITY_BY_STEP_KIND.items() if kind in kinds), self.state.value)
 
@@ -196,18 +194,18 @@ class FlowInfo(Record, frozen=True):
 
 
 class FlowSteps(Record, frozen=True):
-    """All steps of a flow in the order in which they began, including those from before the flow was undone and
-    restarted.
+    """All steps of a flow, in the order in which they began. If the flow was undone (rolled back) and restarted, the
+    earlier steps are included.
     """
 
     state: State
     """The state of the job."""
     ended_at: datetime | None
     flow: FlowInfo | None
-    """The flow, or None if the job is not a flow or has not recorded anything yet."""
+    """The flow, or None if the job is not a flow or has not saved any step yet."""
     steps: list[StepInfo]
     undo_steps: list[StepInfo]
-    """The steps of the job that undoes this flow."""
+    """The steps of the undo job, which compensates for this flow's finished steps."""
 
     def span_of(self, step: StepInfo, now: datetime) -> tuple[datetime, datetime]:
         """Return the start and the end of a step's bar on a timeline."""
@@ -235,10 +233,14 @@ class FlowCheck(Record, frozen=True):
     unknown_tasks: tuple[str, ...]
     error: RedactedText
     stranded: tuple[RedactedText, ...] = ()
-    """The open waits, sleeps and child jobs that the code no longer reaches. The flow stays asleep for them."""
+    """The waits, sleeps and child jobs that the flow is still suspended on, but that the new code no longer calls."""
     replaced: tuple[RedactedText, ...] = ()
-    """The finished waits, sleeps and readings of the clock that the code would repeat under another name or key."""
+    """The finished waits, sleeps and `flow.now()` calls that would run again, because their name or key has changed."""
     unfit: tuple[RedactedText, ...] = ()
-    """A description of each recorded result that no longer fits its task's return type or its undo task."""
+    """A description of each saved step result that has the wrong type for the new code. It no longer matches the task's
+    return type, or the parameter of the step's compensating `undo` task.
+    """
     reordered: tuple[RedactedText, ...] = ()
-    """The results of concurrent calls that the flow would receive later than it did, so a race could end differently."""
+    """The concurrent steps whose saved results would arrive later under the new code. A different step could then
+    appear to have finished first.
+    """

@@ -89,7 +89,7 @@ def short_time(when: datetime | str, now: int, zone: tzinfo | None = None) -> st
 def time_ahead(at: int, now: int, zone: tzinfo | None = None) -> str:
     """Format a time together with its distance from now, such as "2030-12-31 18:00:00 UTC (in 2h)".
 
-    An action uses this to repeat a time as it was understood. `zone` defaults to this host's time zone.
+    Confirmation messages use this to show how a typed time was understood. `zone` defaults to this host's time zone.
     """
     moment = from_at(at)
     with suppress(OverflowError):  # The end of the year 9999 does not exist in every zone.
@@ -125,8 +125,8 @@ def parse_due_time(text: str | float, now: int, *, name: str) -> int | None:
 
 
 def parse_point_in_time(text: str, now: int, *, name: str, future: bool) -> datetime:
-    """Parse a time for a field that takes no number of seconds, because a number there is more likely a year or a Unix
-    time. Raises UsageError.
+    """Parse a time, but reject a bare number. The user more likely meant a year or a Unix time than a number of
+    seconds. Raises UsageError.
     """
     at = None if text.strip().replace(".", "").isdecimal() else parse_time(text, now, future=future)
     if at is None:

@@ -66,7 +66,7 @@ class JobInfo(Record, frozen=True):
     result: Value = None
     """The return value as JSON. `Job.result()` decodes it into the task's return type."""
     order: RedactedText | None = None
-    """The job's order key, if it has one."""
+    """The key from the job's `order` option, if any. Jobs with the same key run one at a time, in order."""
     encrypted_with: str | None = None
     """The fingerprint of the key that the job's arguments are encrypted with."""
 
@@ -137,13 +137,13 @@ class AttemptInfo(Record, frozen=True):
     error: RedactedText
     stack: RedactedText
     seconds: float = 0.0
-    """The time from the claim to the end of the run, or 0 if the clock was set back in between."""
+    """The time from when a worker picked up the job to the end of the run, or 0 if the clock was set back meanwhile."""
     wait_seconds: float | None = None
     """The time for which the job was ready before it was claimed. Null if an older version of Relet ran the attempt."""
 
     @property
     def took(self) -> timedelta:
-        """The time from the claim to the end of the run, or zero if the clock was set back in between."""
+        """The time from when a worker picked up the job to the end of the run, or zero if the clock was set back."""
         return max(self.ended_at - self.started_at, timedelta())
 
     @classmethod
@@ -232,7 +232,8 @@ class EnqueuedFile(Record, frozen=True):
     task: str
     rows: int
     created: int
-    """The number of new jobs. Each other row had the unique key of an existing job."""
+    """The number of new jobs. The file's other rows were skipped, because a job with their unique key already existed.
+    """
 
 
 class Change(Record, frozen=True):
@@ -269,13 +270,12 @@ class LineInfo(Record, frozen=True):
 
     key: RedactedText
     head: JobInfo
-    """The first of the jobs that share this order key, and the only one that may run."""
+    """The first job in this group of jobs that run in order, and the only one that may run now."""
     waiting: int
     """The number of jobs waiting behind the first job, counted up to 10,000."""
     blocked: bool
-    """Whether the first job with this order key has failed permanently.
-
-    If so, the later jobs wait until an operator retries, skips or releases it.
+    """Whether this group of ordered jobs is stuck because its first job has failed permanently. The later jobs wait
+    until an operator retries or skips that job, or lets them go ahead of it.
     """
 
     @classmethod

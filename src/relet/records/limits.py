@@ -32,7 +32,7 @@ class KeyInfo(Record, frozen=True):
     opens_at: datetime | None
     """The time at which the limit will let the next job through, if it is currently paused or its rate is used up."""
     paused: bool
-    """Whether this key, or the whole limit, is paused."""
+    """Whether the limit is paused, either for this key (such as one customer) or entirely."""
     paused_until: datetime | None
     """The end of the pause. None if the key is not paused, or is paused indefinitely."""
     pause_reason: RedactedText | None = None

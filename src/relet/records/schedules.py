@@ -27,7 +27,7 @@ class RoutineStatus(Record, frozen=True):
     """
     task: str
     rule: str
-    """A readable description of when the routine runs. Empty if it runs only when triggered."""
+    """A readable description of when the periodic task runs. Empty if it runs only when triggered."""
     state: str
     """The state: running, queued (a run is waiting to start), unreadable (written by a newer version of Relet),
     disabled, paused, waiting (for its dependencies), or idle.
@@ -39,7 +39,7 @@ class RoutineStatus(Record, frozen=True):
     pause_reason: RedactedText | None
     paused_by: RedactedText | None
     running: tuple[UUID, ...]
-    """The ids of the routine's running jobs."""
+    """The ids of the periodic task's running jobs."""
     queued: tuple[UUID, ...]
     """The ids of the routine's jobs that are waiting for a worker, for free capacity, or for their next attempt."""
     blocks: tuple[str, ...]
@@ -50,12 +50,12 @@ class RoutineStatus(Record, frozen=True):
     waits_for: tuple[str, ...]
     """The dependencies (other routines or schedules) that have not succeeded since this routine last created a job."""
     due_since: datetime | None
-    """The time since which the routine has been due and waiting for its dependencies."""
+    """The time since which the periodic task has been due, but waiting for the tasks that it depends on."""
     next_due_at: datetime | None
     consecutive_failures: int
     successes: int
     last_run_at: datetime | None
-    """The time at which the routine last created a job."""
+    """The time at which the periodic task last created a job."""
     last_end_at: datetime | None
     last_success_at: datetime | None
     last_failure_at: datetime | None
@@ -79,8 +79,9 @@ class RoutineStatus(Record, frozen=True):
     "queue" the new run.
     """
     next_trial_at: datetime | None = None
-    """The time at which a routine that its default failure limit has disabled tries again. A routine that runs only
-    when triggered accepts a trigger from then on.
+    """The time at which a periodic task tries again after repeated failures have disabled it.
+
+    This applies only with the default failure limit. A task without a schedule accepts manual triggers from then on.
     """
 
     @classmethod

@@ -70,9 +70,9 @@ class Finding(Record, frozen=True):
     next: str
     """The suggested next step."""
     problem: str = ""
-    """The key of the problem that `relet status` lists for this finding. Empty for a check of the setup."""
+    """The identifier of the same problem in `relet status`. Empty if the finding is only about the setup."""
     since: datetime | None = None
-    """The time at which that problem began."""
+    """The time at which the problem that this finding reports began."""
 
 
 class Checkup(Record, frozen=True):

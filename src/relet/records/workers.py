@@ -156,16 +156,16 @@ class RecoveredWorker(Record, frozen=True):
 
 
 class BurstSummary(Record, frozen=True):
-    """What `relet worker --burst` has run, and the jobs that are left in its queues."""
+    """The final report of `relet worker --burst`, which exits when no job is due: the jobs run, and the jobs left."""
 
     complete: bool
     """False if a signal or a command stopped the worker before it had run everything that was due."""
     seconds: float
     succeeded: int
     retried: int
-    """The number of failed attempts after which the job had attempts left."""
+    """The number of runs that failed and whose job was scheduled for a retry."""
     dead: int
-    """The number of jobs that this worker's runs made dead letters."""
+    """The number of jobs that failed permanently in this worker."""
     cancelled: int
     ready: int
     """The number of jobs that are due, but that this worker could not run, for example because of a pause."""
@@ -176,4 +176,5 @@ class BurstSummary(Record, frozen=True):
     paused_queues: tuple[str, ...]
     """The paused queues that have ready jobs."""
     next_due_at: datetime | None
-    """The earliest time at which a job or a routine of any queue is due. It may have passed during the burst."""
+    """The earliest time at which a job or periodic task is due, in any queue. It may have passed while the worker ran.
+    """

@@ -266,7 +266,7 @@ class Harness:
         while self._store.process_inbox(inbox_jobs, MAINTENANCE_BATCH_SIZE).rows:
             pass
         self._store.sweep_lines("", MAINTENANCE_BATCH_SIZE)
-        # A job that becomes the head of its line in one round has its parents resolved in the next round.
+        # Repeat, because a job that becomes first among ordered jobs gets its dependencies checked in the next pass.
         for _ in range(MAX_RUNS):
             if not self._store.resolve_dependencies(MAINTENANCE_BATCH_SIZE):
                 break

@@ -102,7 +102,7 @@ class Auth:
 
     async def _authenticate(self, request: Request) -> Visitor | None:
         text = bearer_token(request)
-        # A sign-on proxy may pass its own ID token as the bearer token, so only one of Relet's tokens takes precedence.
+        # Only Relet's own tokens are checked first, because a sign-on proxy may send its ID token as the bearer token.
         is_own_token = text is not None and text.startswith(tokens.PREFIX)
         if not is_own_token and (visitor := await self._signed_in_user(request)) is not None:
             return visitor

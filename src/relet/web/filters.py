@@ -234,7 +234,7 @@ def amount(used: Mapping[str, str]) -> str:
 
 
 def total_text(total: Decimal, unit: str) -> str:
-    """Format a sum for a table. Money has two decimals from 1 upward, and at most four below, so that rows compare."""
+    """Format a total for a table. Money gets two decimals, or up to four if it is below 1, so that rows are comparable."""
     if not is_money(unit):
         return money_text(total, unit)
     rounded = Decimal(f"{total:.{2 if total >= 1 else 4}f}")

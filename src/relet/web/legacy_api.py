@@ -187,7 +187,10 @@ class LegacyApi:
         }
 
     def _only_task(self) -> str:
-        """Return the app's only task, or else its only flow, whose steps the other tasks are assumed to be."""
+        """Choose the task for a request that names none: the app's only task, or else its only flow.
+
+        In an app with one flow, the other tasks are assumed to be that flow's steps.
+        """
         tasks = {name: task.spec.flow for name, task in self._pool.app.tasks.items() if task.spec.flow != "undo"}
         candidates = [name for name, is_flow in tasks.items() if is_flow] or list(tasks)
         if len(candidates) != 1:

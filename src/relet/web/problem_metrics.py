@@ -1,4 +1,4 @@
-"""The metrics about problems, schedules, blocked lines and undos."""
+"""Prometheus metrics for detected problems, schedules, blocked ordered jobs, and flows' undo (compensation) jobs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MAX_BLOCKED_LINES = 100
 
 
 def problem_metrics(snapshot: Snapshot) -> Iterator[Metric]:
-    """Yield the list of problems as metrics, and the numbers behind some of them."""
+    """Yield Prometheus metrics for the detected problems, and for some of the counts that they are based on."""
     problems = find_problems(snapshot)
     counts = GaugeMetricFamily("relet_problems", "Problems that relet status lists.", labels=["severity"])
     for severity in RANKS:

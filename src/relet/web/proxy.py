@@ -53,7 +53,7 @@ class ProxyMiddleware:
         path: str = scope["raw_path"].decode("latin-1")
         root = self._root_path
         inner_path = path.removeprefix(root) or "/"
-        # The prefix may also be the start of one of the site's own paths, as /jobs and /admin are.
+        # A path that starts with the proxy's prefix is ambiguous if the site has such a path itself, like /jobs.
         has_prefix = f"{path}/".startswith(f"{root}/") and (
             self._has_route(scope, inner_path) or not self._has_route(scope, path)
         )

@@ -118,7 +118,8 @@ def serve(
         _offer_link(app, root, log, print_link)
     config = uvicorn.Config(
         ProxyMiddleware(site.asgi, site.routes, options.root_path),
-        proxy_headers=False,  # `ProxyMiddleware` applies them, after it has recorded the real peer.
+        # `ProxyMiddleware` applies the X-Forwarded headers instead, after it has saved the connection's real address.
+        proxy_headers=False,
         log_config=None,
         log_level="error",  # Invalid HTTP requests are rejected, and should not fill the log with warnings.
         access_log=False,
@@ -140,7 +141,7 @@ def serve(
 
 @contextmanager
 def _sending_alerts(app: App, emit: Emitter) -> Generator[None]:
-    """Send alerts in the background, as workers do, so that "no worker is running" reaches a person too."""
+    """Send alerts from the web server in the background, so that they still go out when no worker is running."""
     clock = app.clock
     task = SendAlerts(app.open_store, app.settings, clock, emit, polls=True)
     runner = MaintenanceRunner([task], app.open_store, clock, jitter(), Connectivity(clock, emit), emit)

@@ -23,7 +23,7 @@ _HEADER_NAME = re.compile(r"[A-Za-z0-9-]+")
 
 @dataclass(frozen=True, slots=True)
 class ProxySignOn:
-    """The proxies that may name a user, the headers in which they do so, and the role of each group."""
+    """The single sign-on configuration: the trusted proxies, the headers that identify a user, and each group's role."""
 
     proxies: tuple[IPv4Network | IPv6Network, ...]
     roles: Mapping[str, Role]
@@ -31,9 +31,9 @@ class ProxySignOn:
     groups_header: str
 
     def identify(self, request: Request) -> Visitor | None:
-        """Return the user that a trusted proxy names, with the highest role of their groups.
+        """Return the user from a trusted proxy's headers, with the highest role among the user's groups.
 
-        Returns None if no trusted proxy names a user. Raises HttpProblem (403) if the user has no role.
+        Returns None if no trusted proxy identifies a user. Raises HttpProblem (403) if the user has no role.
         """
         names = _header_values(request, self.user_header)
         if not any(names) or not self._is_trusted(request.scope.get(PEER_ADDRESS, "")):

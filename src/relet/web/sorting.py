@@ -16,7 +16,7 @@ from markupsafe import Markup, escape
 
 
 class TableSorter:
-    """The sortable headings of one table, and the order that the page's address selects."""
+    """The sortable headings of one table, and the sort order that the page's URL selects."""
 
     def __init__(self, context: Context) -> None:
         self._environment = context.environment
@@ -34,11 +34,12 @@ class TableSorter:
     def th(
         self, label: str, *path: str | int | Mapping[str, Any], kind: str = "", numeric: bool = False, age: bool = False
     ) -> Markup:
-        """Return a heading that sorts by the value at `path` in each row.
+        """Return a clickable table heading that sorts the rows by the value at `path` in each row.
 
-        A mapping in the path is looked up with the value found so far. `kind` is the heading's CSS class. Right-aligned
-        columns start with their largest value. `numeric` is for amounts, which are text in records. `age` is for a
-        time that is shown as its age, which is largest for the earliest time.
+        If an element of `path` is a mapping, the value reached so far is used as its key. `kind` is the heading's CSS
+        class. Right-aligned columns sort in descending order first. Pass `numeric` to compare amounts that are stored
+        as text. Pass `age` for a timestamp that is displayed as an age, so that the earliest time counts as the
+        largest.
         """
         name = "".join(letter for letter in label.lower() if letter.isalnum())
         descending = kind == "r"

@@ -33,7 +33,9 @@ _ALWAYS_READY = {
     "sockets/udp": ("udp-socket", "incoming-datagram-stream", "outgoing-datagram-stream"),
     "sockets/ip-name-lookup": ("resolve-address-stream",),
 }
-"""The resources that have a `subscribe` method. Streams are in memory and sockets are refused, so none has to wait."""
+"""The WASI resources that a component can poll, but that are always ready. Streams are in memory and sockets are
+refused, so neither can block.
+"""
 
 
 class ComponentSandbox(Sandbox):
@@ -84,7 +86,7 @@ class ComponentSandbox(Sandbox):
             return function(*arguments)
         except Exception as error:  # noqa: BLE001  raised in the caller's thread
             self.abort(error)
-        # This is the only type of exception that wasmtime's binding does not pass through a global variable.
+        # wasmtime's Python binding passes all other exception types through a global variable, so use this type.
         raise wasmtime.WasmtimeError("the WebAssembly component was stopped, because its job was aborted")
 
     def _start(self, store: wasmtime.Store, linker: Any) -> int:
@@ -97,7 +99,7 @@ class ComponentSandbox(Sandbox):
 
 
 class _Pollables:
-    """The things that one run of a component can wait for. Each becomes ready at a time of the monotonic clock."""
+    """The WASI `pollable` objects that a running component can wait for. Each is a deadline on the monotonic clock."""
 
     def __init__(self, aborted: threading.Event) -> None:
         self._aborted = aborted
@@ -106,7 +108,10 @@ class _Pollables:
         self._numbers = itertools.count()
 
     def functions(self) -> dict[str, dict[str, Callable[..., Any]]]:
-        """Return the functions that replace wasmtime's, by interface and name. Each takes the store first."""
+        """Return Relet's replacements for wasmtime's WASI polling functions, by interface and name.
+
+        Each takes the wasmtime store as its first argument.
+        """
         return {
             "io/poll": {
                 "poll": self._poll,

@@ -66,7 +66,7 @@ class Streams:
         return SUCCESS
 
     def write_stdout(self, data: bytes) -> None:
-        """Add to the result. Raises Trapped if it becomes too large."""
+        """Append the module's output to the buffer that holds the job's result. Raises Trapped if it becomes too large."""
         self.stdout += data
         if len(self.stdout) > self._max_bytes:
             raise Trapped(
@@ -74,7 +74,7 @@ class Streams:
             )
 
     def write_stderr(self, data: bytes) -> None:
-        """Pass on each complete line."""
+        """Buffer the module's stderr output, and forward each complete line to the log."""
         *lines, self._line = [line[:LINE_BYTES] for line in (self._line + data).split(b"\n")]
         for line in filter(bytes.strip, lines):
             self._on_line(line.decode(errors="replace").rstrip())

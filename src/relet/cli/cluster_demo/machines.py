@@ -73,7 +73,7 @@ class DemoProcess:
 
 
 class Machines:
-    """A running demo cluster, with one App per node for reading its replica. The worker of node 2 is named `node2`."""
+    """A running demo cluster. Each node has an App for reading its copy of the data. Node 2's worker is named `node2`."""
 
     def __init__(self, nodes: LocalCluster, app: str, on_line: Callable[[int, str], None]) -> None:
         self.nodes = nodes

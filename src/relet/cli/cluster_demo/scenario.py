@@ -41,7 +41,7 @@ class ClusterProof(msgspec.Struct, frozen=True):
     succeeded: int
     """The number of jobs that have succeeded according to every replica."""
     lost: int
-    """The number of acknowledged jobs that are missing from at least one replica."""
+    """The number of acknowledged jobs that are missing from at least one node's copy of the database."""
     run_again: int
     run_by: dict[str, int]
     copies_equal: bool

@@ -31,7 +31,8 @@ class ReletConfig(AppConfig):
     default_auto_field = "django.db.models.AutoField"
 
     def ready(self) -> None:
-        enable_own_loggers()  # Django has just applied LOGGING.
+        # Django has just applied its LOGGING setting, which may have disabled Relet's loggers.
+        enable_own_loggers()
         checks.register(check_store, "relet")
         checks.register(check_worker, "relet")
         pre_migrate.connect(migrate_store, sender=self)
@@ -42,7 +43,7 @@ class ReletConfig(AppConfig):
 
 
 def check_worker(**_kwargs: Any) -> list[checks.CheckMessage]:
-    """Check that a worker would fit the project's connection pools and time zone. This is a Django system check."""
+    """A Django system check: warn if connection pools are too small for a worker, or cron time zones look wrong."""
     try:
         return app.check_worker(app.settings.slots)
     except SettingsError:  # `check_store` reports this error.

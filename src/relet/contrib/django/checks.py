@@ -80,7 +80,7 @@ def check_pools(slots: int) -> Iterator[checks.CheckMessage]:
 
 
 def check_cron_zones(routines: Collection[str]) -> Iterator[checks.CheckMessage]:
-    """Warn about these routines, whose cron rules run in UTC although the site has another time zone."""
+    """Warn that these periodic tasks run on UTC cron schedules although the Django site uses another time zone."""
     if routines:
         yield checks.Warning(
             "The cron rules of these routines have no time zone, so they run in UTC and not in TIME_ZONE: "

@@ -55,7 +55,7 @@ def imports() -> Sequence[str]:
 
 
 def cron_zone() -> str | None:
-    """Return the time zone for cron rules that name none, or None if the project should choose one and has not.
+    """Return the default time zone for cron schedules, or None if the project still needs to configure one.
 
     Raises SettingsError if `settings.RELET` is invalid.
     """

@@ -46,7 +46,9 @@ class ProjectApp(App):
         """The test harness that holds the running test's jobs, or None if the test has not used the app yet."""
         self._routines_without_zone: set[str] = set()
         self._reported: set[str] = set()
-        """The warnings that `check_worker` has returned, which a starting worker does not repeat."""
+        """The warnings that Django's system checks have already reported, so that a starting worker does not repeat
+        them.
+        """
 
     def task_of(self, task: Any) -> AnyTask:
         """Return the Relet task behind a Django task, for use in batches, schedules, hooks and `.options(…)`.
@@ -83,7 +85,7 @@ class ProjectApp(App):
     def worker(self, **given: Any) -> Worker:
         self._refuse_async_tasks_under_gevent()
         worker = super().worker(**given)
-        # The system checks may have been skipped, and they see neither --slots nor the modules of RELET["imports"].
+        # Check again, because Django's system checks can be skipped and do not see --slots or RELET["imports"].
         reported = set(self._reported)
         for message in self.check_worker(worker.settings.slots):
             if message.msg not in reported and not message.is_silenced():
@@ -124,7 +126,7 @@ class ProjectApp(App):
         if harness is not None:
             self.when_enqueued = None
             harness.close()
-            # A test that began with a read opened the app's shared connection on the test's store. Close it too.
+            # Also close the app's shared connection, which a test opens on the test store if it reads first.
             self.shared.close()
 
     def follow(self, answers: Sequence[Enqueued]) -> None:

@@ -1,4 +1,4 @@
-"""Check the stored steps of flows, which is too slow for the list of problems."""
+"""Check the saved steps of flows for `relet doctor`. These checks are too slow to run for `relet status`."""
 
 from __future__ import annotations
 
@@ -18,9 +18,10 @@ Flows = dict[FlowRow, list[StepRow]]
 
 
 def check_flows(context: DoctorInput) -> Findings:
-    """Check the newest active or dead flows for tasks that they will need and no worker knows, and for deadlocks.
+    """Check whether the newest active or dead flows can finish.
 
-    Only an earlier release can have stored a deadlock.
+    Report a flow that will need a task that no worker has. Also report deadlocked flows, which only an earlier release
+    of Relet can have created.
     """
     insights = context.insights
     flows = {

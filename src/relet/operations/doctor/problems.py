@@ -1,4 +1,4 @@
-"""Turn the list of problems into findings, and confirm each area that has no problem."""
+"""Convert detected problems to `relet doctor` findings, and add an "ok" finding for each check without a problem."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ _KINDS_BY_CHECK = {
     "inbox": (Kind.INBOX_STALLED,),
     "webhooks": (Kind.WEBHOOKS_UNSENT, Kind.WEBHOOK_FAILING),
 }
-"""The names of the checks that report each kind of problem. Any other kind has a check of its own name."""
+"""Maps each `relet doctor` check to the kinds of problems that it reports. An unlisted kind is its own check."""
 
 
 def check_problems(context: DoctorInput) -> Findings:
-    """Report the areas without a problem, and then every problem, the most serious first."""
+    """Yield the `relet doctor` checks that passed, and then every problem, the most serious first."""
     problems = find_problems(context.snapshot)
     troubled = {_check_of(one.kind) for problem in problems for one in (problem, *problem.effects)}
     yield from (finding for finding in _confirmations(context.snapshot) if finding.check not in troubled)
@@ -55,7 +55,7 @@ def _check_of(kind: Kind) -> str:
 
 
 def _confirmations(snapshot: Snapshot) -> Findings:
-    """Yield the finding that each area gets if it has no problem."""
+    """Yield the finding that `relet doctor` shows for each check, such as "workers", if it finds no problem."""
     if workers := snapshot.claiming:
         yield ok(
             "workers", f"{plural(len(workers), 'worker')} with {plural(sum(one.slots for one in workers), 'slot')}"

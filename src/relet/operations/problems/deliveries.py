@@ -1,4 +1,4 @@
-"""Detect messages that do not reach their receivers."""
+"""Detect webhooks and alerts that are not being delivered."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def webhook_problems(snapshot: Snapshot) -> Problems:
             what = f"webhook {name} is failing: {row.error}"
             advice = f"relet webhooks deliveries {quote(name)}"
             yield Problem(Kind.WEBHOOK_FAILING, name, "warning", what, advice, row.failing_since, "/webhooks")
-    # A worker starts its sender with the first message, so a missing sender matters only while messages wait.
+    # Workers start their webhook sender on demand, so its absence is a problem only if messages are waiting.
     queue = next((queue for queue in snapshot.queues if queue.name == QUEUE), None)
     has_sender = any(worker.live and QUEUE in worker.queues for worker in snapshot.workers)
     if queue and queue.oldest_ready_at and not has_sender:
@@ -36,7 +36,7 @@ def webhook_problems(snapshot: Snapshot) -> Problems:
 
 
 def failing_alerts(snapshot: Snapshot) -> Problems:
-    """Report alert channels that refuse messages, and channels that no process serves."""
+    """Report alert channels that reject messages, and channels for which no running process sends alerts."""
     for channel in snapshot.store.alert_channels():
         name = channel.name
         if channel.error:

@@ -42,13 +42,13 @@ DETECTORS: tuple[Callable[[Snapshot], Problems], ...] = (
 )
 
 MAX_PER_KIND = 10
-"""The number of problems of one kind that are listed singly. The others share one entry."""
+"""The maximum number of problems of one kind to list individually. The rest are summarized in one entry."""
 MAX_EFFECTS = 5
 _POSITIONS = {kind: position for position, kind in enumerate(Kind)}
 
 
 def find_problems(snapshot: Snapshot) -> list[Problem]:
-    """Return all problems, the most serious first. A problem that another one explains is among that one's effects."""
+    """Return all problems, the most serious first. A problem caused by another is nested in that problem's `effects`."""
     found = sorted((problem for detect in DETECTORS for problem in detect(snapshot)), key=_urgency)
     by_key: dict[str, Problem] = {}
     for problem in found:
@@ -62,7 +62,7 @@ def find_problems(snapshot: Snapshot) -> list[Problem]:
 
 
 def undetectable_kinds(snapshot: Snapshot) -> set[Kind]:
-    """Return the kinds of problems that may exist now without being listed, so that their absence proves nothing."""
+    """Return the kinds of problems that cannot be detected at the moment. Callers must not assume that they are fixed."""
     kinds: set[Kind] = set()
     if not snapshot.claiming:
         kinds |= {Kind.KEY_MISSING, Kind.NO_CAPABLE_WORKER, Kind.SCHEDULE_UNRUNNABLE, Kind.BACKLOG, Kind.SEAT_AT_RISK}
@@ -98,12 +98,12 @@ def _root_cause(problem: Problem, by_key: Mapping[str, Problem]) -> Problem:
 
 
 def _with_effects(cause: Problem, effects: Sequence[Problem]) -> Problem:
-    """Attach effects to their cause, which becomes as serious as the worst of them."""
+    """Nest problems under the problem that causes them, which gets the highest severity of the group."""
     return replace(cause, effects=tuple(effects), severity=min((cause, *effects), key=_urgency).severity)
 
 
 def _limit_each_kind(problems: Iterable[Problem]) -> list[Problem]:
-    """Replace the problems of each kind beyond `MAX_PER_KIND` by one entry, in the place of the first of them."""
+    """Keep at most `MAX_PER_KIND` problems of each kind. One summary entry takes the place of the rest."""
     by_kind: dict[Kind, list[Problem]] = {}
     for problem in problems:
         by_kind.setdefault(problem.kind, []).append(problem)

@@ -1,4 +1,4 @@
-"""Detect rows that have waited in the inbox for long without becoming jobs."""
+"""Detect jobs that were enqueued by SQL INSERT into the inbox table, but that no worker has picked up from there."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ MAX_WAIT_US = MINUTE
 
 
 def stalled_inbox(snapshot: Snapshot) -> Problems:
-    """Report the tasks whose rows have waited in the inbox for over a minute, and the probable cause."""
+    """Report tasks whose rows, enqueued by SQL INSERT, have not become jobs after a minute. Include the likely reason."""
     for group in snapshot.store.insights.inbox(snapshot.cap):
         if snapshot.now - group.oldest_at > MAX_WAIT_US:
             cause, advice = _explain_wait(group, snapshot)
@@ -24,7 +24,7 @@ def stalled_inbox(snapshot: Snapshot) -> Problems:
 
 
 def _explain_wait(group: InboxGroup, snapshot: Snapshot) -> tuple[str, str]:
-    """Return why the rows are not enqueued, and what to do about it."""
+    """Return why rows that were enqueued by SQL INSERT have not become jobs, and what to do about it."""
     if any(queue.name == group.closed_queue and queue.closed_at for queue in snapshot.queues):
         return f"queue {group.closed_queue} is drained or full", f"relet queues resume {group.closed_queue}"
     known = {task for worker in snapshot.workers if worker.live for task in worker.tasks}

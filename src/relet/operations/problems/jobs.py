@@ -23,7 +23,7 @@ MAX_LONG_RUNS = 100
 
 
 def stuck_flows(snapshot: Snapshot) -> Problems:
-    """Report flows whose undo has failed or has not been started, and flows that may wait for an event forever."""
+    """Report flows that may wait for an event forever, and flows whose undo (compensation) failed or has not started."""
     stuck = snapshot.facts.stuck
     for group in stuck[StuckReason.FAILED_UNDO]:
         what = f"the undo of {_count(group, 'flow')} of {group.name} has failed, so some steps are still in effect"
@@ -52,13 +52,13 @@ def _count(group: StuckJobs, noun: str) -> str:
 
 
 def _stuck(kind: Kind, severity: Severity, group: StuckJobs, what: str, advice: str) -> Problem:
-    """Build a problem that leads to the group's oldest job, whose id replaces `{id}` in the advice."""
+    """Build the problem for a group of stuck jobs. It links to the oldest job, whose id replaces `{id}` in the advice."""
     job_id = id_text(group.oldest_id)
     return Problem(kind, group.name, severity, what, advice.format(id=job_id), group.since_at, f"/jobs/{job_id}")
 
 
 def blocked_lines(snapshot: Snapshot) -> Problems:
-    """Report jobs that cannot run because an earlier job with the same order key has failed permanently."""
+    """Report jobs that must run in order and are stuck behind a job that has failed permanently."""
     if lines := snapshot.store.insights.lines(limit=MAX_BLOCKED_LINES, blocked=True):
         count = f"{'at least ' if len(lines) == MAX_BLOCKED_LINES else ''}{plural(len(lines), 'line')}"
         waiting = snapshot.jobs_wait(sum(line.waiting for line in lines))
@@ -68,7 +68,10 @@ def blocked_lines(snapshot: Snapshot) -> Problems:
 
 
 def blocking_limits(snapshot: Snapshot) -> Problems:
-    """Report jobs that wait for a limit that was never declared, or that is paused as a whole or for their key."""
+    """Report jobs that are blocked by an undeclared or paused rate or concurrency limit.
+
+    The pause may apply to the whole limit, or only to one key, such as a customer id.
+    """
     stuck = snapshot.facts.stuck
     for group in (*stuck[StuckReason.UNDECLARED_LIMIT], *stuck[StuckReason.PAUSED_LIMIT]):
         name = group.name
@@ -104,7 +107,7 @@ def held_customers(snapshot: Snapshot) -> Problems:
 
 
 def long_runs(snapshot: Snapshot) -> Problems:
-    """Report jobs that have been running for over an hour, except those of continuous routines."""
+    """Report jobs that have been running for over an hour, unless their task is meant to loop forever."""
     if not any(worker.held for worker in snapshot.workers):
         return
     continuous = {row.definition.task for row in snapshot.facts.schedules if row.definition.mode is Mode.CONTINUOUS}

@@ -53,7 +53,7 @@ class Kind(StrEnum):
     FLOW_WAITING = auto()
 
     def key(self, subject: str = "") -> str:
-        """Return the key of the problem of this kind about `subject`."""
+        """Return the identifier for a problem of this kind that affects `subject`, such as "breaker_open:stripe"."""
         return f"{self}:{subject}" if subject else self.value
 
 
@@ -70,13 +70,13 @@ class Problem(msgspec.Struct, frozen=True):
     page: str
     """The dashboard page with the details, relative to the overview."""
     causes: tuple[str, ...] = ()
-    """The keys of the problems that would explain this one. It is listed under the first of them that exists."""
+    """The identifiers of other problems that could cause this one. It is shown under the first that is present."""
     fix: tuple[str, dict[str, str]] | None = None
     """The name and input of the operation that ends the problem, which the dashboard offers as a button."""
     queue: str = ""
-    """The queue whose ready jobs are held up although it is open and has a worker."""
+    """The queue whose ready jobs this problem blocks, even though the queue is not paused and has a worker."""
     effects: tuple[Problem, ...] = ()
-    """The problems that are listed under this one. Detectors leave it empty."""
+    """The other problems that this one causes. They are filled in after all problems have been detected."""
 
     @property
     def key(self) -> str:

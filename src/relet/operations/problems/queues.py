@@ -65,7 +65,7 @@ def _paused(snapshot: Snapshot, queue: QueueInfo, paused_at: int) -> Problem:
 
 
 def _is_automatic(actor: str | None) -> bool:
-    """Return whether a budget or the setting `max_backlog` stopped a queue, so that no person knows about it yet."""
+    """Return whether a queue was stopped automatically, by a budget or by `max_backlog`, rather than by an operator."""
     return actor is not None and actor.startswith((by_budget(""), "max_backlog"))
 
 
@@ -89,7 +89,7 @@ def _backlog(snapshot: Snapshot, queue: QueueInfo, ready_at: int, causes: Sequen
 
 
 def _unrunnable_jobs(snapshot: Snapshot, queue: QueueInfo, head: Sequence[tuple[bytes, str, str | None]]) -> Problems:
-    """Report the ready jobs that no worker of their queue can run, for lack of their task, a capability or a key."""
+    """Report ready jobs that no worker can run, because it lacks the task's code, a capability or an encryption key."""
     groups: dict[tuple[str, str | None], list[bytes]] = {}
     for job_id, task, needs in head:
         if task != webhook.TASK:
@@ -110,7 +110,10 @@ def _unrunnable_jobs(snapshot: Snapshot, queue: QueueInfo, head: Sequence[tuple[
 
 
 def _what_workers_lack(with_task: Sequence[LiveWorker], needs: Sequence[str]) -> tuple[Kind, str, str] | None:
-    """Return the kind of problem, the end of the sentence "no worker …", and the id of the missing key, if any."""
+    """Explain why no worker can run a job.
+
+    Returns the kind of problem, a phrase that completes "no worker …", and the id of any missing encryption key.
+    """
     if not with_task:
         return Kind.NO_CAPABLE_WORKER, "has this task", ""
     missing = min(([need for need in needs if need not in worker.offers] for worker in with_task), key=len)

@@ -89,7 +89,7 @@ def _waiting_since(row: ScheduleRow) -> int | None:
     rule = row.definition.rule
     if pending_at is None or not row.definition.depends_on:
         return None
-    # `pending_at` moves on with each due time, so the wait began at the first due time after the last run.
+    # The wait began at the first due time after the last run. `pending_at` holds only the latest due time.
     with suppress(UsageError):
         if rule is not None and (first_due_at := rule.next_after(row.fired_at or row.changed_at)):
             return min(first_due_at, pending_at)

@@ -1,4 +1,4 @@
-"""The state of the store that the detectors of problems share, read once."""
+"""A snapshot of the store's state, which is read once and shared by all checks for problems."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ MAX_SCHEDULES = 200
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """The input of every detector."""
+    """The state of the queues, workers and store that every check for problems receives."""
 
     store: Store
     now: int
@@ -37,7 +37,7 @@ class Snapshot(msgspec.Struct, frozen=True):
     ended_workers: list[WorkerInfo]
     """The workers that ended within `LOST_WORKER_US`."""
     claiming: list[LiveWorker]
-    """The workers that claim users' jobs now."""
+    """The workers that are currently taking the application's jobs."""
     open_breakers: list[BreakerRow]
     facts: ProblemFacts
     remote: RemoteTasks
@@ -46,7 +46,10 @@ class Snapshot(msgspec.Struct, frozen=True):
     names_customers: bool = False
     """Whether problems may name customers. Not everyone who may read the status may see them."""
     project: Path | None = None
-    """The project's folder, in which to look for old stores. Only commands set it, because it differs between hosts."""
+    """The project's folder, which is searched for earlier databases that still hold jobs.
+
+    Only CLI commands set it, because the folder differs between hosts.
+    """
 
     def count(self, count: int, noun: str, nouns: str = "") -> str:
         """Format a count that may have reached the cap, for example "at least 10,000 jobs"."""
@@ -92,5 +95,6 @@ def read_snapshot(
 
 
 def _live_worker(row: SessionRow, worker: WorkerInfo) -> LiveWorker:
-    offers = frozenset(decode_string_list(row.offers))  # `WorkerInfo` leaves out the offer that Relet adds for flows.
+    # Read the capabilities from the row, because `WorkerInfo` omits Relet's internal capability for flows.
+    offers = frozenset(decode_string_list(row.offers))
     return LiveWorker(worker.name, frozenset(worker.queues), frozenset(worker.tasks), offers, worker.slots, worker.held)

@@ -29,7 +29,7 @@ def node_problems(snapshot: Snapshot) -> Problems:
 
 
 def jobs_left_behind(snapshot: Snapshot) -> Problems:
-    """Report the jobs that are still in an earlier store of the project."""
+    """Report jobs that were left in the project's previous database when it switched to the current one."""
     if snapshot.project is None:
         return
     store = snapshot.store
@@ -40,7 +40,8 @@ def jobs_left_behind(snapshot: Snapshot) -> Problems:
     for file, jobs in abandoned_stores(snapshot.project, snapshot.url, snapshot.now):
         old_url = f"sqlite:///{file}"
         what = f"the other store {file} has {plural(jobs, 'unfinished job')} and no worker"
-        if any(store.insights.counts(1).values()):  # A move cannot merge two stores.
+        # Jobs can be moved only into a store that has none yet.
+        if any(store.insights.counts(1).values()):
             advice = f"pause its routines, and finish its jobs: relet worker --url {shlex.quote(old_url)}"
         else:
             advice = shlex.join(("relet", "move", old_url, store.url))

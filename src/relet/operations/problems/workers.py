@@ -19,14 +19,14 @@ from relet.records.workers import WorkerInfo
 from relet.runtime.clock import SECOND
 
 MAX_REMEDIES = 5
-"""The most queues for which one problem names the worker to start."""
+"""The maximum number of queues for which a problem's advice says which worker to start."""
 
 RECOVERY_LEASES = 2
 """After a worker's lease expires, another worker is expected to requeue its jobs within this many lease durations."""
 
 
 def no_worker(snapshot: Snapshot) -> Problems:
-    """Report that no worker is running, unless the store is new and has no work. Stalled work makes this critical."""
+    """Report that no worker is running. This is critical if work is held up. A new store without work is not reported."""
     seen_at = snapshot.facts.worker_seen_at
     waiting = [queue for queue in snapshot.queues if queue.ready]
     has_work = waiting or snapshot.facts.schedules or any(queue.scheduled for queue in snapshot.queues)
@@ -92,7 +92,7 @@ def hung_workers(snapshot: Snapshot) -> Problems:
 
 
 def failing_workers(snapshot: Snapshot) -> Problems:
-    """Report workers with too many failed runs. A failing queue of theirs is taken to be the cause."""
+    """Report workers with too many failed runs. If a worker's queue is failing too, the queue is reported as the cause."""
     queues = [name.removeprefix("queue:") for name in snapshot.facts.failing if name.startswith("queue:")]
     for worker in snapshot.claiming:
         if health := snapshot.facts.failing.get(f"worker:{worker.name}"):

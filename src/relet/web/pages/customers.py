@@ -37,7 +37,8 @@ def load_page(request: PageRequest) -> PageData:
 
 
 def _load_customers(request: PageRequest) -> PageData:
-    limit = MAX_PAGE_SIZE if request.param("sort") else PAGE_SIZE  # The template sorts them, and shows the first page.
+    # Load more customers when sorting, because the template sorts them and then shows only the first page.
+    limit = MAX_PAGE_SIZE if request.param("sort") else PAGE_SIZE
     return {**asdict(list_customers(request, limit)), "page_size": PAGE_SIZE, "scan_limit": MAX_COUNTED}
 
 

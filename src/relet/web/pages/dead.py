@@ -30,7 +30,7 @@ MAX_LOCATED_CAUSES = 25
 
 MAX_CAUSES = 100
 MAX_NAMED_CUSTOMERS = 12
-"""The maximum number of affected customers that are listed for a cause."""
+"""The maximum number of affected customers that are listed for a group of similar failures."""
 SAMPLE_SIZE = 300
 """The number of recent dead letters that are scanned to find the affected customers."""
 
@@ -57,7 +57,7 @@ def conditions(request: PageRequest) -> PageData:
 
 
 def load_page(request: PageRequest) -> PageData:
-    """Load the causes or the individual dead letters, depending on the selected view."""
+    """Load the dead letters, either grouped by task and error or one by one, depending on the selected view."""
     cause = request.param("cause")
     requested_view = request.query.get("view")
     view = "resolved" if requested_view == "resolved" else "open" if cause or requested_view == "open" else "causes"
@@ -87,8 +87,9 @@ def _load_causes(request: PageRequest, only: str | None) -> PageData:
 
 
 def _affected_customers(request: PageRequest, task: str) -> dict[str, list[AffectedCustomer]]:
-    """Return the most affected customers of each cause, among the newest `SAMPLE_SIZE` dead letters that match the
-    filter.
+    """Return the most affected customers for each group of similar failures.
+
+    Only the newest `SAMPLE_SIZE` dead letters that match the filter are read.
     """
     store = request.call.store
     filters = _filter(request)
@@ -128,7 +129,7 @@ def error_location(request: PageRequest, job_id: UUID) -> str:
 
 
 def load_muted_page(request: PageRequest) -> PageData:
-    """Load the page of muted failure causes. Dead letters with such a cause are marked as resolved automatically."""
+    """Load the page of known errors that operators have silenced. Their dead letters are resolved automatically."""
     return {"view": "muted", "filter": {}, "muted": request.read("dead.muted").muted}
 
 

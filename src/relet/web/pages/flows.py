@@ -114,7 +114,7 @@ def _with_logs(request: PageRequest, job_id: UUID, rows: Sequence[StepBar]) -> l
         positions[row.label].append(position)
     logs = defaultdict[int, list[LogEntry]](list)
     for entry in map(LogEntry.of, read_log(job_id.bytes, (0, -1), MAX_PAGE_SIZE)):
-        # A label occurs once in each round, so the line belongs to the first such step that had not ended yet.
+        # A restarted flow repeats step labels, so give the log line to the first match that was still running then.
         if candidates := positions.get(str(entry.fields.pop(LOG_FIELD, ""))):
             logs[next((n for n in candidates if rows[n].end >= entry.at), candidates[-1])].append(entry)
     children = [(position, row.child_id) for position, row in enumerate(rows) if row.child_id]
@@ -124,9 +124,9 @@ def _with_logs(request: PageRequest, job_id: UUID, rows: Sequence[StepBar]) -> l
 
 
 def earlier_answer(form: Mapping[str, Any], zone: tzinfo, request: PageRequest) -> str:
-    """Return a message if the wait that an event form was made for has ended, or else "".
+    """Detect an outdated event form. Return a message if the flow's wait for the event has ended, or else "".
 
-    The event must not be emitted then, because it would be kept and answer the flow's next wait for that event.
+    An outdated form's event must not be sent, because it would be stored and end the flow's next wait by mistake.
     """
     if not request.may("jobs.steps"):
         return ""
@@ -146,7 +146,10 @@ def earlier_answer(form: Mapping[str, Any], zone: tzinfo, request: PageRequest) 
 
 
 def _retry_choices(flow: FlowInfo, steps: Sequence[StepInfo]) -> list[str]:
-    """Return the labels of the steps from which a dead flow may be retried. A fan-out is offered by its first job."""
+    """Return the labels of the steps from which a failed flow can be retried.
+
+    Child jobs that were started together appear as one choice, under the first job's label.
+    """
     if flow.state is not State.DEAD or flow.undo_state not in (None, State.WAITING) or flow.task.endswith(UNDO_SUFFIX):
         return []
     labels: dict[object, str] = {}

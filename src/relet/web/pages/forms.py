@@ -80,7 +80,7 @@ If such a field is empty, the action must apply to nothing rather than to all jo
 """
 
 _DURATION_FIELDS = ("delay", "lasts")
-"""The fields that operations take as a duration from now. A form also accepts a time in them."""
+"""The input fields that take a duration from now. In a dashboard form, the user may type a date and time instead."""
 _LIMIT_FIELDS = ("concurrency", "per_worker", "rate")
 """The form fields that set a queue's or a shared limit's concurrency or rate.
 
@@ -113,7 +113,7 @@ class Form:
     typed: str
     reason: str
     time: str = ""
-    """The form's due time or the end of its pause, as it was understood."""
+    """The due time or end of a pause that the user typed, parsed and formatted for the confirmation message."""
 
     @property
     def verb(self) -> str:
@@ -163,7 +163,7 @@ class FormHandler:
         zone = zone_of(zone_name(request))
         if "wait" in data and (answered := await self._layout.read(visitor, partial(earlier_answer, data, zone))):
             return redirect_with_flash(request, form.back, answered)
-        # An undo restores an earlier time, even if that time has passed since.
+        # Allow a past time when the user clicks Undo, because the time to restore may have passed by now.
         if "undoing" not in data:
             form = await self._with_time(visitor, form, zone)
         if form.needs_confirmation:
@@ -176,7 +176,7 @@ class FormHandler:
         return self._result_response(request, visitor, form, msgspec.json.decode(body), undo)
 
     async def _with_time(self, visitor: Visitor, form: Form, zone: tzinfo) -> Form:
-        """Add how the form's time is understood, if it has one. Raises UsageError if that time has passed."""
+        """Parse the time typed into the form, if any, and keep it for display. Raises UsageError if it is in the past."""
         durations = (name for name in _DURATION_FIELDS if form.fields.get(name, FOREVER) != FOREVER)
         field = next(durations, None) or future_field(form.operation, form.fields)
         if field is None or (field == "due" and is_now(form.fields[field])):
@@ -189,7 +189,7 @@ class FormHandler:
     async def _refusal_in_form(
         self, request: Request, visitor: Visitor, data: FormData, problem: HttpProblem | None
     ) -> Response | None:
-        """Show the submitted form again with the refusal in it. Return None if changing the form would not help."""
+        """Show the submitted form again with an error message. Return None if correcting the input would not help."""
         if problem is None or problem.status not in (400, 404, 409, 422):
             return None
         name = request.path_params["name"]

@@ -107,7 +107,7 @@ def _load_deliveries(request: PageRequest) -> PageData:
 
 
 def _total_usage(usage: list[UsageEntry]) -> str:
-    """Format the job's total usage over all of its runs."""
+    """Format the job's total costs and consumed quantities, such as tokens, over all its runs."""
     sums: dict[str, Decimal] = defaultdict(Decimal)
     for entry in usage:
         sums[entry.unit] += entry.amount

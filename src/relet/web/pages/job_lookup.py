@@ -1,4 +1,4 @@
-"""Open a job's page when a search or an address holds its id, whole or shortened."""
+"""Redirect to a job's page when a search or a URL contains the job's full or shortened id."""
 
 from __future__ import annotations
 

@@ -111,7 +111,7 @@ def _list_jobs(request: PageRequest) -> PageData:
 
 
 def _saved_views(request: PageRequest) -> list[SavedView]:
-    """Return the saved views, each with its query as the search bar writes it."""
+    """Return the saved searches, each with its query formatted for the search bar."""
     views: list[SavedView] = request.read("views.list").views if request.may("views.list") else []
     return [replace(view, query=format_search(parse_view(view.query))) for view in views]
 

@@ -66,7 +66,8 @@ class Layout:
         self.auth = auth
         self._pages = [(compile_path(page.path or "/")[0], page) for page in pages]
         self._unused: frozenset[str] = frozenset()
-        """The pages of unused features, as last read. Pages that do not read the store show the same menu."""
+        """The cached names of the pages for unused features, so that the menu can be drawn without reading the store.
+        """
         self._navigation = [entry for group in GROUPS for entry in pages if entry.key and entry.group == group]
 
     def find_page(self, address: str) -> tuple[Page, Mapping[str, str], Mapping[str, str]]:
@@ -78,7 +79,10 @@ class Layout:
         raise HttpProblem("not-found", 404, "There is no page at this address.")
 
     async def render_address(self, request: Request, visitor: Visitor, address: str) -> Response:
-        """Render the page at another address than the request's. It gets no live updates, which would undo edits."""
+        """Render the dashboard page at the given URL instead of the requested one.
+
+        Live updates are off, because they would overwrite changes that the caller makes to the HTML.
+        """
         page, path_params, query = self.find_page(address)
         data = await self.load_data(visitor, page, path_params, {**query, "zone": zone_name(request)})
         variables = {"title": page.title, "section": page.section, "live": (), "here": address, "query": query}
@@ -283,7 +287,7 @@ def count_unresolved(page_request: PageRequest) -> int:
 
 
 def unused_pages(store: Store) -> frozenset[str]:
-    """Return the names of the pages whose features have left no trace in the store."""
+    """Return the names of the pages for unused features, for which the store has no data."""
     has_one_server = store.url.startswith("sqlite")
     return store.insights.unused_features() | ({"nodes"} if has_one_server else set[str]())
 

@@ -1,4 +1,4 @@
-"""The pages for ordered jobs. Jobs that share an order key run one at a time, and their queue is called a line."""
+"""The pages for groups of jobs that run one at a time, in order, because they have the same `order` key."""
 
 from __future__ import annotations
 

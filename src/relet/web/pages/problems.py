@@ -19,7 +19,7 @@ def load_queues(request: PageRequest) -> list[QueueInfo]:
 
 
 def load_snapshot(request: PageRequest) -> Snapshot:
-    """Read the state of queues and workers, and everything else that problems are detected from."""
+    """Read the state of the queues, workers and store that the checks for problems need."""
     call = request.call
     queues = request.cached(load_queues)
     snapshot = read_snapshot(call.store, call.app.settings.url, CAP, declared=call.loaded_tasks, queues=queues)
@@ -32,7 +32,7 @@ def load_problems(request: PageRequest) -> list[PageData]:
 
 
 def delayed_queues(request: PageRequest) -> set[str]:
-    """Return the open queues whose ready jobs are held up. If problems cannot be read, their own panel says so."""
+    """Return the unpaused queues whose ready jobs are not starting. Read errors are left to the problems panel."""
     try:
         return {one.queue for problem in request.cached(_find) for one in (problem, *problem.effects)}
     except ReletError:

@@ -53,15 +53,16 @@ class PageQuery:
 
     @property
     def fields(self) -> dict[str, str]:
-        """The fields that must have one particular value."""
+        """The search fields that are restricted to exactly one value, as in `queue:mail`."""
         return {
             term.field: term.value for term, *others in self.clauses if term.field and not (others or term.excluded)
         }
 
     def conditions(self, zone: str) -> dict[str, Any]:
-        """Return the query as filter parameters for an operation. Times without an offset are interpreted in `zone`.
+        """Convert the search to filter parameters for an operation. Times without an offset are read in `zone`.
 
-        A clause gets a parameter of its own if there is one, because the store can evaluate most of those itself.
+        A term such as `queue:mail` becomes a dedicated parameter where possible, because the database can apply most of
+        those directly.
         """
         params: dict[str, Any] = {}
         rest: list[Clause] = []

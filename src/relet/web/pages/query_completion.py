@@ -1,4 +1,4 @@
-"""List the fields of the search bar and their values, from which `static/search.js` completes what the user types."""
+"""Provide field names and values for the search bar's autocompletion in `static/search.js`."""
 
 from __future__ import annotations
 

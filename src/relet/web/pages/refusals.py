@@ -1,7 +1,7 @@
-"""Show a refusal inside the form that caused it, with the form's own labels and with everything that was typed.
+"""Show a validation error inside the submitted form, using the form's labels and keeping the user's input.
 
-The form's page is rendered again, and its HTML is edited here, so no template needs code for errors. Regular
-expressions are enough for that, because the templates escape every angle bracket and quote in their data.
+This module edits the HTML of the form's page after rendering, so no template needs code for errors. Regular expressions
+are enough for that, because the templates escape every angle bracket and quote in their data.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ _CONTROL = re.compile(r"<input\b[^>]*>|<(textarea|select)\b.*?</\1>", re.DOTALL)
 _LABELLED = re.compile(r'<(?:label|legend)\b[^>]*>(.*?)<(?:input|textarea|select)\b[^>]*? name="([^"]+)"', re.DOTALL)
 _OPTION = re.compile(r"<option\b([^>]*)>([^<]*)")
 _NAMED_AT_START = re.compile(r"(\w+)(?:: |=| (?=name |['\"]))")
-"""Matches the field with which a message begins, as in "until: …", "rate='x' …" or "queue name 'x' …"."""
+"""Matches the field name at the start of an error message, as in "until: …", "rate='x' …" or "queue name 'x' …"."""
 _VARYING_FIELDS = (CSRF_FIELD, "back", "filled", "shown", "as_of")
-"""The hidden fields that do not identify a form, because they may differ each time its page is rendered."""
+"""The hidden fields to ignore when finding the submitted form on a page, because they can change between renderings."""
 
 _FIELD_ALIASES = {
     "arguments": ("edited", "args"),
@@ -32,19 +32,19 @@ _FIELD_ALIASES = {
     "webhook": ("name",),
     "tz": ("zone",),
 }
-"""The words with which messages refer to fields of other names."""
+"""Maps a word in an error message, such as "address", to the form fields that it may refer to, such as `url`."""
 _REWORDED = {
     "would not stop any job": ("queue", "choose the queue that this budget pauses."),
     "missing required field `events`": ("events", "tick at least one event."),
     "give due, which is a required field": ("due", 'enter a time, a duration such as 2h, or "now".'),
 }
-"""Parts of messages that are written for programmers, each with its field and with the text to show in a form."""
+"""Maps a technical phrase in an error message to the form field concerned and a friendlier text to show there."""
 
 
 def with_refusal(page: str, action: str, submitted: FormData, problem: HttpProblem) -> str | None:
-    """Return the page with the submitted form filled in and marked, or None if it has no such form to correct.
+    """Return the page's HTML with the user's input and an error message inserted into the submitted form.
 
-    `action` is the end of the path to which the form is sent.
+    `action` is the end of the form's target path. Returns None if the page has no such form to correct.
     """
     forms = [
         form
@@ -72,7 +72,7 @@ def _field_names(form: str) -> set[str]:
 
 
 def _fits(form: str, submitted: FormData) -> bool:
-    """Return whether the form is about the same object as the submission, judging by its hidden fields."""
+    """Return whether this form on the page is the one that was submitted, judging by its hidden fields."""
     return all(
         control["value"] in submitted.getlist(control["name"])
         for control in _controls(form)
@@ -89,7 +89,7 @@ def _labels(form: str) -> dict[str, str]:
 
 
 def _reword(problem: HttpProblem, labels: Mapping[str, str], submitted: FormData) -> tuple[str, str]:
-    """Return the field that a refusal is about, which may be unknown, and the message to show in the form."""
+    """Return the form field that an error is about, if known, and the message to show in the form."""
     message = redact(problem.detail)
     name, text = _explain(problem, message)
     names = (name, *_FIELD_ALIASES.get(name, ()))
@@ -102,7 +102,7 @@ def _reword(problem: HttpProblem, labels: Mapping[str, str], submitted: FormData
 
 
 def _explain(problem: HttpProblem, message: str) -> tuple[str, str]:
-    """Split a refusal into the name of the field in the API, and a text that does not repeat that name."""
+    """Split an error message into the API name of the invalid field and an explanation without that name."""
     for part, reworded in _REWORDED.items():
         if part in message:
             return reworded
@@ -126,7 +126,7 @@ def _fill(control: str, submitted: FormData) -> str:
     """Return the HTML of an input, a text area or a select with the value that was submitted."""
     attributes = _attributes(control)
     values = [str(value) for value in submitted.getlist(attributes.get("name", ""))]
-    # `shown` holds the arguments that the user's edits are compared with, so it must stay as the user saw it.
+    # Keep the hidden field `shown` as submitted, because it holds the job's arguments from before the user's edits.
     if not values or (attributes.get("type") == "hidden" and attributes["name"] != "shown"):
         return control
     if control.startswith("<textarea"):
@@ -144,18 +144,18 @@ def _select(option: re.Match[str], value: str) -> str:
 
 
 def _mark(form: str, field: str, message: str) -> str:
-    """Add the message to the form, and move the keyboard focus to the refused field or else to the message."""
+    """Insert the error message into the form, and focus the invalid field, or else the message."""
     focus = "" if field else ' tabindex="-1" autofocus'
     alert = f'<p class="refusal" id="refusal" role="alert"{focus}>{escape(message, quote=False)}</p>'
     name = f' name="{escape(field)}"'
     form = form.replace(name, f'{name} aria-invalid="true" aria-describedby="refusal" autofocus', 1)
-    # A list's form ends with a bar of actions that stays on the screen, so the message belongs into that bar.
+    # In a list's form, put the error message into the action bar, which is always visible.
     end = form.rindex("</div>" if 'class="bulk"' in form else "</form>")
     return form[:end] + alert + form[end:]
 
 
 def _unfold(before: str) -> str:
-    """Open the `details` elements that are not closed by the end of this HTML."""
+    """Expand the collapsed `<details>` elements that enclose the end of this HTML, so that their content is visible."""
     unclosed: list[int] = []
     for tag in re.finditer(r"<(/?)details\b", before):
         unclosed = unclosed[:-1] if tag[1] else [*unclosed, tag.end()]

@@ -48,7 +48,7 @@ def confirm_label(verb: str, preview: Mapping[str, Any] | None) -> str:
 def result_message(
     operation: AnyOperation, verb: str, fields: Mapping[str, Any], answer: Mapping[str, Any], time: str = ""
 ) -> str:
-    """Return the flash message that describes the result of an action. `time` is its time as it was understood."""
+    """Return the flash message for an action's result. `time` is the time that the user entered, formatted for display."""
     if why := answer.get("why"):
         return f"That did not work: {why}."
     if message := _FIXED_MESSAGES.get(operation.name) or _count_message(verb, answer):

@@ -118,7 +118,7 @@ async def _show_page(layout: Layout, page: Page, request: Request, visitor: Visi
         problem = problem_of(error)
         if problem is None or request.path_params or not request.query_params:
             raise
-        # A filter was refused, so show the page without filters, and the refusal in its filter form.
+        # A filter is invalid, so show the unfiltered page with the error in its filter form.
         kept = urlencode({name: value for name, value in request.query_params.items() if name in ("view", "cause")})
         unfiltered = await layout.render_address(request, visitor, f"{ROOT}{page.path}?{kept}")
         typed = FormData(request.query_params)
@@ -145,7 +145,7 @@ async def save_preferences(layout: Layout, request: Request) -> Response:
 
 
 async def _refuse_zone(layout: Layout, error: UsageError, request: Request, visitor: Visitor) -> Response:
-    """Show the page again with the refusal in its time zone form."""
+    """Show the page again with an error message in its time zone form."""
     form = await request.form()
     page = await layout.render_address(request, visitor, safe_path(str(form.get("back", ROOT))))
     problem = problem_of(error)

@@ -120,10 +120,7 @@ def _spans_before_attempt(since: int, ready_at: int | None, started_at: int) -> 
 
 
 def related_job_rows(insights: Insights, job_id: bytes) -> list[TimelineRow]:
-    """Return the timeline rows for a job and its related jobs.
-
-    The job that undoes a flow is omitted if it never ran.
-    """
+    """Return the timeline rows for a job and its related jobs. A flow's undo (compensation) job appears only if it ran."""
     rows = _relatives(insights, job_id)
     return [
         job_row(insights, row) for row in rows if row.id == job_id or row.epoch or not row.task.endswith(UNDO_SUFFIX)

@@ -39,7 +39,7 @@ def undo_of(request: PageRequest, name: str, fields: Fields) -> UndoForm | None:
 
 
 def is_undo_operation(name: str) -> bool:
-    """Return whether this operation may be offered as an undo."""
+    """Return whether the dashboard's Undo button may run this operation."""
     return name in _UNDO_OPERATIONS
 
 
@@ -105,9 +105,9 @@ def _undo_hold(request: PageRequest, fields: Fields) -> UndoForm | None:
 
 
 def _undo_mute(request: PageRequest, fields: Fields) -> UndoForm | None:
-    """Return the form that undoes a "mute" action, which auto-resolves dead letters with certain failure causes.
+    """Return the Undo form for silencing (muting) known errors, whose dead letters are then resolved automatically.
 
-    Causes that were muted before the action stay muted.
+    Errors that were already silenced before the action stay silenced.
     """
     already_muted = {cause_info.key for cause_info in request.read("dead.muted").muted}
     causes = [cause for cause in fields.get("causes", ()) if cause not in already_muted]

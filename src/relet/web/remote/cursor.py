@@ -62,12 +62,15 @@ class WorkCall:
 
     @property
     def turn(self) -> WorkTurn | None:
-        """Return this request as a turn, or None if the worker has no session yet."""
+        """Convert `POST /work` to the internal request that reports results and claims jobs.
+
+        Returns None if the worker has no session yet.
+        """
         request = self._request
         session = self._cursor.session
         if session is None:
             return None
-        # The turn subtracts the claims that the store has. The cursor also lists abandoned runs, which take no slot.
+        # Busy slots are counted later from the store, because the cursor also lists abandoned runs that use no slot.
         take = 0 if request.drain else request.slots
         wait = IDLE_WAIT_S if take and not self._holding else 0
         return WorkTurn(session, request.done, request.say, self._holding, take, wait, worker=request)

@@ -164,10 +164,12 @@ class WorkRequest(NewSession):
 
 
 class WorkTurn(TurnRequest, kw_only=True):
-    """The turn that the server derives from a `WorkRequest`. A client never sends it."""
+    """The server's internal form of a `POST /work` request, which reports results and claims jobs. Clients never send
+    it.
+    """
 
     worker: NewSession
-    """The worker's description of itself, which may name tasks that its session does not serve yet."""
+    """The worker's description of itself. It may list tasks that are not yet registered for the worker's session."""
 
 
 class RemoteParent(Record, frozen=True):
@@ -234,12 +236,13 @@ class WorkAnswer(Record, frozen=True):
     """
     go: Literal["stop"] | None
     abandoned: list[str]
-    """The keys of `leases` whose runs no longer count, because their lease was lost or their grace period is over.
+    """The runs that the server has given up on, because their lease was lost or their grace period is over.
 
-    These runs take up no slot. The worker should report each of them as aborted, without waiting for it to end.
+    Each is a key of `leases`. These runs take up no slot. The worker should report each as aborted, without waiting for
+    it to end.
     """
     warnings: list[str]
-    """For each task of the request that this worker gets no jobs of, the reason."""
+    """One message for each requested task whose jobs this worker will not receive, explaining why."""
 
 
 class ClosedSession(Record, frozen=True):

@@ -28,7 +28,7 @@ class SessionCache:
     """
 
     claims: dict[ClaimKey, Claim] = field(default_factory=dict[ClaimKey, Claim])
-    """The claims that the session holds, without their jobs' arguments."""
+    """The jobs that the worker's session has claimed and still holds, without their arguments."""
     cancelled_at: dict[bytes, int] = field(default_factory=dict[bytes, int])
     """The time at which this process first saw each job's cancellation, which starts the job's grace period for
     stopping.

@@ -49,10 +49,10 @@ def open_session(call: RemoteCall, request: NewSession) -> OpenedSession:
 
 
 def open_session_for_known_tasks(call: RemoteCall, worker: NewSession) -> tuple[UUID, list[str]]:
-    """Open a session for the worker's tasks that this server declares. Return its id and a warning for each other task.
+    """Open a session for a remote worker, limited to the tasks that this server knows.
 
-    A worker may be deployed before its server. If the server declares none of its tasks, this raises StoreUnavailable,
-    so that the worker repeats the request.
+    Returns the session id, and a warning for each unknown task. If all tasks are unknown, this raises StoreUnavailable
+    so that the worker retries, because the worker may have been deployed before the server.
     """
     known = list(filter(call.server.offers, worker.tasks))
     warnings = unserved_reasons(call.server, worker.tasks, known)
@@ -62,9 +62,9 @@ def open_session_for_known_tasks(call: RemoteCall, worker: NewSession) -> tuple[
 
 
 def add_new_tasks(call: RemoteCall, row: SessionRow, worker: NewSession) -> SessionRow:
-    """Extend a session by the worker's tasks that the server has declared since the session was opened.
+    """Add tasks to a remote worker's session if the server has learned of them since the session was opened.
 
-    Returns the current session. A task whose queue the caller may not serve is left out.
+    Returns the updated session. A task is left out if the caller has no permission for its queue.
     """
     tasks = decode_string_list(row.tasks)
     queues = set(decode_string_list(row.queues))
@@ -81,7 +81,7 @@ def add_new_tasks(call: RemoteCall, row: SessionRow, worker: NewSession) -> Sess
 
 
 def unserved_reasons(server: RemoteServer, requested: Collection[str], served: Iterable[str]) -> list[str]:
-    """Explain, for each requested task that is not served, why the worker gets none of its jobs."""
+    """Return a reason for each task that the remote worker asked for but will receive no jobs of."""
     return [_unserved_reason(server, name) for name in sorted(set(requested).difference(served))]
 
 
@@ -112,9 +112,9 @@ def session_of(call: RemoteCall, session: UUID) -> SessionRow:
 
 
 def _update_encryption_keys(call: RemoteCall, row: SessionRow) -> None:
-    """List this server's encryption keys for the session, because the server decrypts the remote worker's jobs.
+    """Store the ids of this server's encryption keys with a remote worker's session.
 
-    A session outlives a restart of the server, which may have changed the keys.
+    The server decrypts the worker's jobs, and its keys may have changed in a restart since the session was opened.
     """
     stored = decode_string_list(row.offers)
     keys = call.store.encryption.key_ids if call.store.encryption else ()

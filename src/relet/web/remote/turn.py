@@ -83,11 +83,11 @@ class RemoteTurn:
         return self._host.at
 
     def holds(self, job_id: bytes, claim: int) -> bool:
-        """Return whether the session still holds this claim. Call this after `take`."""
+        """Return whether the remote worker still owns this run of a job. Call this after `take`."""
         return (job_id, claim) in self._runs
 
     def warnings(self, tasks: Sequence[str]) -> list[str]:
-        """Explain why the session does not serve some of these tasks."""
+        """Return a warning for each of these tasks whose jobs the remote worker will not receive."""
         return unserved_reasons(self._server, tasks, decode_string_list(self.session.tasks))
 
     def time_left(self, job_id: bytes, claim: int) -> float | None:
@@ -226,7 +226,7 @@ class RemoteTurn:
 
     # ── Claiming jobs ──
     def _undelivered_claims(self) -> Sequence[Claim]:
-        """Return the session's claims that the worker does not know about, because a response was lost."""
+        """Return the jobs that were assigned to the worker but never reached it, because a response was lost."""
         return self._read_claims(sorted(self._runs.keys() - self._holding)[: self._request.take])
 
     def _build_claim_request(self, redelivered: int, freed: set[tuple[str, int]]) -> ClaimRequest | None:
@@ -246,7 +246,7 @@ class RemoteTurn:
         ordered = sorted(pairs, key=lambda pair: (queue_order[pair[0]], sign * pair[1]))
         lanes = tuple(Lane(*pair) for pair in ordered[:MAX_LANES])
         tasks = tuple(filter(server.offers, decode_string_list(row.tasks)))
-        # Drop the session's stored encryption key ids, which may be another server's. The store adds this server's.
+        # Remove the session's encryption key ids, which may be another server's. The store adds this server's ids.
         return ClaimRequest(
             limit, lanes, tasks, tuple(offer for offer in decode_string_list(row.offers) if not offer.startswith(NEED))
         )
@@ -264,7 +264,7 @@ class RemoteTurn:
         known = self._cache.limited
         result = self._write(settles, self._breakers.allowed(self._remaining_request(claim_request, claims)))
         claims += result.claims
-        # A queue with a limit yields jobs only if the request marks it as limited, so retry if one was unmarked.
+        # A queue with a limit returns jobs only to a request that knows of the limit, so retry if one was missed.
         if any(not limited.held and limited.queue not in known for limited in result.limited):
             claims += self._write((), self._breakers.allowed(self._remaining_request(claim_request, claims))).claims
         return result.answers, claims
