@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from relet import App, AsyncFlow, Context, Enqueue, Flow, Reject, Retry, Snooze
 from relet.errors import DefinitionError, Refused, UsageError
@@ -204,3 +206,24 @@ def test_async_hook_is_refused() -> None:
 
     with pytest.raises(DefinitionError, match="Write the hook with `def`"):
         App().around_enqueue(send)
+
+
+def test_own_tracer_in_app_tracing_wraps_enqueues_and_runs_until_it_is_removed(app: App):
+    class Tracer:
+        @contextmanager
+        def sending(self, jobs):
+            yield [replace(job, options=replace(job.options, trace="trace-1")) for job in jobs]
+
+        def around(self, fn, *, is_async):
+            return lambda *args, **kwargs: f"traced {fn(*args, **kwargs)}"
+
+    @app.task
+    def read_trace(ctx: Context) -> str:
+        return ctx.trace or "no trace"
+
+    for tracer, expected in ((Tracer(), "traced trace-1"), (None, "no trace")):
+        app.tracing = tracer
+        with relet_test(app) as t:
+            job = read_trace.enqueue()
+            t.run_until_idle()
+            assert job.result() == expected

@@ -59,16 +59,16 @@ class Group(_Composition):
 Step = Call[Any] | Chain | Group
 
 
-def chain(*steps: Step) -> Chain:
+def chain(*calls: Step) -> Chain:
     """Run calls, groups and chains in sequence: `chain(fetch.call(1), clean.partial()).enqueue()`.
 
     A `task.partial(…)` gets the previous step's result as its first argument, and a `task.call(…)` does not. If a job
     dies or is cancelled, the later ones are cancelled, unless their `on_dep_failure` is "run" or "hold". Raises
     UsageError if there are no steps.
     """
-    if not steps:
+    if not calls:
         raise UsageError("chain(…) takes calls of tasks: chain(fetch.call(1), store.partial()).")
-    linked = Chain(steps)
+    linked = Chain(calls)
     _link(linked, (), None)
     return linked
 

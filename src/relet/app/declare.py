@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
 from relet.app.awaitables import is_async
+from relet.app.enqueue_hooks import set_tracing
 from relet.app.flow import AsyncFlow, Flow
 from relet.app.flow_tasks import declare_flow
 from relet.app.hooks import Around, Hook
@@ -16,6 +17,7 @@ from relet.app.options import TaskOptions, check_option_names, parse_task_option
 from relet.app.task import AnyTask, AsyncTask, Producer, Task
 from relet.context import Context
 from relet.context.prices import Prices
+from relet.context.tracing import Tracing
 from relet.errors import DefinitionError
 from relet.job.breaker import Breaker, task_breaker
 from relet.job.budget import BudgetRule as Budget
@@ -85,6 +87,15 @@ class TaskMixin(Producer):
         self.around = Around()
         """The hooks that were registered with `around_run`, `around_enqueue` and `around_worker`."""
         self.max_payload_bytes = MAX_BYTES
+
+    @property
+    def tracing(self) -> Tracing | None:
+        """The tracer of this app, which `relet.contrib.otel.instrument` sets. None turns tracing off."""
+        return self.around.tracing
+
+    @tracing.setter
+    def tracing(self, tracing: Tracing | None) -> None:
+        set_tracing(self.around, tracing)
 
     @overload
     def task(self, fn: Callable[Concatenate[AsyncFlow, P], Coroutine[Any, Any, R]], /) -> AsyncTask[P, R]: ...

@@ -1,5 +1,8 @@
 """Hooks that wrap each enqueue (`app.around_enqueue`), and store the caller's context with the new jobs."""
 
+# pyright: reportPrivateUsage=false
+# The functions here use attributes of `Enqueue` that are hidden only from users' hooks.
+
 from __future__ import annotations
 
 from collections.abc import Collection, Generator, Mapping, Sequence
@@ -10,11 +13,14 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
-from relet.app.hooks import Hook, HookScope
+from relet.app.hooks import Around, Hook, HookScope
+from relet.context.tracing import Tracing
 from relet.errors import UsageError
 from relet.job.job import NewJob, Options
 from relet.job.textsafe import storable
 from relet.job.trace import DELAYED, encode_trace
+
+_TRACING = "app.tracing"
 
 MAX_HEADER_BYTES = 8 * 1024
 """The size limit for the headers of one enqueue, as JSON. Each of its jobs stores a copy of them."""
@@ -68,7 +74,27 @@ def run_enqueue_hooks(hooks: Sequence[Hook], jobs: Sequence[NewJob]) -> Generato
         _check_strings("headers", enqueue.headers)
         _check_strings("trace", enqueue.trace)
         _check_size(enqueue.headers)
-        yield _with_context(jobs, dict(enqueue.headers), enqueue.trace), created
+        yield _with_context(enqueue._jobs, dict(enqueue.headers), enqueue.trace), created
+
+
+def set_tracing(around: Around, tracing: Tracing | None) -> None:
+    """Replace an app's tracer. Its `around_enqueue` and `around_step` become hooks, if it has these methods."""
+    around.tracing = tracing
+    around.enqueues[:] = [hook for hook in around.enqueues if hook.name != _TRACING]
+    around.steps.pop(_TRACING, None)
+    if tracing is None:
+        return
+
+    def call_sending(enqueue: Enqueue) -> Generator[None]:
+        with tracing.sending(enqueue._jobs) as traced_jobs:
+            enqueue._jobs = traced_jobs
+            yield
+
+    hook = Hook(getattr(tracing, "around_enqueue", call_sending), "enqueue")
+    hook.name = _TRACING
+    around.enqueues.insert(0, hook)
+    if around_step := getattr(tracing, "around_step", None):
+        around.steps[_TRACING] = around_step
 
 
 def _check_strings(attribute: str, fields: Mapping[str, str]) -> None:

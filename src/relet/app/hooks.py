@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager
 from functools import wraps
 from typing import Any, Literal, ParamSpec, Protocol, TypeVar, cast
 
 from relet.context import Context, current
+from relet.context.tracing import Tracing
 from relet.errors import DefinitionError, UsageError, Verdict
 from relet.job.steps import StepRow
 from relet.job.textsafe import describe
@@ -140,8 +141,8 @@ class Around:
         self.workers: list[Hook] = []
         self.steps: dict[str, StepHook] = {}
         """The hooks around each try of a flow step, by the name of the integration that registered them."""
-        self.request: Callable[[Mapping[str, str]], AbstractContextManager[object]] = nullcontext
-        """The hook of a tracing integration around each request to the HTTP API. It receives the request's headers."""
+        self.tracing: Tracing | None = None
+        """The tracer that wraps each run and each request to the HTTP API. `set_tracing` also gives it the enqueues."""
 
     def integrate(self, name: str, enqueue: Callable[..., Any], run: Callable[..., Any], step: StepHook) -> None:
         """Register the hooks of an integration such as Sentry, replacing its earlier ones.

@@ -38,6 +38,7 @@ from relet.app.task_reference import import_name
 from relet.context import Context
 from relet.context.prices import Prices
 from relet.context.run_info import ParentResult
+from relet.context.tracing import Tracing
 from relet.errors import UsageError
 from relet.job.breaker import Breaker, queue_breaker, task_breaker
 from relet.job.codec import Codec
@@ -193,6 +194,11 @@ class Task(TaskAdvice, Generic[P, R]):
     def around(self) -> Around:
         """The hooks of the task's app."""
         return self.app.around
+
+    @property
+    def tracing(self) -> Tracing | None:
+        """The tracer of the task's app, if it has one."""
+        return self.app.around.tracing
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Call the function directly, without creating a job.

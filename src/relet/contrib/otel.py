@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import inspect
 from collections import Counter
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol
 
@@ -22,11 +22,13 @@ from opentelemetry.metrics import Histogram, Meter, MeterProvider
 from opentelemetry.trace import Link, Span, SpanKind, Status, StatusCode, TracerProvider
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from relet.app.enqueue_hooks import Enqueue
-from relet.app.hooks import Around
-from relet.context import Context
+from relet.app.enqueue_hooks import Enqueue, run_enqueue_hooks
+from relet.app.hooks import Hook
+from relet.context import Context, current  # noqa: F401  # pyright: ignore[reportUnusedImport]  kept as a public import
+from relet.context.tracing import Tracing
 from relet.errors import Verdict  # noqa: F401  # pyright: ignore[reportUnusedImport]  kept as a public import
 from relet.job.error_matching import verdict_in
+from relet.job.job import NewJob, Options  # noqa: F401  # pyright: ignore[reportUnusedImport]  kept as a public import
 from relet.job.redacted_error import RedactedError
 from relet.job.steps import StepRow
 from relet.job.trace import DELAYED, decode_trace
@@ -60,7 +62,10 @@ DURATION_BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.
 class Traced(Protocol):
     """The protocol that an app must implement to be traced with OpenTelemetry by `instrument`."""
 
-    around: Around
+    @property
+    def tracing(self) -> Tracing | None: ...
+    @tracing.setter
+    def tracing(self, tracing: Tracing | None) -> None: ...
 
 
 def instrument(
@@ -72,9 +77,7 @@ def instrument(
     trace with a link to the original one. Otherwise a trace would last as long as the job waits. Every run receives
     the baggage of the code that enqueued the job. Calling this again replaces the providers.
     """
-    hooks = OpenTelemetry(tracer_provider, meter_provider)
-    app.around.integrate("opentelemetry", hooks.around_enqueue, hooks.around_run, hooks.around_step)
-    app.around.request = _around_request
+    app.tracing = OpenTelemetry(tracer_provider, meter_provider)
 
 
 class OpenTelemetry:
@@ -86,6 +89,19 @@ class OpenTelemetry:
         self._sent = meter.create_counter(SENT, "{message}", "Jobs that were enqueued.")
         self._consumed = meter.create_counter(CONSUMED, "{message}", "Runs that have finished.")
         self._duration = _create_duration_histogram(meter)
+
+    @contextmanager
+    def sending(self, jobs: Sequence[NewJob]) -> Generator[Sequence[NewJob]]:
+        """Trace a block that enqueues these jobs, and yield copies of them that carry the trace context."""
+        with run_enqueue_hooks([Hook(self.around_enqueue, "enqueue")], jobs) as (traced_jobs, created):
+            yield traced_jobs
+            created.update(job.id for job in jobs)
+
+    def received(self, headers: Mapping[str, str]) -> AbstractContextManager[None]:
+        return _around_request(headers)
+
+    def around(self, fn: Callable[..., Any], *, is_async: bool) -> Callable[..., Any]:
+        return Hook(self.around_run, "run").around(fn, is_async=is_async)
 
     def around_enqueue(self, enqueue: Enqueue) -> Generator[None]:
         jobs = enqueue.jobs

@@ -7,7 +7,7 @@ path.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Collection
-from contextlib import AbstractContextManager, asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -86,7 +86,7 @@ def make_site(
     )
 
     def trace_request(headers: Headers) -> AbstractContextManager[object]:
-        return app.around.request(headers)
+        return nullcontext() if app.tracing is None else app.tracing.received(headers)
 
     guarded = GuardMiddleware(
         CompressMiddleware(inner),
