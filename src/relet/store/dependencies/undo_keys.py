@@ -28,7 +28,7 @@ def inherit_keys(flow_ids: Iterable[bytes]) -> SqlScript[Successors]:
     """Pass each ended flow's keys to the job that is about to roll it back, so that the next flow with the same key
     waits.
 
-    Call this before the rollback jobs are notified. Pass the result to `pass_lines` once order keys may be locked.
+    Call this before the undo jobs are notified. Pass the result to `pass_lines` once order keys may be locked.
     """
     successors: Successors = {}
     rows = yield SqlStep("undo_to_release", [{"job_id": flow_id} for flow_id in flow_ids], fetch=True)
@@ -46,7 +46,7 @@ def inherit_keys(flow_ids: Iterable[bytes]) -> SqlScript[Successors]:
             yield SqlStep("undo_take_key", [undo | {"task": task + UNDO_SUFFIX, "key": flow.unique}])
         if is_head:
             successors[flow_id] = undo_id
-        # The jobs ordered after the flow have already proceeded, so the rollback job queues behind them.
+        # The jobs ordered after the flow have already proceeded, so the undo job queues behind them.
         elif flow.order is not None:
             yield SqlStep("order_step_back", [undo])
             yield from order_keys.join([(undo_id, flow.order)])
@@ -56,7 +56,7 @@ def inherit_keys(flow_ids: Iterable[bytes]) -> SqlScript[Successors]:
 def blocking_flows(undo_ids: Iterable[bytes]) -> SqlScript[Successors]:
     """Find the dead flows that must keep blocking the jobs ordered after them, although their rollback has ended.
 
-    Return the flow ids by the id of the rollback job.
+    Return the flow ids by the id of the undo job.
     """
     rows = yield SqlStep("undo_dead_flow", [{"job_id": undo_id} for undo_id in undo_ids], fetch=True)
     return {undo_id: flow_id for undo_id, flow_id, options in rows if not options_of(options).order_continues}

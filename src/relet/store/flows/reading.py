@@ -15,7 +15,7 @@ from relet.store.port.flows import FlowFilter, FlowRow
 from relet.store.port.page import ANY_TEXT, LAST_ID, page_size
 
 _ABANDONED = 2
-"""The value of the column `flow.released` if the flow's rollback job was cancelled or deleted before it succeeded. See
+"""The value of the column `flow.released` if the flow's undo job was cancelled or deleted before it succeeded. See
 the statement `undo_abandoned`.
 """
 

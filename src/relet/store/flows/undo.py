@@ -31,7 +31,7 @@ def enqueue_undo(tx: Tx, records: Mapping[bytes, StepRecord]) -> None:
     if rows:
         for name in ("undo_job", "undo_flow", "undo_waiting", "undo_edge", "flow_flag"):
             tx.many(name, rows)
-        # Encrypt the rollback job's empty arguments, so that only workers that can decrypt the steps claim it.
+        # Encrypt the undo job's empty arguments, so that only workers that can decrypt the steps claim it.
         if tx.cipher is not None:
             run_script(tx, set_arguments({undo: tx.cipher.keys.encrypt("{}") for _, undo in created}))
 
@@ -110,7 +110,7 @@ def reopen_flow(tx: Tx, flow: FlowRow) -> list[bytes]:
         for name in ("flow_next_round", "round_new_mark", "cursor_erase_all"):
             tx.run(name, job_id=flow.job_id)
         return []
-    # The flow's rollback job was cancelled. Storing the next step creates a new one.
+    # The flow's undo job was cancelled. Storing the next step creates a new one.
     if flow.undo_state is not State.WAITING:
         tx.run("flow_without_undo", job_id=flow.job_id)
     tx.all("step_lock_children", job_id=flow.job_id)

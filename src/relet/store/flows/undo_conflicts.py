@@ -1,6 +1,6 @@
 """Keep a flow from running while another flow with the same unique key is being rolled back.
 
-`relet.store.dependencies.undo_keys` describes how the rollback ("undo") job gets the key. This module does no I/O.
+`relet.store.dependencies.undo_keys` describes how the undo job gets the key. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def undo_holding(task: str, key: str) -> SqlScript[bytes | None]:
 def undo_ahead_of(flow_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
     """Return the job that this new flow must wait for because it rolls back a flow with the same unique key, if any.
 
-    A rollback job that itself waits for the new flow (for example by an order key) is ignored, to avoid a deadlock.
+    An undo job that itself waits for the new flow (for example by an order key) is ignored, to avoid a deadlock.
     """
     undo_id = yield from undo_holding(task, key)
     return None if undo_id is None or (yield from waits_for([undo_id], flow_id)) else undo_id
@@ -49,7 +49,7 @@ def rival_of_undo(flow_id: bytes, undo_id: bytes, task: str, key: str) -> SqlScr
 
     A job that waits for the flow or its rollback (for example by an order key) cannot start, so it is ignored.
     """
-    # Briefly take the unique key, so that a concurrent enqueue waits for the commit and sees the rollback job.
+    # Briefly take the unique key, so that a concurrent enqueue waits for the commit and sees the undo job.
     yield SqlStep("retry_unique", [{"task": task, "key": key, "job_id": flow_id}], fetch=True)
     yield SqlStep("cancel_unique", [{"job_id": flow_id}])
     for other, _ in (yield SqlStep("unique_runs", [key_range(task, key)], fetch=True)):
@@ -62,7 +62,7 @@ def rival_of_undo(flow_id: bytes, undo_id: bytes, task: str, key: str) -> SqlScr
 def rival_of_retry(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
     """Return the job whose unique key blocks the retry of this dead job, or None.
 
-    A dead flow can be blocked by a job that rolls back another flow. A dead rollback job can be blocked by a flow.
+    A dead flow can be blocked by a job that rolls back another flow. A dead undo job can be blocked by a flow.
     """
     if task.endswith(UNDO_SUFFIX):
         for (flow_id,) in (yield SqlStep("undo_of_flow", [{"job_id": job_id}], fetch=True)):
@@ -73,7 +73,7 @@ def rival_of_retry(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None
 def unfinished_descendant(flow_id: bytes, undo_id: bytes) -> SqlScript[bytes | None]:
     """Return an unfinished child job of this flow, or an unfinished job that rolls back one of its descendants.
 
-    The flow's keys stay taken until all such jobs have ended. A job that waits for the flow's own rollback job
+    The flow's keys stay taken until all such jobs have ended. A job that waits for the flow's own undo job
     `undo_id` is ignored, because it cannot end first.
     """
     flows = [flow_id]

@@ -132,7 +132,7 @@ class FlowRow(NamedTuple):
     released: bool
     """True if the flow is in the dead letters and the job that undoes its steps has been allowed to run."""
     abandoned: bool = False
-    """True if the flow's rollback may be incomplete, because the rollback job was cancelled or deleted."""
+    """True if the flow's rollback may be incomplete, because the undo job was cancelled or deleted."""
     round_at: int | None = None
     """The time at which the flow last restarted itself with `flow.again`, or None if it never has."""
     was_reset: bool = False
@@ -310,7 +310,7 @@ class FlowInsights(Protocol):
         ...
 
     def unfinished_descendant(self, flow_id: bytes, undo_id: bytes) -> bytes | None:
-        """Return an unfinished job that a flow's rollback must wait for: a child job, or a descendant's rollback job."""
+        """Return an unfinished job that a flow's rollback must wait for: a child job, or a descendant's undo job."""
         ...
 
     def flows(self, wanted: FlowFilter) -> list[FlowRow]:

@@ -157,7 +157,7 @@ def _as_child(job: NewJob, batch: NewBatch, flow_id: bytes) -> NewJob:
 
 
 def _without_order_key(job: NewJob, held_key: str | None) -> NewJob:
-    """Remove a child job's order key if it equals `held_key`, the key of the rollback job that is enqueuing it.
+    """Remove a child job's order key if it equals `held_key`, the key of the undo job that is enqueuing it.
 
     Jobs with the same order key run one at a time, so the child would otherwise wait for its own parent.
     """
