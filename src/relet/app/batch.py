@@ -49,8 +49,8 @@ def _trigger_of(name: str, call: Call[Any], batch_id: bytes) -> After:
     if options.on_dep_failure == _POINTLESS_OPTIONS[name] and not (call.parents or options.after):
         raise UsageError(
             f"on_dep_failure={options.on_dep_failure!r} has no meaning for the batch's {name} callback. Nothing was "
-            "enqueued. Use on_complete to run after any outcome, or on_success with on_dep_failure='hold' to wait for "
-            "the retries of dead jobs."
+            "enqueued. Remove that option. To run a callback even if jobs fail, pass it as on_complete. To make it "
+            "wait until dead jobs are retried and succeed, pass it as on_success with on_dep_failure='hold'."
         )
     return After(batch_id, need, hold=need is ParentEnd.SUCCESS and options.on_dep_failure == "hold")
 

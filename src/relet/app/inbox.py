@@ -99,7 +99,7 @@ def _parse_options(row: InboxRow, now: int) -> CallOptions:
     try:
         params = msgspec.convert(given | {"task": row.task}, EnqueueJob)
     except msgspec.ValidationError as error:
-        raise UsageError(f"the column `options` of this inbox row is not valid: {error}") from None
+        raise UsageError(f"the column `options` of this row in the inbox table is not valid: {error}") from None
     return cast("CallOptions", enqueue_options(params, now))
 
 

@@ -108,5 +108,8 @@ def _parse_units(units: object, name: str) -> int:
     except ValueError:
         count = 0
     if not 1 <= count <= MAX_LIMIT:
-        raise UsageError(f"limit {name!r}: units={shown(units)} is not a whole number from 1 to {MAX_LIMIT:,}.")
+        raise UsageError(
+            f"limit {name!r}: units={shown(units)} is not a whole number from 1 to {MAX_LIMIT:,}. It sets how much of "
+            "the limit one job uses."
+        )
     return count

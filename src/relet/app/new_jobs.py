@@ -82,8 +82,8 @@ def _with_input(job: NewJob, source: CallResults | None, by_call: Mapping[int, N
         key = parent.options.unique
         if key is not None and unique_keys.setdefault((parent.task, key), parent.id) != parent.id:
             raise UsageError(
-                f"Two calls of {parent.task} in a group have the same unique key, so they would make one job and "
-                f"{job.task} would miss a result. Nothing was enqueued. Remove the duplicate."
+                f"Two calls of {parent.task} in a group have the same unique key, so only one would run, and the next "
+                f"step ({job.task}) would get too few results. Nothing was enqueued. Remove the duplicate."
             )
         return positions.setdefault(parent.id, len(positions))
 

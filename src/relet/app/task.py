@@ -319,8 +319,9 @@ class Task(TaskAdvice, Generic[P, R]):
             )
         if unique_key_template(self.spec, self._call_options) is not None:
             raise UsageError(
-                f"{self.name} has a unique key, so a job with another chain's result could take the place of this one. "
-                "Nothing was enqueued. Write options(unique=False).partial(…)."
+                f"{self.name} has a unique key, so it cannot take the previous result of a chain: the call could be "
+                "dropped as a duplicate of a job from another chain. Nothing was enqueued. Write "
+                "options(unique=False).partial(…)."
             )
         codec = self.codec.without_input
         codec.max_bytes = self.codec.max_bytes

@@ -156,7 +156,7 @@ class _CsvFile:
             if name is not None:
                 arguments |= {name: self._value(name, cell)} if cell.strip() else self._empty_cell(name)
             elif cell.strip() and _fold(title) not in self._ignored:
-                raise UsageError("it has a value in a column without a title. Add the title, or pass --ignore ''.")
+                raise UsageError("the row has a value in a column without a title. Add the title, or pass --ignore ''.")
         return arguments
 
     def _empty_cell(self, name: str) -> dict[str, Any]:
@@ -187,8 +187,8 @@ class _CsvFile:
         # A semicolon delimiter suggests a locale in which 1.000 means one thousand.
         if _MAY_BE_THOUSANDS.fullmatch(text) and ("," in text or self._delimiter == ";" or types == {int}):
             raise UsageError(
-                f"{name}: {text} may or may not have a thousands separator. "
-                f"Write {text[:-4]}{text[-3:]} or {text[:-4]}.{text[-3:]}0."
+                f"{name}: {text} may or may not have a thousands separator. Write {text[:-4]}{text[-3:]} or "
+                f"{text[:-4]}.{text[-3:]}0, to show whether it is a whole number or a decimal."
             )
         if not _NUMBER.fullmatch(text):
             raise UsageError(f"{name} is not a plain number. Write it like -1234.5, without a unit or grouping.")

@@ -143,7 +143,10 @@ def run_retry(host: CommandHost, args: Namespace, out: Output) -> int:
 
 def _retry_from(host: CommandHost, args: Namespace, out: Output, arguments: dict[str, Any]) -> int:
     if len(args.ids) != 1 or args.all or arguments or _filter_values(args):
-        raise UsageError("--from is for exactly one dead flow, without filters or new arguments. Nothing was changed.")
+        raise UsageError(
+            "--from retries a flow from a chosen step. It needs exactly one dead flow, without filters or new "
+            "arguments. Nothing was changed."
+        )
     job_id = resolve_dead_letter_id(host.store, args.ids[0])
     reset = host.perform(flows.retry_from, id=job_id, step=args.step, dry_run=args.dry_run)
     out.record(reset, lambda: map(out.safe_line, to_output(reset)["steps"]))
@@ -230,7 +233,8 @@ def run_unmute(host: CommandHost, args: Namespace, out: Output) -> None:
     now = host.now
     if not_muted := [cause for cause in args.causes if cause not in muted_by_key]:
         raise NotFound(
-            f"The cause {not_muted[0]!r} is not muted. Nothing was changed. List the muted causes: relet dead muted"
+            f"The cause {not_muted[0]!r} is not muted. Nothing was changed. List the muted causes (groups of similar "
+            "failures): relet dead muted"
         )
     reopened = host.perform(causes.unmute, causes=args.causes, reopen=args.reopen).jobs
     _print_muted(out, now, [muted_by_key[cause] for cause in args.causes])

@@ -119,7 +119,10 @@ def _all_arguments(row: Row, params: EnqueueJob) -> dict[str, Any]:
     if row.problem:
         raise UsageError(row.problem)
     if twice := row.arguments.keys() & params.args.keys():
-        raise UsageError(f"{min(twice)} is also given on the command line. Remove it there, or use --ignore.")
+        raise UsageError(
+            f"{min(twice)} is also given on the command line. Remove the argument there, or skip the file's column "
+            "with --ignore."
+        )
     return {**row.arguments, **params.args}
 
 

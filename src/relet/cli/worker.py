@@ -109,7 +109,10 @@ def settings_from_flags(args: Namespace) -> dict[str, object]:
 
 def run(args: Namespace, out: Output) -> int:
     if args.form != "text" and not args.burst:
-        raise UsageError("--json formats the summary of --burst. For log lines as JSON, use --log-format json.")
+        raise UsageError(
+            "--json requires --burst, because it only formats the summary that --burst prints on exit. For log lines "
+            "as JSON, use --log-format json."
+        )
     flags = settings_from_flags(args)
     patience_us = to_us(args.patience, name="--patience")
     from relet.cli.lookup import find_app

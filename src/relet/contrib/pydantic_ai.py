@@ -157,9 +157,9 @@ class _Numbering:
         branch = f"{id(task)} {task and task.get_name()}"
         if self._branches.setdefault(flow, branch) != branch:
             raise UsageError(
-                f"Agent {agent!r} runs in several branches of this flow (concurrent asyncio tasks), which a replay "
-                "may start in another order. "
-                "Give each run a stable id: agent.run(…, run_id=str(item.id))."
+                f"Agent {agent!r} runs in several branches of this flow (concurrent asyncio tasks). When the flow "
+                "resumes, they may start in another order and get each other's saved results. Give each run a stable "
+                "id: agent.run(…, run_id=str(item.id))."
             )
         return self.next_number(flow, agent)
 

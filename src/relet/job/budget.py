@@ -236,8 +236,9 @@ def _check_options(name: str, closes: Sequence[str], limit: str, per: str, on_ex
         )
     if per and closes:
         raise UsageError(
-            f"budget {shown(name)}: a per-tenant budget cannot close a queue, because that would stop all tenants. "
-            "Use a limit= whose key is the tenant."
+            f"budget {shown(name)}: a per-tenant budget cannot close a queue, because that would stop all tenants. To "
+            "stop only the tenant that overspends, give the tasks a Limit whose key is the tenant, and name that "
+            "Limit in the budget's limit= option."
         )
 
 

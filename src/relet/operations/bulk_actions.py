@@ -288,7 +288,7 @@ def _run_first_steps(call: Invocation, action_id: bytes) -> BulkAction:
         if call.app.shared.transaction is not None:
             raise
         stored = f"Bulk action {id_text(action_id)} is stored, and workers will continue it. Do not start it again."
-        raise type(error)(f"{stored} This error occurred after the bulk action was stored: {error}") from error
+        raise type(error)(f"{stored} The bulk action was saved, and then this error occurred: {error}") from error
 
 
 def _run_steps_briefly(call: Invocation, action_id: bytes) -> BulkAction:

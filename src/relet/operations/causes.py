@@ -151,8 +151,8 @@ def mute(call: Invocation, params: MuteCauses) -> MuteOut:
         resolved = call.store.mute(cause, call.by, params.note)
         if resolved is None:
             raise NotFound(
-                f"No unresolved dead letter has the cause {cause!r}, so that cause cannot be muted. Causes muted "
-                f"before this one: {done}."
+                f"No unresolved dead letter has the cause {cause!r} (a group of similar failures), so there is "
+                f"nothing to mute. Causes muted before this one: {done}."
             )
         call.audit.done = done = done + 1
         jobs += resolved

@@ -189,6 +189,9 @@ def undo(call: Invocation, params: OneJob) -> UndoStarted:
     job_id = as_uuid(params.id)
     undo_id = call.store.undo_dead(job_id.bytes, call.by)
     if undo_id is None:
-        raise NotFound(f"There is no dead letter {job_id}. To undo a flow that is still active, cancel it.")
+        raise NotFound(
+            f"There is no dead letter {job_id}. This action undoes the steps of a flow that has failed permanently. "
+            "If the flow is still active, cancel it instead, which also undoes its steps."
+        )
     call.audit.done = 1
     return UndoStarted(job_id, UUID(bytes=undo_id))

@@ -40,8 +40,9 @@ def copy_of(row: JobRow, copy_id: bytes) -> NewJob:
     options = replace(options_of(row.options), **NOT_COPIED)
     if options.input is not None:
         raise Refused(
-            "This job takes the previous result of its chain, which a copy would not get. Nothing was enqueued. "
-            "Retry the job if it is dead, or enqueue the chain again."
+            "This job cannot be copied: it takes the previous result of its chain as an argument, and a copy would "
+            "not be part of that chain. Nothing was enqueued. Retry the job if it is dead, or enqueue the chain "
+            "again."
         )
     # This job was restored after a cancellation, and `restored_copy_of` turned off its expiry.
     if options.expires_us == FOREVER_US:

@@ -125,8 +125,8 @@ def release(call: Invocation, params: Head) -> Change:
 def _report_change(call: Invocation, head: JobRow, did: str, *, done: bool) -> Change:
     if not done:
         raise Refused(
-            f"Job {id_text(head.id)} has just changed state. Nothing was done. Check again which job is first for its "
-            "order key."
+            f"Job {id_text(head.id)} has just changed state. Nothing was done. It was the first of a sequence of jobs "
+            "that run in order. Check which job is first now, and try again."
         )
     change = bulk.done(id_text(head.id), did, head.state)
     call.audit.done = 1

@@ -98,8 +98,8 @@ class SharedStore:
             reason = "no worker can write to this store" if blocks_all_writers else "workers cannot see the job"
             raise UsageError(
                 f"{what} would wait forever: this code has a transaction open, and until that is committed, {reason}. "
-                "Wait after the transaction block. In a task, ctx.transaction() stays open until the function "
-                "returns, so wait before opening it, or enqueue a separate job that runs afterwards with "
+                "Move the call after the transaction block. In a task, move it before ctx.transaction(), which "
+                "commits only when the task returns. You can also enqueue a follow-up job with "
                 "task.options(after=job)."
             )
 

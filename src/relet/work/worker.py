@@ -110,8 +110,8 @@ class Worker(WorkerContextManager):
         self.settings = settings.with_arguments(given) if given else settings
         if burst is not None and (self.settings.seat or self.settings.tier):
             raise UsageError(
-                "A standby worker leaves jobs to other workers, so it cannot run a burst. Nothing was run. "
-                "Remove the settings seat and tier."
+                "A standby worker leaves jobs to other workers, so it cannot run a burst (run all ready jobs, then "
+                "exit). Nothing was run. Remove the settings seat and tier, which make it a standby worker."
             )
         self._burst = burst
         self._app = app

@@ -169,8 +169,9 @@ class ClusterDbConnection(SqliteDbConnection):
         state = self.writer.node.state()
         reason = "is not running" if state is None else state.obstacle or "is behind the other nodes"
         raise StoreUnavailable(
-            f"Node {self.writer.node.number} {reason}. Its replica does not have what you asked for, but may be out of "
-            "date. Try again later or on another node. See: relet cluster health"
+            f"Node {self.writer.node.number} {reason}. The requested item was not found in this node's copy of the "
+            "database, but that copy may be out of date. Try again later or on another node. See: relet cluster "
+            "health"
         )
 
     def _await_turn(self, queued: Queued) -> None:

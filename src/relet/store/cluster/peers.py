@@ -132,4 +132,4 @@ def download_replica(address: NodeAddress, context: SSLContext, target: Path) ->
         with target.open("wb") as file:
             copyfileobj(response, file)
         if response.length:
-            raise NoAnswer(f"{address}: the download of the replica was cut off")
+            raise NoAnswer(f"{address}: the download of that node's copy of the database was cut off")

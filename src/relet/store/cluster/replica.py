@@ -132,7 +132,7 @@ class Replica:
         position = self.position()
         state = self.cookie(), position.layout
         if state != self._checked and self.layout() != position.layout:
-            raise Damaged("another program has changed the replica's tables")
+            raise Damaged("another program has changed the tables in this node's copy of the database")
         self._checked = state
         return position
 

@@ -35,8 +35,8 @@ def records_to_reset(tx: Tx, job_id: bytes, step: str) -> list[StepRow]:
         raise Refused(f"Job {id_text(job_id)} {problem}. Nothing was changed. Retry it without choosing a step.")
     if flow.released:
         raise Refused(
-            f"Flow {id_text(job_id)} was given up and its undo was started, so it can only be retried from the "
-            "beginning. Nothing was changed. Retry it without choosing a step."
+            f"Flow {id_text(job_id)} has failed, and Relet has started to undo its steps, so it can only be retried "
+            "from the beginning. Nothing was changed. Retry it without choosing a step."
         )
     rows = steps_of_round(tx, flow)
     first = find_step(rows, step, "recorded step")
@@ -62,7 +62,7 @@ def _refuse_lost_effects(tx: Tx, flow: FlowRow, rows: Sequence[StepRow]) -> None
     needed = [children[job_id] for (job_id,) in tx.each("undo_needed", [{"job_id": job_id} for job_id in held])]
     if in_effect := [*steps_to_undo(rows), *needed]:
         raise Refused(
-            f"{prefix}: these steps may have had an effect that could then no longer be undone: "
+            f"{prefix}: the retry would forget these steps, so their effects could then no longer be undone: "
             f"{listed([row.label for row in in_effect])}. Nothing was changed. Choose a later step, or undo the flow "
             f"and retry it from the beginning: relet dead undo {id_text(flow.job_id)}"
         )

@@ -26,8 +26,9 @@ def begin_next_round(tx: Tx, record: StepRecord, next_round: NextRound) -> None:
     ending = [{"job_id": row.job_id, "round": row.round, "epoch": record.epoch}]
     for name, key in tx.each("round_unfinished_child", ending):
         raise UsageError(
-            f"flow.again was called while the child job {f'{name}[{key}]' if key else name} is unfinished, and the next "
-            "round could neither wait for that job nor undo it. Wait for the job first, or enqueue it with flow.start."
+            f"flow.again was called while the child job {f'{name}[{key}]' if key else name} is unfinished. It "
+            "restarts the flow from the top, which would abandon that job. Wait for the job first, or enqueue it "
+            "with flow.start."
         )
     _save_cursors(tx, row, next_round)
     # The order matters, because `round_begin` overwrites the columns that the statements before it read.

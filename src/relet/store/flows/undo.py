@@ -59,9 +59,10 @@ def refuse_undo_if_key_is_held(tx: Tx, flow: FlowRow, key: str | None) -> None:
         return
     if rival := run_script(tx, rival_of_undo(flow.job_id, flow.undo_id, flow.task, key)):
         raise UniqueConflict(
-            f"Flow {id_text(flow.job_id)} cannot be undone now: its unique key {key!r} is held by job {id_text(rival)}, "
-            "whose work the undo could reverse. Nothing was changed. Wait for that job or cancel it, then undo the flow "
-            "if that is still right.",
+            f"Flow {id_text(flow.job_id)} cannot be undone now: its unique key {key!r} is held by job "
+            f"{id_text(rival)}. Both may work on the same data, so undoing the flow's steps could reverse that job's "
+            "work too. Nothing was changed. Wait for that job or cancel it, then check whether the flow still needs "
+            "to be undone.",
             key=key,
             holder=UUID(bytes=rival),
         )
@@ -96,8 +97,8 @@ def refuse_child_retry(tx: Tx, job_id: bytes, flow: str | None) -> None:
     if flow is not None and tx.all("flow_gave_up", job_id=(flow_id := bytes.fromhex(flow)), child_id=job_id):
         raise Refused(
             f"Job {id_text(job_id)} cannot be retried: its flow {id_text(flow_id)} was cancelled or undone, or "
-            "retried from an earlier step, so nothing would undo this job, and a retry of the flow runs a new job "
-            "instead. Nothing was changed. Resolve or delete the job."
+            "retried from an earlier step, and no longer uses this job. Nothing was changed. Mark the job as "
+            "resolved, or delete it. A retry of the flow creates a new job for this work."
         )
 
 

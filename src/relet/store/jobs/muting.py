@@ -32,8 +32,8 @@ class MutingMethods(StoreMethods):
                 return None
             if group is not None and group.line == UNREADABLE:
                 raise Refused(
-                    "The errors of these dead letters cannot be decrypted here, so their cause is unknown. Nothing "
-                    "was muted."
+                    "The errors of these dead letters cannot be decrypted here, so Relet cannot tell which kind of "
+                    "failure to mute. Nothing was muted. Add their encryption key to RELET_KEYS, and try again."
                 )
             task, line = (group.task, group.line) if group else ("", "")
             tx.run("muted_keep", cause=cause, task=task, line=storable(line), by=storable(by), notes=storable(notes))

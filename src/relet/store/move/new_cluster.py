@@ -54,8 +54,9 @@ def first_node(cluster: Cluster, file: Path | None) -> Generator[NodeFolder]:
             source.migrate()
         elif not _is_interrupted_init(source.record, cluster):
             raise Refused(
-                f"{file} is part of a move, together with {source.record.other_url}, so its jobs may be out of date. "
-                "Nothing was changed. To create a cluster again, use --from with a backup or with a node's copy.db."
+                f"{file} is part of a move of jobs to or from {source.record.other_url}, so the jobs in this file may "
+                "be out of date. Nothing was changed. To create a cluster again, use --from with a backup or with a "
+                "node's copy.db."
             )
         with source.read() as tx:
             record = MoveRecord(Phase.LEAVING, cluster.config.id, tx.origin(), cluster_url(cluster))

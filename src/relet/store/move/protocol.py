@@ -127,8 +127,9 @@ class Move:
             return
         if record.phase is Phase.LEAVING:
             raise Refused(
-                f"Store {self.source.url} is being moved to {record.other_url}, and this target does not hold that "
-                "copy. Nothing was changed. Repeat the original command, or undo it with --rollback."
+                f"Store {self.source.url} is being moved to {record.other_url}, but the target that you named does "
+                "not hold the data copied so far. Nothing was changed. Repeat the original command, or undo it with "
+                "--rollback."
             )
         if record.phase is Phase.SWITCHED or record.other_url != self.target.url or not self._target_has_store():
             raise Refused(
@@ -259,8 +260,8 @@ class Move:
         if self.has_switched:
             new_url = _record_of(self.source).other_url
             raise Refused(
-                f"The move cannot be rolled back, because {new_url} may have taken work. Nothing was changed. Let the "
-                f"move finish, and then move back: relet move {new_url} {self.source.url}"
+                f"The move cannot be rolled back, because {new_url} may already have accepted or run jobs. Nothing "
+                f"was changed. Let the move finish, and then move back: relet move {new_url} {self.source.url}"
             )
         if self.source.record is None and not self._target_is_ours():
             raise Refused(target_problem or f"No move of {self.source.url} is in progress. Nothing was changed.")

@@ -121,7 +121,9 @@ class Hosts:
 
     def _raise_no_primary(self) -> NoReturn:
         reasons = "; ".join(f"{server.host}: {self._reason(server)}" for server in self._servers)
-        raise psycopg.OperationalError(f"no host is the primary server, among those in the PostgreSQL URL ({reasons})")
+        raise psycopg.OperationalError(
+            f"the PostgreSQL URL cannot be used now, because no host is the primary server ({reasons})"
+        )
 
     def _reason(self, server: Address) -> str:
         answer = self._answers.get(server)

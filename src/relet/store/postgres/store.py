@@ -331,8 +331,8 @@ class PostgresStore(RelationalStore):
                 # On this error the worker resends its run outcomes in halves to find the bad one. Resending is safe.
                 raise
             raise OutcomeUnknown(
-                "Most of the worker's job outcomes and claims were written, but some outcomes may not have been. "
-                f"{error}"
+                "The database failed while the worker was saving the outcomes of finished jobs, so some outcomes may "
+                f"not have been saved. {error}"
             ) from error
 
     @retry_transient

@@ -23,8 +23,8 @@ async def start_again(flow: Recorder, events: EventWaits, args: tuple[Any, ...],
         await flow.halt_if_stopped()
         if await flow.waiter.has_other_branches():
             raise UsageError(
-                "flow.again was called while another asyncio task of the flow is unfinished, and the next round could "
-                "neither continue that task nor undo its steps. Await or cancel the other tasks first."
+                "flow.again was called while another asyncio task of the flow is unfinished. It restarts the flow "
+                "from the top, which would abandon that task. Await or cancel the other tasks first."
             )
         next_round = NextRound(
             flow.run.registered.codec.encode_args(args, kwargs),

@@ -186,6 +186,7 @@ def _refuse_deadlock(jobs: Sequence[NewJob], flow_id: bytes, order: str | None) 
             )
         if order is not None and job.options.order == order:
             raise UsageError(
-                f"{job.task} has the order key of this flow, {order!r}, so each would wait for the other forever. "
-                "Call it without that key. Later jobs with the key still wait until the flow has finished."
+                f"{job.task} has the order key of this flow, {order!r}. Jobs with the same order key run one at a "
+                "time, so each would wait for the other forever. Call it without that key. Later jobs with the key "
+                "still wait until the flow has finished."
             )

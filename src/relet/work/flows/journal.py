@@ -208,8 +208,9 @@ class Journal:
         )
         if self._exceeds(1):
             raise UsageError(
-                f"{summary} Its records are kept. To finish it, raise that setting and retry the flow. To keep flows "
-                "small, call flow.again, or run parts as child flows, whose steps are not undone once they succeed."
+                f"{summary} The flow's saved steps are kept. To finish it, raise that size limit and retry the flow. "
+                "To keep a flow small, restart it regularly with flow.again, or split it into child flows. The steps "
+                "of a child flow are not undone once it has succeeded."
             )
         self._warned = True
         self._run.warn(summary)

@@ -102,7 +102,7 @@ class StepFactory:
             raise UsageError(f"Expected a call of a task, got {shown(candidate)}. Write task.call(…).")
         call = cast("Call[Any]", candidate)
         if call.task.app is not self.app:
-            raise UsageError(f"{call.task.name} is a task of another app.")
+            raise UsageError(f"{call.task.name} is a task of another app. A flow can only call tasks of its own app.")
         return call
 
     def work_for_call(self, call: Call[Any]) -> StepWork:

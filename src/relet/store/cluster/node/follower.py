@@ -228,7 +228,10 @@ def replace_replica(node: NodeContext, etcd: Etcd, reason: str, *, keep: bool) -
 def _verify_download(file: Path, log_id: str) -> None:
     with closing(Replica(connect(file))) as replica:
         if replica.driver.execute("pragma quick_check") != [("ok",)] or replica.checked_position().log != log_id:
-            raise Damaged("the downloaded replica is damaged too, so it cannot replace this node's replica")
+            raise Damaged(
+                "this node's copy of the database cannot be repaired, because the copy downloaded from another node "
+                "is damaged too"
+            )
         replica.driver.execute("pragma journal_mode = wal")
 
 
