@@ -132,7 +132,7 @@ def test_result_of_the_wrong_type_makes_a_dead_letter(t):
     assert "expected int, got str" in job.info().error
 
 
-def test_only_the_job_that_takes_a_result_requires_a_current_worker(t):
+def test_only_a_chained_job_that_takes_a_result_requires_an_upgraded_worker(t):
     jobs = chain(add.partial(1, 1), add.partial(1), add.call(1, 1)).enqueue()
 
     with app.shared.use() as store:

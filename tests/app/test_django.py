@@ -149,7 +149,7 @@ def test_job_stored_in_a_different_database_is_not_rolled_back_with_the_atomic_b
         assert work_off(elsewhere) == 2
 
 
-def test_async_enqueue_that_cannot_join_warns_but_enqueue_on_commit_does_not(
+def test_async_enqueue_warns_if_it_cannot_join_the_transaction_but_enqueue_on_commit_does_not(
     app: App, tmp_path: Path, recwarn: pytest.WarningsRecorder
 ) -> None:
     with App(f"sqlite:///{tmp_path}/elsewhere.db") as elsewhere:
@@ -471,7 +471,7 @@ def test_async_enqueue_during_a_slow_orm_query_is_still_rolled_back_with_the_ato
 
 
 @pytest.mark.slow
-def test_enqueue_joins_atomic_block_by_the_database_and_not_by_its_address(
+def test_enqueue_joins_atomic_block_of_the_same_database_whatever_its_address(
     migrated_pg_url: str, new_migrated_pg_url: str
 ) -> None:
     params = conninfo_to_dict(migrated_pg_url)

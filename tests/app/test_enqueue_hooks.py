@@ -93,7 +93,7 @@ def test_headers_survive_a_retry_and_a_copy_by_another_tenant(app: App, t: Harne
 
 
 @pytest.mark.parametrize(("options", "expected"), [({}, "first 1"), ({"debounce": "5s"}, "second 2")])
-def test_merged_job_has_the_headers_of_the_call_whose_arguments_it_keeps(
+def test_deduplicated_job_takes_its_headers_and_arguments_from_the_same_call(
     app: App, t: Harness, options: dict[str, Any], expected: str
 ) -> None:
     carry_tenant(app)

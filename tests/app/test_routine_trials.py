@@ -48,7 +48,7 @@ def play_until_disabled(t: Harness, partner: Partner, step: str) -> None:
         t.play(step)
 
 
-def test_trials_back_off_to_an_hour_and_a_success_resumes_the_schedule(app: App) -> None:
+def test_trial_runs_of_a_failing_routine_back_off_to_an_hour_until_one_succeeds(app: App) -> None:
     partner = Partner(app, cron="* * * * *")
     with relet_test(app) as t:
         t.play("200m")
@@ -64,7 +64,7 @@ def test_trials_back_off_to_an_hour_and_a_success_resumes_the_schedule(app: App)
     assert set(partner.gaps()[13:]) == {1}
 
 
-def test_daily_routine_tries_hourly_and_returns_to_its_own_time(app: App) -> None:
+def test_failing_daily_routine_is_tried_hourly_and_then_returns_to_its_schedule(app: App) -> None:
     partner = Partner(app, cron="0 3 * * *")
     with relet_test(app) as t:
         play_until_disabled(t, partner, "50m")
@@ -75,7 +75,7 @@ def test_daily_routine_tries_hourly_and_returns_to_its_own_time(app: App) -> Non
 
 
 @pytest.mark.parametrize("limit", [2, 5])
-def test_explicit_limit_disables_until_an_operator_enables(app: App, limit: int) -> None:
+def test_explicit_failure_limit_disables_the_routine_until_an_operator_enables_it(app: App, limit: int) -> None:
     partner = Partner(app, every="1m", max_consecutive_failures=limit)
     with relet_test(app) as t:
         t.play("10m")
@@ -97,7 +97,7 @@ def test_operator_who_disables_the_routine_ends_its_trials(app: App, by: str) ->
     assert len(partner.calls) == 5
 
 
-def test_pause_suspends_the_trials(app: App) -> None:
+def test_pausing_a_failing_routine_suspends_its_trial_runs(app: App) -> None:
     partner = Partner(app, cron="0 3 * * *")
     with relet_test(app) as t:
         play_until_disabled(t, partner, "50m")
@@ -109,7 +109,7 @@ def test_pause_suspends_the_trials(app: App) -> None:
     assert len(partner.calls) == 6
 
 
-def test_trial_waits_while_its_queue_is_closed(app: App) -> None:
+def test_trial_run_of_a_failing_routine_waits_while_its_queue_is_closed(app: App) -> None:
     partner = Partner(app, every="1m", queue="partners")
     with relet_test(app) as t:
         play_until_disabled(t, partner, "30s")

@@ -109,7 +109,7 @@ class Patch(pydantic.BaseModel):
     email: str | None = None
 
 
-def test_copy_of_a_job_keeps_zones_and_set_fields() -> None:
+def test_copied_job_keeps_time_zones_and_which_model_fields_were_set() -> None:
     with App() as app, relet_test(app) as harness:
 
         @app.task

@@ -30,7 +30,7 @@ def server_pid(app: App) -> int:
         return db.info.backend_pid
 
 
-def test_next_block_gets_the_same_session_without_its_changes(app: App) -> None:
+def test_next_transaction_reuses_the_database_session_with_its_state_reset(app: App) -> None:
     with app.transaction() as db:
         before = db.execute(STATE).fetchone()
         db.execute("create temp table scratch (); declare kept cursor with hold for select 1; listen news")

@@ -112,7 +112,7 @@ def test_concurrent_enqueue_notifies_after_its_commit(
         assert shop.sleeper.is_woken()
 
 
-def test_concurrent_turn_notifies_after_its_commit(shop: Shop) -> None:
+def test_concurrent_worker_transaction_sends_notify_after_its_commit(shop: Shop) -> None:
     shop.enqueue(2)
     assert shop.sleeper.is_woken()
     with closing(open_postgres(shop.proxy.url)) as store, shop.other_producer():
@@ -151,7 +151,7 @@ def test_client_that_cannot_notify_afterwards_notifies_in_its_commit(shop: Shop)
         assert shop.sleeper.is_woken()
 
 
-def test_producer_notifies_after_its_commits_for_a_second_after_it_met_another(shop: Shop) -> None:
+def test_producer_defers_notify_until_after_commit_for_a_second_after_contention(shop: Shop) -> None:
     with psycopg.connect(shop.url, autocommit=True) as admin:
         ((start,),) = admin.execute("select relet.now_us()")
 

@@ -19,7 +19,7 @@ def test_commands_accept_the_last_digits_of_an_id(cli: Cli, shop: SampleStore) -
             assert dead in cli(*command, typed).out
 
 
-def test_snooze_repeats_its_time_and_refuses_the_past(cli: Cli, shop: SampleStore) -> None:
+def test_snooze_prints_the_chosen_time_and_refuses_a_past_time(cli: Cli, shop: SampleStore) -> None:
     job = text(shop.add()[0])
     assert "(in 2h)" in cli("jobs", "snooze", job, "--due", "in 2 hours").err
     refused = cli("jobs", "snooze", job, "--due", "2020-01-01 10:00:00 UTC")

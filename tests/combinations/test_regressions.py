@@ -4,7 +4,7 @@ from tests.combinations.calls import call
 from tests.combinations.sequences import Stage
 
 
-def test_job_of_a_tenant_takes_the_slot_that_a_merge_has_freed(stage: Stage):
+def test_tenant_job_takes_the_slot_freed_by_merging_a_duplicate(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(call("first", task="limited", unique="key1"))
         play.enqueue(call("second", task="limited", unique="key1", rerun=True, fair_by="{customer}"))
@@ -13,7 +13,7 @@ def test_job_of_a_tenant_takes_the_slot_that_a_merge_has_freed(stage: Stage):
         assert [job.info.result for job in play.model.known_jobs()] == ["second"]
 
 
-def test_harness_advances_a_line_whose_head_was_replaced(stage: Stage):
+def test_harness_continues_ordered_jobs_after_the_first_is_replaced(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(call("head", unique="key1", order="line1"), call("next", order="line1"))
         play.enqueue(call("replacement", unique="key1", on_conflict="replace"))
@@ -22,7 +22,7 @@ def test_harness_advances_a_line_whose_head_was_replaced(stage: Stage):
         assert play.model.unfinished() == []
 
 
-def test_harness_resolves_the_parents_of_a_new_head(stage: Stage):
+def test_harness_resolves_dependencies_of_the_next_ordered_job(stage: Stage):
     with stage.players() as (play,):
         play.enqueue(call("parent"))
         play.cancel("parent")

@@ -22,7 +22,7 @@ LEFT_OUT = {
 }
 
 
-def test_every_option_takes_part():
+def test_generated_sequences_cover_every_option():
     """If this fails for a new option, add it to `calls.OPTIONS`, and add its promise to the model."""
     assert CallOptions.__annotations__.keys() == {*OPTIONS, "tx"}
     assert TaskOptions.__annotations__.keys() - OPTIONS.keys() == {*DECLARED_BY_TASKS, *LEFT_OUT}
@@ -33,7 +33,7 @@ def test_every_step_and_bulk_action_can_be_drawn():
     assert set(get_args(BulkKindName)) == BULK_VERBS.keys()
 
 
-def test_sequences_on_sqlite(sqlite_stage: Stage):
+def test_generated_sequences_keep_invariants_on_sqlite(sqlite_stage: Stage):
     for seed in range(20):
         sqlite_stage.run(seed)
 
@@ -41,19 +41,19 @@ def test_sequences_on_sqlite(sqlite_stage: Stage):
     assert {f"{task} succeeded" for task in TASKS} - sqlite_stage.effects.keys() == set()
 
 
-def test_sequences_on_postgres(postgres_stage: Stage):
+def test_generated_sequences_keep_invariants_on_postgres(postgres_stage: Stage):
     for seed in range(3):
         postgres_stage.run(seed)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(100, 100 + 20 * SCALE, 10))
-def test_more_sequences(stage: Stage, first: int):
+def test_more_generated_sequences_keep_invariants(stage: Stage, first: int):
     for seed in range(first, first + 10):
         stage.run(seed)
 
 
 @pytest.mark.slow
-def test_sequences_from_several_threads(postgres_stage: Stage):
+def test_generated_sequences_keep_invariants_across_threads(postgres_stage: Stage):
     for seed in range(3 * SCALE):
         postgres_stage.run_in_threads(seed)

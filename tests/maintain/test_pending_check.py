@@ -72,7 +72,7 @@ def test_worker_that_is_notified_of_new_jobs_polls_once_soon_after_going_idle_an
     assert timer.due_at() == MS
 
 
-def test_worker_in_reserve_checks_rarely_until_it_is_needed():
+def test_spare_idle_worker_polls_rarely_until_it_is_needed():
     clock = ManualClock()
     store = open_store("sqlite:///:memory:", clock)
     worker = Worker(store)

@@ -81,7 +81,7 @@ def move_with_kills(cli: Cli, producer: Producer, source: str, target: str, prod
     assert moved.status == Exit.OK, moved.err
 
 
-def test_every_job_runs_as_without_moves_after_sqlite_postgres_cluster_sqlite_with_kills(
+def test_killed_and_resumed_moves_between_all_engines_do_not_change_how_jobs_run(
     cli: Cli, office: Office, new_store: NewStore, pg_url: str, tmp_path_factory: pytest.TempPathFactory
 ):
     first, last = new_store("sqlite"), f"sqlite:///{Path.cwd()}/last.db"

@@ -133,7 +133,7 @@ def test_maintenance_in_the_target_keeps_the_steps_of_a_half_copied_flow(new_sto
     assert dump(target)["step"] == dump(source)["step"] != []
 
 
-def test_flow_takes_its_finished_descendants_along_before_the_switch(new_store: NewStore):
+def test_finished_descendants_of_a_flow_are_copied_before_the_target_opens(new_store: NewStore):
     source, target = new_store("sqlite"), new_store("sqlite")
     with closing(App(source)) as app:
 

@@ -13,7 +13,7 @@ def app() -> App:
 
 
 @pytest.mark.parametrize("rate", [None, "1/h"], ids=["pause", "throttle"])
-def test_job_expires_while_its_customer_is_held(app: App, t: Harness, rate: str | None):
+def test_job_expires_while_its_customer_is_held_back(app: App, t: Harness, rate: str | None):
     @app.task(name="send", expires="1m")
     def send(customer: str) -> None: ...
 

@@ -51,7 +51,7 @@ def test_problem_that_flaps_for_a_day_sends_two_alerts(period: int):
     assert [alert.ended_at is None for alert in state.unsent] == [True, False, True, False]
 
 
-def test_flood_is_delayed_but_does_not_delay_a_critical_alert():
+def test_flood_of_alerts_is_delayed_but_a_critical_alert_is_not():
     state = AlertState()
     flood = [problem(f"w{number}") for number in range(MAX_ALERTS_PER_HOUR + 5)]
     for minute in range(59):
@@ -73,7 +73,7 @@ def test_channel_for_critical_problems_is_alerted_when_a_warning_gets_worse(shop
     assert labels(chat) == ["Critical"]
 
 
-def test_problem_that_a_larger_one_hides_sends_no_recovery(shop: Shop, chat: Receiver):
+def test_problem_hidden_by_a_larger_one_is_not_reported_as_recovered(shop: Shop, chat: Receiver):
     incidents.gpu_is_missing(shop)
     incidents.worker_is_killed(shop)
     shop.check_alerts(2)

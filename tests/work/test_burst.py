@@ -33,7 +33,7 @@ def run_burst(app: App, patience_us: int = 45 * SECOND, **settings: Any) -> Burs
 def nothing(n: int = 0) -> None: ...
 
 
-def test_burst_runs_the_jobs_that_its_jobs_make_due(app: App) -> None:
+def test_burst_worker_also_runs_follow_up_jobs(app: App) -> None:
     ran: list[object] = []
 
     @app.task
@@ -89,7 +89,7 @@ def test_each_due_routine_runs_once_after_its_dependency(app: App) -> None:
     assert ran == ["fetch", "report"]
 
 
-def test_burst_leaves_later_paused_and_unknown_jobs(app: App) -> None:
+def test_burst_worker_skips_future_paused_and_unknown_jobs(app: App) -> None:
     task = app.task(nothing)
 
     @app.task(retry=Retry(3, backoff="fixed", first="1h"))
@@ -108,7 +108,7 @@ def test_burst_leaves_later_paused_and_unknown_jobs(app: App) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["queue", "keyed"])
-def test_burst_waits_for_a_short_rate(app: App, kind: str) -> None:
+def test_burst_worker_waits_out_a_short_rate_limit(app: App, kind: str) -> None:
     if kind == "queue":
         app.queue("default", rate="2/s")
     task = app.task(limits=[Limit("api", rate="2/s")] if kind == "keyed" else [])(nothing)

@@ -70,7 +70,7 @@ class Backend(TestCase):
             assert tasks.echo.get_result(job_id).task.run_after == due
         assert app.job(job_id).info().run_at == due.replace(tzinfo=ZoneInfo("Asia/Tokyo"))
 
-    def test_result_keeps_run_after_before_and_after_the_run(self):
+    def test_task_result_always_keeps_its_run_after_option(self):
         for use_tz in (True, False):
             with self.settings(USE_TZ=use_tz, TIME_ZONE="Asia/Tokyo"):
                 due = timezone.now() + timedelta(hours=1)

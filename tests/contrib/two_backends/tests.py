@@ -26,7 +26,7 @@ def finished(result):
 
 
 class InlineTests(TestCase):
-    def test_setting_runs_a_job_and_its_retries_at_the_enqueue(self):
+    def test_inline_setting_runs_a_job_and_its_retries_during_enqueue(self):
         with self.settings(RELET={"inline_tests": True}):
             result = tasks.fail_without_policy.enqueue()
         result.refresh()

@@ -47,7 +47,7 @@ def compare(watch: ClockWatch, *ahead: int) -> None:
         ((60, 600), False, True),
     ],
 )
-def test_one_node_confirms_a_clock_and_only_two_overrule_it(
+def test_one_peer_can_confirm_a_nodes_clock_but_rejecting_it_takes_two(
     ahead: tuple[int, ...], at_start: bool, once_confirmed: bool
 ):
     watch = ClockWatch(ManualClock())

@@ -41,7 +41,7 @@ def run_all(store: Store) -> list[bytes]:
 
 
 @pytest.mark.parametrize("how", ["separate calls", "one call", "one transaction"])
-def test_unique_job_runs_again_after_a_parent_that_is_behind_it_in_its_line(store: Store, how: str):
+def test_unique_job_runs_again_if_its_new_parent_is_ordered_after_it(store: Store, how: str):
     edits = [[save := job(order="doc"), job(save, unique="index", order="doc")] for _ in range(4)]
     jobs = [one for edit in edits for one in edit]
     transaction = store.begin() if how == "one transaction" else None
@@ -53,7 +53,7 @@ def test_unique_job_runs_again_after_a_parent_that_is_behind_it_in_its_line(stor
     assert run_all(store) == ids_of(*jobs)
 
 
-def test_unique_job_runs_again_after_a_parent_that_is_in_line_behind_its_child(store: Store):
+def test_unique_job_runs_again_if_its_new_parent_is_ordered_after_its_child(store: Store):
     first = job(unique="k")
     child, behind = job(first, order="line"), job(order="line")
     put(store, first, job_ahead := job(first, order="line"), child, behind)
@@ -62,7 +62,7 @@ def test_unique_job_runs_again_after_a_parent_that_is_in_line_behind_its_child(s
     assert run_all(store) == ids_of(first, job_ahead, child, behind, second)
 
 
-def test_unique_job_takes_a_parent_that_is_ahead_of_it_in_its_line(store: Store):
+def test_unique_job_accepts_a_new_parent_that_is_ordered_before_it(store: Store):
     head, parent, first = job(order="line"), job(order="line"), job(unique="k", order="line")
     put(store, head, parent, first)
 
@@ -112,7 +112,7 @@ def test_replacement_of_an_expired_job_does_not_take_over_a_child_that_is_ahead_
     assert run_all(store) == ids_of(expiring, child, again)
 
 
-def test_dead_head_can_be_retried_while_a_job_with_its_unique_key_waits_behind_it(store: Store):
+def test_dead_ordered_job_can_be_retried_while_its_duplicate_waits_behind_it(store: Store):
     worker = Worker(store)
     put(store, head := job(unique="k", order="line"))
     worker.bury(worker.take())

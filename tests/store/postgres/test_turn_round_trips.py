@@ -45,7 +45,7 @@ def usage(claims: Sequence[Claim]) -> JobUpdates:
     return JobUpdates(usage=[JobUsage(c.job_id, c.epoch, 1, "tokens", "1", "t", None) for c in claims])
 
 
-def test_traffic_of_a_turn_that_settles_three_jobs_and_claims(worker: Worker, proxy: PostgresProxy):
+def test_network_traffic_of_finishing_three_jobs_and_claiming_more(worker: Worker, proxy: PostgresProxy):
     worker.store.declare_limits({"api": QueueRule(1)}, "test")
     worker.store.limit_queue("narrow", QueueRule(5), "test")
 

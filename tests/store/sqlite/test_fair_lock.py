@@ -24,7 +24,7 @@ def waiter(tmp_path: Path) -> Iterator[FairLock]:
     lock.stop_waiting()
 
 
-def test_writer_yields_only_briefly_and_only_to_an_announced_waiter(
+def test_writer_yields_the_lock_briefly_and_only_if_another_writer_asks(
     tmp_path: Path, waiter: FairLock, monkeypatch: pytest.MonkeyPatch
 ):
     clock = ManualClock()

@@ -185,7 +185,7 @@ def test_refused_filter_appears_in_its_form(open_site: TestClient):
     assert 'value="lately"' in page.text
 
 
-def test_action_repeats_its_time_and_counts_its_jobs(open_site: TestClient, app: App):
+def test_action_reports_the_chosen_time_and_the_number_of_jobs(open_site: TestClient, app: App):
     job = send(app, "ann")
     paused = submit_form(open_site, "queues.pause", name="email", until="15")
     assert re.fullmatch(r"Queue email paused until .* UTC \(in 15s\)\. It has 1 pending job\.", text_of(paused, "said"))
@@ -195,7 +195,7 @@ def test_action_repeats_its_time_and_counts_its_jobs(open_site: TestClient, app:
     assert open_site.get(f"{API}/queues/email").json()["limit"] == "1000 at once, 300/min"
 
 
-def test_pausing_a_customer_trims_counts_and_suggests(open_site: TestClient, app: App):
+def test_pausing_a_customer_trims_the_name_counts_jobs_and_suggests_similar_names(open_site: TestClient, app: App):
     first = send(app, "ann", tags={"tenant": "globex"})
     send(app, "bob", tags={"tenant": "globex"}, after=[UUID(first)])
     page = submit_form(open_site, "customers.hold", value="globex ")
@@ -262,7 +262,7 @@ def test_flow_pages_show_arguments_step_logs_and_an_earlier_answer(open_site: Te
     assert [entry.act for entry in app.audit()] == ["flows.emit"]
 
 
-def test_cause_is_titled_with_its_newest_message(open_site: TestClient, app: App):
+def test_failure_group_is_titled_with_its_newest_error_message(open_site: TestClient, app: App):
     @app.task(name="convert", retry=1)
     def convert(currency: str) -> None:
         raise KeyError(currency)

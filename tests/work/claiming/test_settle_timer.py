@@ -41,7 +41,7 @@ def streaming() -> Consumer:
     return consumer
 
 
-def test_job_in_a_steady_stream_is_settled_by_the_next_claim(streaming: Consumer):
+def test_result_is_saved_with_the_next_claim_when_jobs_arrive_steadily(streaming: Consumer):
     streaming.notify_work()
 
     turn = expect_turn(streaming, 60 * MS)
@@ -50,13 +50,13 @@ def test_job_in_a_steady_stream_is_settled_by_the_next_claim(streaming: Consumer
     assert turn.request is not None
 
 
-def test_last_job_of_a_stream_is_settled_after_the_linger(streaming: Consumer):
+def test_last_result_of_a_job_stream_is_saved_after_a_short_delay(streaming: Consumer):
     expect_sleep(streaming, 50 * MS + LINGER_US - 1)
 
     assert expect_turn(streaming, 50 * MS + LINGER_US).settles == (ended(5),)
 
 
-def test_stopping_worker_does_not_linger(streaming: Consumer):
+def test_stopping_worker_saves_results_without_delay(streaming: Consumer):
     streaming.stop()
 
     assert expect_turn(streaming, 50 * MS).settles == (ended(5),)
@@ -70,7 +70,7 @@ def test_stopping_worker_does_not_linger(streaming: Consumer):
         *(replace(ended(6), flags=flag) for flag in (Flag.UNIQUE, Flag.PARENT, Flag.GATED, Flag.COUNTED, Flag.ORDERED)),
     ],
 )
-def test_outcome_on_which_something_depends_does_not_linger(streaming: Consumer, outcome: Settle):
+def test_result_that_other_work_depends_on_is_saved_without_delay(streaming: Consumer, outcome: Settle):
     streaming.notify_work()
     take(streaming, 60 * MS, claim(6))
     streaming.finish(SESSION, [outcome], 60 * MS)
@@ -78,7 +78,7 @@ def test_outcome_on_which_something_depends_does_not_linger(streaming: Consumer,
     assert expect_turn(streaming, 60 * MS).settles == (outcome,)
 
 
-def test_worker_that_the_store_no_longer_notifies_does_not_linger(streaming: Consumer):
+def test_worker_without_notifications_saves_results_without_delay(streaming: Consumer):
     streaming.notify_work()
     turn = expect_turn(streaming, 60 * MS)
     streaming.handle_turn_result(turn, replace(answer(turn, claim(6)), is_awake=True), 60 * MS, 100)
@@ -87,7 +87,7 @@ def test_worker_that_the_store_no_longer_notifies_does_not_linger(streaming: Con
     assert expect_turn(streaming, 60 * MS).settles == (ended(6),)
 
 
-def test_rare_jobs_do_not_linger():
+def test_results_of_infrequent_jobs_are_saved_without_delay():
     consumer = notified_consumer()
 
     assert not any(run_job(consumer, n, n * LINGER_US) for n in range(1, 20))
@@ -116,7 +116,7 @@ def full() -> Consumer:
     return consumer
 
 
-def test_backlog_of_short_jobs_refills_all_slots_in_one_turn(full: Consumer):
+def test_backlog_of_short_jobs_refills_all_slots_at_once(full: Consumer):
     assert expect_sleep(full, 0) == Sleep(MAX_SETTLE_DELAY_US, 5)
     full.finish(SESSION, [ended(n) for n in range(5, 10)], 1)
 

@@ -70,7 +70,9 @@ def orders(app: App) -> Orders:
 @postgres_in_ci
 @pytest.mark.parametrize("catches", [False, True], ids=["uncaught", "caught"])
 @pytest.mark.parametrize("place", PLACES)
-def test_only_a_failure_that_is_not_a_defect_undoes_a_flow(t: Harness, orders: Orders, place: str, catches: bool):
+def test_failed_flow_is_rolled_back_unless_a_bug_caused_the_failure(
+    t: Harness, orders: Orders, place: str, catches: bool
+):
     for kind in (*DEFECTS, *DECISIONS):
         orders.fail_with(kind("no parcel"))
         job = orders.order.enqueue(place, catches)
@@ -82,7 +84,7 @@ def test_only_a_failure_that_is_not_a_defect_undoes_a_flow(t: Harness, orders: O
 
 @postgres_in_ci
 @pytest.mark.parametrize("place", PLACES)
-def test_held_flow_finishes_after_a_fix_and_a_retry(app: App, t: Harness, orders: Orders, place: str):
+def test_flow_stopped_by_a_bug_finishes_after_a_fix_and_a_retry(app: App, t: Harness, orders: Orders, place: str):
     orders.fail_with(NameError())
     job = orders.order.enqueue(place)
     t.run_until_idle()
@@ -153,7 +155,7 @@ def test_error_class_that_the_task_gives_up_on_is_not_a_defect(app: App, t: Harn
 
 
 @one_engine
-def test_one_defect_in_an_exception_group_holds_the_undo(app: App, t: Harness, orders: Orders):
+def test_one_bug_in_an_exception_group_prevents_automatic_rollback(app: App, t: Harness, orders: Orders):
     async def declined() -> None:
         raise ValueError
 
@@ -172,7 +174,7 @@ def test_one_defect_in_an_exception_group_holds_the_undo(app: App, t: Harness, o
 
 
 @one_engine
-def test_defect_among_the_failures_of_run_all_holds_the_undo(app: App, t: Harness, orders: Orders):
+def test_bug_among_the_failures_of_run_all_prevents_automatic_rollback(app: App, t: Harness, orders: Orders):
     @app.task(retry=1)
     def ship(n: int) -> None:
         raise (ValueError, NameError)[n]

@@ -159,7 +159,7 @@ def both_ways(*pairs: tuple[str, str]) -> list[tuple[str, str]]:
 @pytest.mark.parametrize(
     ("old", "new"), both_ways(("approved", "accepted"), ("sleep", "sleep[a]"), ("echo", "echo[a]"))
 )
-def test_check_names_an_open_record_and_the_new_one_in_its_place(app: App, t: Harness, old: str, new: str):
+def test_check_names_an_unfinished_step_and_the_step_that_replaces_it(app: App, t: Harness, old: str, new: str):
     changing_flow(app, code := [old])
     t.run_until_idle()
     assert next(check(app)).ok

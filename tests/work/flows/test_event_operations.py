@@ -61,7 +61,7 @@ def test_mailbox_yields_each_valid_event_once_across_rounds_and_pruning(app: App
     assert bed.rows("select distinct round from relet.step order by 1") == [(0,), (4,), (5,)]
 
 
-def test_mailbox_and_again_survive_a_crash_anywhere(t: Harness, chat: Any):
+def test_event_mailbox_and_flow_restart_survive_a_crash_anywhere(t: Harness, chat: Any):
     assert t.crash_everywhere(chat, ["A"], events={"message": "b"}) > 20
 
 
@@ -78,7 +78,7 @@ def order(app: App) -> Task[[], list[Any]]:
     return order
 
 
-def test_first_keeps_the_earliest_valid_event_and_frees_the_other_names(app: App, t: Harness, order: Any):
+def test_flow_first_returns_the_earliest_valid_event_and_stops_waiting_for_others(app: App, t: Harness, order: Any):
     waiting = order.enqueue()
     t.run_until_idle()
     late = order.enqueue()
@@ -92,11 +92,15 @@ def test_first_keeps_the_earliest_valid_event_and_frees_the_other_names(app: App
 
 
 @pytest.mark.parametrize("events", [{"paid": 5, "cancelled": True}, {}], ids=["answered", "timeout"])
-def test_first_survives_a_crash_anywhere(t: Harness, order: Any, events: dict[str, object]):
+def test_waiting_for_the_first_of_several_events_survives_a_crash_anywhere(
+    t: Harness, order: Any, events: dict[str, object]
+):
     assert t.crash_everywhere(order, events=events) > 10
 
 
-def test_next_round_receives_a_cancellation_but_not_the_last_payment(app: App, t: Harness, bed: Bed):
+def test_restarted_flow_receives_a_cancellation_event_but_not_the_previous_payment_event(
+    app: App, t: Harness, bed: Bed
+):
     keys: list[str] = []
 
     @app.task
@@ -128,7 +132,7 @@ def test_next_round_receives_a_cancellation_but_not_the_last_payment(app: App, t
 
 
 @one_engine
-def test_again_beside_an_unfinished_branch_cannot_be_caught(app: App, t: Harness):
+def test_restarting_a_flow_with_an_unfinished_branch_is_an_uncatchable_error(app: App, t: Harness):
     @app.task(retry=1)
     async def hasty(flow: AsyncFlow) -> str:
         other = asyncio.create_task(flow.sleep("1d"))
@@ -158,7 +162,7 @@ def test_child_flow_receives_earlier_events_only_if_they_are_shared(app: App, t:
 
 
 @one_engine
-def test_log_names_each_when_one_event_answers_a_second_wait(app: App, t: Harness):
+def test_log_suggests_flow_each_when_two_waits_receive_the_same_event(app: App, t: Harness):
     @app.task
     def loops(flow: Flow) -> None:
         for turn in range(3):
@@ -218,7 +222,7 @@ def test_flows_check_accepts_unchanged_mailboxes_races_and_rounds(app: App, t: H
     assert [result.waits for result in results] == [("paid", "cancelled"), ("sleep",), ("message[2]",)]
 
 
-def test_again_encrypts_the_new_arguments(bed: Bed):
+def test_restarting_a_flow_encrypts_its_new_arguments(bed: Bed):
     app = App(settings=Settings.load({"url": "sqlite:///:memory:", "keys": "k" * 43}))
 
     @app.task

@@ -70,7 +70,7 @@ def test_event_does_not_reach_a_later_flow_after_the_clock_is_set_back(app: App,
     assert job.state == "scheduled"
 
 
-def test_job_without_a_mark_receives_events_by_time(app: App, t: Harness, bed: Bed, listens: Any):
+def test_job_without_a_stored_event_position_receives_events_by_timestamp(app: App, t: Harness, bed: Bed, listens: Any):
     app.emit("go", "early")
     t.advance("1s")
     job = listens.enqueue("go")
@@ -81,7 +81,7 @@ def test_job_without_a_mark_receives_events_by_time(app: App, t: Harness, bed: B
     assert job.result(0) == ["late", ["late"]]
 
 
-def test_mailbox_receives_an_event_that_an_older_worker_has_marked_as_told(
+def test_mailbox_receives_an_event_that_an_older_worker_has_marked_as_delivered(
     app: App, t: Harness, bed: Bed, listens: Any
 ):
     job = listens.enqueue("go")

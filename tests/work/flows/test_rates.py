@@ -22,7 +22,7 @@ def limit(bed: Bed, kind: str, rate: str, concurrency: int | None = None) -> dic
 
 @limited_by
 @pytest.mark.parametrize("concurrency", [None, 1])
-def test_flows_wake_without_spending_the_rate_and_pass_the_jobs_that_wait_for_it(
+def test_resuming_flows_bypass_the_rate_limit_and_overtake_throttled_jobs(
     app: App, t: Harness, bed: Bed, kind: str, concurrency: int | None
 ):
     @app.task
@@ -46,7 +46,7 @@ def test_flows_wake_without_spending_the_rate_and_pass_the_jobs_that_wait_for_it
 
 @limited_by
 @pytest.mark.parametrize("repeats", ["step", "flow", "round"])
-def test_retries_and_new_rounds_spend_the_rate_even_after_a_wait(
+def test_flow_retries_and_restarts_count_against_the_rate_limit_even_after_a_wait(
     app: App, t: Harness, bed: Bed, kind: str, repeats: str
 ):
     runs: list[None] = []

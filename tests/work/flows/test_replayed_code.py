@@ -189,7 +189,9 @@ def test_undo_that_cannot_take_the_result_is_logged_once(app: App, t: Harness, m
 
 @one_engine
 @pytest.mark.parametrize(("steps", "own_key", "warnings"), [(1, False, 0), (3, False, 1), (3, True, 0)])
-def test_key_of_the_flow_in_two_steps_is_logged(app: App, t: Harness, steps: int, own_key: bool, warnings: int):
+def test_using_the_flows_idempotency_key_in_two_steps_is_logged(
+    app: App, t: Harness, steps: int, own_key: bool, warnings: int
+):
     @app.task
     def pays(flow: Flow) -> None:
         def pay() -> list[str]:
@@ -204,7 +206,7 @@ def test_key_of_the_flow_in_two_steps_is_logged(app: App, t: Harness, steps: int
 
 
 @one_engine
-def test_second_wait_for_an_event_points_to_each(app: App, t: Harness):
+def test_waiting_twice_for_an_event_suggests_flow_each(app: App, t: Harness):
     @app.task(retry=1)
     def chat(flow: Flow) -> None:
         while True:

@@ -73,7 +73,7 @@ def test_skip_refuses_what_it_cannot_end(app: App, t: Harness):
 
 
 @pytest.mark.slow
-def test_running_flow_notices_a_skip(app: App, t: Harness):
+def test_running_flow_notices_that_its_wait_was_skipped(app: App, t: Harness):
     @app.task
     async def busy(flow: AsyncFlow) -> None:
         slept = asyncio.Event()

@@ -47,7 +47,7 @@ def test_started_job_is_enqueued_exactly_once_wherever_the_flow_crashes(app: App
     assert t.crash_everywhere(plain if kind == "plain" else concurrent, reset=sent.clear, check=check) > 12
 
 
-def test_started_job_outlives_its_flow_and_may_follow_it_in_its_line(app: App, t: Harness):
+def test_job_started_by_a_flow_outlives_it_and_may_share_its_order_key(app: App, t: Harness):
     @app.task
     def mail() -> str:
         return "sent"
@@ -175,7 +175,7 @@ def test_successor_with_the_unique_key_of_its_flow_runs_once_after_the_flow(app:
 
 @one_engine
 @pytest.mark.parametrize("many", [False, True])
-def test_error_of_a_step_that_returns_a_job_points_to_start(app: App, t: Harness, many: bool):
+def test_error_for_a_step_that_returns_a_job_suggests_flow_start(app: App, t: Harness, many: bool):
     @app.task
     def mail() -> None: ...
 
