@@ -14,13 +14,14 @@ PROJECT = Path(__file__).with_name("windows_project")
 
 HIDE_POSIX = """
 import asyncio, concurrent.futures.thread, logging, random, selectors, subprocess, uuid  # These need what is hidden.
-import os, select, signal, sys
+import os, select, signal, socket, sys
 
 sys.modules.update(dict.fromkeys(["fcntl", "grp", "pwd", "resource", "termios", "tty", "uvloop"]))
 windows_signals = {"SIGABRT", "SIGFPE", "SIGILL", "SIGINT", "SIGSEGV", "SIGTERM", "SIG_DFL", "SIG_IGN"}
 missing = {
     os: "fork register_at_fork getuid geteuid uname eventfd pread pwrite setsid killpg nice O_CLOEXEC O_NOFOLLOW".split(),
     select: ["poll"],
+    socket: ["send_fds", "recv_fds"],
     signal: ["setitimer", "pthread_sigmask", *(n for n in vars(signal) if n[:3] == "SIG" and n not in windows_signals)],
 }
 for module, names in missing.items():

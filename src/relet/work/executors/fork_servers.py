@@ -9,11 +9,11 @@ has imported only Relet.
 from __future__ import annotations
 
 import os
+import socket
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from socket import send_fds
 
 import msgspec
 from msgspec.structs import replace
@@ -68,7 +68,7 @@ class ForkServer:
         return self._children[-1]
 
     def _send_sockets(self, fds: tuple[int, int]) -> None:
-        send_fds(self.process.child_socket, [b"F"], fds)
+        socket.send_fds(self.process.child_socket, [b"F"], fds)
 
     def is_obsolete(self, now: int) -> bool:
         """Return whether the server has no children, and has either died or been idle for too long."""
