@@ -88,7 +88,7 @@ def run_all(app: App, clock: ManualClock | SystemClock) -> None:
             store.promote(100)
     with app.shared.use() as store:
         store.count_ends(1_000)
-        store.end_session(hand.session_id, "shut down")
+        store.end_session(hand.session_id, "stopped")
     hand.close()
 
 
