@@ -113,7 +113,8 @@ class LoopExecutor:
         RUNNING.set(run)
         try:
             # A chained job loads the previous job's result from the store, which must not block the event loop.
-            outcome = await asyncio.to_thread(run.load_input) if may_have_input(run.claim.options) else None
+            options = run.claim.options
+            outcome = await asyncio.to_thread(run.load_input) if options and may_have_input(options) else None
             outcome = outcome or self._runner.prepare(run)
             if outcome is None:
                 if run.pace is None:
