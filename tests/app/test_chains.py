@@ -160,3 +160,13 @@ def test_chain_that_cannot_work_is_refused_at_the_enqueue(build, message):
             chain(add.call(1, 1), *build()).enqueue()
 
         assert list(app.jobs.list()) == []
+
+
+def test_argument_that_an_operator_has_set_replaces_the_previous_result(t):
+    _, job = chain(echo.call("text"), add.partial(1)).enqueue()
+    t.run_until_idle()
+
+    app.dead.retry(job.id, patch={"x": 41})
+    t.run_until_idle()
+
+    assert job.result(0) == 42

@@ -227,3 +227,13 @@ def test_own_tracer_in_app_tracing_wraps_enqueues_and_runs_until_it_is_removed(a
             job = read_trace.enqueue()
             t.run_until_idle()
             assert job.result() == expected
+
+
+def test_changing_the_tracer_keeps_the_other_enqueue_hooks(app: App, t: Harness) -> None:
+    carry_tenant(app)
+    app.tracing = None
+
+    job = as_tenant("acme", app.task(tenant_of).enqueue)
+    t.run_until_idle()
+
+    assert job.result(0) == "acme 0"

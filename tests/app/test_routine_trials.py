@@ -148,3 +148,12 @@ def test_continuous_routine_resumes_with_all_its_replicas(app: App) -> None:
         t.play("5m")
         assert partner.routine.status().enabled
     assert partner.calls[-1] - partner.calls[-2] == timedelta(microseconds=1)  # Both replicas were started together.
+
+
+def test_no_further_trial_run_is_created_while_one_is_unfinished(app: App) -> None:
+    partner = Partner(app, every="1m", queue="partners")
+    with relet_test(app) as t:
+        play_until_disabled(t, partner, "30s")
+        app.queues["partners"].pause()
+        t.play("10m")
+        assert [job.state for job in app.jobs.list() if job.state != "dead"] == ["ready"]

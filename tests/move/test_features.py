@@ -174,3 +174,24 @@ def test_dead_child_of_a_cancelled_flow_cannot_be_retried_before_the_history_arr
     move_until("opened", source, target)
     with closing(App(target)) as app, pytest.raises(Refused, match="was cancelled or undone"):
         app.dead.retry(child.id)
+
+
+def test_history_continues_past_a_job_that_is_larger_than_a_page(new_store: NewStore):
+    source, target = new_store("sqlite"), new_store("sqlite")
+    for number, size in enumerate((1, PAGE_BYTES + 1, 1), 1):
+        add_finished_job(source, number.to_bytes(16), "x" * size)
+    reports: list[Progress] = []
+    with open_move(source, target) as moving:
+        moving.run(reports.append)
+    assert {report.done for report in reports if report.stage == "history"} == {1, 2, 3}
+    assert dump(target) == dump(source)
+
+
+def test_history_does_not_overwrite_a_newer_job_with_the_same_id(new_store: NewStore):
+    source, target = new_store("sqlite"), new_store("sqlite")
+    for number in (1, 2):
+        add_finished_job(source, number.to_bytes(16), "old")
+    move_until("opened", source, target)
+    add_finished_job(target, (1).to_bytes(16), "new")
+    move(source, target)
+    assert run_sql(target, "select args from relet.job order by id") == [("new",), ("old",)]

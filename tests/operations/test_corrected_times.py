@@ -13,6 +13,7 @@ from relet.job.schedule import Mode, Schedule, ScheduleKind
 from relet.maintain.admin import TrackCauses
 from relet.testing import Harness
 from tests.store.beds import Bed
+from tests.work.flows.conftest import BedHarness
 
 
 @pytest.fixture
@@ -82,3 +83,22 @@ def test_tracking_of_causes_reads_only_new_dead_letters_and_finds_a_late_commit(
     assert causes_after("new", 0) == 2
     t.advance("1m")
     assert causes_after("new", 0) == 3
+
+
+def test_due_times_are_corrected_on_every_page_of_schedules(app: App, bed: Bed):
+    for name in "abc":
+
+        def nothing() -> None: ...
+
+        nothing.__qualname__ = name  # Each routine needs a task with a name of its own.
+        app.routine(name=name, cron="0 9 * * *", tz="Europe/Berlin")(nothing)
+    with BedHarness(app, bed) as t:
+        t.play("1d")
+    correct_times = bed.rows("select next_at from relet.schedule")
+    bed.rows(f"update relet.schedule set next_at = next_at + {HOUR}")
+    store = bed.open()
+
+    assert store.correct_schedules("", 2) == "b"
+    assert store.correct_schedules("b", 2) is None
+
+    assert bed.rows("select next_at from relet.schedule") == correct_times

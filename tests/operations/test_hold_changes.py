@@ -2,7 +2,7 @@
 
 import pytest
 
-from relet import App
+from relet import App, Limit
 from relet.clock import DAY, HOUR, SECOND
 from relet.errors import NotFound
 from relet.job.customer import hold_name
@@ -183,3 +183,17 @@ def test_cleanup_keeps_a_finished_bulk_action_for_the_retention_period_but_at_le
         t.clock.advance(us)
         PruneAdminRecords(retention_us).run(store)
         assert len(app.bulk.list()) == remaining
+
+
+def test_pausing_a_customer_takes_its_jobs_out_of_the_line_for_a_shared_rate_limit(app: App, t: Harness):
+    @app.task(limits=[Limit("api", rate="1/h")])
+    def call_api(customer: str) -> None: ...
+
+    jobs = [call_api.enqueue(customer) for customer in ("globex", "acme", "acme", "globex")]
+    t.run_until_idle()
+
+    app.customers.hold("acme", field="args.customer")
+
+    assert [job.state for job in jobs[:3]] == ["succeeded", "scheduled", "scheduled"]
+    t.play("90m")
+    assert [job.state for job in jobs] == ["succeeded", "scheduled", "scheduled", "succeeded"]

@@ -124,3 +124,9 @@ def test_doctor_asks_for_no_timeout_on_the_undo_task_of_a_flow(shop: Shop):
 def test_guide_lists_every_kind_of_problem():
     guide = (ROOT / "docs/how-to/problems.md").read_text("utf-8")
     assert [kind for kind in Kind if f"`{kind}`" not in guide] == []
+
+
+def test_webhook_that_an_operator_has_disabled_is_not_a_problem(shop: Shop):
+    shop.app.webhooks.add("https://hooks.invalid/in", ["job.dead"], name="crm")
+    shop.store.disable_webhook("crm", "ann", "no longer needed")
+    assert shop.problems() == []

@@ -11,8 +11,8 @@ import pytest
 
 from relet import App, Flow, Limit, Retry, State, chain
 from relet.errors import StoreUnavailable, UsageError
-from relet.runtime.clock import MS, SECOND
-from relet.work.burst import Burst
+from relet.runtime.clock import HOUR, MS, SECOND, SystemClock
+from relet.work.burst import Burst, BurstMonitor
 from tests.support.receiver import Receiver
 from tests.support.waiting import until
 
@@ -171,3 +171,45 @@ def test_burst_runs_the_jobs_of_the_inbox_and_leaves_rows_of_unknown_tasks(app: 
     assert ran == [7]
     with app.transaction() as db:
         assert list(db.execute(f"select task from {inbox}")) == [("unknown",)]
+
+
+@pytest.mark.slow
+def test_burst_reaches_a_due_job_behind_many_batches_of_delayed_inbox_rows(
+    app: App, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("relet.maintain.inbox.BATCH", 1)
+    app.task(name="note")(nothing)
+    inbox = "relet.inbox" if app.url.startswith("postgres") else "relet_inbox"
+    with app.transaction() as db:
+        for options in ['{"delay": "1h"}'] * 40 + ["{}"]:
+            db.execute(f"insert into {inbox} (task, options) values ('note', '{options}')")
+    assert run_burst(app).is_complete
+    assert len(list(app.jobs.list(state="succeeded"))) == 1
+
+
+def test_burst_does_not_mistake_a_long_job_for_an_unresponsive_store(app: App) -> None:
+    release = Event()
+
+    class JobClock(SystemClock):
+        """Advances by an hour at each of its first readings, then stands still and lets the job end."""
+
+        hours = 0
+
+        def steady(self) -> int:
+            if self.hours < 3:
+                self.hours += 1
+            else:
+                release.set()
+            return self.hours * HOUR
+
+    @app.task
+    def block() -> None:
+        release.wait(50)
+
+    block.enqueue()
+    burst = Burst(45 * SECOND)
+    with app.worker() as worker:
+        until(lambda: any(parts.consumer_thread.has_runs for parts in worker.burst_parts()))
+        BurstMonitor(burst, worker, app.open_store, JobClock()).run()
+        release.set()
+    assert (burst.store_failed, burst.is_complete) == (False, True)

@@ -7,6 +7,7 @@ import pytest
 
 from relet import App
 from relet.app.inbox import InboxJobs
+from relet.job.ids import id_text
 from relet.job.state import State
 from relet.runtime.clock import DAY, MINUTE, SECOND
 from relet.store.port.pending_work import PendingWork
@@ -192,3 +193,14 @@ def test_blobs_and_invalid_text_on_sqlite(store, bed):
 
     assert [job.state for job in jobs(store)] == [State.READY, State.DEAD]
     assert [group.task for group in store.insights.inbox(10)] == ["\ufffd"]
+
+
+def test_earlier_of_two_conflicting_rows_gets_the_unique_key_even_if_it_waits_for_a_parent(store, bed):
+    # An enqueue writes waiting jobs last, so the later row holds the key until the refused enqueue is rolled back.
+    options = {"unique": "k", "on_conflict": "raise"}
+    insert(bed, "note", ({"n": 1}, options | {"after": [id_text(put_new(store))]}), ({"n": 2}, options))
+
+    process(store)
+
+    states = {json.loads(job.args)["n"]: job.state for job in jobs(store) if job.task == "note"}
+    assert states == {1: State.WAITING, 2: State.DEAD}

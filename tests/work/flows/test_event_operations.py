@@ -237,3 +237,39 @@ def test_restarting_a_flow_encrypts_its_new_arguments(bed: Bed):
         t.play("2h")
         assert job.result(0) == "open sesame"
         assert "sesame" not in str(bed.rows("select args from relet.job"))
+
+
+def test_event_that_a_deploy_adds_to_flow_first_does_not_extend_the_timeout(app: App, t: Harness):
+    events = {"paid": bool, "cancelled": bool}
+
+    @app.task
+    def times_out(flow: Flow) -> bool:
+        return flow.first(events, timeout="1h") is None
+
+    job = times_out.enqueue()
+    t.play("40m")
+    due_at = steps(app, job)["paid"].due_at
+    events["disputed"] = bool
+    app.emit("paid", "an invalid value, which wakes the flow")
+    t.play("19m")
+    assert {name: step.due_at for name, step in steps(app, job).items()} == dict.fromkeys(events, due_at)
+
+    t.play("2m")
+
+    assert job.result(0) is True
+
+
+def test_mailbox_that_was_empty_keeps_a_message_through_rounds_that_do_not_read_it(app: App, t: Harness):
+    @app.task
+    def digest(flow: Flow, day: int) -> list[str]:
+        messages = [text for _, text in flow.each("message", str, idle="1m")] if day in (1, 4) else []
+        if day < 4:
+            flow.sleep("1d")
+            flow.again(day + 1)
+        return messages
+
+    job = digest.enqueue(1)
+    t.play("1h")
+    app.emit("message", "hello")
+    t.play("4d")
+    assert job.result(0) == ["hello"]

@@ -187,3 +187,18 @@ def test_error_for_a_step_that_returns_a_job_suggests_flow_start(app: App, t: Ha
     t.run_until_idle()
 
     assert "write flow.start(task.call(…))" in app.dead.get(job.id).error
+
+
+def test_flow_may_start_another_task_whose_unique_key_equals_its_own(app: App, t: Harness):
+    @app.task(unique="order:7")
+    def mail() -> str:
+        return "sent"
+
+    @app.task(unique="order:7")
+    def order(flow: Flow) -> UUID:
+        return flow.start(mail.call())
+
+    job = order.enqueue()
+    t.run_until_idle()
+
+    assert app.job(job.result(0)).result(0) == "sent"
