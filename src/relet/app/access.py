@@ -31,9 +31,15 @@ class ApiTokens(AdminNamespace):
     ) -> MadeToken:
         """Create a token for the HTTP API and the dashboard.
 
-        Save the secret in the result's field `token`, because you cannot read it again later. `scopes` restricts
-        the token to the operations that match patterns such as "jobs.*". `lasts` is how long the token is valid,
-        and None means forever. Raises UsageError.
+        Save the secret in the result's field `token`, because you cannot read it again later.
+
+        - `role`: "viewer" (the default) may read. "operator" may also change jobs, queues and workers. "admin" may also
+          manage tokens, webhooks and keys.
+        - `scopes`: patterns for the operations that the token may call, such as "jobs.*". The default is all that its
+          role allows.
+        - `lasts`: how long the token is valid, 90 days by default. None means forever.
+
+        Raises UsageError for an invalid argument.
         """
         lifetime = FOREVER if lasts is None else lasts
         return run_operation(self._app, access.add, by, name=name, role=role, scopes=scopes, lasts=lifetime)

@@ -40,9 +40,15 @@ class BulkActions(AdminNamespace):
         by: str = "",
         **query: Unpack[JobConditions],
     ) -> BulkAction:
-        """Start a bulk action that applies the change `verb`, such as "cancel", to all matching jobs.
+        """Start a bulk action, which applies one change to all jobs that match the filters.
 
-        This call works on it for up to a second, and workers do the rest in the background. Raises UsageError without a
+        - `verb`: the change to make: "cancel", "snooze", "prioritize", "retry", "resolve", "reopen", "delete", or
+          "again" (enqueue a copy).
+        - `due`: for "snooze", the jobs' new start time, as a datetime or a duration from now.
+        - `priority`: for "prioritize", the jobs' new priority.
+        - `note`: the reason for the action.
+
+        The call changes jobs for up to a second, and workers do the rest in the background. Raises UsageError without a
         filter.
         """
         reject_empty_filters("app.bulk", query)
@@ -106,9 +112,12 @@ class Customers(AdminNamespace):
         reason: str = "",
         by: str = "",
     ) -> HoldInfo:
-        """Pause a customer's jobs in all queues, or throttle them if you pass `rate` ("10/min").
+        """Pause or throttle one customer's jobs in all queues. Running jobs continue.
 
-        Running jobs continue.
+        - `value`: the customer's id.
+        - `field`: where jobs carry that id: "customer" (the default), "tenant", or an argument such as "args.shop.id".
+        - `rate`: how often the customer's jobs may start, such as "10/min". By default, none may start.
+        - `until`: when to resume automatically, as a datetime or a duration from now.
         """
         return run_operation(
             self._app, customers.hold, by, value=value, field=field, rate=rate, until=until, reason=reason

@@ -28,11 +28,18 @@ class Alerts(AdminNamespace):
         events_url: str = "",
         by: str = "",
     ) -> AlertChannel:
-        """Add a "slack", "email" or "pagerduty" channel, or replace the one with this name (by default, its kind).
+        """Add a channel to which Relet sends alerts, or replace the channel with the same name.
 
-        `secret` is the chat webhook's URL, the mail server's URL, or PagerDuty's integration key. `severity` is the least
-        serious level to send, and `dashboard` the web server's address for links. E-mail goes `to` the recipients from
-        `sender`. `events_url` selects another PagerDuty region. Raises UsageError.
+        - `kind`: "slack", "email" or "pagerduty".
+        - `secret`: the chat webhook's URL, the mail server's URL, or PagerDuty's integration key.
+        - `name`: the channel's name. The default is its kind.
+        - `severity`: the lowest level to send: "info", "warning" (the default) or "critical".
+        - `dashboard`: the URL of your dashboard, for links in the alerts.
+        - `to`: for e-mail, the recipients' addresses.
+        - `sender`: for e-mail, the From address.
+        - `events_url`: for PagerDuty, the API's URL if your account is in another region.
+
+        Raises UsageError for an invalid argument.
         """
         return run_operation(
             self._app,

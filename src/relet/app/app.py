@@ -113,11 +113,17 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         on_success: Call[Any] | None = None,
         on_failure: Call[Any] | None = None,
     ) -> Batch:
-        """Create a batch: `with app.batch("import", on_success=publish.call()) as batch: batch.add(load.call(1))`.
+        """Create a batch: a group of jobs that you track together, with callbacks for when they finish.
 
-        All its jobs are enqueued in one transaction at the end of the block, or by `batch.enqueue()`. Each callback is enqueued
-        at most once, as a job: `on_complete` when all jobs have ended, `on_success` when all have succeeded, `on_failure` when
-        the first is dead or cancelled. A callback whose condition can no longer be met is cancelled.
+        For example: `with app.batch("import", on_success=publish.call()) as batch: batch.add(load.call(1))`. The jobs
+        are enqueued in one transaction at the end of the block, or when you call `batch.enqueue()`.
+
+        - `label`: the batch's name in commands and the dashboard.
+        - `on_complete`: a call to run when all jobs have ended, successfully or not.
+        - `on_success`: a call to run when all jobs have succeeded.
+        - `on_failure`: a call to run as soon as one job fails permanently or is cancelled.
+
+        Each callback is enqueued as a job, at most once. A callback is cancelled if its condition can no longer be met.
         """
         from relet.app.batch import Batch
 
@@ -152,13 +158,18 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
     ) -> Queue:
         """Declare the limits of a queue: `app.queue("lead", concurrency=5, rate="50/min")`.
 
-        `concurrency` limits the running jobs in all workers together, and `per_worker` those in each worker. `rate`
-        limits how often jobs start. `shares={"gold": 3}` gives the tenant "gold" three times the usual share of the
-        queue (see the task option `fair_by`). `breaker` stops the queue for a while when its jobs keep failing. If you
-        declare the queue again, omitted options keep their values.
+        - `concurrency`: how many of the queue's jobs may run at once, in all workers together.
+        - `rate`: how often jobs may start, such as "50/min".
+        - `per_worker`: how many of the queue's jobs may run at once in each worker.
+        - `shares`: how the queue is divided among tenants (the customers that the task option `fair_by` names).
+          `{"gold": 3}` gives the tenant "gold" three times the usual share.
+        - `breaker`: a circuit breaker that stops the queue for a while when its jobs keep failing.
 
-        Each worker of this app writes the declaration to the store when it starts, and it then applies to all workers.
-        A limit set at run time (`app.queues["lead"].limit(…)`, `relet queues limit`) overrides it. Raises UsageError.
+        Each worker of this app saves these limits in the database when it starts, and they then apply to all workers. A
+        limit that you set at run time, with `queue.limit` or `relet queues limit`, takes precedence.
+
+        If you declare a queue again, the options that you omit keep their values. Raises UsageError for an invalid
+        value.
         """
         queue = self.queues[name]
         rule = rule_of(concurrency, rate, per_worker)
@@ -175,14 +186,19 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         return queue
 
     def breaker(self, name: str, rule: Breaker | None = None) -> Circuit:
-        """Return a circuit breaker to put around calls to a service; all processes that use the same name share it.
+        """Return a circuit breaker, which stops your calls to a service for a while when they keep failing.
 
             with app.breaker("stripe", Breaker(failures=5, cool="1m")):     # async with, in async code
                 stripe.charge(…)
 
-        An exception in the block counts as a failure. While the breaker is open, entering the block raises `BreakerOpen`; in a
-        task, that postpones the job without using an attempt. Without `rule`, the breaker keeps the rule that was given earlier,
-        or else `Breaker()`. Raises UsageError for an invalid name.
+        - `name`: the breaker's name. All processes that use the same name share one breaker.
+        - `rule`: when the breaker opens, and for how long. The default is the rule that you last passed for this name,
+          or else `Breaker()`.
+
+        An exception in the `with` block counts as a failure. While the breaker is open, entering the block raises
+        `BreakerOpen`. In a task, that exception postpones the job without using an attempt.
+
+        Raises UsageError for an invalid name.
         """
         checked_name = call_breaker(name)
         if rule is not None or checked_name not in self.breakers_of_code:
@@ -271,10 +287,16 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
             @app.inbound("stripe", secret=os.environ["STRIPE_SECRET"], queue="billing")
             def paid(event: Received) -> None: ...
 
-        An event creates one job, however often it is sent. `secret` is the sender's signing secret; pass several while you rotate
-        it. `style` is "standard" (Standard Webhooks 1.0, Svix, Stripe, Slack), "github" (`X-Hub-Signature-256`), or "plain"
-        (HMAC-SHA256 of the body in `header`, by default X-Signature). With `known_by="delivery"`, GitHub's delivery id, which is
-        not signed, distinguishes events with equal bodies. Raises DefinitionError.
+        Each event creates one job, even if the sender delivers the event several times.
+
+        - `secret`: the secret with which the sender signs its requests. Pass a list while you rotate secrets.
+        - `style`: the signature format. "standard" (the default) covers Standard Webhooks 1.0, Svix, Stripe and Slack.
+          "github" checks `X-Hub-Signature-256`. "plain" checks an HMAC-SHA256 of the body.
+        - `header`: the header that holds a "plain" signature. The default is X-Signature.
+        - `known_by`: how to detect duplicates if only the body is signed. "body" (the default) compares the bodies.
+          "delivery" tells events with equal bodies apart by GitHub's delivery id, which is not signed.
+
+        Raises DefinitionError for an invalid option, or if the name is already taken.
         """
         check_option_names("app.inbound()", TaskOptions, given)
         make_hook = inbound_hook_factory(name, secret, style, header, known_by)
@@ -340,8 +362,14 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
         before: UUID | str | None = None,
         limit: int = 50,
     ) -> list[AuditEntry]:
-        """Return the audit log, newest first, filtered by user (`who`), action (`act="queues.pause"`) or `subject` ("mail"). For
-        the next page, pass the last id as `before`."""
+        """Return a page of the audit log, which records who changed what. The newest entry comes first.
+
+        - `who`: only changes by this user.
+        - `act`: only this action, such as "queues.pause".
+        - `subject`: only changes to this object, such as the queue "mail".
+        - `before`: to get the next page, pass the last id of the previous page.
+        - `limit`: the page size, 50 by default.
+        """
         from relet.operations import access
 
         return run_operation(self, access.audit, who=who, act=act, subject=subject, before=before, limit=limit).audit
@@ -400,12 +428,15 @@ class App(EventMixin, WasmMixin, AppAdvice, AdminMixin):
 
             site.mount("/jobs", app.dashboard())            # Starlette, FastAPI
 
-        Users sign in with a token (`relet tokens add NAME`), unless you pass `identify`: a function, async or not, that takes
-        Starlette's `Request` and returns a `relet.operations.visitor.Visitor`, or None. Needs the extra `relet[web]`.
+        The dashboard needs the extra `relet[web]`. By default, users sign in with a token from `relet tokens add NAME`.
 
-        `open_to_all` turns sign-in off for every request, also for those that a proxy forwards. `open_to_local` turns it off only
-        for direct requests from this host, as `relet web` does by default. Do not use it behind a proxy, because not every proxy
-        can be detected. With either, list the server's host names in `hosts`, or any web site could use it from your browser.
+        - `identify`: your own authentication function, async or not, to use instead of tokens. It takes Starlette's
+          `Request`, and returns a `relet.operations.visitor.Visitor`. If it returns None, Relet asks for a token.
+        - `open_to_all`: turn sign-in off for every request, including requests that a proxy forwards.
+        - `open_to_local`: turn sign-in off for direct requests from this host, as `relet web` does by default. Do not
+          use it behind a proxy, because Relet cannot detect every proxy.
+        - `hosts`: the server's host names. List them whenever you turn sign-in off. Otherwise any web site could use
+          the dashboard through your browser.
         """
         from relet.logs.events import EventLogger
         from relet.web.site import make_site

@@ -80,11 +80,13 @@ class Circuit:
         return self._run_operation(breakers.show)
 
     def open(self, reason: str = "", *, until: datetime | Duration | None = None, by: str = "") -> None:
-        """Open the circuit breaker, so that it blocks all jobs or calls until you call `close`.
+        """Open the circuit breaker by hand, so that it blocks new jobs or calls.
 
-        With `until`, the breaker begins to allow trial runs at that time. `until` is a moment, a duration from now, or
-        an HTTP date as in a Retry-After header. Running jobs continue. The change reaches all workers within about a
-        second. Raises NotFound.
+        `until` is when the breaker starts to test whether the service has recovered. Pass a datetime, a duration from
+        now, or the date from a Retry-After header. By default, the breaker stays open until you call `close`.
+
+        All workers see the open breaker within about a second, and running jobs continue. Raises NotFound if the
+        breaker does not exist.
         """
         self._run_operation(breakers.trip, by, reason=reason, until=until)
         self._calls.refresh()
@@ -150,8 +152,10 @@ class Breakers:
         return run_operation(self._app, breakers.ls).breakers
 
     def flush(self) -> None:
-        """Wait until the outcomes of this process's calls through breakers are stored. That happens in the background, usually
-        within milliseconds."""
+        """Wait until this process has saved the successes and failures of its `with app.breaker(…)` blocks.
+
+        Relet writes them to the database in the background, usually within milliseconds.
+        """
         for calls in tuple(self._calls.values()):
             calls.flush()
 

@@ -46,10 +46,10 @@ class Budget(Handle):
             return False
 
     def lift(self, key: str = "", *, by: str = "") -> bool:
-        """Allow spending beyond this used-up budget until its period ends, so that the jobs that it stopped can run
-        again.
+        """Let jobs run again although this budget is used up. They may overspend until the budget's period ends.
 
-        Returns False if the budget had not stopped any queue or shared limit. Raises NotFound.
+        For a per-tenant budget, pass the tenant as `key`. Returns False if the budget had not stopped any queue or
+        shared limit. Raises NotFound if the budget does not exist.
         """
         return bool(run_and_count(self._app, budgets.lift, by, name=self.name, key=key))
 

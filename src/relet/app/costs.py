@@ -35,14 +35,18 @@ class Costs(AdminNamespace):
         model: str = "",
         tenant: str = "",
     ) -> list[Cost]:
-        """Sum the costs, grouped `by` any of task, queue, model, tenant, kind, and day or hour.
+        """Add up the costs that jobs have reported, including those of failed runs and deleted jobs.
 
-        Returns at most 10,000 rows, sorted by time and name. Failed runs and deleted jobs are included. Raises
-        UsageError.
+        - `by`: the fields to group by: any of "task", "queue", "model", "tenant" and "kind", and "day" or "hour".
+        - `since`: the start of the period, as a datetime or a duration before now. The default is 30 days ago.
+        - `until`: the end of the period. The default is now.
+        - `task`, `queue`, `model`, `tenant`: count only the costs that match these values.
 
-        `since` is a moment, or a duration before now. The range from `since` to `until` is widened to whole hours if
-        `since` is at most two days ago or `by` includes "hour". Otherwise it is widened to whole days in UTC. Hourly
-        totals are kept for 35 days, and daily totals for 400.
+        Relet keeps hourly cost totals for 35 days, and daily totals for 400 days. The period that you ask for is
+        therefore widened to whole days in UTC. Whole hours are used instead if you group by "hour", or if `since` is at
+        most two days ago.
+
+        Returns at most 10,000 rows, sorted by time and name. Raises UsageError for an invalid argument.
         """
         filters = {"task": task_name_of(task), "queue": queue, "model": model, "tenant": tenant}
         group_by = [by] if isinstance(by, str) else list(by)

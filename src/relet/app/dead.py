@@ -110,12 +110,22 @@ class Dead(AdminNamespace):
         self._app.shared.note_written(as_uuid(job_id).bytes)
 
     def retry_from(self, job_id: UUID | str, step: str, *, dry_run: bool = False, by: str = "") -> Sequence[str]:
-        """Retry a permanently failed flow from a chosen step. That step and all later ones run again, even if they
-        succeeded. Returns the labels of these steps. With `dry_run`, nothing is changed.
+        """Retry a permanently failed flow from an earlier step, for example because that step's saved result is out of
+        date.
 
-        Pass the label of the first step to repeat as `step`, such as "link" or "mail[ann]". Raises Refused if a step to
-        repeat is an unfinished child job, or if its `undo` function (such as a refund) would have to run first. Also
-        raises NotFound and UniqueConflict.
+        The chosen step and all later steps run again, even if they had succeeded. Returns the labels of those steps.
+
+        - `job_id`: the flow's job id.
+        - `step`: the label of the first step to run again, as `app.flows.show` lists it. A label is the step's name,
+          with its key in brackets if it has one: "download" or "mail[ann]".
+        - `dry_run`: if True, only return the labels, and change nothing.
+
+        Raises Refused if the retry would repeat a child job that has not finished. It also refuses to repeat a step
+        that has an `undo` task and may have done its work. For example, the first of two charges could never be
+        refunded.
+
+        Raises NotFound if the dead flow or the step does not exist, and UniqueConflict if another job has the flow's
+        unique key.
         """
         from relet.operations import flows
 
@@ -131,12 +141,15 @@ class Dead(AdminNamespace):
         by: str = "",
         **query: Unpack[DeadConditions],
     ) -> int:
-        """Retry the matching dead letters (without a filter, all unresolved ones), and return their number; `dry_run` only
-        counts.
+        """Retry the matching dead letters, and return their number.
 
-        `patch` overrides arguments by name, for example for jobs that were enqueued before a parameter was added. A job whose
-        unique key is taken stays dead. Raises PayloadError at the first job that the patch does not fit, and UsageError for a
-        filter that is None or empty.
+        Without a filter, all unresolved dead letters match. A job is not retried if another job has its unique key.
+
+        - `patch`: new values for the jobs' arguments, by name. Use it, for example, if the task has gained a parameter.
+        - `dry_run`: if True, only count the matching jobs, and change nothing.
+
+        Raises PayloadError at the first job whose patched arguments do not fit its task. Raises UsageError for a filter
+        that is None or empty.
         """
         return self._change_matching(dead.retry_many, by, query, dry_run, patch=dict(patch or {}), strict=True)
 

@@ -15,15 +15,16 @@ class EventMixin(EnqueueMixin):
     """The part of `App` that sends events to flows."""
 
     def emit(self, event: str, value: object = True, *, tx: object | None = None, by: str = "") -> int:
-        """Send an event to the durable flows that wait for it in `flow.wait_for`.
+        """Send an event, such as an approval, to the flows (durable workflows) that wait for it in `flow.wait_for`.
 
-        A flow that is already enqueued also receives the event if it calls `wait_for` later.
+        - `event`: the event's name. A flow that is already enqueued gets the event even if it calls `wait_for` later.
+        - `value`: the value that `wait_for` returns, True by default.
+        - `tx`: your database connection or session. The event then takes effect when your transaction commits.
 
-        Returns the number of `wait_for` calls that the event woke up. That is 0 if no flow is waiting yet, or if an
-        earlier event has already ended the wait.
+        Returns how many `wait_for` calls the event woke up. That is 0 if no flow is waiting yet, or if an earlier event
+        has already ended the wait. Inside a transaction, it returns how many calls are waiting now.
 
-        Like an enqueue, this can be part of your transaction. The event then takes effect at the commit, and the result
-        is the number of `wait_for` calls that are waiting now. Raises PayloadError, UsageError and StoreError.
+        Raises PayloadError, UsageError and StoreError.
         """
         new = self._build_event(event, value, by)
         tx = self._resolve_transaction(tx)

@@ -105,13 +105,15 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     def enqueue_by_name(
         self, name: str, arguments: Mapping[str, Any], *, job_id: UUID | None = None, **given: Unpack[CallOptions]
     ) -> Job[Any]:
-        """Enqueue a job by the task's name, with a mapping of keyword arguments. This process need not have the task's
-        code.
+        """Enqueue a job without importing its task, as Celery's `send_task` does.
 
-        If this app declares the task, the arguments are checked as by `enqueue`, and may be in their JSON form.
-        Otherwise Relet only checks that the names are valid and the values are JSON, and you must pass the queue and
-        priority as options. Pass `job_id` to make a repeated call safe: one id creates one job, however often it is
-        enqueued.
+        - `name`: the task's name.
+        - `arguments`: the task's keyword arguments. The values may be in their JSON form.
+        - `job_id`: an id for the new job, which makes the call safe to repeat. The same id never creates a second job.
+
+        If this app declares the task, Relet checks the arguments as `task.enqueue` does. Otherwise it only checks that
+        the names are valid and the values are JSON. It then does not know the task's queue and priority, so pass them
+        as options.
         """
         check_option_names("app.enqueue_by_name()", CallOptions, given)
         _ = self.settings
@@ -150,9 +152,11 @@ class EnqueueMixin(TaskMixin, StoreOverrideMixin):
     def bind(self, tx: object) -> AbstractContextManager[None]:
         """Within this block, write every job that this app enqueues in your database transaction `tx`.
 
-        Use it for code that enqueues without knowing its caller's transaction. It applies to this thread, or to this async task
-        and those that it starts. Raises UsageError in a FastAPI dependency that is a plain `def` with `yield`, because the
-        request would run outside the block: write `async def`.
+        Use `app.bind` around code that enqueues jobs but has no access to your transaction. It applies to the current
+        thread, or to the current asyncio task and the tasks that it starts.
+
+        A FastAPI dependency that yields inside `app.bind` must be an `async def`. A plain `def` raises UsageError,
+        because FastAPI would run the request outside the block.
         """
         return bind_transaction(self._binding, BoundTransaction(tx))
 

@@ -100,10 +100,13 @@ class Figures(AdminNamespace):
     """Statistics of finished runs. Workers write them once a second, so a crash loses at most a second of them."""
 
     def totals(self, *, since: datetime | Duration | None = None, queue: str = "") -> list[FigureInfo]:
-        """Return run statistics for each queue and task, for all time or from `since` on.
+        """Return how many runs succeeded or failed, and how long they took, for each queue and task.
 
-        If `since` is a duration, it counts back from now in whole minutes, or in whole hours if it exceeds six hours.
-        Totals never decrease.
+        - `since`: count only runs from this time on. Pass a datetime, or a duration such as "1h" for the last hour. The
+          start is rounded down to a whole minute, or to a whole hour if it is more than six hours ago.
+        - `queue`: count only this queue. The default is all queues.
+
+        Without `since`, the counts cover all time. They then never decrease, even when old jobs are deleted.
         """
         with self._app.shared.use() as store:
             since_at = to_timestamp(store, since, "since")
@@ -118,10 +121,16 @@ class Figures(AdminNamespace):
         queue: str = "",
         task: str = "",
     ) -> list[FigureInfo]:
-        """Return run statistics as a time series, oldest first.
+        """Return the counts and durations of finished runs as a time series, oldest first, for example for a chart.
 
-        Each point covers whole minutes or whole hours. Data by the minute is kept for six hours, and data by the
-        hour for 35 days. Periods in which no run ended are left out. Raises UsageError.
+        - `since`: the start of the series, as a datetime or a duration before now. The default is one hour ago.
+        - `step`: the time that each point covers, one minute by default. Use whole minutes up to an hour, or whole
+          hours.
+        - `queue`: count only this queue.
+        - `task`: count only the task with this name.
+
+        Relet keeps per-minute statistics for six hours, and hourly statistics for 35 days. The series has no point for
+        a period in which no run ended. Raises UsageError for an invalid `step`.
         """
         span_us = to_us(step, name="step")
         if span_us <= 0 or span_us % MINUTE or (span_us > HOUR and span_us % HOUR):
@@ -134,7 +143,7 @@ class Figures(AdminNamespace):
             return [FigureInfo.of(point.figure, queue, task, point.at) for point in points]
 
     def depths(self, *, since: datetime | Duration = "1h", queue: str = "") -> list[DepthInfo]:
-        """Return the number of jobs in each queue per minute, oldest first; kept for a day."""
+        """Return how many jobs each queue held, minute by minute, oldest first. Relet keeps this history for a day."""
         with self._app.shared.use() as store:
             return [DepthInfo.of(row) for row in store.insights.depths(to_timestamp(store, since, "since") or 0, queue)]
 
@@ -143,7 +152,7 @@ class Figures(AdminNamespace):
         return run_operation(self._app, task_stats.stats, since=since, queue=queue).tasks
 
     def events(self) -> dict[str, int]:
-        """Count how often workers have ever reported each event (`job.claimed`, `session.reclaimed`, `job.fenced`)."""
+        """Return an all-time count of each event that workers report, such as `job.claimed` (a worker picked up a job)."""
         with self._app.shared.use() as store:
             return store.insights.event_counts()
 

@@ -163,14 +163,22 @@ class Flow(FlowContext):
         undo: Task[[R], Any] | None = None,
         retry: Retry | int | None = None,
     ) -> R:
-        """Run `what` (a `task.call(…)`, or a function without arguments) in this worker, and store its result.
+        """Run one step of the flow in this worker, save its result, and return the result.
 
-        When the flow resumes later, this returns the stored result without running the step again. A step runs at least
-        once. The result is always decoded to the function's return type, even the first time.
+        When the flow resumes after a wait or a crash, a finished step returns its saved result without running again. A
+        step can run twice if the worker crashes before the result is saved.
 
-        `name` defaults to the function's name, and `retry` to the task's retry policy. `undo` is called with the result
-        if the flow is abandoned and its steps are undone. Raises StepFailed when the last try has failed. An
-        invalid call fails the flow's attempt with a UsageError, which the flow's code cannot catch.
+        - `what`: the work to do, as `task.call(…)` or as a function without arguments.
+        - `key`: tells repeated calls in one flow apart, for example in a loop. Give each call its own key.
+        - `name`: the name under which the result is saved. The default is the function's name.
+        - `undo`: a task that reverses this step, such as a refund for a charge. Relet calls it with the step's result
+          if the flow is undone (rolled back), for example after a cancellation.
+        - `retry`: a `Retry` policy, or the total number of tries. The default is the retry policy of the step's task.
+
+        A step's result is always converted to JSON and back to the function's return type, even on the first run.
+
+        Raises StepFailed if the step's last try fails. Invalid use, such as a repeated step without a `key`, fails the
+        flow's current attempt with a UsageError that your code cannot catch.
         """
         return run_synchronously(self._methods.step(what, name, self._full_key(key), undo, retry))
 
@@ -184,9 +192,16 @@ class Flow(FlowContext):
         undo: Task[[R], Any] | None = None,
         share_events: bool = False,
     ) -> R:
-        """Enqueue `call` as a child job, exactly once, and wait for its result. Raises JobFailed and JobCancelled.
+        """Run a task as a child job on any worker, and wait for its result.
 
-        With `share_events`, a child flow also receives the events that reached this flow before the child was enqueued.
+        - `call`: the task and its arguments, as `task.call(…)`. It is enqueued exactly once, even if the flow resumes.
+        - `key`: tells repeated calls in one flow apart, for example in a loop. Give each call its own key.
+        - `undo`: a task that reverses this step, such as a refund for a charge. Relet calls it with the step's result
+          if the flow is undone (rolled back), for example after a cancellation.
+        - `share_events`: if the child is a flow too, also give it the events (`app.emit`) that this flow received
+          before the child was enqueued.
+
+        Raises JobFailed if the child job fails permanently, and JobCancelled if it is cancelled.
         """
         if share_events:
             self._methods.share_events(call, name, self._full_key(key))
@@ -215,11 +230,15 @@ class Flow(FlowContext):
         name: str | None = None,
         return_exceptions: bool = False,
     ) -> dict[K, R] | dict[K, R | JobFailed | JobCancelled]:
-        """Enqueue the calls as one batch, wait until all have ended, and return their results under the same keys.
+        """Run several child jobs in parallel as one batch, and wait until all have ended.
 
-        Raises JobFailed or JobCancelled for the first job that did not succeed. A job that failed because of a bug,
-        such as a NameError, takes precedence. With `return_exceptions`, each error is returned in place of its
-        job's result instead.
+        - `calls`: a dictionary of `task.call(…)` values. The results are returned under the same keys.
+        - `key`: tells repeated calls in one flow apart, for example in a loop. Give each call its own key.
+        - `return_exceptions`: if True, return a job's error as its result instead of raising it, as `asyncio.gather`
+          does.
+
+        Raises JobFailed or JobCancelled for the first job that did not succeed. If a job failed because of a bug, such
+        as a NameError, that job's failure is raised instead.
         """
         return run_synchronously(self._run_all(calls, key, name, return_exceptions))
 
@@ -249,10 +268,13 @@ class Flow(FlowContext):
     def wait_for(
         self, event: str, type_: Any = Any, /, *, timeout: datetime | Duration | None = None, key: Key | None = None
     ) -> Any:
-        """Wait for `app.emit(event, value)`, and return the value as `type_`, or None after `timeout`.
+        """Pause the flow until `app.emit(event, value)` is called, and return that value.
 
-        The first event of this name since the flow was enqueued counts, even if it came before this call. An event whose value
-        does not fit the type is skipped, with a line in the job's log.
+        - `event`: the event's name. The flow gets the first such event since it was enqueued, even one that was sent
+          before this call.
+        - `type_`: the expected type of the value. An event that does not fit is skipped, and noted in the job's log.
+        - `timeout`: a duration or datetime after which the call returns None. By default it waits forever.
+        - `key`: tells repeated calls in one flow apart, for example in a loop. Give each call its own key.
         """
         return run_synchronously(self._methods.wait_for(event, type_, timeout, self._full_key(key)))
 
@@ -276,11 +298,16 @@ class Flow(FlowContext):
     def each(
         self, event: str, type_: Any = Any, /, *, idle: Duration | None = None, key: Key | None = None
     ) -> Iterator[tuple[Self, Any]]:
-        """Loop over all events of this name since the flow was enqueued, in order: `for turn, value in flow.each(…)`.
+        """Handle a stream of events in a loop: `for turn, value in flow.each("message")`.
 
-        In a `flow.each` loop, run steps on the yielded `turn` instead of on `flow`. It is `flow.under(n)` for the n-th
-        event, so each iteration saves its own step results without explicit keys. The loop ends when no event arrives
-        for the duration `idle`. An event with a value of the wrong type is logged in the job's log and skipped.
+        Each iteration yields `turn`, a view of the flow for that iteration, and the event's value. In the loop, write
+        `turn.step(…)` instead of `flow.step(…)`, so that each iteration saves its own results. For the n-th event,
+        `turn` is `flow.under(n)`.
+
+        - `event`: the event's name. The loop gets every such event since the flow was enqueued, in order.
+        - `type_`: the expected type of the value. An event that does not fit is skipped, and noted in the job's log.
+        - `idle`: end the loop when no event arrives for this long. By default it waits forever.
+        - `key`: tells two `flow.each` loops in one flow apart.
         """
         for turn in self._turns(key):
             if (message := run_synchronously(self._methods.next_message(event, type_, idle, turn._prefix))) is None:
@@ -290,9 +317,11 @@ class Flow(FlowContext):
     def again(self, /, *args: Any, **kwargs: Any) -> NoReturn:
         """Restart the flow from its beginning with these arguments, and forget the results of its steps.
 
-        Use it in a flow that repeats forever, so that its history does not keep growing. The job keeps its id, keys
-        and deadline, and the steps so far can no longer be undone. The attempt fails if a child job or another
-        asyncio task of the flow is unfinished.
+        Use `flow.again` in a flow that repeats forever, so that its history does not keep growing. Each pass is called
+        a round. The job keeps its id, keys and deadline. Steps of earlier rounds can no longer be undone (rolled back).
+
+        Wait for the flow's child jobs and other asyncio tasks before you restart it. Otherwise the current attempt
+        fails.
         """
         assert_never(run_synchronously(self._methods.again(args, kwargs)))
 

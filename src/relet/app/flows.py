@@ -28,8 +28,11 @@ class Flows:
     ) -> list[FlowInfo]:
         """Return a page of the flows that are in progress or have failed permanently, newest first.
 
-        With `finished`, return all flows. `waiting_for` selects the flows that wait for an event of that name, in which
-        `*` matches any text. For the next page, pass the last id as `before`.
+        - `task`: only the flows of this task.
+        - `waiting_for`: only flows that wait for an event with this name. `*` matches any text, as in "approved:*".
+        - `finished`: if True, include the finished flows too.
+        - `before`: to get the next page, pass the last id of the previous page.
+        - `limit`: the page size, 50 by default.
         """
         filters = {"task": getattr(task, "name", task), "waiting_for": waiting_for, "finished": finished}
         return [*iterate_items(self._app, flows.ls, lambda page: page.flows, before=before, limit=limit, **filters)]
@@ -39,10 +42,12 @@ class Flows:
         return run_operation(self._app, flows.steps, id=job_id)
 
     def skip(self, job_id: UUID | str, step: str, *, by: str = "") -> None:
-        """End a flow's sleep now, or let its wait for an event time out now.
+        """Wake a waiting flow early: end its `flow.sleep`, or make its `flow.wait_for` time out now.
 
-        `step` is a label from `show`, such as "sleep[reminder]". Raises NotFound, and Refused if the step has ended, is
-        of another kind, or is a wait without a timeout.
+        `step` is the label of the sleep or wait, as `app.flows.show` lists it, such as "sleep[reminder]".
+
+        Raises NotFound if the flow or the step does not exist. Raises Refused unless the step is an unfinished sleep,
+        or an unfinished wait with a timeout.
         """
         run_operation(self._app, flows.skip, by, id=job_id, step=step)
 

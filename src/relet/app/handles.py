@@ -209,10 +209,12 @@ class Job(JobAdvice, Generic[R_co]):
         return self._result_or_raise(await await_(self._until_ended(timeout), self._poll, self._app.threads))
 
     def cancel(self, reason: str = "", *, grace: Duration | None = None, by: str = "") -> bool:
-        """Cancel a waiting job at once, or ask a running job to stop and force it after `grace` (default: the setting
-        `cancel_grace`). Returns False if it had already ended.
+        """Cancel the job. Returns False if it had already ended.
 
-        Raises NotFound.
+        A job that is not running is cancelled at once. A running job is asked to stop, and is forced to stop after the
+        duration `grace`. The default for `grace` is the setting `cancel_grace`.
+
+        Raises NotFound if the job does not exist.
         """
         try:
             return bool(run_and_count(self._app, jobs.cancel, by, id=self.id, reason=storable(reason), grace=grace))

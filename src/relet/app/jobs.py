@@ -121,14 +121,20 @@ class Jobs(AdminNamespace):
         dry_run: bool = False,
         **query: Unpack[JobConditions],
     ) -> int:
-        """Cancel the given jobs, or all unfinished jobs that match, and return their number; `dry_run` only counts.
+        """Cancel several jobs, by id or by filter, and return how many were cancelled.
 
             app.jobs.cancel(job.id)                         # a job, its id, or several of them
             app.jobs.cancel(task=send, queue="mail", reason="wrong month")
             app.jobs.cancel(all=True)                       # every job that has not ended
 
-        `grace` is as for `Job.cancel`. If filters are given, a string as the first argument is the reason. Raises UsageError
-        without jobs, a filter or `all`, and NotFound, before anything is cancelled, for an unknown id.
+        - `which`: a job, a job id, or several of them. Omit it if you pass filters.
+        - `reason`: why you cancel the jobs. If you pass filters, the reason may be the first argument.
+        - `all`: if True, cancel every unfinished job.
+        - `grace`: how long a running job gets to stop before it is forced. The default is the setting `cancel_grace`.
+        - `dry_run`: if True, only count the matching jobs, and change nothing.
+
+        Raises UsageError unless you pass jobs, a filter or `all=True`. Raises NotFound for an unknown id, and then
+        cancels nothing.
         """
         job_ids, reason = _parse_cancel_arguments(which, reason, query, everything=all)
         options = {"reason": storable(reason), "grace": grace}
@@ -145,8 +151,10 @@ class Jobs(AdminNamespace):
         )
 
     def delete_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
-        """Delete the matching jobs that succeeded or were cancelled, and return their number; `dry_run` only counts. Raises
-        UsageError without a filter."""
+        """Delete the matching jobs that succeeded or were cancelled, and return their number.
+
+        With `dry_run`, only count the jobs. Raises UsageError without a filter.
+        """
         return self._change_matching(jobs.delete_many, by, query, dry_run)
 
     def prioritize_all(
@@ -154,7 +162,7 @@ class Jobs(AdminNamespace):
     ) -> int:
         """Set the priority of the matching jobs that are waiting to run, and return their number.
 
-        With `dry_run`, only count them. Raises UsageError without a filter.
+        With `dry_run`, only count the jobs. Raises UsageError without a filter.
         """
         return self._change_matching(reorder.prioritize_many, by, query, dry_run, priority=priority)
 
@@ -163,7 +171,7 @@ class Jobs(AdminNamespace):
     ) -> int:
         """Reschedule the matching jobs that are waiting to run, so that they start at `due`, and return their number.
 
-        With `dry_run`, only count them. Raises UsageError without a filter.
+        With `dry_run`, only count the jobs. Raises UsageError without a filter.
         """
         return self._change_matching(reorder.snooze_many, by, query, dry_run, due=due)
 
@@ -171,21 +179,21 @@ class Jobs(AdminNamespace):
         """Take the matching running jobs from their workers and requeue them, as `release` does, and return their
         number.
 
-        With `dry_run`, only count them. Raises UsageError without a filter.
+        With `dry_run`, only count the jobs. Raises UsageError without a filter.
         """
         return self._change_matching(reorder.release_many, by, query, dry_run)
 
     def again_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
         """Enqueue a copy of each matching job that succeeded or was cancelled, and return their number.
 
-        With `dry_run`, only count them. Raises UsageError without a filter.
+        With `dry_run`, only count the jobs. Raises UsageError without a filter.
         """
         return self._change_matching(rerun.run_many_again, by, query, dry_run)
 
     def retry_all(self, *, dry_run: bool = False, by: str = "", **query: Unpack[JobConditions]) -> int:
         """Retry the matching dead jobs with their attempts reset, and return their number.
 
-        With `dry_run`, only count them. Raises UsageError without a filter.
+        With `dry_run`, only count the jobs. Raises UsageError without a filter.
         """
         return self._change_matching(rerun.retry_many, by, query, dry_run)
 
@@ -219,9 +227,12 @@ class Jobs(AdminNamespace):
         _raise_if_unchanged(run_operation(self._app, reorder.prioritize, by, id=as_uuid(job_id), priority=priority))
 
     def snooze(self, job_id: UUID | str, until: datetime | Duration | None = None, *, by: str = "") -> None:
-        """Reschedule a job that waits: `until` is a moment, a duration from now, or None for now.
+        """Change the start time of a job that is waiting to run.
 
-        An expiry or a deadline that would have passed by then is removed. Raises the same errors as `prioritize`.
+        `until` is the new start time, as a datetime or a duration from now. Omit it to make the job due now. If the
+        job's `expires` or `deadline` would pass before the new start time, that limit is removed.
+
+        Raises NotFound if the job does not exist, and Refused if it is running or has ended.
         """
         _raise_if_unchanged(
             run_operation(self._app, reorder.snooze, by, id=as_uuid(job_id), due="now" if until is None else until)

@@ -27,14 +27,22 @@ from relet.job.textsafe import shown
 class Limit:
     """A concurrency or rate limit that tasks share by name, across all queues and workers: `@app.task(limits=[…])`.
 
-    `per` builds a key from the job's arguments, as in `"{customer_id}"`, and the limit applies to each key separately.
-    Without `per`, it applies to all jobs together. `rate` ("50/min", "10/s", "500/min;20000/day") is the most units
-    that may start in any window of that length. `units` is how much of the rate one job uses: a number, or an argument
-    such as `"{n_tokens}"`. Raises UsageError for invalid values.
+    - `name`: the limit's name. Tasks that use the same name share one limit.
+    - `rate`: how many jobs may start in a sliding window, such as "50/min" or "10/s". Combine rates as in
+      "500/min;20000/day".
+    - `concurrency`: how many jobs may run at once.
+    - `per`: a template of the job's arguments, such as `"{customer_id}"`, to limit each customer separately. By
+      default, all jobs count together.
+    - `units`: how much of the rate one job uses, 1 by default. To limit tokens instead of jobs, for example, name an
+      argument: `"{n_tokens}"`.
 
-    A job over the limit waits without blocking other jobs. The oldest waiting job goes first, and each priority level
-    counts as ten minutes of extra age. Usage is computed from the jobs that have passed the limit and are ready or
-    running, so a race cannot exceed the limit and a crash cannot leak capacity.
+    A job over the limit waits without blocking other jobs. The oldest waiting job goes first. For each level of higher
+    priority, a job is treated as ten minutes older.
+
+    Relet enforces a limit by counting the ready and running jobs that it has let through. Competing workers therefore
+    cannot exceed the limit, and a crash cannot leak capacity.
+
+    Raises UsageError for invalid values, or if you pass neither `rate` nor `concurrency`.
     """
 
     name: str

@@ -22,10 +22,15 @@ class SharedLimit(Handle):
     _noun = "Limit"
 
     def set(self, *, concurrency: int | Kept | None = KEPT, rate: str | Kept | None = KEPT, by: str = "") -> None:
-        """Change the limit for all workers, overriding its declaration in code.
+        """Change or create this shared limit for all workers, overriding its declaration in code.
 
-        An omitted value is kept, and None removes it. Jobs that the limit has already admitted still start. A limit
-        that does not exist is created. Raises UsageError for an invalid name or value, or if no value is given.
+        - `concurrency`: how many jobs may run at once.
+        - `rate`: how often jobs may start, such as "50/min".
+
+        Omit a value to keep it, or pass None to remove it. Jobs that were already cleared to start under the old limit
+        still start.
+
+        Raises UsageError for an invalid name or value, or if you pass neither value.
         """
         run_operation(
             self._app,
@@ -46,10 +51,17 @@ class SharedLimit(Handle):
     def pause(
         self, key: str | None = None, *, until: datetime | Duration | None = None, reason: str = "", by: str = ""
     ) -> None:
-        """Hold back further jobs that use this limit, either for one `key` (such as a customer id) or for all keys.
+        """Pause the jobs that use this shared limit, for example while the API that they call is down.
 
-        Jobs that have already passed the limit continue. `until` is a moment, a duration from now, an HTTP date as in a
-        Retry-After header, or None to pause until `resume`. Raises NotFound for a limit that was never declared.
+        Running jobs continue. Jobs that the limit had already cleared to start also still run.
+
+        - `key`: pause only the jobs with this key. For a limit with `per="{customer_id}"`, the key is a customer id. By
+          default, all of the limit's jobs are paused.
+        - `until`: when the pause ends, as a datetime, a duration from now, or the date from a Retry-After header. By
+          default, the pause lasts until you call `resume`.
+        - `reason`: a note on why the jobs are paused.
+
+        Raises NotFound if the limit was never declared.
         """
         run_operation(self._app, limits.pause, by, name=self.name, key=key, until=until, reason=reason)
 
@@ -68,10 +80,9 @@ class SharedLimit(Handle):
         return run_operation(self._app, limits.show, name=self.name, limit=1).limit
 
     def keys(self, *, after: str | None = None, limit: int = 50) -> list[KeyInfo]:
-        """Return a sorted page of the keys (such as customer ids) that the limit counts separately, starting after
-        `after`.
+        """Return a sorted page of the limit's keys. For a limit with `per="{customer_id}"`, each customer id is a key.
 
-        Raises NotFound.
+        For the next page, pass the last key as `after`. Raises NotFound if the limit does not exist.
         """
         return run_operation(self._app, limits.show, name=self.name, after=after, limit=page_size(limit)).keys
 

@@ -68,7 +68,11 @@ class OrderLines(AdminNamespace):
         return OrderLine(self._app, key)
 
     def list(self, *, blocked: bool = False, after: str = "", limit: int = 50) -> list[LineInfo]:
-        """Return a page of the groups of unfinished jobs that run in order, starting after the key `after`. With
-        `blocked`, return only groups that are stuck because their first job has failed permanently.
+        """Return a page of lines. A line is a group of unfinished jobs that run one at a time, because the task option
+        `order` gives them the same order key.
+
+        - `blocked`: if True, return only lines that are stuck because their first job has failed permanently.
+        - `after`: to get the next page, pass the last order key of the previous page.
+        - `limit`: the page size, 50 by default.
         """
         return run_operation(self._app, lines.ls, blocked=blocked, after=after, limit=page_size(limit)).lines

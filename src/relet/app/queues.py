@@ -19,9 +19,10 @@ class Queue(Handle):
     _noun = "Queue"
 
     def pause(self, reason: str = "", *, until: datetime | Duration | None = None, by: str = "") -> None:
-        """Start no jobs from the queue until `resume`, or until `until`: a moment, or a duration from now.
+        """Stop workers from starting this queue's jobs. Running jobs continue, and you can still enqueue new ones.
 
-        `until` may also be given as text. Running jobs continue, and new jobs are still accepted.
+        `until` is when the pause ends, as a datetime or a duration from now. Either may be given as text. By default,
+        the queue stays paused until you call `resume`.
         """
         run_operation(self._app, queues.pause, by, name=self.name, reason=reason, until=until)
 
@@ -43,10 +44,14 @@ class Queue(Handle):
         per_worker: int | Kept | None = KEPT,
         by: str = "",
     ) -> None:
-        """Limit the queue's running jobs in all workers (`concurrency`) or in each (`per_worker`), and its starts (`rate`).
+        """Change the queue's concurrency and rate limits at run time.
 
-        `rate` is a string: "50/min", "10/s", "500/min;20000/day". An omitted limit stays as it is, and None removes it. Running
-        jobs continue. Raises UsageError.
+        - `concurrency`: how many of the queue's jobs may run at once, in all workers together.
+        - `rate`: how often jobs may start, such as "50/min" or "10/s". Combine rates as in "500/min;20000/day".
+        - `per_worker`: how many of the queue's jobs may run at once in each worker.
+
+        Omit a limit to keep it, or pass None to remove it. Running jobs continue. Raises UsageError for an invalid
+        value.
         """
         parts = {
             "concurrency": to_request_value(concurrency),
@@ -63,11 +68,14 @@ class Queue(Handle):
         run_operation(self._app, queues.unlimit, by, name=self.name, forget=forget)
 
     def share(self, tenant: str, weight: int, *, by: str = "") -> None:
-        """Set a tenant's relative share of the queue, as a weight from 1 (the default) to 1,000.
+        """Give one tenant (such as a customer) a larger share of the queue than the others.
 
-        A tenant of weight 3 starts three jobs for each job of a tenant of weight 1. `tenant` is a value of the task's
-        `fair_by` template, and "" means the jobs without a tenant. The weight applies to jobs that become ready from
-        now on, and overrides one declared in code. Raises UsageError.
+        - `tenant`: the tenant, as the task option `fair_by` names it. "" stands for the jobs without a tenant.
+        - `weight`: from 1, which every tenant has by default, to 1,000. A tenant of weight 3 starts three jobs for each
+          job of a tenant of weight 1.
+
+        The new weight applies to jobs that become ready from now on, and overrides a weight that is declared in code.
+        Raises UsageError for an invalid value.
         """
         run_operation(self._app, queues.share, by, name=self.name, tenant=tenant, weight=weight)
 

@@ -74,8 +74,9 @@ class RoutineHandle(Handle):
     def trigger(self, *, force: bool = False, by: str = "", job_id: UUID | None = None) -> UUID:
         """Run the periodic task now, and return the job's id.
 
-        Raises Refused if the task is disabled, is running, or waits for a dependency, unless you pass `force`. Pass
-        `job_id` to make a repeated call safe: one id creates one job.
+        - `force`: run the task even if it is disabled, is already running, or waits for a task that it depends on.
+          Without `force`, these cases raise Refused.
+        - `job_id`: an id for the new job, which makes the call safe to repeat. The same id never creates a second job.
         """
         triggered_id: UUID = run_operation(
             self._app, self._operations.trigger, by, name=self.name, force=force, job_id=job_id
@@ -87,11 +88,15 @@ class RoutineHandle(Handle):
     def backfill(
         self, start: datetime, end: datetime, *, limit: int = 1_000, by: str = "", dry_run: bool = False
     ) -> Backfill:
-        """Create the missing runs of this periodic task for scheduled times from `start` up to, but not including,
-        `end`.
+        """Create the runs that this periodic task missed in a past period.
 
-        At most `limit` runs are created. They run one after the other, unless the task's `overlap` option is "allow".
-        Repeating the call creates no duplicates. With `dry_run`, only list the times.
+        - `start`: the start of the period, which is included.
+        - `end`: the end of the period, which is not included.
+        - `limit`: the most runs to create, 1,000 by default.
+        - `dry_run`: if True, only list the scheduled times, and create nothing.
+
+        The missed runs execute one at a time, unless the task has `overlap="allow"`. Repeating the call creates no
+        duplicates.
 
         Raises UsageError if the range has no scheduled times or `end` is in the future. Raises Refused if the task is
         disabled or its queue refuses new jobs.
@@ -224,10 +229,12 @@ class Schedules(Handles[ScheduleHandle]):
         options: CallOptions | None = None,
         **given: Unpack[ScheduleOptions],
     ) -> ScheduleHandle:
-        """Create or replace a schedule for a task that you cannot import, by the task's name.
+        """Create or replace a schedule as `upsert` does, but without importing its task.
 
-        Pass the task's keyword arguments as a mapping. They are checked as in `app.enqueue_by_name`. `options` is a
-        dictionary of the options that `task.options` takes, such as the queue. Otherwise this works like `upsert`.
+        - `name`: the schedule's name.
+        - `task`: the task's name.
+        - `arguments`: the task's keyword arguments. They are checked as in `app.enqueue_by_name`.
+        - `options`: options for each job, as `task.options` takes them, such as `{"queue": "slow"}`.
         """
         check_option_names("app.schedules.upsert_by_name()", ScheduleOptions, given)
         check_option_names("app.schedules.upsert_by_name(options=…)", CallOptions, options or {})

@@ -85,10 +85,16 @@ class Webhooks(Handles[WebhookHandle]):
         format: Format = "standard",  # noqa: A002  both webhook standards use this term
         by: str = "",
     ) -> AddedWebhook:
-        """Add a webhook that sends these `events` to `url`, or change an existing one. Raises UsageError.
+        """Add a webhook that sends Relet's events to `url`, or change the webhook with the same name.
 
-        The default name is the URL's host, with a number if that name is taken. `events` are names such as "job.dead", or "*" for
-        all. `queues` and `tasks` restrict it to their jobs. Without `secret`, one is generated.
+        - `events`: the names of the events to send, such as "job.dead", or "*" for all.
+        - `name`: the webhook's name. The default is the URL's host, with a number added if that name is taken.
+        - `queues`: send job events only for these queues. The default is all queues.
+        - `tasks`: send job events only for these tasks. The default is all tasks.
+        - `secret`: the secret with which messages are signed. By default, Relet generates one.
+        - `format`: the message format, "standard" (the default) or "cloudevents".
+
+        Raises UsageError for an invalid argument.
         """
         if not name:
             with self._app.shared.use() as store:
@@ -110,7 +116,14 @@ class Webhooks(Handles[WebhookHandle]):
         before: UUID | None = None,
         limit: int = PAGE,
     ) -> list[Delivery]:
-        """Return a page of webhook messages, newest first, optionally filtered by webhook, state or job."""
+        """Return a page of outgoing webhook messages, newest first.
+
+        - `webhook`: only messages to the webhook with this name.
+        - `state`: only messages that are "pending", "delivered", "failed" or "dropped".
+        - `job`: only messages about the job with this id.
+        - `before`: to get the next page, pass the last id of the previous page.
+        - `limit`: the page size, 500 by default.
+        """
         page = {"job": job, "before": before, "limit": page_size(limit), "bodies": True}
         return run_operation(self._app, webhooks.deliveries, webhook=webhook, state=state, **page).deliveries
 

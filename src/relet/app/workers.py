@@ -25,7 +25,12 @@ class Workers(AdminNamespace):
         return run_operation(self._app, workers.ls, ended_within=ended_within).workers
 
     def wanted(self, queue: str = "", *, within: Duration = "30s", slots: int = 0) -> ScaleHint:
-        """Estimate how many workers are needed so that no job waits longer than `within`, for one queue or for all."""
+        """Estimate how many workers you need, for example to drive an autoscaler.
+
+        - `queue`: the queue to estimate for. The default is all queues.
+        - `within`: the longest that a job should wait to start, 30 seconds by default.
+        - `slots`: how many jobs each worker runs at once. The default, 0, uses the average of the current workers.
+        """
         from relet.operations import health
 
         return run_operation(

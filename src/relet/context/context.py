@@ -273,7 +273,10 @@ class Context:
         return self._backend.stopping() is not None
 
     def raise_if_cancelled(self) -> None:
-        """Raise Cancel if `cancelled` is true, or LeaseLost if the lease is lost."""
+        """Raise an exception if the task should stop now.
+
+        Raises Cancel if `ctx.cancelled` is true, or LeaseLost if another worker may have taken over the job.
+        """
         if self._backend.lost():
             self.lease.check()
         reason = self._backend.stop_reason()
@@ -329,10 +332,14 @@ class Context:
         self._spending.usage(amounts)
 
     def cost(self, amount: Decimal | int | str, *, unit: str = "USD", kind: str = "", **details: object) -> None:
-        """Record money that the run spent, as a Decimal or string, never a float.
+        """Record money that this job has spent, for cost reports and budgets: `ctx.cost("0.25")`.
 
-        Further keyword arguments are stored as details of the cost. Pass `model=` to get totals by AI model. Raises
-        UsageError unless the amount is a number from 0 to 10^15.
+        - `amount`: a Decimal, integer or string, from 0 to 10^15. A float is not allowed, because it is not exact.
+        - `unit`: the currency, "USD" by default.
+        - `kind`: a category by which you can group costs, "cost" by default.
+        - `details`: other keyword arguments, which are stored with the cost. Pass `model=` to get totals by AI model.
+
+        Raises UsageError for an invalid amount.
         """
         self._spending.cost(amount, unit, kind, details)
 
@@ -364,9 +371,11 @@ class Context:
 
             ctx.pause_queue(until=response.headers["Retry-After"])      # then raise RetryLater(…), or return
 
-        `until` is a datetime, a duration from now (also a number of seconds), or an HTTP date. Running jobs continue.
-        The pause takes effect when this worker next writes to the database. It never shortens an existing pause. Raises
-        UsageError.
+        `until` is when the pause ends. Pass a datetime, a duration such as "30s", a number of seconds, or the date from
+        a Retry-After header. Raises UsageError for any other value.
+
+        The queue is paused when this worker next writes to the database, and running jobs continue. If the queue is
+        already paused for longer, the longer pause stays.
         """
         info = self._info
         delay_us, resume_at = span_or_at(until, name="until")
@@ -384,18 +393,19 @@ class Context:
 
     # ── effects ───────────────────────────────────────────────────────────────────────────────────────────────────
     def transaction(self) -> Transaction:
-        """Open a transaction on the store's database that commits together with the job's success, so that its writes happen
-        exactly once.
+        """Open a database transaction that commits together with the job's success, so that your writes happen exactly
+        once.
 
             with ctx.transaction() as conn:          # async with, in an async task
                 conn.execute("insert into payments …")
 
-        `conn` is the driver's connection (psycopg, apsw or sqlite3). When the function returns, the job's success, logs and usage
-        are committed in the same transaction; if another worker has the job by then, nothing is committed. If the block or the
-        function raises, the writes are rolled back. Do not commit yourself.
+        `conn` is a psycopg, apsw or sqlite3 connection to the database that holds the jobs. Do not commit it yourself.
+        When the task returns, Relet commits your writes together with the job's success, logs and reported usage.
 
-        Keep it short: on SQLite it blocks all other writers until the function ends. The connection is synchronous, even in an
-        async task.
+        Your writes are rolled back if the block or the task raises, or if another worker has taken over the job.
+
+        Keep the transaction short: on SQLite it blocks all other writers until the task ends. The connection is
+        synchronous, even in an async task.
         """
         return Transaction(self._backend)
 

@@ -79,17 +79,26 @@ class BreakerRule(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True)
 class Breaker:
-    """A circuit breaker policy. The breaker opens after `failures` consecutive failures, or when the fraction `rate` of
-    recent runs has failed.
+    """The settings of a circuit breaker, which stops jobs or calls for a while when they keep failing.
 
-    `failures=None` turns the first condition off. `within` ignores failures older than that duration. `rate` (above 0,
-    up to 1) is measured over the last `within` (by default one minute), and applies only if there were at least
-    `minimum` runs. The breaker stays open for `cool`, and then admits `probes` trial runs at once. It closes when that
-    many have succeeded. A failed trial run opens it for another `cool`.
+    After too many failures, the breaker opens and blocks new runs. Later it allows trial runs. If they succeed, the
+    breaker closes and work continues. If one fails, the breaker opens again.
 
-    `only` lists the exceptions that count as failures. `ignore` lists exceptions that do not count, and takes
-    precedence. An exception group counts if one of its members does. Timeouts and deaths of child processes count. A
-    snooze, a rejection, a cancellation and a lost lease count neither as failure nor as success.
+    - `failures`: open after this many failures in a row, 5 by default. Pass None to use only `rate`.
+    - `within`: ignore failures that are older than this duration.
+    - `rate`: also open when this fraction of recent runs has failed, such as 0.5 (above 0, up to 1). It is measured
+      over the duration `within`, or else over the last minute.
+    - `minimum`: how many recent runs there must be before `rate` applies, 20 by default.
+    - `cool`: how long the breaker stays open before it allows trial runs, one minute by default.
+    - `probes`: how many trial runs may start at once, and must succeed to close the breaker. The default is 1.
+    - `ignore`: exception classes that never count as failures, even if they match `only`.
+    - `only`: exception classes that count as failures. The default is every `Exception`.
+
+    The breaker also counts a timeout or a crashed child process as a failure. An `ExceptionGroup` is a failure if any
+    exception in it is one.
+
+    The breaker ignores a run that raises `Snooze` or `Reject`, is cancelled, or loses its lease (the worker's right to
+    run the job). Such a run is neither a failure nor a success.
 
     Raises UsageError for invalid values.
     """

@@ -17,19 +17,27 @@ Backoff = Literal["exp", "fixed", "linear"] | Sequence[Duration] | Callable[[int
 
 @dataclass(frozen=True)
 class Retry:
-    """A retry policy with up to `max` attempts, including the first, and waits between them as `backoff` specifies.
+    """A retry policy: how often a failed job is tried, and how long it waits between attempts.
 
-    `"exp"` doubles the wait from `first` (1 second) up to `cap`. `"fixed"` always waits `first`. `"linear"` adds
-    `first` each time, up to `cap`. A list gives the waits one by one, and its last entry repeats. A callable receives
-    the number of failed attempts and returns the wait. `jitter` randomly shortens exp and linear waits by up to half
-    ("equal jitter", AWS Architecture Blog, "Exponential Backoff And Jitter", 2015), so jobs that failed together are
-    not retried together.
+    - `max`: the total number of attempts, including the first. The default is 3.
+    - `backoff`: how the wait grows. "exp" (the default) doubles it, "linear" adds `first` each time, and "fixed" always
+      waits `first`. You can also pass a list of waits, whose last entry repeats, or a function that takes the number of
+      failed attempts and returns the wait.
+    - `first`: the wait before the first retry, 1 second by default.
+    - `cap`: the longest "exp" or "linear" wait, 5 minutes by default.
+    - `jitter`: randomly shorten "exp" and "linear" waits by up to half, so that jobs that failed together are not
+      retried together. It is on by default. This is the "equal jitter" of "Exponential Backoff And Jitter" (AWS
+      Architecture Blog, 2015).
+    - `on`: the exception classes to retry. The default is every `Exception`.
+    - `give_up_on`: exception classes never to retry, even if they match `on`.
+    - `outage`: a higher number of attempts than `max`, for errors that show that a service is down. These are
+      connection errors, timeouts, and HTTP statuses such as 429, 502, 503 and 504. The default is 0 (off), but a task
+      without a `retry` option gets 10.
 
-    `outage` replaces `max`, if it is larger, while the error shows that a service is down: a connection error, a
-    timeout, or an HTTP status such as 429, 502, 503 or 504. It is 10 for a task that sets no `retry`.
+    If an exception matches neither `on` nor `give_up_on`, Relet checks its cause (`raise … from cause`). An
+    `ExceptionGroup` is retried only if every exception in it would be.
 
-    Only the exceptions in `on` are retried, and never the ones in `give_up_on`. An exception group is matched by its
-    members. An error that neither list names is matched by the error that it was raised `from`.
+    Raises DefinitionError if `max` is below 1, or if `backoff` is an unknown name or an empty list.
     """
 
     max: int = MAX_ATTEMPTS

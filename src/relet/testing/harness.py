@@ -338,15 +338,19 @@ class Harness:
         check: Callable[[Job[R]], object] | None = None,
         **kwargs: Any,
     ) -> int:
-        """Test a flow against a crash, a cancellation, and both together, just before and just after each of its steps
-        is stored.
+        """Test that a flow behaves correctly wherever it is interrupted.
 
-        Each trial uses a new job. Returns the number of jobs.
+        The harness runs the flow many times, each time as a new job, and returns the number of jobs. It simulates a
+        crash, a cancellation, or both, just before and just after each step's result is saved.
 
-        Raises AssertionError, naming the fault and its position, if a crash changes the result, if undoing the flow's
-        steps fails, or if `check` fails. `check` receives each job after it has finished and any undo is complete, so
-        that it can verify side effects. `reset` is called before each job. `events` are emitted when the flow waits for
-        them, and the clock skips ahead over other waits.
+        - `flow`: the flow's task followed by its arguments, or a `task.call(…)`.
+        - `events`: the events to send when the flow waits for them, as names and values. The clock skips other waits.
+        - `reset`: a function to call before each job, for example to clear your test data.
+        - `check`: a function that verifies side effects. It receives each job after the job and any undo (the rollback
+          of its steps) have finished.
+
+        Raises AssertionError if a crash changes the flow's result, if undoing a step fails, or if `check` fails. The
+        message says which fault was simulated, and where.
         """
         call = flow if isinstance(flow, Call) else flow.call(*args, **kwargs)
         if not call.task.spec.flow:

@@ -134,11 +134,13 @@ class Worker(WorkerContextManager):
 
     # ── Starting and stopping ──
     def start(self) -> None:
-        """Start the worker in the background. It claims jobs as soon as the store has registered it.
+        """Start the worker in the background. It takes jobs as soon as it has registered in the database.
 
-        If the store is unavailable, the worker keeps trying to connect. Raises SettingsError for invalid settings,
-        DefinitionError for a task or hook that cannot run here, and StoreError if this version may not write to the
-        store. Exceptions from `app.around_worker` hooks propagate.
+        If the database is unavailable, the worker keeps trying to connect.
+
+        Raises SettingsError for invalid settings, and DefinitionError for a task or hook that this worker cannot run.
+        Raises StoreError if this version of Relet may not write to the database. Exceptions from `app.around_worker`
+        hooks propagate.
         """
         refuse_while_importing()
         refuse_late_monkey_patching()

@@ -37,17 +37,22 @@ class WasmMixin(TaskMixin):
         tasks: Sequence[AnyTask] = (),
         **given: Unpack[TaskOptions],
     ) -> TaskDecorator:
-        """Make a task of a WASI module or component. The function gives its name and signature; its body is never run.
+        """Declare a task that runs a WebAssembly (WASI) module or component.
 
             @app.wasm("words.wasm", memory="64M", fuel=10**10, timeout="10s")
             def count(text: str, top: int = 3) -> Counts: ...
 
-        The module reads the arguments from stdin as one JSON object, and writes the result to stdout. `path` is relative to the
-        file of the function. `memory` limits the module's memory (256M by default), `fuel` its instructions (no limit by
-        default). Only workers need the module and the extra `relet[wasm]`.
+        The decorated function only provides the task's name and signature, and its body never runs. The module reads
+        the arguments from stdin as one JSON object, and writes the result to stdout.
 
-        With a first parameter `flow: Flow` the module is a durable flow, and may use `tasks` as steps, jobs and undos.
-        Raises DefinitionError.
+        - `path`: the module's file, relative to the file of the decorated function.
+        - `memory`: the module's memory limit, "256M" by default.
+        - `fuel`: how many instructions the module may run. By default there is no limit.
+        - `tasks`: the tasks that the module may call if it is a flow (a durable workflow). It can run them as steps, as
+          jobs, or to undo a step. To declare a flow, make `flow: Flow` the function's first parameter.
+
+        Only workers need the module's file and the extra `relet[wasm]`. Raises DefinitionError for an invalid
+        declaration.
         """
         check_option_names("app.wasm()", TaskOptions, given)
         limits = _parse_limits(path, given.pop("memory", DEFAULT_MEMORY), fuel)
