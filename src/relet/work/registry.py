@@ -84,7 +84,8 @@ def _wrap_task(task: AnyTask, libraries: RunLibraries, *, lent: bool) -> Callabl
         return task.fn
     hooks = [*libraries.hooks(is_async=task.is_async, lent=lent), *task.around.of(task)]
     fn = wrap_in_hooks(_body(task, lent=lent), hooks, is_async=task.is_async)
-    return fn if task.tracing is None else task.tracing.around(fn, is_async=task.is_async)
+    tracing = task.around.tracing
+    return fn if tracing is None else tracing.around(fn, is_async=task.is_async)
 
 
 def _body(task: AnyTask, *, lent: bool) -> Callable[..., Any]:
