@@ -107,8 +107,9 @@ def test_job_with_its_own_transaction_takes_five_round_trips(worker: Worker, pro
 def test_polling_for_many_results_takes_one_statement(worker: Worker, proxy: PostgresProxy):
     job_ids = put(worker.store, *(new() for _ in range(50)))
     insights = worker.store.insights
-    for read in (lambda: insights.ended_among(job_ids), lambda: insights.job(job_ids[0])):
+    # The ended job is then read once, in a transaction, because its begin notices a former primary.
+    for read, expected in ((lambda: insights.ended_among(job_ids), 1), (lambda: insights.job(job_ids[0]), 3)):
         read()
         proxy.forget()
         read()
-        assert proxy.traffic() == (1, 1)
+        assert proxy.traffic() == (expected, expected)
