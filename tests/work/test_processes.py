@@ -108,7 +108,7 @@ def test_result_from_a_worker_that_was_paused_past_its_lease_is_rejected_when_it
     assert job.result("45s") == "rested"
     os.kill(zombie.pid, signal.SIGCONT)
     until(lambda: zombie.emitted("job.fenced"))
-    assert zombie.emitted("session.lost")
+    until(lambda: zombie.emitted("session.lost"))  # Another thread reports this, so it may come second.
     row = any_sandbox.row(job)
     assert (row.state, row.epoch) == (State.SUCCEEDED, 2)
     until(lambda: len(zombie.emitted("session.opened")) == 2)
