@@ -15,7 +15,7 @@ from relet.settings import Settings
 from relet.store.port.pending_work import PendingWork
 from tests.problems import incidents
 from tests.problems.incidents import Shop
-from tests.problems.services import chat_entries
+from tests.problems.services import ROUTING_KEY, bodies, chat_entries
 from tests.store.beds import Bed
 from tests.support.receiver import Receiver, first, status
 
@@ -63,14 +63,52 @@ def test_flood_of_alerts_is_delayed_but_a_critical_alert_is_not():
     assert [alert.key for alert in state.unsent] == [*(alert.key for alert in flood[-5:]), FLOOD_KEY]
 
 
-def test_channel_for_critical_problems_is_alerted_when_a_warning_gets_worse(shop: Shop, chat: Receiver):
+def test_warning_that_becomes_critical_is_reported_as_critical_once_on_every_channel(shop: Shop, chat: Receiver):
+    with Receiver() as urgent, Receiver(status(202)) as pagerduty:
+        shop.app.alerts.add("slack", urgent.url, name="urgent", severity="critical")
+        shop.app.alerts.add("pagerduty", ROUTING_KEY, events_url=pagerduty.url)
+        shop.stop_worker()
+        shop.check_alerts(2)
+        shop.add()
+        shop.check_alerts(3)
+        shop.start_worker("new")
+        shop.run("work")
+        shop.check_alerts(2)
+
+    assert labels(chat) == ["Warning", "Critical", "Resolved"]
+    assert labels(urgent) == ["Critical", "Resolved"]
+    events = bodies(pagerduty)
+    assert [event.get("payload", {}).get("severity") for event in events] == ["warning", "critical", None]
+    assert len({event["dedup_key"] for event in events}) == 1
+
+
+def test_severity_that_keeps_changing_is_reported_as_critical_once():
+    state = AlertState()
+    for minute in range(60):
+        state.observe([problem("a", "critical" if minute // 3 % 2 else "warning")], (), "warning", minute * MINUTE)
+    assert [alert.severity for alert in state.unsent] == ["warning", "critical"]
+
+
+def test_warning_that_is_critical_for_less_than_half_a_minute_gets_no_second_alert():
+    state = AlertState()
+    for seconds in range(0, 600, 15):
+        state.observe([problem("a", "critical" if seconds % 60 == 45 else "warning")], (), "warning", seconds * SECOND)
+    assert [alert.severity for alert in state.unsent] == ["warning"]
+
+
+def test_channel_for_critical_problems_is_alerted_again_after_the_problem_was_only_a_warning(
+    shop: Shop, chat: Receiver
+):
     shop.app.alerts.add("slack", chat.url, severity="critical")
     shop.stop_worker()
-    shop.check_alerts(3)
-    assert labels(chat) == []
+    cancel = shop.add()
+    shop.check_alerts(2)
+    cancel()
+    shop.check_alerts(2)
     shop.add()
-    shop.check_alerts(3)
-    assert labels(chat) == ["Critical"]
+    shop.check_alerts(2)
+    assert labels(chat) == ["Critical", "Resolved", "Critical"]
+    assert "still listed, with the lower severity warning" in chat_entries(chat)[1]
 
 
 def test_problem_hidden_by_a_larger_one_is_not_reported_as_recovered(shop: Shop, chat: Receiver):

@@ -46,13 +46,15 @@ class Alert(msgspec.Struct, frozen=True):
     """The time of the check that raised the alert, which distinguishes two alerts about the same problem."""
     ended_at: int | None = None
     """The time at which the problem was first seen to be gone. If set, this is a "resolved" message."""
+    reduced_to: Severity | None = None
+    """In a "resolved" message, the severity of a problem that still exists but is now too mild for the channel."""
 
 
 class AlertState(msgspec.Struct):
     """The alerts that one channel has received, and the ones still to be sent. Stored as JSON with the channel."""
 
     first_seen: dict[str, int] = {}
-    """When each problem was first seen, by problem key. Lists only problems that have had no alert yet."""
+    """When each problem was first seen, by problem key. Lists only problems that are waiting for an alert."""
     announced: dict[str, Alert] = {}
     recovered: dict[str, int] = {}
     """When each problem was recently resolved, by problem key. One that is also in `announced` has come back."""
@@ -66,21 +68,23 @@ class AlertState(msgspec.Struct):
     def observe(self, problems: Sequence[Alert], ongoing: Collection[str], threshold: Severity, now: int) -> None:
         """Queue an alert for each new problem, and a "resolved" message for each problem that has gone.
 
-        `problems` are sorted by urgency. Problems below the severity `threshold` get no alert. Problems whose keys are
+        `problems` are sorted by urgency. A reported problem gets one more alert if it becomes critical. A problem below
+        the severity `threshold` counts as gone, so that it is reported again if it gets worse. Problems whose keys are
         in `ongoing` get neither message.
         """
         if len(self.unsent) >= MAX_UNSENT:
             return
         self.recent = [(at, severity) for at, severity in self.recent if 0 <= now - at < HOUR]
         self.recovered = {key: at for key, at in self.recovered.items() if now - at < HOUR or key in self.announced}
-        present = {*ongoing, *(problem.key for problem in problems)}
         wanted = [problem for problem in problems if RANKS[problem.severity] <= RANKS[threshold]]
+        present = {*ongoing, *(problem.key for problem in wanted)}
         if held_back := self._announce_new(wanted, now):
             present.add(FLOOD_KEY)
-            if FLOOD_KEY not in self.announced:
-                what = f"more than {MAX_ALERTS_PER_HOUR} problems began within an hour, so further alerts are delayed"
-                self._announce(Alert(FLOOD_KEY, held_back[0].severity, what, "relet status", "", now))
-        self._recover_absent(present, now)
+            what = f"more than {MAX_ALERTS_PER_HOUR} problems began within an hour, so further alerts are delayed"
+            flood = Alert(FLOOD_KEY, held_back[0].severity, what, "relet status", "", now)
+            if self._needs_alert(flood):
+                self._announce(flood)
+        self._recover_absent(present, {problem.key: problem.severity for problem in problems}, now)
 
     def note_effects(self, effects: Mapping[str, Sequence[str]], now: int) -> None:
         """Remember which problems are side effects of a reported problem, and so need no alert of their own.
@@ -92,7 +96,7 @@ class AlertState(msgspec.Struct):
 
     def _announce_new(self, problems: Sequence[Alert], now: int) -> list[Alert]:
         """Queue alerts for the problems that have lasted long enough. Return the ones that exceed the hourly limit."""
-        new = [problem for problem in problems if problem.key not in self.announced]
+        new = [problem for problem in problems if self._needs_alert(problem)]
         self.first_seen = {problem.key: min(now, self.first_seen.get(problem.key, now)) for problem in new}
         held_back: list[Alert] = []
         for problem in new:
@@ -106,11 +110,17 @@ class AlertState(msgspec.Struct):
                 self._announce(problem)
         return held_back
 
+    def _needs_alert(self, problem: Alert) -> bool:
+        """Return whether the channel has not heard of the problem, or has not heard that it is critical."""
+        earlier = self.announced.get(problem.key)
+        return earlier is None or (problem.severity == "critical" and earlier.severity != "critical")
+
     def _announce(self, alert: Alert) -> None:
+        self.first_seen.pop(alert.key, None)
         self.announced[alert.key] = alert
         self.unsent.append(alert)
 
-    def _recover_absent(self, present: Collection[str], now: int) -> None:
+    def _recover_absent(self, present: Collection[str], severities: Mapping[str, Severity], now: int) -> None:
         for key, alert in list(self.announced.items()):
             if key in present:
                 self.announced[key] = replace(alert, ended_at=None)
@@ -118,4 +128,4 @@ class AlertState(msgspec.Struct):
                 self.announced[key] = replace(alert, ended_at=now)
             elif now - alert.ended_at >= (RECOVER_FLAPPING_AFTER_US if key in self.recovered else RECOVER_AFTER_US):
                 self.recovered[key] = now
-                self.unsent.append(self.announced.pop(key))
+                self.unsent.append(replace(self.announced.pop(key), reduced_to=severities.get(key)))

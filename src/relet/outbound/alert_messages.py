@@ -77,7 +77,10 @@ def email_message(alerts: Sequence[Alert], source: Source, destination: Destinat
 
 
 def pagerduty_event(alert: Alert, source: Source, destination: Destination) -> dict[str, Any]:
-    """Return the event that triggers or resolves the problem's alert. PagerDuty matches the two by `dedup_key`."""
+    """Return the event that triggers or resolves the problem's alert.
+
+    PagerDuty matches events by `dedup_key`, so a warning that becomes critical stays one alert.
+    """
     event = {"routing_key": destination.routing_key, "dedup_key": f"relet-{_digest(source, alert.key)}"}
     if alert.ended_at is not None:
         return {**event, "event_action": "resolve"}
@@ -104,7 +107,8 @@ def _label(alert: Alert) -> str:
 
 def _details(alert: Alert) -> list[str]:
     if alert.ended_at is not None:
-        return [f"It lasted {format_us(max(0, alert.ended_at - alert.since_at))}."]
+        remains = f" It is still listed, with the lower severity {alert.reduced_to}." if alert.reduced_to else ""
+        return [f"It lasted {format_us(max(0, alert.ended_at - alert.since_at))}.{remains}"]
     effects = [f"- {_shorten(effect, _EFFECT_CHARS)}" for effect in alert.effects]
     return [*effects, f"Since: {from_at(alert.since_at):%Y-%m-%d %H:%M:%S} UTC", f"Next: {_shorten(alert.next)}"]
 
