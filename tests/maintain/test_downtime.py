@@ -96,3 +96,27 @@ def test_time_during_which_a_cpu_bound_job_holds_the_gil_is_not_counted_as_downt
     process.used_us += 55 * SECOND
     process.tracker.beat()
     assert process.unrecorded() == []
+
+
+@pytest.mark.parametrize("every_s", [1, 3, 6])
+def test_outage_stays_one_period_when_downtime_is_read_during_it(process: Process, every_s: int) -> None:
+    for _ in range(18 // every_s):
+        process.live(every_s * SECOND, lambda: process.refused(StoreUnavailable("it restarts")))
+        process.unrecorded()
+    assert process.unrecorded() == [Downtime(17 * SECOND, 0, REFUSED)]
+
+
+def test_outage_that_continues_after_it_was_written_is_reported_again_with_its_original_start(process: Process) -> None:
+    process.refused(Contended("somebody writes"), 10 * SECOND)
+    process.unrecorded()
+    process.tracker.mark_recorded()
+    process.live(2 * SECOND, lambda: process.refused(StoreUnavailable("it restarts")))
+    assert process.unrecorded() == [Downtime(12 * SECOND, 0, REFUSED)]
+
+
+def test_outages_with_a_long_gap_between_them_stay_separate(process: Process) -> None:
+    process.refused(Contended("somebody writes"), 10 * SECOND)
+    process.unrecorded()
+    process.live(MINUTE)
+    process.refused(Contended("somebody writes"), 10 * SECOND)
+    assert process.unrecorded() == [Downtime(70 * SECOND, MINUTE, REFUSED), Downtime(10 * SECOND, 0, REFUSED)]

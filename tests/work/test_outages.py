@@ -202,15 +202,13 @@ def _start_two_workers(sandbox: Sandbox) -> None:
 def _assert_outage_recorded(sandbox: Sandbox, away_s: float) -> None:
     """Assert that the outage is recorded only once, although both workers experienced it."""
 
-    def emitted() -> bool:
+    def is_only_outage() -> bool:
         with suppress(StoreError):
             _, (queue,) = sandbox.store.insights.watched_queues(0)
-            return [one.because for one in queue.outages] == [REFUSED]
+            found = [(one.because, one.ended_at and one.ended_at - one.began_at) for one in queue.outages]
+            return found == [(REFUSED, pytest.approx(away_s * SECOND, rel=0.5))]
         return False
 
-    until(emitted)
+    until(is_only_outage)
     time.sleep(2)  # Give the other worker time to report the outage too.
-    _, (queue,) = sandbox.store.insights.watched_queues(0)
-    (outage,) = queue.outages
-    assert (outage.because, outage.ended_at is None) == (REFUSED, False)
-    assert (outage.ended_at or 0) - outage.began_at == pytest.approx(away_s * SECOND, rel=0.5)
+    until(is_only_outage)  # A second outage shows for a moment while both workers are opening new sessions.

@@ -74,8 +74,8 @@ class DowntimeTracker:
     def unrecorded(self, delays: Sequence[tuple[int, int]]) -> list[Downtime]:
         """Return the periods in which this process could not work, and that have not been written to the store yet.
 
-        Call this when the store accepts writes. `delays` adds the (start, end) periods in which the store connection
-        reported delayed writes.
+        This may be called during an outage, which later calls then return with a later end. `delays` adds the (start,
+        end) periods in which the store connection reported delayed writes.
         """
         self.beat()
         for since, until in delays:
@@ -84,9 +84,9 @@ class DowntimeTracker:
         now = self._now()
         refused = [_Span(since + slept, until + slept) for since, until in self._connectivity.take_outages()]
         with self._lock:
-            self._refused += [
-                span for span in refused if span.us > MIN_DOWNTIME_US and not self._is_due_to_suspension(span)
-            ]
+            for span in refused:
+                if span.us > MIN_DOWNTIME_US and not self._is_due_to_suspension(span):
+                    self._refused = [*(known for known in self._refused if known.overlap_us(span) <= 0), span]
             spans = [(span, REFUSED) for span in self._refused]
             spans += [(span, SUSPENDED.format(worker=self._worker)) for span in self._suspensions]
         return [Downtime(now - span.since, now - span.until, because) for span, because in sorted(spans)]

@@ -81,6 +81,9 @@ class Connectivity:
         self._unreachable_since: int | None = None
         """The time at which the current outage was first reported, or None if no outage has been reported."""
         self._outage_periods: list[tuple[int, int]] = []
+        """The periods without writes that have begun or grown since `take_outages` was last called."""
+        self._latest_period: tuple[int, int] | None = None
+        """The most recent period without writes. It outlives `take_outages`, because the outage may still go on."""
 
     def record_failure(self, error: BaseException, called_at: int | None = None) -> bool:
         """Record a failed call, and emit each outage event at most once per second.
@@ -108,12 +111,18 @@ class Connectivity:
     def record_outage(self, since: int, until: int) -> None:
         """Record a period in which the store accepted no writes. Periods that are close together are merged."""
         with self._lock:
-            if self._outage_periods and since - self._outage_periods[-1][1] <= RETRY_US:
-                since = min(since, self._outage_periods.pop()[0])
-            self._outage_periods = [*self._outage_periods[-MAX_OUTAGE_PERIODS:], (since, until)]
+            if self._latest_period is not None and since - self._latest_period[1] <= RETRY_US:
+                since = min(since, self._latest_period[0])
+                until = max(until, self._latest_period[1])
+                self._outage_periods = self._outage_periods[:-1]
+            self._latest_period = since, until
+            self._outage_periods = [*self._outage_periods[-MAX_OUTAGE_PERIODS:], self._latest_period]
 
     def take_outages(self) -> list[tuple[int, int]]:
-        """Return the recorded periods without writes as (since, until) pairs, and clear them."""
+        """Return the periods without writes that are new since the last call, as (since, until) pairs.
+
+        A period that has grown since the last call is returned again, from its original start.
+        """
         with self._lock:
             periods, self._outage_periods = self._outage_periods, []
         return periods
