@@ -59,6 +59,9 @@ def _retry_dead_jobs(play: Player, retried: set[str]) -> bool:
     for job in play.model.known_jobs():
         if job.is_dead and job.name not in retried:
             play.retry(job.name)
+            if "relet lines release" in str(play.refusal):
+                play.release_line(job.info.order)
+                play.retry(job.name)
             retried.update([job.name] if play.refusal is None else [])
     return len(retried) > before
 

@@ -50,3 +50,26 @@ def test_flows_that_need_each_others_unique_key_do_not_wait_forever(stage: Stage
         play.work()
 
         assert sum("neither would finish" in (job.info.error or "") for job in play.model.known_jobs()) == 1
+
+
+def test_retry_is_refused_if_the_job_would_run_after_a_flow_that_waits_for_it(stage: Stage):
+    with stage.players() as (play,):
+        play.enqueue(call("failed", does="reject", order="line1", order_on_dead="continue"))
+        child = call("child", after=["failed"], on_dep_failure="hold")
+        play.enqueue(call("flow", task="flow", order="line1", children=[child]))
+        play.work()
+        play.retry("failed")
+
+        assert "relet lines release line1" in str(play.refusal)
+
+
+def test_bulk_retry_does_not_make_two_flows_wait_for_each_other(stage: Stage):
+    with stage.players() as (play,):
+        play.enqueue(*(call(key, does="reject", order=key, order_on_dead="continue") for key in ("line1", "line2")))
+        for key, other in (("line1", "line2"), ("line2", "line1")):
+            child = call(f"child {key}", after=[other], on_dep_failure="hold")
+            play.enqueue(call(f"flow {key}", task="flow", order=key, children=[child]))
+        play.work()
+        play.retry_all()
+
+        assert [job.name for job in play.model.known_jobs() if job.is_dead] == ["line2"]

@@ -38,6 +38,18 @@ def line_waits_for(order_key: str, awaited: Collection[bytes]) -> SqlScript[bool
     return bool(awaited) and (yield from _Search(awaited).starting_at((), order_key))
 
 
+def flow_at_front_waiting_for(order_key: str, job_id: bytes, others: Collection[bytes]) -> SqlScript[bytes | None]:
+    """Return the flow that is first for this order key, if it waits for the job `job_id` or for one of `others`.
+
+    A flow that has started keeps its place, so such a job could never run if it were put behind the flow.
+    """
+    for (flow_id,) in (yield SqlStep("waits_flow_head", [{"key": order_key}], fetch=True)):
+        if flow_id != job_id:
+            search = _Search({job_id, *others} - {flow_id})
+            return flow_id if (yield from search.starting_at([flow_id])) else None
+    return None
+
+
 def would_wait_for_itself(job_id: bytes, options: Options, parents: Collection[bytes]) -> SqlScript[bool]:
     """Return whether adding these parents to an existing job would create a dependency cycle.
 

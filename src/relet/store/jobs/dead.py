@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import shlex
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Any, NamedTuple
@@ -27,7 +28,7 @@ from relet.store.dependencies import order_keys
 from relet.store.dependencies.consequences import DELETED, FAILED, Moved, consequences, notify_children, release_jobs
 from relet.store.dependencies.next_runs import run_first
 from relet.store.dependencies.resolve import notify_remaining_children
-from relet.store.dependencies.waits import is_awaited
+from relet.store.dependencies.waits import flow_at_front_waiting_for, is_awaited
 from relet.store.flows.reading import flows_among
 from relet.store.flows.reset import records_to_reset, reset_records
 from relet.store.flows.undo import refuse_child_retry, refuse_retry, reopen_flow
@@ -61,6 +62,7 @@ class DeadLetterMethods(StoreMethods):
                 refuse_retry(flow, other_arguments=args is not None)
             for letter in letters:
                 refuse_child_retry(tx, letter.job_id, options_of(letter.options).flow)
+                _refuse_retry_behind_waiting_flow(tx, letter)
             if unique is not None:
                 letters = [letter.with_key(unique) for letter in letters]
             unique_flags = {letter.job_id: _take_unique(tx, *letter) for letter in letters}
@@ -85,6 +87,7 @@ class DeadLetterMethods(StoreMethods):
             if not (letters := _lock_letters(tx, [job_id])):
                 return None
             refuse_child_retry(tx, job_id, options_of(letters[0].options).flow)
+            _refuse_retry_behind_waiting_flow(tx, letters[0])
             rows = records_to_reset(tx, job_id, step)
             unique_flags = {job_id: _take_unique(tx, *letters[0])}
             reset_records(tx, rows)
@@ -166,16 +169,36 @@ def _retry_all(tx: Tx, job_ids: Sequence[bytes], by: str, *, with_flow: bool = F
     """
     letters = _lock_letters(tx, job_ids)
     unique_flags = dict[bytes, int]()
+    ordered = set[bytes]()
     flows = {flow.job_id: flow for flow in flows_among(tx, [letter.job_id for letter in letters])}
     for letter in letters:
+        options = options_of(letter.options)
         with suppress(Refused):
             if letter.job_id in flows:
                 refuse_retry(flows[letter.job_id])
             if not with_flow:
-                refuse_child_retry(tx, letter.job_id, options_of(letter.options).flow)
+                refuse_child_retry(tx, letter.job_id, options.flow)
+            _refuse_retry_behind_waiting_flow(tx, letter, ordered)
             unique_flags[letter.job_id] = _take_unique(tx, *letter)
+            if options.order is not None:
+                ordered.add(letter.job_id)
     _requeue(tx, [letter for letter in letters if letter.job_id in unique_flags], unique_flags, by)
     return list(unique_flags)
+
+
+def _refuse_retry_behind_waiting_flow(tx: Tx, letter: _LockedLetter, retried_with: Collection[bytes] = ()) -> None:
+    """Raise Refused if the retried job would have to run after a flow that is itself waiting for the job.
+
+    `retried_with` lists the other jobs with order keys that this transaction retries. They are not back in their lines
+    yet, so the search cannot see what they will wait for. It assumes that they could wait for this job.
+    """
+    key = options_of(letter.options).order
+    if key is not None and (flow_id := run_script(tx, flow_at_front_waiting_for(key, letter.job_id, retried_with))):
+        raise Refused(
+            f"Job {UUID(bytes=letter.job_id)} cannot be retried: it has the order key {key!r}, so it would run after "
+            f"the flow {UUID(bytes=flow_id)}, which is waiting for this job. Nothing was changed. Cancel the flow, or "
+            f"let this job go ahead of it with `relet lines release {shlex.quote(key)}`, and then retry."
+        )
 
 
 def _requeue(tx: Tx, letters: Sequence[_LockedLetter], unique_flags: Mapping[bytes, int], by: str) -> None:
