@@ -69,6 +69,8 @@ class MaintenanceRunner:
         self._quarantines = {task.name: Quarantine(task.name, clock, emit) for task in tasks}
         self._store: Store | None = None
         self._store_lock = Lock()
+        self._borrower_waiting = Lock()
+        """Held by a thread that waits to borrow the connection, so that the next task cannot take it first."""
         self._changed = Condition()
         self._paused = False
         self._finished = False
@@ -117,12 +119,17 @@ class MaintenanceRunner:
             self._thread.join(timeout_us / SECOND)
 
     @contextmanager
-    def lend_store(self, timeout_us: int) -> Generator[Store | None]:
+    def lend_store(self, timeout_us: int, is_urgent: bool = False) -> Generator[Store | None]:
         """Lend this thread's store connection to another thread for the block. Raises StoreError.
 
-        Yields None if a task still uses the connection after `timeout_us`, or if the runner has stopped.
+        Yields None if a task still uses the connection after `timeout_us`, or if the runner has stopped. With
+        `is_urgent`, the statement that a task is running is cancelled. That task runs again later.
         """
-        if not self._store_lock.acquire(timeout=timeout_us / SECOND):
+        with self._borrower_waiting:
+            if is_urgent and self._store_lock.locked() and (store := self._store) is not None:
+                store.interrupt()
+            is_free = self._store_lock.acquire(timeout=timeout_us / SECOND)
+        if not is_free:
             yield None
             return
         try:
@@ -194,6 +201,8 @@ class MaintenanceRunner:
         """
         began = self._clock.steady()
         quarantine = self._quarantines[task.name]
+        with self._borrower_waiting:
+            pass  # Let a waiting borrower go first.
         try:
             with self._store_lock:
                 store = self._store_with(quarantine)

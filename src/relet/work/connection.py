@@ -59,6 +59,10 @@ class WorkerConnection:
             self.opened = self._open_store()
         return self.opened
 
+    @property
+    def last_call_failed(self) -> bool:
+        return self._failures > 0
+
     @contextmanager
     def borrowing(self, loan: AbstractContextManager[Store | None]) -> Generator[None]:
         """Use another thread's connection within the block, and close this thread's own.

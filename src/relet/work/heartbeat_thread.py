@@ -2,7 +2,7 @@
 
 It never shares a connection with running jobs or with the thread that claims them, so neither can delay it. On
 PostgreSQL, where connections are scarce, it borrows the maintenance thread's connection, and opens its own whenever
-that one is busy.
+that one is busy. If the server refuses a new connection too, it cancels the statement that maintenance is running.
 """
 
 from __future__ import annotations
@@ -57,8 +57,13 @@ class HeartbeatHooks:
         """Called with the open and half-open circuit breakers, and the store's time when they were read."""
         self.on_command: Callable[[str], None] = ignore
         """Called with "drain" or "stop" when an operator has sent that command to the worker."""
-        self.borrow_store: Callable[[int], AbstractContextManager[Store | None]] = lambda _: nullcontext()
-        """Borrows another thread's store connection. Yields None if it is still busy after the given microseconds."""
+        self.borrow_store: Callable[[int, bool], AbstractContextManager[Store | None]] = lambda _us, _urgent: (
+            nullcontext()
+        )
+        """Borrows another thread's store connection. Yields None if it is still busy after the given microseconds.
+
+        If the second argument is True, the other thread's statement is cancelled to free the connection.
+        """
 
 
 class HeartbeatThread:
@@ -185,7 +190,7 @@ class HeartbeatThread:
 
     def _call(self, step: HeartbeatStep, call: Callable[[], None]) -> None:
         try:
-            with self._any_connection():
+            with self._any_connection(is_urgent=step is HeartbeatStep.RENEW and self._connection.last_call_failed):
                 call()
             self._connection.answered()
         except Exception as error:  # noqa: BLE001  any error counts as a renewal that was not accepted
@@ -195,13 +200,16 @@ class HeartbeatThread:
             self.heartbeat.failed(step, self._clock.steady())
 
     @contextmanager
-    def _any_connection(self) -> Generator[None]:
-        """Run the block's store calls on a borrowed connection if possible, and otherwise on this thread's own."""
+    def _any_connection(self, *, is_urgent: bool = False) -> Generator[None]:
+        """Run the block's store calls on a borrowed connection if possible, and otherwise on this thread's own.
+
+        With `is_urgent`, a statement that occupies the borrowed connection is cancelled.
+        """
         if not self._may_borrow or self._clock.steady() < self._keep_connection_until:
             yield
             return
         wait_us = min(MAX_BORROW_WAIT_US, self.heartbeat.lease_us // 50)
-        with self._connection.borrowing(self.hooks.borrow_store(wait_us)):
+        with self._connection.borrowing(self.hooks.borrow_store(wait_us, is_urgent)):
             yield
         if self._connection.opened is not None:
             self._keep_connection_until = self._clock.steady() + KEEP_OWN_CONNECTION_US

@@ -189,6 +189,14 @@ class Store(
         """
         ...
 
+    def interrupt(self) -> None:
+        """Ask the database server to cancel the statement that another thread is running on this connection.
+
+        That thread gets `Contended`, and its transaction is rolled back. This method does not wait for the server, and
+        does nothing on engines without a server.
+        """
+        ...
+
     def delays(self) -> list[tuple[int, int]]:
         """Return the periods since the last call in which this connection waited over a second for the database's write
         lock.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager, suppress
+from threading import Thread
 from typing import Any, Literal, NamedTuple, TypeVar
 
 import psycopg
@@ -109,6 +110,18 @@ class DeadlineConnection(psycopg.Connection[tuple[Any, ...]]):
         except StopIteration as done:
             result: T = done.value
             return result
+
+    def cancel_in_background(self) -> None:
+        """Ask the server to cancel the running statement. This works even if the server accepts no new connections.
+
+        The request is sent from a new thread, because libpq before version 17 cannot limit how long that takes.
+        """
+
+        def cancel() -> None:
+            with suppress(psycopg.Error):
+                self.cancel_safe(timeout=PROBE_US / SECOND)
+
+        Thread(target=cancel, name="relet-cancel", daemon=True).start()
 
     def hand_over(self) -> DeadlineConnection:
         """Move the libpq connection to a new object with psycopg's defaults, and leave this one closed.

@@ -107,6 +107,10 @@ class PostgresStore(RelationalStore):
             self._notifier.close()
             self._notifier = None
 
+    def interrupt(self) -> None:
+        if (wire := self._db.connected) is not None:
+            wire.connection.cancel_in_background()
+
     def notifier(self) -> Notifier | None:
         if self._notifier is None and self._db.listen():
             self._notifier = PostgresNotifier(self._db)

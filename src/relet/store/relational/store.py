@@ -95,6 +95,9 @@ class RelationalStore(
         Engines that lock individual rows have no such lock.
         """
 
+    def interrupt(self) -> None:
+        """Do nothing, because only a database server accepts requests to cancel a statement."""
+
     def delays(self) -> list[tuple[int, int]]:
         return []
 
