@@ -1,6 +1,7 @@
 """`relet move` as a user sees it, and the warnings about stores that no worker reads."""
 
 from contextlib import closing
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -107,14 +108,13 @@ def test_creating_a_local_store_beside_a_cluster_file_warns(tmp_path: Path, cont
         enqueue(app)
 
 
-def problems(cli: Cli, url: str, kind: str) -> list[str]:
+def problems(cli: Cli, url: str, kind: str) -> list[tuple[str, datetime]]:
     """Return the problems of one kind that `status` reports, and check that `doctor` reports the same."""
-    found = [
-        problem["what"] for problem in cli("status", "--url", url, "--json").json["problems"] if problem["kind"] == kind
-    ]
+    found = [problem for problem in cli("status", "--url", url, "--json").json["problems"] if problem["kind"] == kind]
     findings = cli("doctor", "--url", url, "--json").json["findings"]
-    assert [finding["found"] for finding in findings if finding["check"] == kind.replace("_", " ")] == found
-    return found
+    checked = [(one["found"], one["since"]) for one in findings if one["check"] == kind.replace("_", " ")]
+    assert checked == [(problem["what"], problem["since"]) for problem in found]
+    return [(what, datetime.fromisoformat(since)) for what, since in checked]
 
 
 @pytest.mark.parametrize("engine", ["sqlite", POSTGRES])
@@ -123,9 +123,11 @@ def test_old_store_is_reported_until_its_move_has_finished(cli: Cli, source: str
     assert cli("backup", ".", "--url", source).status == Exit.OK
     Path("notes.db").write_text("This is not a database.")
     run_sql("sqlite:///shop.sqlite3", "create table orders (id)")
-    (found,) = problems(cli, target, "old_store")
+    ((found, abandoned_at),) = problems(cli, target, "old_store")
     assert "store0.db has 1 unfinished job" in found
     move_until("opened", source, target)
-    assert problems(cli, target, "move_unfinished")
+    ((_, move_started_at),) = problems(cli, target, "move_unfinished")
+    (job,) = cli("jobs", "ls", "--state", "ready", "--url", target, "--json").json["jobs"]
+    assert datetime.fromisoformat(job["created_at"]) <= abandoned_at < move_started_at
     move(source, target)
     assert problems(cli, target, "old_store") == problems(cli, target, "move_unfinished") == []

@@ -1,20 +1,32 @@
 """Every way in which work can get stuck is on the list of problems."""
 
+from contextlib import closing
+from datetime import timedelta
+
 import pytest
 
-from relet.clock import MINUTE
+from relet.clock import DAY, HOUR, MINUTE, SECOND
 from relet.job.envelope import NEED
 from relet.job.requirements import CURRENT_FLOWS
 from relet.job.why.jobs import JobSituation
+from relet.maintain.node_health import node_health_tasks
 from relet.operations.doctor.tasks import check_timeouts
-from relet.operations.problems.find import MAX_PER_KIND
+from relet.operations.problems.find import MAX_PER_KIND, find_problems
 from relet.operations.problems.kinds import Kind
+from relet.operations.problems.snapshot import read_snapshot
+from relet.store.open import open_store
 from tests.docs.pages import ROOT
 from tests.problems import incidents
 from tests.problems.incidents import INCIDENTS, Incident, Shop
+from tests.store.beds import Bed
+from tests.store.helpers import put_new
+from tests.store.postgres.test_hosts import multi_host_url
+from tests.support.proxy import PostgresProxy
+from tests.support.waiting import until
 
 TESTED_WITH_MOVES = {Kind.OLD_STORE, Kind.MOVE_UNFINISHED}
 TESTED_WITH_A_CLUSTER = {Kind.NODE_UNAVAILABLE, Kind.CLUSTER_DEGRADED}
+"""The tests of these kinds, which also check `since`, are in the `test_command*.py` of the move and the cluster."""
 
 OBSTACLES = {
     "task": incidents.task_is_unknown,
@@ -57,11 +69,54 @@ def test_incident_is_listed_until_it_is_repaired(shop: Shop, incident: Incident)
     assert {other.kind for other in others} <= {Kind.DEAD_LETTERS}
     assert problem.next
     assert problem.since is not None
-    assert problem.since <= shop.app.status().now
+    assert began.now - timedelta(hours=2) < problem.since <= shop.app.status().now
+    shop.advance(SECOND)
+    assert shop.problems()[0].since == problem.since
 
     repair()
 
     assert {left.kind for left in shop.problems()} <= {Kind.DEAD_LETTERS} - {problem.kind}
+
+
+@pytest.mark.parametrize("engine", ["file"])
+def test_store_that_never_had_a_worker_has_lacked_one_since_its_creation(bed: Bed):
+    store = bed.open()
+    put_new(store, delay_us=DAY)
+    created_at = store.now() - HOUR
+    bed.rows(f"update relet.schema_version set applied_at = {created_at} + version - 1")
+
+    (problem,) = find_problems(read_snapshot(store))
+
+    assert (problem.kind, problem.since_at) == (Kind.NO_WORKER, created_at)
+
+
+@pytest.mark.parametrize("engine", ["file"])
+def test_only_one_process_checks_the_hosts_and_a_failure_keeps_the_last_healthy_time(bed: Bed):
+    store = bed.open()
+    assert [store.claim_node_check(MINUTE) for _ in range(2)] == [True, False]
+    checked_at = []
+    recorded_at = []
+    for is_degraded in (True, True, False, True):
+        bed.advance(MINUTE)
+        store.record_node_health(is_degraded=is_degraded)
+        checked_at.append(store.now())
+        recorded_at.append(read_snapshot(store).facts.nodes_healthy_at)
+    assert recorded_at == [checked_at[0], checked_at[0], checked_at[2], checked_at[2]]
+
+
+@pytest.mark.slow
+def test_postgres_host_that_is_down_is_dated_by_the_recorded_check(migrated_pg_url: str):
+    with PostgresProxy(migrated_pg_url) as down:
+        down.refuse()
+        url = multi_host_url(migrated_pg_url, down.url)
+        with closing(open_store(url)) as store:
+            (task,) = node_health_tasks(lambda: open_store(url), url)
+            task.run(store)
+            recorded_at = until(lambda: read_snapshot(store).facts.nodes_healthy_at)
+            (problem,) = find_problems(read_snapshot(store, url))
+
+    assert (problem.kind, problem.since_at) == (Kind.CLUSTER_DEGRADED, recorded_at)
+    assert node_health_tasks(lambda: store, migrated_pg_url) == []
 
 
 def test_problems_with_one_cause_are_listed_as_one_with_the_worst_severity(shop: Shop):

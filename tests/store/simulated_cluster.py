@@ -16,7 +16,7 @@ from apsw import Connection
 
 from relet.clock import Clock, ManualClock
 from relet.store.cluster.db_connection import ClusterDbConnection
-from relet.store.cluster.folder import NodeState
+from relet.store.cluster.folder import HealthyTimes, NodeState
 from relet.store.cluster.leases import LeaseWatch
 from relet.store.cluster.log import FORMAT, Entry, LoggedEntry, NoAnswer, Queued, WriterTicket
 from relet.store.cluster.replica import Replica
@@ -113,6 +113,9 @@ class SimulatedNode(ClusterDbConnection):
 
     def state(self) -> NodeState | None:
         return self.node_state
+
+    def healthy_times(self) -> HealthyTimes:
+        return HealthyTimes(0, 0)
 
     def follow(self) -> None:
         if not self.in_long_transaction:

@@ -96,6 +96,4 @@ class AlertRound:
 def _alert_of(problem: Problem, now: int) -> Alert:
     info = describe_problem(problem)
     what, advice, *effects = (clip(text, MAX_TEXT_CHARS) for text in (info.what, redact(info.next), *info.effects))
-    return Alert(
-        info.key, info.severity, what, advice, info.page, problem.since_at or now, tuple(effects), noticed_at=now
-    )
+    return Alert(info.key, info.severity, what, advice, info.page, problem.since_at, tuple(effects), noticed_at=now)

@@ -93,6 +93,11 @@ class ClusterHealth(Record, frozen=True):
         )
 
 
+def is_degraded(health: ClusterHealth) -> bool:
+    """Return whether a node is down, or the failure of one more node would lose data or stop work."""
+    return not health.may_fail or health.node_count < len(health.nodes)
+
+
 def _fault_tolerance_text(report: NodeStatusReport, count: int) -> str:
     if report.may_fail:
         return f"any {'one' if report.may_fail == 1 else report.may_fail} may fail"

@@ -25,7 +25,7 @@ class ProblemInfo(Record, frozen=True):
     """The kind of problem, such as "breaker_open"."""
     severity: Severity = "warning"
     since: datetime | None = None
-    """The time at which the problem began. None if the store has no record of it, as for a failed node."""
+    """The time at which the problem began. For a failed node, this is the last time at which it was seen healthy."""
     page: str = ""
     """The dashboard page with the details, relative to the overview."""
     effects: tuple[RedactedText, ...] = ()

@@ -19,6 +19,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol, RequestResponseCycle
 from relet.app import App
 from relet.errors import Refused, StoreError
 from relet.maintain.alerts import SendAlerts
+from relet.maintain.node_health import node_health_tasks
 from relet.maintain.runner import MaintenanceRunner
 from relet.operations import tokens
 from relet.operations.visitor import Role
@@ -143,8 +144,9 @@ def serve(
 def _sending_alerts(app: App, emit: Emitter) -> Generator[None]:
     """Send alerts from the web server in the background, so that they still go out when no worker is running."""
     clock = app.clock
-    task = SendAlerts(app.open_store, app.settings, clock, emit, polls=True)
-    runner = MaintenanceRunner([task], app.open_store, clock, jitter(), Connectivity(clock, emit), emit)
+    alerts = SendAlerts(app.open_store, app.settings, clock, emit, polls=True)
+    tasks = [alerts, *node_health_tasks(app.open_store, app.settings.url)]
+    runner = MaintenanceRunner(tasks, app.open_store, clock, jitter(), Connectivity(clock, emit), emit)
     runner.start()
     try:
         yield

@@ -16,6 +16,7 @@ from relet.maintain.flows import DeliverToFlows, SweepFlows
 from relet.maintain.inbox import ProcessInbox
 from relet.maintain.metrics import PublishCounts, WriteMetrics
 from relet.maintain.missing_keys import ReportMissingKeys
+from relet.maintain.node_health import node_health_tasks
 from relet.maintain.notifications import CreateWebhookDeliveries, PruneDeliveries, ReportBudgets
 from relet.maintain.pending_check import PendingCheck
 from relet.maintain.schedules import FireSchedules, RecordPasses, TrimContinuousRuns
@@ -112,6 +113,7 @@ def maintenance_tasks(parts: WorkerParts) -> list[MaintenanceTask]:
     ]
     if parts.fired_once is None:  # A `--burst` worker sends no alerts, because it might exit while sending one.
         tasks.append(SendAlerts(parts.open_store, settings, parts.clock, emit))
+        tasks += node_health_tasks(parts.open_store, settings.url)
     if settings.release:
         tasks.append(MarkRelease(settings.release))
     if settings.seat:

@@ -6,10 +6,13 @@ import shutil
 import subprocess
 import sys
 from contextlib import ExitStack
+from datetime import datetime
 from pathlib import Path
 
 import pytest
 
+from relet.job.moment import from_at
+from relet.runtime.clock import SystemClock
 from relet.store.cluster.config import NODES, read
 from relet.store.cluster.local import free_addresses
 from tests.support.up import Up, alive
@@ -75,9 +78,16 @@ def test_a_user_can_turn_a_database_into_a_cluster_replace_a_node_and_restore_a_
         assert "still runs" in two.run("cluster", "init", "--from", saved, *addresses).stderr
 
         etcd = int(read(three.file).folder(3).etcd_pid.read_text())
+        healthy_at = SystemClock().now()
+        folders = [read(one.file).folder(1), read(three.file).folder(3)]
+        until(lambda: all(min(folder.healthy_times()) > healthy_at for folder in folders), 100, 0.2)
         assert (ups[2].end(), alive([etcd])) == (0, set())
+        stopped_at = SystemClock().now()
         assert "node 3 is not running" in three.run("doctor").stdout
-        assert "cluster_degraded" in one.relet("status", "--json")
+        for machine, kind in ((one, "cluster_degraded"), (three, "node_unavailable")):
+            problems = json.loads(machine.relet("status", "--json"))["problems"]
+            (since,) = (datetime.fromisoformat(problem["since"]) for problem in problems if problem["kind"] == kind)
+            assert from_at(healthy_at) < since < from_at(stopped_at)
         shutil.rmtree(three.folder / "relet-cluster")
         one.relet("cluster", "replace", "3", free_addresses()[2])
         shutil.copy(one.file, three.file)

@@ -17,11 +17,11 @@ def webhook_problems(snapshot: Snapshot) -> Problems:
     """Report webhooks that are failing or were disabled automatically, and messages that no worker sends."""
     for row in snapshot.store.insights.webhooks():
         name = row.definition.name
-        if not row.active and row.disabled_by == "relet":
+        if row.disabled_at is not None and row.disabled_by == "relet":
             what = f"webhook {name} is disabled: {row.disable_reason}"
             advice = f"fix the receiver; then relet webhooks enable {quote(name)}"
             yield Problem(Kind.WEBHOOK_FAILING, name, "warning", what, advice, row.disabled_at, "/webhooks")
-        elif row.active and row.failures:
+        elif row.active and row.failing_since is not None:
             what = f"webhook {name} is failing: {row.error}"
             advice = f"relet webhooks deliveries {quote(name)}"
             yield Problem(Kind.WEBHOOK_FAILING, name, "warning", what, advice, row.failing_since, "/webhooks")
@@ -39,7 +39,7 @@ def failing_alerts(snapshot: Snapshot) -> Problems:
     """Report alert channels that reject messages, and channels for which no running process sends alerts."""
     for channel in snapshot.store.alert_channels():
         name = channel.name
-        if channel.error:
+        if channel.failing_since is not None:
             what = f"alerts to channel {name} are failing: {channel.error}"
             advice = f"relet alerts test {quote(name)}"
             yield Problem(Kind.ALERTS_FAILING, name, "warning", what, advice, channel.failing_since, "/health")

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from relet.job.moment import from_at_or_none
+from relet.job.moment import from_at
 from relet.job.severity import RANKS
 from relet.job.textsafe import one_line
 from relet.operations.problems import deliveries, inbox, jobs, queues, schedules, store, workers
@@ -82,14 +82,14 @@ def describe_problem(problem: Problem) -> ProblemInfo:
         key=problem.key,
         kind=problem.kind.value,
         severity=problem.severity,
-        since=from_at_or_none(problem.since_at),
+        since=from_at(problem.since_at),
         page=problem.page,
         effects=tuple(effects),
     )
 
 
 def _urgency(problem: Problem) -> tuple[int, int, int, str]:
-    return RANKS[problem.severity], _POSITIONS[problem.kind], problem.since_at or 0, problem.subject
+    return RANKS[problem.severity], _POSITIONS[problem.kind], problem.since_at, problem.subject
 
 
 def _root_cause(problem: Problem, by_key: Mapping[str, Problem]) -> Problem:

@@ -66,7 +66,8 @@ class Problem(msgspec.Struct, frozen=True):
     severity: Severity
     what: str
     next: str
-    since_at: int | None
+    since_at: int
+    """When the problem began or, if that is not recorded, when the subject was last known to be healthy."""
     page: str
     """The dashboard page with the details, relative to the overview."""
     causes: tuple[str, ...] = ()

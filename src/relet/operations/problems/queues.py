@@ -43,7 +43,7 @@ def stalled_queues(snapshot: Snapshot) -> Problems:
             yield _unserved(snapshot, queue, to_epoch_us(queue.oldest_ready_at))
     for position, (ready_at, name, queue) in enumerate(sorted(served)):
         head = snapshot.store.insights.queue_head(name, HEAD_JOBS) if position < MAX_QUEUES_CHECKED else []
-        unrunnable = list(_unrunnable_jobs(snapshot, queue, head))
+        unrunnable = list(_unrunnable_jobs(snapshot, queue, ready_at, head))
         yield from unrunnable
         if snapshot.now - ready_at > OLD_READY_US:
             breakers = [Kind.BREAKER_OPEN.key(f"task:{task}") for _, task, _ in head[:1]]
@@ -88,7 +88,9 @@ def _backlog(snapshot: Snapshot, queue: QueueInfo, ready_at: int, causes: Sequen
     return Problem(Kind.BACKLOG, name, "warning", what, advice, ready_at, page_of("queues", name), causes, queue=name)
 
 
-def _unrunnable_jobs(snapshot: Snapshot, queue: QueueInfo, head: Sequence[tuple[bytes, str, str | None]]) -> Problems:
+def _unrunnable_jobs(
+    snapshot: Snapshot, queue: QueueInfo, ready_at: int, head: Sequence[tuple[bytes, str, str | None]]
+) -> Problems:
     """Report ready jobs that no worker can run, because it lacks the task's code, a capability or an encryption key."""
     groups: dict[tuple[str, str | None], list[bytes]] = {}
     for job_id, task, needs in head:
@@ -102,10 +104,9 @@ def _unrunnable_jobs(snapshot: Snapshot, queue: QueueInfo, head: Sequence[tuple[
         kind, missing, key_id = lack
         what = f"{count} of {task} cannot start: no worker of queue {queue.name} {missing}"
         first = id_text(jobs[0])
-        since_at = to_epoch_us(queue.oldest_ready_at) if queue.oldest_ready_at else None
         subject = key_id or f"{queue.name}/{task}"
         yield Problem(
-            kind, subject, "critical", what, f"relet why {first}", since_at, f"/jobs/{first}", queue=queue.name
+            kind, subject, "critical", what, f"relet why {first}", ready_at, f"/jobs/{first}", queue=queue.name
         )
 
 
@@ -144,7 +145,7 @@ def failing_queues(snapshot: Snapshot) -> Problems:
     """Report queues with too many failed runs."""
     for subject, health in snapshot.facts.failing.items():
         noun, _, name = subject.partition(":")
-        if noun == "queue":
+        if noun == "queue" and health.since_at is not None:
             what = f"queue {name} is not healthy: {health.standing.because}"
             advice = "read the errors in the workers' logs, or: relet dead causes"
             causes = (Kind.BREAKER_OPEN.key(subject),)
@@ -168,4 +169,5 @@ def open_breakers(snapshot: Snapshot) -> Problems:
         receiver = name.removeprefix(webhook.breaker_of(""))
         causes = () if receiver == name else (Kind.WEBHOOK_FAILING.key(receiver),)
         fix = ("breakers.close", {"name": name})
+        assert status.opened_at is not None, "The snapshot has only open breakers."
         yield Problem(Kind.BREAKER_OPEN, name, "warning", what, advice, status.opened_at, "/limits", causes, fix)

@@ -39,7 +39,9 @@ def _failing(row: ScheduleRow) -> Problem:
     if row.disabled_at is None:
         runs = "run" if row.failures == 1 else plural(row.failures, "run")
         what = f"has failed in its last {runs}{error}"
-        return _problem(Kind.SCHEDULE_FAILING, "warning", row, what, _command(row, "show"), row.failure_at)
+        return _problem(
+            Kind.SCHEDULE_FAILING, "warning", row, what, _command(row, "show"), row.failure_at or row.changed_at
+        )
     advice = f"{'fix it; then wait for its next trial run, or ' if row.recovers else ''}{_command(row, 'enable')}"
     what = f"is disabled: {row.disable_reason}{error}"
     problem = _problem(Kind.SCHEDULE_FAILING, "warning", row, what, advice, row.disabled_at)
@@ -97,7 +99,7 @@ def _waiting_since(row: ScheduleRow) -> int | None:
 
 
 def _problem(
-    kind: Kind, severity: Severity, row: ScheduleRow, what: str, advice: str, since_at: int | None, *causes: str
+    kind: Kind, severity: Severity, row: ScheduleRow, what: str, advice: str, since_at: int, *causes: str
 ) -> Problem:
     """Build a problem whose text is the schedule's name followed by `what`."""
     noun = row.definition.kind

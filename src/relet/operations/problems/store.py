@@ -7,10 +7,10 @@ from functools import lru_cache
 
 from relet.operations.problems.kinds import Kind, Problem, Problems
 from relet.operations.problems.snapshot import Snapshot
-from relet.records.cluster import ClusterHealth
+from relet.records.cluster import ClusterHealth, is_degraded
 from relet.records.formatting import plural
 from relet.runtime.clock import SECOND
-from relet.store.move.leftovers import abandoned_stores
+from relet.store.move.leftovers import abandoned_stores, move_started_at
 from relet.store.node_status import has_several_nodes, query_nodes
 
 NODE_QUERY_INTERVAL_US = 10 * SECOND
@@ -20,12 +20,18 @@ _ADVICE = "relet cluster health"
 def node_problems(snapshot: Snapshot) -> Problems:
     """Report that this node refuses writes, and that the store would not survive the failure of another node."""
     store = snapshot.store
-    if store.url.startswith("cluster:") and (facts := store.insights.health(cap=1))["obstacle"]:
-        what = f"node {facts['node']} {facts['obstacle']}"
-        yield Problem(Kind.NODE_UNAVAILABLE, str(facts["node"]), "critical", what, _ADVICE, None, "/nodes")
-    elif (cluster := read_nodes(snapshot)) and (not cluster.may_fail or cluster.node_count < len(cluster.nodes)):
+    healthy_at = snapshot.facts.nodes_healthy_at or snapshot.now
+    if store.url.startswith("cluster:"):
+        facts = store.insights.health(cap=1)
+        times = facts["healthy_times"]
+        healthy_at = times.cluster_at
+        if facts["obstacle"]:
+            what = f"node {facts['node']} {facts['obstacle']}"
+            yield Problem(Kind.NODE_UNAVAILABLE, str(facts["node"]), "critical", what, _ADVICE, times.node_at, "/nodes")
+            return
+    if (cluster := read_nodes(snapshot)) and is_degraded(cluster):
         severity = "warning" if cluster.is_healthy else "critical"
-        yield Problem(Kind.CLUSTER_DEGRADED, "", severity, cluster.summary, _ADVICE, None, "/nodes")
+        yield Problem(Kind.CLUSTER_DEGRADED, "", severity, cluster.summary, _ADVICE, healthy_at, "/nodes")
 
 
 def jobs_left_behind(snapshot: Snapshot) -> Problems:
@@ -33,11 +39,11 @@ def jobs_left_behind(snapshot: Snapshot) -> Problems:
     if snapshot.project is None:
         return
     store = snapshot.store
-    if store.insights.has_move_record():
+    if store.insights.has_move_record() and (started_at := move_started_at(snapshot.url)):
         what = "a move to this store has not copied all finished jobs yet"
         advice = "keep the old store; if relet move has stopped, run the same command again"
-        yield Problem(Kind.MOVE_UNFINISHED, "", "warning", what, advice, None, "/jobs")
-    for file, jobs in abandoned_stores(snapshot.project, snapshot.url, snapshot.now):
+        yield Problem(Kind.MOVE_UNFINISHED, "", "warning", what, advice, started_at, "/jobs")
+    for file, jobs, since_at in abandoned_stores(snapshot.project, snapshot.url, snapshot.now):
         old_url = f"sqlite:///{file}"
         what = f"the other store {file} has {plural(jobs, 'unfinished job')} and no worker"
         # Jobs can be moved only into a store that has none yet.
@@ -45,7 +51,7 @@ def jobs_left_behind(snapshot: Snapshot) -> Problems:
             advice = f"pause its routines, and finish its jobs: relet worker --url {shlex.quote(old_url)}"
         else:
             advice = shlex.join(("relet", "move", old_url, store.url))
-        yield Problem(Kind.OLD_STORE, file.name, "warning", what, advice, None, "/jobs")
+        yield Problem(Kind.OLD_STORE, file.name, "warning", what, advice, since_at, "/jobs")
 
 
 def read_nodes(snapshot: Snapshot) -> ClusterHealth | None:

@@ -36,7 +36,8 @@ def no_worker(snapshot: Snapshot) -> Problems:
     needs_remote_worker = any(not remedy.startswith("relet worker") for remedy in remedies)
     remedy = "; ".join(remedies) if len(waiting) == 1 or needs_remote_worker else "relet worker"
     ready_at = min((to_epoch_us(queue.oldest_ready_at) for queue in waiting if queue.oldest_ready_at), default=None)
-    yield Problem(Kind.NO_WORKER, "", "warning", "no worker is running", remedy, seen_at or ready_at, "/workers")
+    since_at = seen_at or ready_at or min(snapshot.facts.store_created_at, snapshot.now)
+    yield Problem(Kind.NO_WORKER, "", "warning", "no worker is running", remedy, since_at, "/workers")
 
 
 def lost_workers(snapshot: Snapshot) -> Problems:
@@ -95,7 +96,8 @@ def failing_workers(snapshot: Snapshot) -> Problems:
     """Report workers with too many failed runs. If a worker's queue is failing too, the queue is reported as the cause."""
     queues = [name.removeprefix("queue:") for name in snapshot.facts.failing if name.startswith("queue:")]
     for worker in snapshot.claiming:
-        if health := snapshot.facts.failing.get(f"worker:{worker.name}"):
+        health = snapshot.facts.failing.get(f"worker:{worker.name}")
+        if health and health.since_at is not None:
             what = f"worker {worker.name} is not healthy: {health.standing.because}"
             causes = tuple(Kind.QUEUE_FAILING.key(queue) for queue in queues if worker.serves(queue))
             page = page_of("workers", worker.name)

@@ -19,10 +19,13 @@ from relet.runtime.clock import MS, pause
 _BARRIER_BYTES = 8
 _OBSTACLE_BYTES = 2_000
 _FORMAT_BYTES = 1
+_TIME_BYTES = 8
 """The sizes in bytes of the state file's fields.
 
 The fields are overwritten in place, which works on a full disk too.
 """
+_NODE_HEALTHY_OFFSET = _BARRIER_BYTES + _OBSTACLE_BYTES + _FORMAT_BYTES
+_CLUSTER_HEALTHY_OFFSET = _NODE_HEALTHY_OFFSET + _TIME_BYTES
 
 STARTING = "has not compared its clock with another node yet"
 """The reason for which a node refuses writes while it starts.
@@ -48,6 +51,15 @@ class NodeState(NamedTuple):
     """True if the node refuses writes because its disk or the log is full."""
     format: int = 0
     """The newest log entry format that all three nodes can read, or 0 if that is not known yet."""
+
+
+class HealthyTimes(NamedTuple):
+    """The times from which the problems of a cluster are dated. They outlast the node process."""
+
+    node_at: int
+    """When this node last accepted writes."""
+    cluster_at: int
+    """When this node last saw all three nodes accept writes."""
 
 
 class NodeFolder:
@@ -89,6 +101,24 @@ class NodeFolder:
             fcntl.flock(file, fcntl.LOCK_UN)
         return None
 
+    def healthy_times(self) -> HealthyTimes:
+        """Read when this node and the whole cluster were last healthy.
+
+        A time that was never recorded is replaced by that of the node's last start, or of the folder's creation.
+        """
+        data = b""
+        with suppress(OSError):
+            data = self._state_file.read_bytes()
+        node_at, cluster_at = (
+            int.from_bytes(data[offset : offset + _TIME_BYTES]) or self._started_at()
+            for offset in (_NODE_HEALTHY_OFFSET, _CLUSTER_HEALTHY_OFFSET)
+        )
+        return HealthyTimes(node_at, cluster_at)
+
+    def _started_at(self) -> int:
+        marker = self.path / ".gitignore"  # `create` writes it, also at each start of the node.
+        return (marker if marker.exists() else self.path).stat().st_mtime_ns // 1_000
+
     @contextmanager
     def locked(self) -> Generator[StateWriter]:
         """Lock the folder for this node process, and yield the writer of its state file.
@@ -110,7 +140,7 @@ class NodeFolder:
 
 
 class StateWriter:
-    """The writer with which the node process updates its state file. See `NodeState` for the fields."""
+    """The writer with which the node process updates its state file. See `NodeState` and `HealthyTimes`."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -123,6 +153,12 @@ class StateWriter:
 
     def set_format(self, format_: int) -> None:
         os.pwrite(self._descriptor, format_.to_bytes(_FORMAT_BYTES), _BARRIER_BYTES + _OBSTACLE_BYTES)
+
+    def set_node_healthy(self, now: int) -> None:
+        os.pwrite(self._descriptor, now.to_bytes(_TIME_BYTES), _NODE_HEALTHY_OFFSET)
+
+    def set_cluster_healthy(self, now: int) -> None:
+        os.pwrite(self._descriptor, now.to_bytes(_TIME_BYTES), _CLUSTER_HEALTHY_OFFSET)
 
     def set_obstacle(self, text: str, is_full: bool) -> None:
         data = bytes([is_full]) + text.encode(errors="replace")

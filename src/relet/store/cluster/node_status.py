@@ -53,7 +53,7 @@ def build_status_report(
     """
     if len(responding) < MAJORITY:  # A leader needs a second or two to notice that it has lost its majority.
         responding = {node: replace(status, is_leader=False) for node, status in responding.items()}
-    problems = {node: _node_problem(responding.get(node)) for node in NODES}
+    problems = {node: node_problem(responding.get(node)) for node in NODES}
     problems |= dict.fromkeys(foreign, f"uses a different {cluster.file.name}")
     healthy = [node for node in NODES if not problems[node]]
     nodes = tuple(_row(cluster, node, responding.get(node), problems[node], work) for node in NODES)
@@ -63,7 +63,8 @@ def build_status_report(
     return NodeStatusReport("cluster", nodes, obstacle, int(len(healthy) == len(NODES) and not obstacle), head, advice)
 
 
-def _node_problem(status: NodeStatus | None) -> str:
+def node_problem(status: NodeStatus | None) -> str:
+    """Return what is wrong with a node, or an empty string. Pass None for a node that did not respond."""
     if status is None:
         return "does not respond"
     if status.obstacle:

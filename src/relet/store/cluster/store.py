@@ -48,7 +48,7 @@ def _retry_when_overtaken(cls: type[T]) -> type[T]:
     return cls
 
 
-_NO_TRANSACTION = ("close", "delays", "set_give_way_check", "raise_if_caller_holds_lock")
+_NO_TRANSACTION = ("close", "delays", "interrupt", "set_give_way_check", "raise_if_caller_holds_lock")
 """The methods that are not retried after a write conflict with another node.
 
 Other threads may call them while the connection is in use, so they must bypass the retry wrapper.
@@ -98,7 +98,7 @@ class ClusterInsights(SqliteInsights):
         return super().job(job_id)
 
     def engine_facts(self) -> dict[str, Any]:
-        """Return the diagnostic details of the SQLite engine, plus the keys `node` and `obstacle`.
+        """Return the diagnostic details of the SQLite engine, plus the keys `node`, `obstacle` and `healthy_times`.
 
         `obstacle` is the reason why the node refuses writes. If it is set, the replica may be out of date.
         """
@@ -111,4 +111,5 @@ class ClusterInsights(SqliteInsights):
             "durability": "a write is on the disks of two nodes before it is acknowledged",
             "node": self._node.number,
             "obstacle": "is not running" if state is None else state.obstacle,
+            "healthy_times": self._node.healthy_times(),
         }

@@ -11,7 +11,7 @@ from typing import Protocol, TypeVar
 
 from relet.errors import OutcomeUnknown, StoreError, StoreFull, StoreUnavailable
 from relet.runtime.clock import MS, SECOND, SystemClock, pause, secret
-from relet.store.cluster.folder import STARTING, NodeState
+from relet.store.cluster.folder import STARTING, HealthyTimes, NodeState
 from relet.store.cluster.log import Log, LoggedEntry, NoAnswer, NotSent, Queued, Trimmed, WriterTicket
 from relet.store.cluster.replica import Position
 from relet.store.connections.open_transactions import WRITE_LOCK_TIMEOUT_US
@@ -31,6 +31,10 @@ class LocalNode(Protocol):
 
     def state(self) -> NodeState | None:
         """Return the node's state, or None if the node is not running."""
+        ...
+
+    def healthy_times(self) -> HealthyTimes:
+        """Return when the node and the whole cluster were last healthy."""
         ...
 
 

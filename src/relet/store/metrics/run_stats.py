@@ -113,6 +113,15 @@ class RunStatsMethods(StoreMethods):
             tx.many("stats_add", _as_params(_summed(ran, ended)))
             return max(len(ended), len(ran))
 
+    def claim_node_check(self, every_us: int) -> bool:
+        with self._db.write() as tx:
+            return tx.run("done_claim", what="node check", every_us=every_us) > 0
+
+    def record_node_health(self, *, is_degraded: bool) -> None:
+        with self._db.write() as tx:
+            if not (is_degraded and tx.all("done_at", what="nodes healthy")):
+                tx.run("done_claim", what="nodes healthy", every_us=0)
+
     def record_depths(self, every_us: int, cap: int = 100_000) -> bool:
         with self._db.write() as tx:
             if not tx.run("done_claim", what="depth", every_us=every_us):

@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from relet.errors import NotFound, Refused, StoreError, UsageError
-from relet.runtime.clock import Ids
+from relet.runtime.clock import Ids, SystemClock
 from relet.store.move import checks
 from relet.store.move.checks import refuse
 from relet.store.move.copier import Copier, Progress, Report, clear
@@ -210,7 +210,9 @@ class Move:
         source = self.source
         target = self.target
         move_id = source.record.move_id if source.record else _new_id()
-        filling = MoveRecord(Phase.FILLING, move_id, self._origin, source.url, _new_id())
+        filling = MoveRecord(
+            Phase.FILLING, move_id, self._origin, source.url, _new_id(), started_at=SystemClock().now()
+        )
         if target.record is None:
             target.migrate()
             target.advance(filling, lambda tx: refuse(checks.target_in_use(target.url, tx)))

@@ -48,6 +48,8 @@ class MoveRecord(msgspec.Struct, frozen=True):
     """The id of one attempt to copy the data. On handing over its jobs, the source saves which copy may be used."""
     history_below: bytes = ABOVE_ALL_IDS
     """The progress of copying the history: finished jobs with ids below this one are not copied yet."""
+    started_at: int = 0
+    """When the copy began. Only the target saves this time."""
 
     def in_phase(self, phase: Phase) -> MoveRecord:
         return msgspec.structs.replace(self, phase=phase)

@@ -201,6 +201,14 @@ class MetricsPort(Protocol):
         """
         ...
 
+    def claim_node_check(self, every_us: int) -> bool:
+        """Return whether the caller should query the store's nodes. Only one caller within `every_us` gets True."""
+        ...
+
+    def record_node_health(self, *, is_degraded: bool) -> None:
+        """Move `ProblemFacts.nodes_healthy_at` to now. If the nodes are degraded, only set it the first time."""
+        ...
+
     def record_downtime(self, worker: str, downtimes: Sequence[Downtime]) -> None:
         """Record the periods in which this worker could not work, as the reason for outages of queues.
 

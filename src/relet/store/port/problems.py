@@ -42,6 +42,9 @@ class ProblemFacts(NamedTuple):
     worker_seen_at: int | None
     """The time of the last sign of life from any worker, or None if no worker has ever run."""
     oldest_dead_at: int | None
+    store_created_at: int
+    nodes_healthy_at: int | None
+    """When the hosts of a PostgreSQL URL were last found healthy, or else first checked. None if they never were."""
     stuck: dict[StuckReason, list[StuckJobs]]
     failing: dict[str, HealthRow]
     """The queues and workers with too many failed runs, by `queue:NAME` or `worker:NAME`."""

@@ -17,13 +17,13 @@ class ProblemReading(StoreMethods):
 
     def problem_facts(self, cap: int, schedules: int) -> ProblemFacts:
         with self._db.read() as tx:
-            worker_seen_at, oldest_dead_at = tx.all("problem_times")[0]
+            worker_seen_at, oldest_dead_at, created_at, nodes_healthy_at = tx.all("problem_times")[0]
             stuck = {
                 reason: _by_name(tx.all(f"stuck_{reason}", cap=cap, limit=MAX_STUCK_JOBS)) for reason in StuckReason
             }
             failing = {name: row for name, row in read_all_health(tx).items() if row.standing.failing and name != ALL}
             rows = [schedule_row_of(row) for row in tx.all("problem_schedules", limit=schedules)]
-            return ProblemFacts(worker_seen_at, oldest_dead_at, stuck, failing, rows)
+            return ProblemFacts(worker_seen_at, oldest_dead_at, created_at, nodes_healthy_at, stuck, failing, rows)
 
     def failing_queues(self) -> set[str]:
         with self._db.single_read() as tx:

@@ -61,9 +61,12 @@ where s.due_at is null and s.started_at < (select relet.now_us() - 604800000000)
 group by c.task, s.job_id limit :limit;
 
 -- name: problem_times
--- Return when a worker was last seen, and when the oldest unresolved dead letter failed (index dead_failed).
+-- Return when a worker was last seen, when the oldest unresolved dead letter failed (index dead_failed), when the store
+-- was created, and when its PostgreSQL hosts were last healthy.
 select coalesce((select max(s.renewed_at) from relet.session s), (select d.at from relet.done_last d where d.what = 'health')),
-       (select min(d.failed_at) from relet.dead d where d.resolved = 0);
+       (select min(d.failed_at) from relet.dead d where d.resolved = 0),
+       (select v.applied_at from relet.schema_version v order by v.version limit 1),
+       (select d.at from relet.done_last d where d.what = 'nodes healthy');
 
 -- name: problem_schedules
 -- Return the schedules that no operator has stopped, with the columns of `schedule_rows`. Failing ones come first, and

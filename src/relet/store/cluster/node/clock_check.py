@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from relet.runtime.clock import SECOND, Clock
 from relet.store.cluster.folder import STARTING
 from relet.store.cluster.node.state import NodeContext
+from relet.store.cluster.node_status import node_problem
 from relet.store.cluster.obstacles import Obstacle
 from relet.store.cluster.peers import fetch_statuses
 
@@ -71,10 +72,14 @@ class ClockCheck:
         # If the clock has jumped, stop writes now instead of waiting for the other nodes to reply.
         self._publish()
         offset = self._watch.offset()
+        requested_at = node.clock.now()
         statuses = fetch_statuses(node.cluster.reread(), node.tls, node.others)
         self._watch.compare({other: status.skew_us for other, status in statuses.items()}, offset)
         self._compared_at = node.clock.steady()
         self._publish()
+        # No other task queries all nodes regularly, so this one also notes that they are well.
+        if len(statuses) == len(node.others) and not any(map(node_problem, (node.status, *statuses.values()))):
+            node.state.set_cluster_healthy(requested_at)
 
     def _publish(self) -> None:
         watch = self._watch

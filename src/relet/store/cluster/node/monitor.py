@@ -65,6 +65,8 @@ class Monitor:
         node.update_status(has_majority=True, head=head, is_leader=status.leader == status.header.member_id)
         node.set_obstacle(Obstacle.MAJORITY, "")
         node.set_etcd_obstacle()
+        if not node.status.obstacle:
+            node.state.set_node_healthy(node.clock.now())
         self._report_role_change()
         if holder is not None:
             self._remove_stale_tickets(holder)
