@@ -8,11 +8,13 @@ from uuid import UUID
 
 import pytest
 
+from relet.store.cluster.advice import Advice
 from relet.store.cluster.config import NODES
 from relet.store.cluster.etcd_versions import stored_versions
 from relet.store.cluster.local import LocalCluster
 from relet.store.cluster.log import FORMAT, PART_BYTES
 from relet.store.cluster.maintenance import migrate
+from relet.store.cluster.obstacles import Obstacle
 from relet.store.cluster.open import local_connection
 from relet.store.db.migrate import newest
 from tests.store.cluster.helpers import (
@@ -74,7 +76,7 @@ def test_current_nodes_take_over_the_folders_of_an_older_release_one_at_a_time(t
         eventually(lambda: stored_versions(nodes.folder(1)).cluster)
         nodes.stop(1)
         nodes.start(1, wrapped_etcd(tmp_path / "etcd", version="3.99.0"))
-        advice(nodes, 1, "its data is at version 3.", "Install the required version")
+        advice(nodes, Obstacle.ETCD_VERSION, 1, "its data is at version 3.")
         wrapped_etcd(tmp_path / "etcd")
         eventually(lambda: write(SET_COUNTERS))
         eventually(lambda: write(LARGE_WRITE))  # The two old nodes could not read it in parts.
@@ -86,6 +88,16 @@ def test_current_nodes_take_over_the_folders_of_an_older_release_one_at_a_time(t
             nodes.start(node)
             nodes.wait()
         eventually(lambda: all(nodes.folder(node).state().format == FORMAT for node in NODES))
+
+        # The old release cannot read a transaction that was written in parts.
+        nodes.kill(3)
+        eventually(lambda: write(LARGE_WRITE))
+        nodes.start(3, old)
+        advice(nodes, Advice.OLDER_RELEASE, 3, "an entry of a newer Relet")
+        nodes.kill(3)
+        nodes.start(3)
+        nodes.wait()
+
         eventually(lambda: [migrate(nodes.cluster)])
         jobs += [enqueue(nodes, 2), enqueue_with_old_code(3)]
         assert are_equal(nodes)

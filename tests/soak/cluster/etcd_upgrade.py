@@ -13,6 +13,7 @@ from relet.store.cluster.config import NODES
 from relet.store.cluster.etcd_process import ETCD_VARIABLE, find_etcd
 from relet.store.cluster.etcd_versions import stored_versions, version_text
 from relet.store.cluster.local import LocalCluster
+from relet.store.cluster.obstacles import Obstacle
 from tests.store.cluster.helpers import advice, are_equal, enqueue, eventually, has_job, health_when, others
 
 
@@ -34,7 +35,7 @@ def upgrade(nodes: LocalCluster, old: str, new: str) -> list[bytes]:
     version = find_etcd().version
     eventually(lambda: all(stored_versions(nodes.folder(node)).cluster[:2] == version[:2] for node in NODES))
     jobs.append(restart(nodes, 3, old))
-    advice(nodes, 3, "cannot be downgraded", "Install the required version")
+    advice(nodes, Obstacle.ETCD_VERSION, 3, "cannot be downgraded")
     jobs.append(restart(nodes, 3, new))
     health_when(nodes, lambda health: health.may_fail)
     print(f"upgraded to {version_text(version)}", flush=True)

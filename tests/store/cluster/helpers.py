@@ -8,15 +8,20 @@ from contextlib import chdir, closing, suppress
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from relet.cli import main
+from relet.cli.exits import Exit
 from relet.errors import StoreError
 from relet.operations.cluster import health_at
 from relet.records.cluster import ClusterHealth
+from relet.store.cluster.advice import Advice
 from relet.store.cluster.certificates import client_tls_context
-from relet.store.cluster.config import NODES
+from relet.store.cluster.config import NODE_VARIABLE, NODES
 from relet.store.cluster.etcd import Etcd
 from relet.store.cluster.local import LocalCluster
 from relet.store.cluster.log import NoAnswer
+from relet.store.cluster.obstacles import Obstacle, next_step
 from relet.store.cluster.replica import connect
 from relet.store.open import open_store
 from tests.store.helpers import put_new
@@ -72,21 +77,32 @@ def health_when(nodes: LocalCluster, condition: Callable[[ClusterHealth], object
     return until(lambda: health if condition(health := health_at(nodes.url(1))) else None, 100, 0.5)
 
 
-def advice(nodes: LocalCluster, node: int, problem: str, words: str) -> str:
-    """Wait until `health` shows this problem of a node and a next step with these words, and return that step."""
-    health = health_when(
-        nodes, lambda found: problem in found.nodes[node - 1].problem and any(words in step for step in found.advice)
-    )
-    return next(step for step in health.advice if words in step)
+def advice(nodes: LocalCluster, kind: Obstacle | Advice, node: int = 1, problem: str = "") -> str:
+    """Wait until `health` shows this kind of next step and this problem of a node, and return the step.
+
+    The caller must then follow the step, because `test_node_status.py` counts each call as a test of that kind.
+    """
+    if isinstance(kind, Obstacle):
+        pattern = re.escape(next_step(kind, nodes.cluster, node))
+    else:
+        pattern = ".+".join(map(re.escape, re.split(r"{\w+}", kind.value)))
+
+    def matching_steps(health: ClusterHealth) -> list[str]:
+        return [step for step in health.advice if re.fullmatch(pattern, step)]
+
+    health = health_when(nodes, lambda found: problem in found.nodes[node - 1].problem and matching_steps(found))
+    return matching_steps(health)[0]
 
 
-def run_commands(nodes: LocalCluster, step: str) -> None:
-    """Run the `relet cluster` commands that a next step names, each until it succeeds."""
+def run_commands(nodes: LocalCluster, step: str, status: Exit = Exit.OK) -> None:
+    """Run the `relet cluster` commands that a next step names, each until it exits with this status."""
     commands = re.findall("`relet (cluster .*?)`", step)
     assert commands
-    with chdir(nodes.cluster.file.parent):
+    machine = re.search(r"` on node (\d)", step)
+    with chdir(nodes.cluster.file.parent), pytest.MonkeyPatch.context() as patch:
+        patch.setenv(NODE_VARIABLE, machine[1] if machine else "1")
         for command in commands:
-            until(lambda command=command: main(shlex.split(command)) == 0, 100, 1)
+            until(lambda command=command: main(shlex.split(command)) == status, 100, 1)
 
 
 def delete_named_folder(step: str) -> None:

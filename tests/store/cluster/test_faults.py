@@ -32,6 +32,7 @@ from relet.store.cluster.etcd_log import MEAN_BYTES, PAGE_REVISIONS, PART_PREFIX
 from relet.store.cluster.local import LocalCluster
 from relet.store.cluster.log import FORMAT, PART_BYTES, Entry, LoggedEntry, NoAnswer, Trimmed, WriterTicket
 from relet.store.cluster.members import remove_member
+from relet.store.cluster.obstacles import Obstacle
 from relet.store.cluster.open import local_connection
 from relet.store.cluster.replica import connect
 from relet.store.open import open_store
@@ -162,7 +163,7 @@ def test_node_without_majority_rejects_writes_and_serves_reads(nodes: LocalClust
                 look_up()
     for words in (["jobs", "show", "0123456789"], ["why", "nightly"], ["batches", "show", "0123456789"]):
         assert main([*words, "--url", nodes.url(1)]) == 5
-    advice(nodes, 1, "sees no majority", "Start the other nodes")
+    advice(nodes, Obstacle.MAJORITY, 1, "sees no majority")
     with pytest.raises(Refused, match="init --from"):
         remove_member(nodes.cluster, 3)
     nodes.thaw(2)
@@ -219,7 +220,7 @@ def test_log_is_trimmed_once_all_nodes_have_synced(nodes: LocalCluster, traffic:
 def test_a_node_that_lost_its_disk_does_not_rejoin_until_an_operator_replaces_it(nodes: LocalCluster, traffic: Traffic):
     nodes.lose_disk(1)
     nodes.start(1)
-    step = advice(nodes, 1, "has lost its data", "join as a new member")
+    step = advice(nodes, Obstacle.DATA_LOST, 1, "has lost its data")
     traffic.wait_for_writes(2, 3)
     assert not nodes.folder(1).etcd_pid.exists()
     run_commands(nodes, step)
@@ -231,7 +232,7 @@ def test_node_with_full_disk_rejects_writes_while_others_continue(nodes: LocalCl
     before = resource.prlimit(pid, resource.RLIMIT_FSIZE)
     resource.prlimit(pid, resource.RLIMIT_FSIZE, (4096, before[1]))
     traffic.wait_for_error(StoreFull, "Node 2")
-    advice(nodes, 2, "cannot write to its replica", "Free space")
+    advice(nodes, Obstacle.DISK_FULL, 2, "cannot write to its replica")
     traffic.wait_for_writes(1, 3)
     resource.prlimit(pid, resource.RLIMIT_FSIZE, before)
 
@@ -342,7 +343,7 @@ def test_node_with_wrong_clock_rejects_writes_from_its_start(nodes: LocalCluster
     accepted = len(traffic.acknowledged[3])
     nodes.start(3, [sys.executable, "-c", TEN_MINUTES_AHEAD])
     traffic.wait_for_error(StoreUnavailable, "Node 3 has a clock that is more than 10 s ahead")
-    advice(nodes, 3, "has a clock", "Correct the clock")
+    advice(nodes, Obstacle.CLOCK, 3, "has a clock")
     traffic.wait_for_writes(1, 2)
     assert len(traffic.acknowledged[3]) == accepted
     nodes.kill(3)

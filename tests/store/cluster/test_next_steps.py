@@ -1,36 +1,48 @@
 """Break a real cluster, do what `relet cluster health` advises, and check that the cluster recovers with its jobs.
 
 `test_faults.py` does the same for a lost disk, a full disk, a wrong clock and a missing majority.
+`test_node_status.py` checks that every kind of advice has such a test.
 """
 
 import json
+import re
+import resource
+import signal
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing, suppress
-from datetime import datetime
+from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
+from relet.cli.exits import Exit
 from relet.errors import StoreError
 from relet.operations.cluster import health_at
+from relet.store.cluster.advice import Advice
 from relet.store.cluster.certificates import client_tls_context
 from relet.store.cluster.config import NODES, Cluster
 from relet.store.cluster.local import LocalCluster, NodeProcess, free_addresses
-from relet.store.cluster.peers import request_port_check
+from relet.store.cluster.log import FORMAT, PART_BYTES
+from relet.store.cluster.obstacles import Obstacle
+from relet.store.cluster.peers import poll_nodes, request_port_check
 from relet.store.open import open_store
 from tests.store.cluster.helpers import (
     advice,
+    are_equal,
     delete_named_folder,
     enqueue,
     etcd_of,
     eventually,
     has_job,
     health_when,
+    others,
+    rows,
     run_commands,
     wrapped_etcd,
 )
@@ -50,11 +62,23 @@ def assert_recovers(nodes: LocalCluster, job_id: bytes) -> None:
     assert all(has_job(nodes, node, job_id) for node in NODES)
 
 
+def replicated_job(nodes: LocalCluster) -> bytes:
+    """Enqueue a job, wait until all three replicas have it, and return its id."""
+    job_id = enqueue(nodes, 1)
+    assert all(has_job(nodes, node, job_id) for node in NODES)
+    return job_id
+
+
+def edit_cluster_file(nodes: LocalCluster, /, **settings: Any) -> None:
+    Cluster(nodes.cluster.file, replace(nodes.cluster.config, **settings)).write()
+    nodes.reload()
+
+
 def test_an_etcd_that_skips_a_minor_version_is_not_started(nodes: LocalCluster, tmp_path: Path):
     eventually(nodes.folder(3).etcd_versions.exists)
     nodes.kill(3)
     nodes.start(3, wrapped_etcd(tmp_path / "etcd", version="3.99.0"))
-    advice(nodes, 3, "refuses to start etcd 3.99.0: its data is at version 3.", "Install the required version")
+    advice(nodes, Obstacle.ETCD_VERSION, 3, "refuses to start etcd 3.99.0: its data is at version 3.")
     job_id = enqueue(nodes, 1)
     assert not nodes.folder(3).etcd_pid.exists()
 
@@ -70,7 +94,7 @@ def test_a_node_whose_etcd_data_is_damaged_can_be_replaced(nodes: LocalCluster, 
         file.seek(30)
         file.write(b"\xa5" * 64)
     nodes.start(3)
-    step = advice(nodes, 3, "cannot keep its etcd running", "If etcd's data is damaged")
+    step = advice(nodes, Obstacle.ETCD_EXITS, 3, "cannot keep its etcd running")
     health_when(nodes, lambda found: found.nodes[2].role == "down" and "its etcd" in found.nodes[2].problem)
 
     nodes.stop(3)
@@ -84,13 +108,96 @@ def test_a_node_whose_etcd_data_is_damaged_can_be_replaced(nodes: LocalCluster, 
 def test_a_replaced_node_joins_again_once_its_folder_is_deleted(nodes: LocalCluster):
     job_id = enqueue(nodes, 2)
     nodes.kill(2)
-    run_commands(nodes, advice(nodes, 2, "does not respond", "relet cluster replace 2"))
+    run_commands(nodes, advice(nodes, Advice.START_OR_REPLACE_NODE, 2, "does not respond"))
     nodes.start(2)
-    step = advice(nodes, 2, "was replaced", "Stop node 2")
+    step = advice(nodes, Obstacle.REPLACED, 2, "was replaced")
 
     nodes.stop(2)
     delete_named_folder(step)
     nodes.start(2)
+    assert_recovers(nodes, job_id)
+
+
+OUTDATED_RELET = """
+import sys, relet.store.cluster.log as log
+log.FORMAT = log.SPLIT_FORMAT - 1
+import relet.cli
+relet.cli.main(sys.argv[sys.argv.index("cluster"):])
+"""
+
+
+def test_a_node_with_an_outdated_relet_catches_up_after_an_upgrade(nodes: LocalCluster):
+    eventually(lambda: nodes.folder(1).state().format == FORMAT)
+    nodes.kill(3)
+    job_id = enqueue(nodes, 1, args=f'"{Random(1).randbytes(PART_BYTES).hex()}"')  # This is written in parts.
+    nodes.start(3, [sys.executable, "-c", OUTDATED_RELET])
+    advice(nodes, Obstacle.RELET_VERSION, 3, "an entry from a newer Relet")
+
+    nodes.stop(3)
+    nodes.start(3)
+    assert_recovers(nodes, job_id)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /dev/full")
+def test_an_etcd_with_a_full_disk_continues_once_there_is_space(nodes: LocalCluster):
+    nodes.kill(3)
+    database = nodes.folder(3).etcd / "data/member/snap/db"
+    kept = database.rename(nodes.folder(3).path / "kept")
+    database.symlink_to("/dev/full")  # Every write to this device fails as it does on a full disk.
+    nodes.start(3)
+    job_id = enqueue(nodes, 1)
+    advice(nodes, Obstacle.ETCD_DISK_FULL, 3, "cannot keep its etcd running: no space left on device")
+
+    kept.replace(database)
+    assert_recovers(nodes, job_id)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="limits of another process can be set only on Linux")
+def test_a_failed_download_of_a_replica_succeeds_once_there_is_room(nodes: LocalCluster):
+    job_id = replicated_job(nodes)
+    pid = nodes.running[2].process.pid
+    before = resource.prlimit(pid, resource.RLIMIT_FSIZE)
+    resource.prlimit(pid, resource.RLIMIT_FSIZE, (4096, before[1]))
+    nodes.folder(2).replica.unlink()
+    advice(nodes, Obstacle.COPY, 2, "could not get one from node")
+
+    resource.prlimit(pid, resource.RLIMIT_FSIZE, before)
+    assert_recovers(nodes, job_id)
+
+
+def test_a_node_that_cannot_compare_its_clock_continues_once_it_reaches_another_node(nodes: LocalCluster):
+    job_id = enqueue(nodes, 1)
+    nodes.kill(1, 3)
+    # The etcd of node 2 goes on, so node 1 has a majority. It is as if a firewall blocked only the first port.
+    nodes.running[2].process.send_signal(signal.SIGSTOP)
+    nodes.start(1)
+    advice(nodes, Obstacle.STARTING, 1, "has not compared its clock")
+    advice(nodes, Advice.START_NODE, 3, "does not respond")
+
+    nodes.thaw(2)
+    nodes.start(3)
+    assert_recovers(nodes, job_id)
+
+
+def test_a_wrong_address_can_be_corrected_and_a_moved_node_can_be_replaced(nodes: LocalCluster):
+    job_id = enqueue(nodes, 3)
+    original = nodes.cluster.config.nodes
+    moved = (*original[:2], free_addresses()[2])
+    edit_cluster_file(nodes, nodes=moved)
+    assert f"as {original[2]}, but cluster.toml says {moved[2]}" in advice(nodes, Advice.ADDRESS_DIFFERS)
+    edit_cluster_file(nodes, nodes=original)
+    assert_recovers(nodes, job_id)
+
+    nodes.kill(3)
+    edit_cluster_file(nodes, nodes=moved)
+    nodes.start(3)
+    eventually(lambda: nodes.statuses(3))
+    step = advice(nodes, Advice.ONE_NODE_MOVED)
+
+    nodes.stop(3)
+    run_commands(nodes, step)
+    delete_named_folder(step)
+    nodes.start(3)
     assert_recovers(nodes, job_id)
 
 
@@ -116,12 +223,13 @@ def test_a_node_joins_only_when_its_ports_and_its_etcd_version_fit(unstarted: Lo
     nodes, addresses = unstarted, unstarted.cluster.addresses
     with socket.socket() as other_program:
         other_program.bind(addresses[2].peer)
-        nodes.start(1)
         nodes.start(2)
-        advice(nodes, 2, f"cannot listen on port {addresses[2].peer.port}", "Stop any other program")
-        advice(nodes, 1, "is waiting for a second node", "Start the other nodes")
+        advice(nodes, Obstacle.JOINING, 2, "is waiting to join")
+        nodes.start(1)
+        advice(nodes, Obstacle.PORTS, 2, f"cannot listen on port {addresses[2].peer.port}")
+        advice(nodes, Obstacle.UNOPENED, 1, "is waiting for a second node")
         nodes.start(3, wrapped_etcd(tmp_path / "etcd", version="3.99.0"))
-        advice(nodes, 3, "refuses to start etcd 3.99.0: node 1 is at version 3.", "Install the required version")
+        advice(nodes, Obstacle.ETCD_VERSION, 3, "refuses to start etcd 3.99.0: node 1 is at version 3.")
         closed = [addresses[3].client.port, addresses[3].peer.port]
         eventually(lambda: request_port_check(addresses[1], client_tls_context(nodes.cluster), addresses[3]) == closed)
         wrapped_etcd(tmp_path / "etcd")
@@ -141,10 +249,10 @@ def test_the_space_alarm_is_shown_and_ends_when_the_absent_node_has_caught_up(no
         with suppress(StoreError), closing(open_store(nodes.url(1))) as store:
             put_new(store, args=f'"{random.randbytes(100_000).hex()}"')
         health = health_at(nodes.url(1))
-        has_advice = "Start or repair the nodes that lag behind" in str(health.advice)
-        return has_advice and "space alarm" in health.nodes[0].problem and not health.is_healthy
+        return "space alarm" in health.nodes[0].problem and not health.is_healthy
 
     eventually(fill_log)
+    advice(nodes, Obstacle.LOG_FULL, 1, "space alarm")
 
     nodes.start(3, small_quota)
     enqueue(nodes, 1)
@@ -152,27 +260,34 @@ def test_the_space_alarm_is_shown_and_ends_when_the_absent_node_has_caught_up(no
     nodes.close()
 
 
-def restore(nodes: LocalCluster, step: str) -> None:
-    nodes.close()
+def create_new_cluster(nodes: LocalCluster, step: str) -> None:
+    """Stop the nodes in the order that the next step names, and run its `relet cluster init`."""
+    (last,) = map(int, re.findall(r"node (\d) last", step))
+    nodes.kill(*(node for node in (*others(last), last) if node in nodes.running))
     run_commands(nodes, step)
     nodes.reload()
 
 
+def assert_restores(nodes: LocalCluster, step: str, job_id: bytes) -> None:
+    create_new_cluster(nodes, step)
+    for node in NODES:
+        nodes.start(node)
+    assert_recovers(nodes, job_id)
+
+
 def test_a_cluster_whose_addresses_have_all_changed_can_be_restored(nodes: LocalCluster):
-    job_id = enqueue(nodes, 1)
-    assert all(has_job(nodes, node, job_id) for node in NODES)
-    moved = replace(nodes.cluster.config, nodes=tuple(free_addresses()))
+    job_id = replicated_job(nodes)
     nodes.close()
-    Cluster(nodes.cluster.file, moved).write()
-    nodes.reload()
+    edit_cluster_file(nodes, nodes=tuple(free_addresses()))
+    moved = nodes.cluster.config
     nodes.start(1)
-    restore(nodes, advice(nodes, 1, "sees no majority", "If the machines have moved"))
+    create_new_cluster(nodes, advice(nodes, Advice.SEVERAL_NODES_MOVED, 1, "sees no majority"))
 
     # One machine has not received the new file.
     outdated = Cluster(nodes.cluster.file.with_name("outdated.toml"), moved)
     outdated.write()
     nodes.running[3] = NodeProcess(outdated.url(3), print)
-    advice(nodes, 3, "uses a different cluster.toml", "Copy the newest cluster.toml")
+    advice(nodes, Obstacle.OTHER_CLUSTER, 3, "uses a different cluster.toml")
     nodes.stop(3)
     for node in NODES:
         nodes.start(node)
@@ -180,15 +295,48 @@ def test_a_cluster_whose_addresses_have_all_changed_can_be_restored(nodes: Local
 
 
 def test_a_cluster_with_a_corruption_alarm_can_be_restored(nodes: LocalCluster):
-    job_id = enqueue(nodes, 1)
-    assert all(has_job(nodes, node, job_id) for node in NODES)
+    job_id = replicated_job(nodes)
     with etcd_of(nodes, 1) as etcd:
         member = eventually(lambda: etcd.call("maintenance/status")).header.member_id
         eventually(
             lambda: etcd.call("maintenance/alarm", {"action": "ACTIVATE", "memberID": member, "alarm": "CORRUPT"})
         )
 
-    restore(nodes, advice(nodes, 1, "CORRUPT", "create a new cluster"))
+    run_commands(nodes, advice(nodes, Obstacle.ETCD_ERROR, 1, "CORRUPT"))
+    assert_restores(nodes, advice(nodes, Advice.ETCD_ERROR_STAYS, 1, "CORRUPT"), job_id)
+
+
+def test_a_cluster_whose_three_replicas_differ_can_be_restored_from_one(nodes: LocalCluster):
+    job_id = replicated_job(nodes)
+    nodes.kill(3)
     for node in NODES:
-        nodes.start(node)
-    assert_recovers(nodes, job_id)
+        stray_row = f"replace into relet_done_last values ('stray', {node})"
+        rows(nodes.folder(node).replica, f"pragma busy_timeout = 60000; {stray_row}")
+    eventually(lambda: len(nodes.compare()) == 2)
+    step = advice(nodes, Advice.REPLICAS_DIFFERED)
+    nodes.start(3)
+    nodes.wait()
+    run_commands(nodes, step, Exit.UNHEALTHY)
+
+    assert_restores(nodes, advice(nodes, Advice.ALL_REPLICAS_DIFFER), job_id)
+    assert are_equal(nodes)
+
+
+def test_one_restore_recovers_from_two_lost_disks_and_from_an_expiring_or_expired_key(nodes: LocalCluster):
+    """A restore takes long. All three next steps give the same instructions, so the test follows them once."""
+    job_id = replicated_job(nodes)
+    edit_cluster_file(nodes, expires=datetime.now(UTC).date() + timedelta(30))
+    nodes.lose_disk(2)
+    nodes.lose_disk(3)
+    step = advice(nodes, Advice.MAJORITY_LOST)
+    instructions = step[step.index("stop all") :]
+    assert instructions in advice(nodes, Advice.KEY_EXPIRES)
+
+    nodes.kill(1)
+    edit_cluster_file(nodes, expires=date(2020, 1, 1))
+    nodes.start(1)  # A node signs its certificate when it starts.
+    context = client_tls_context(nodes.cluster)
+    eventually(lambda: "certificate has expired" in str(poll_nodes(nodes.cluster, context, [1])))
+    assert instructions in advice(nodes, Advice.KEY_EXPIRED)
+
+    assert_restores(nodes, instructions, job_id)

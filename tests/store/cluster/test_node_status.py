@@ -1,5 +1,6 @@
 """Check how the status replies of three nodes are combined into the cluster's health report."""
 
+import ast
 from datetime import date, timedelta
 from itertools import product
 from pathlib import Path
@@ -8,6 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from relet.records.cluster import ClusterHealth
+from relet.store.cluster import advice
+from relet.store.cluster.advice import Advice
 from relet.store.cluster.config import Cluster, Config
 from relet.store.cluster.node_status import build_status_report
 from relet.store.cluster.obstacles import Obstacle, next_step
@@ -69,6 +72,38 @@ def test_every_reason_to_refuse_writes_has_a_next_step(kind: Obstacle):
     assert health(LEADS, FOLLOWS, replace(FOLLOWS, obstacle="has failed", next_step=step)).advice == (step,)
 
 
+ONLY_WAITING = {Advice.CATCHING_UP, Advice.ELECTION}
+"""The kinds of advice that only ask the operator to wait. They last a moment, so no test can rely on seeing them."""
+
+
+def test_every_kind_of_advice_is_followed_by_a_test_on_a_real_cluster():
+    tests = Path(__file__).parents[2]
+    followed = {
+        ast.unparse(call.args[1])
+        for file in (*tests.glob("store/cluster/test_*.py"), tests / "upgrade/test_cluster.py")
+        for call in ast.walk(ast.parse(file.read_bytes()))
+        if isinstance(call, ast.Call) and ast.unparse(call.func) == "advice"
+    }
+    kinds = {f"{type(kind).__name__}.{kind.name}" for kind in (*Obstacle, *Advice) if kind not in ONLY_WAITING}
+
+    assert kinds - followed == set(), "Provoke each in test_next_steps.py, call advice(), and follow the step."
+
+
+def test_all_advice_has_a_kind():
+    """A sentence that is yielded directly would escape the test above."""
+    for node in ast.walk(ast.parse(Path(advice.__file__).read_bytes())):
+        if isinstance(node, ast.Yield):
+            step = ast.unparse(node.value)
+            assert "Advice." in step or "next_step" in step, f"Add a member to Advice for: {step}"
+
+
+def test_an_expired_key_is_the_only_advice_when_no_node_responds():
+    (step,) = health(days_left=0).advice
+
+    assert "expired on 2040-01-01" in step
+    assert "Start node 1" in health(days_left=1).advice[0]
+
+
 def test_a_cluster_that_cannot_lose_a_node_always_has_advice():
     states = (LEADS, FOLLOWS, ALONE, replace(FOLLOWS, synced=None), replace(FOLLOWS, obstacle="runs an older version"))
     for count in range(4):
@@ -83,4 +118,6 @@ def test_replace_is_not_suggested_while_it_would_be_refused():
 
 def test_a_restore_starts_from_the_replica_with_the_most_entries():
     just_started = NodeStatus(opened_at_entry=21)
-    assert "--from /srv/data/0a-2/copy.db a b c` on node 2" in health(ALONE, just_started).advice[-1]
+    step = health(ALONE, just_started).advice[-1]
+
+    assert "node 2 last. Run `relet cluster init --from /srv/data/0a-2/copy.db a b c` on node 2" in step

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import date
+from enum import Enum, unique
 
 from relet.store.cluster.config import NODES, Cluster, NodeAddress
 from relet.store.cluster.obstacles import Obstacle, next_step
@@ -14,12 +15,63 @@ KEY_WARNING_DAYS = 60
 
 Statuses = Mapping[int, NodeStatus]
 
+_CORRECT_FILE = "If {file} is wrong, correct it on all machines and restart their nodes."
+_START_NODE = "Start node {node} with `relet up`, or check the network if it is running."
+
+
+@unique
+class Advice(Enum):
+    """The advice on failures that only a comparison of all nodes reveals. A node reports its own as an `Obstacle`."""
+
+    ADDRESS_DIFFERS = "Node {node} joined the cluster as {joined}, but {file} says {address}."
+    ONE_NODE_MOVED = (
+        _CORRECT_FILE + " If the node has moved, stop it, run `relet cluster replace {node}`, and once that has "
+        "succeeded, delete {folder} and start the node again."
+    )
+    SEVERAL_NODES_MOVED = _CORRECT_FILE + " If the machines have moved, {restore}"
+    START_NODE = _START_NODE
+    START_OR_REPLACE_NODE = _START_NODE + " If its disk is lost, first run `relet cluster replace {node}`."
+    OLDER_RELEASE = (
+        "Node {node} runs an older version of Relet, which reports no next step. Install this version there, restart "
+        "the node, and check again."
+    )
+    CATCHING_UP = "Wait for node {node} to catch up. If it does not, read `relet cluster logs --node {node}`."
+    ELECTION = "The nodes are electing a leader. If that takes more than a few seconds, read `relet cluster logs`."
+    ETCD_ERROR_STAYS = "If etcd's error stays, create a new cluster: {restore}"
+    MAJORITY_LOST = (
+        "Only if no two nodes can be made to work together, create a new cluster, which may lack the latest writes: "
+        "{restore}"
+    )
+    REPLICAS_DIFFERED = (
+        "The replicas differed when they were last compared. With all nodes running, run `relet cluster compare`."
+    )
+    ALL_REPLICAS_DIFFER = "All three replicas differ, so none can be repaired. To keep one, {restore}"
+    KEY_EXPIRES = "The key in {file} is valid until {expires}. To get a new one, {restore}"
+    KEY_EXPIRED = (
+        "The key in {file} expired on {expires}, so no node accepts connections. To get a new one, {restore} "
+        "If node {node} was down or behind when the key expired, use another node and its copy.db instead."
+    )
+
+    def text(self, cluster: Cluster, node: int = NODES[0], **fields: object) -> str:
+        """Return the advice for this cluster. `node` is the node that has failed, or the one to restore from."""
+        return self.value.format(
+            node=node,
+            address=cluster.addresses[node],
+            folder=cluster.folder(node).path,
+            file=cluster.file.name,
+            expires=cluster.config.expires,
+            restore=_restore_step(cluster, node),
+            **fields,
+        )
+
 
 def advise(cluster: Cluster, responding: Statuses, foreign: Sequence[int], today: date) -> tuple[str, ...]:
     """Return advice for the operator on each failure. `foreign` lists the nodes that belong to another cluster."""
-    # A wrong configuration file causes further failures, for which the usual advice would not help.
+    # A wrong configuration file or an expired key causes further failures, for which the usual advice would not help.
     if foreign:
         steps = [next_step(Obstacle.OTHER_CLUSTER, cluster, foreign[0])]
+    elif today >= cluster.config.expires and not responding:
+        return (Advice.KEY_EXPIRED.text(cluster),)
     else:
         steps = [*_address_steps(cluster, responding)]
         if not steps or _with_majority(responding):
@@ -38,56 +90,44 @@ def _address_steps(cluster: Cluster, responding: Statuses) -> Iterator[str]:
     urls = responding[_most_current(responding)].peer_urls
     changed = {node: url for node, url in sorted(urls.items()) if url != cluster.addresses[node].peer.url}
     for node, url in changed.items():
-        joined = NodeAddress.of_peer_url(url)
-        yield f"Node {node} joined the cluster as {joined}, but {cluster.file.name} says {cluster.addresses[node]}."
-    correct = f"If {cluster.file.name} is wrong, correct it on all machines and restart their nodes."
+        yield Advice.ADDRESS_DIFFERS.text(cluster, node, joined=NodeAddress.of_peer_url(url))
     if len(changed) == 1:
         (node,) = changed
-        yield (
-            f"{correct} If the node has moved, stop it, run `relet cluster replace {node}`, and once that has "
-            f"succeeded, delete {cluster.folder(node).path} and start the node again."
-        )
+        yield Advice.ONE_NODE_MOVED.text(cluster, node)
     elif changed:
-        yield f"{correct} If the machines have moved, {_restore_step(cluster, responding)}"
+        yield Advice.SEVERAL_NODES_MOVED.text(cluster, _most_current(responding))
 
 
 def _node_steps(cluster: Cluster, responding: Statuses) -> Iterator[str]:
     can_replace = len(_with_majority(responding)) >= len(NODES) - 1
     for node in NODES:
         if (status := responding.get(node)) is None:
-            lost = f" If its disk is lost, first run `relet cluster replace {node}`." if can_replace else ""
-            yield f"Start node {node} with `relet up`, or check the network if it is running.{lost}"
+            yield (Advice.START_OR_REPLACE_NODE if can_replace else Advice.START_NODE).text(cluster, node)
         elif status.next_step:
             yield status.next_step
-        elif status.obstacle:  # The node runs an older version of Relet.
-            yield f"Read the output of node {node} on its machine."
+        elif status.obstacle:
+            yield Advice.OLDER_RELEASE.text(cluster, node)
         elif not status.has_majority:
             yield next_step(Obstacle.MAJORITY, cluster, node)
         elif status.synced is None:
-            yield f"Wait for node {node} to catch up. If it does not, read `relet cluster logs --node {node}`."
+            yield Advice.CATCHING_UP.text(cluster, node)
     if can_replace and not any(status.is_leader for status in responding.values()):
-        yield "The nodes are electing a leader. If that takes more than a few seconds, read `relet cluster logs`."
+        yield Advice.ELECTION.text(cluster)
     if any(status.has_etcd_error for status in responding.values()):
-        yield f"If etcd's error stays, create a new cluster: {_restore_step(cluster, responding)}"
+        yield Advice.ETCD_ERROR_STAYS.text(cluster, _most_current(responding))
     elif responding and not can_replace:
-        yield (
-            "Only if no two nodes can be made to work together, create a new cluster, which may lack the latest "
-            f"writes: {_restore_step(cluster, responding)}"
-        )
+        yield Advice.MAJORITY_LOST.text(cluster, _most_current(responding))
 
 
 def _warnings(cluster: Cluster, responding: Statuses, today: date) -> Iterator[str]:
     hashed = {(status.compared, status.digest) for status in responding.values() if status.digest}
     entries = {entry for entry, _ in hashed}
     if len(hashed) == len(NODES) and len(entries) == 1:
-        yield f"All three replicas differ, so none can be repaired. To keep one, {_restore_step(cluster, responding)}"
+        yield Advice.ALL_REPLICAS_DIFFER.text(cluster, _most_current(responding))
     elif len(hashed) > len(entries):
-        yield "The replicas differed when they were last compared. With all nodes running, run `relet cluster compare`."
+        yield Advice.REPLICAS_DIFFERED.text(cluster)
     if (cluster.config.expires - today).days <= KEY_WARNING_DAYS:
-        yield (
-            f"The key in {cluster.file.name} is valid until {cluster.config.expires}. "
-            f"To get a new one, {_restore_step(cluster, responding)}"
-        )
+        yield Advice.KEY_EXPIRES.text(cluster, _most_current(responding))
 
 
 def _most_current(responding: Statuses) -> int:
@@ -97,11 +137,14 @@ def _most_current(responding: Statuses) -> int:
     )
 
 
-def _restore_step(cluster: Cluster, responding: Statuses) -> str:
-    """Return advice on rebuilding the cluster from the most up-to-date node, worded as the end of a sentence."""
-    node = _most_current(responding)
+def _restore_step(cluster: Cluster, node: int) -> str:
+    """Return advice on rebuilding the cluster from a node's replica, worded as the end of a sentence.
+
+    The order of stopping matters, because the other two nodes would go on accepting jobs that this replica never gets.
+    """
     arguments = shlex.join([str(cluster.folder(node).replica), *cluster.config.nodes])
     return (
-        f"stop all nodes, run `relet cluster init --from {arguments}` on node {node}, "
-        f"copy the new {cluster.file.name} to the other machines, and start all nodes."
+        f"stop all producers and workers, and then all nodes, node {node} last. Run "
+        f"`relet cluster init --from {arguments}` on node {node}, copy the new {cluster.file.name} to the other "
+        "machines, and start all nodes."
     )
