@@ -137,6 +137,14 @@ def stubborn(path: str, seconds: float = 1.0) -> str:
     return "late"
 
 
+@app.task(retry=ONCE)
+def stubborn_until_file_exists(path: str, signal_path: str) -> None:
+    write(path, "begun")
+    while not Path(signal_path).exists():
+        time.sleep(0.01)
+    write(path, "late")
+
+
 @app.task(timeout=0.2, retry=ONCE)
 def polite(ctx: Context) -> None:
     while True:
@@ -334,6 +342,17 @@ def effect_apart(ctx: Context, n: int) -> str:
         ctx.log("told")
         ctx.usage(pages=3)
     return "done"
+
+
+@app.task
+def commit_slowly(ctx: Context) -> None:
+    with ctx.transaction() as conn:
+        conn.execute("insert into slow_commit values (1)")
+
+
+@app.task(executor="process")
+def commit_slowly_apart(ctx: Context) -> None:
+    commit_slowly.fn(ctx)
 
 
 @app.task(retry=ONCE)

@@ -37,6 +37,7 @@ from relet.work.cleanup.process_state import ProcessState
 from relet.work.executors.child_protocol import (
     Begin,
     Begun,
+    Concluding,
     Done,
     FromChild,
     Halt,
@@ -214,6 +215,8 @@ class ChildJobServer:
             run.on_progress = lambda: self._send(Progressed())
             self._send(Begun())
             outcome = Context().run(self._execute, run)
+            if run.effects is not None:
+                self._send(Concluding())
             outcome, answer = run.conclude(outcome, self._rng)
             committed = run.committed
             run.drop_references()

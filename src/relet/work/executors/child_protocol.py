@@ -129,7 +129,11 @@ class Progressed(msgspec.Struct, tag="progressed"):
     """
 
 
-FromChild = Begun | Progressed | Pass | UpdateMessage | Waits | Logged | Done
+class Concluding(msgspec.Struct, tag="concluding"):
+    """Child to worker: the function has ended, and its `ctx.transaction()` is about to be committed or rolled back."""
+
+
+FromChild = Begun | Concluding | Progressed | Pass | UpdateMessage | Waits | Logged | Done
 
 to_child: msgspec.json.Decoder[ToChild] = msgspec.json.Decoder(ToChild)
 from_child: msgspec.json.Decoder[FromChild] = msgspec.json.Decoder(FromChild)

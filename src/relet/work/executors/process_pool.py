@@ -25,6 +25,7 @@ from relet.work.executors.child_process import ChildBounds, ChildProcess, spawn
 from relet.work.executors.child_protocol import (
     Begin,
     Begun,
+    Concluding,
     Done,
     Halt,
     LeaseRenewed,
@@ -194,9 +195,10 @@ class ProcessPool:
                 child.deadline = None
                 if run is not None and self._runner.begin(run) is not None:
                     self._interrupt(run)
-            case Pass(begins):
-                if run is not None:
-                    (self._runner.begin_pass if begins else self._runner.end_pass)(run)
+            case Pass(begins) if run is not None:
+                (self._runner.begin_pass if begins else self._runner.end_pass)(run)
+            case Concluding() if run is not None:
+                run.is_concluding = True
             case Progressed() if run is not None:
                 run.reset_failures()
             case Waits(job_ids) if run is not None:

@@ -68,6 +68,8 @@ class Run(RunContextBackend):
     """The value of `ticks()` when the function was started, or 0 if it has not started."""
     committed: tuple[LineKey, ...] = ()
     """The log lines and cost entries that were committed in the task's own transaction."""
+    is_concluding = False
+    """True once the function has ended and the task's own transaction is being committed or rolled back."""
     _completed_args: str | None = None
 
     def __init__(

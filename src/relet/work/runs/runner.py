@@ -249,9 +249,13 @@ class Runner:
                 self.stop(run, RunStop(Ended.CANCEL, reason), grace_us)
 
     def lose(self, keys: Iterable[ClaimKey]) -> None:
-        """Stop these running jobs, because this worker no longer owns them."""
+        """Stop these running jobs, because this worker no longer owns them.
+
+        A run that is committing its own transaction is left alone, because that commit may be what has ended the job.
+        If the job was really taken away, the store refuses the commit.
+        """
         for key in keys:
-            if (run := self.runs.get(key)) is not None:
+            if (run := self.runs.get(key)) is not None and not run.is_concluding:
                 self.stop(
                     run,
                     RunStop(Ended.RELEASE, "the job was taken back from this worker", lost=True),
@@ -344,6 +348,7 @@ class Runner:
         """
         answer: SettleAnswer | None = None
         if run.effects is not None:
+            run.is_concluding = True
             outcome, answer = run.conclude(outcome, self._rng)
         if answer is None:
             self.end(run, outcome)
