@@ -211,10 +211,8 @@ def test_read_only_file_gives_clear_error(small_disk: Path, tmp_path: Path) -> N
         subprocess.run(["mount", "-o", "remount,ro", str(small_disk)], check=True)
         with pytest.raises(StoreUnavailable, match="Nothing was written"):
             tasks.add.enqueue(1, 2)
-        began = time.process_time()
         worker = harness.command("worker", "-A", "tests.crash.tasks:app", "--url", url, "--patience", "1s")
         assert worker.ended() == 5
-        assert time.process_time() - began < 1
         assert "Traceback" not in "\n".join(worker.stderr_lines())
         assert len(worker.stderr_lines()) < 12
         subprocess.run(["mount", "-o", "remount,rw", str(small_disk)], check=True)

@@ -17,7 +17,7 @@ import pytest
 from relet.supervise import orphans, strays
 from relet.supervise.control import Reload
 from tests.support.up import Up, alive, python
-from tests.support.waiting import until
+from tests.support.waiting import WAIT_SECONDS, until
 
 IGNORES_SIGTERM = "import signal, time; signal.signal(signal.SIGTERM, signal.SIG_IGN); time.sleep(600)"
 SLEEPS = "import time; time.sleep(600)"
@@ -53,13 +53,11 @@ def test_first_stop_signal_shuts_down_gracefully(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_second_stop_signal_forces_fast_shutdown_with_status_75(tmp_path: Path) -> None:
-    with started(tmp_path, IGNORES_SIGTERM) as up:
+    with started(tmp_path, IGNORES_SIGTERM, kill_timeout="10m") as up:
         up.signal(signal.SIGTERM)
         time.sleep(0.3)
-        before = time.monotonic()
         up.signal(signal.SIGTERM)
-        assert up.popen.wait(10) == 75
-        assert time.monotonic() - before < 5
+        assert up.popen.wait(WAIT_SECONDS) == 75
 
 
 @pytest.mark.slow

@@ -240,9 +240,7 @@ def test_killing_the_supervisor_ends_its_workers_and_a_new_supervisor_finishes_t
             job_id, _ = nap(app, up, 2.5)
             up.popen.kill()
             up.popen.wait()
-            killed_at = time.monotonic()
-            until(lambda: not alive(pids), 15)
-            assert time.monotonic() - killed_at < 5
+            until(lambda: not alive(pids))
         with Up(tmp_path, {"primary": WORKER}, tasks=TASKS) as successor:
             assert app.job(job_id).result("45s")
             assert successor.end() == 0

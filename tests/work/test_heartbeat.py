@@ -1,11 +1,14 @@
 """Test the heartbeat state machine: when it renews the lease, when it gives up, and how it handles replies."""
 
 from random import Random
+from types import SimpleNamespace
 
-from relet.clock import SECOND
+from relet.clock import SECOND, ManualClock
+from relet.runtime.events import silent
 from relet.store.port.values import RunControl, SessionStatus
 from relet.work.claiming.config import WorkerConfig
 from relet.work.heartbeat import Heartbeat, HeartbeatPlan, HeartbeatStep
+from relet.work.watchdog import Watchdog
 
 KEY = (b"j" * 16, 1)
 OTHER = (b"k" * 16, 1)
@@ -36,6 +39,19 @@ def test_worker_polls_for_commands_every_second_but_renews_its_lease_only_at_the
     assert [at for at, step in steps if step is HeartbeatStep.LISTEN] == [
         at for at in range(1, 61) if at not in (30, 60)
     ]
+
+
+def test_watchdog_stops_all_jobs_exactly_at_the_lease_deadline() -> None:
+    heartbeat = make_heartbeat()
+    watchdog = Watchdog(SimpleNamespace(session=b"session"), heartbeat, None, None, ManualClock(), silent)
+    fenced = []
+    watchdog.fence = lambda session_id, _reason: fenced.append(session_id)
+
+    assert watchdog._check_lease(heartbeat.deadline - 1) == heartbeat.deadline
+    assert fenced == []
+    watchdog._check_lease(heartbeat.deadline)
+    assert fenced == [b"session"]
+    watchdog._wake.close()
 
 
 def test_lease_deadline_is_counted_from_when_the_renewal_was_sent_not_from_when_it_was_confirmed() -> None:

@@ -68,14 +68,12 @@ def start(any_sandbox: Sandbox) -> Iterator[Start]:
 
 @pytest.mark.slow
 def test_jobs_of_killed_worker_rerun_long_before_lease_expires(any_sandbox: Sandbox, start: Start) -> None:
-    victim = start(lease="60s")
+    victim = start(lease="10m")
     jobs = [tasks.nap.enqueue(any_sandbox.ledger, 60) for _ in range(5)]
     until(lambda: len(any_sandbox.lines()) >= 5)
-    start(lease="60s")
+    start(lease="10m")
     victim.kill()
-    killed_at = time.monotonic()
     until(lambda: sum(line.startswith("started 2") for line in any_sandbox.lines()) == 5)
-    assert time.monotonic() - killed_at < 15
     assert [job.result("45s") for job in jobs] == ["rested"] * 5
     rows = [any_sandbox.row(job) for job in jobs]
     assert [(row.epoch, row.attempt, row.crashes) for row in rows] == [(2, 0, 0)] * 5

@@ -1,7 +1,6 @@
 """Test an in-process worker on a real store, with every executor and every way in which a run can end."""
 
 import threading
-import time
 from typing import Any
 
 import pytest
@@ -14,7 +13,7 @@ from relet.job.outcome import Ended
 from relet.job.state import State
 from relet.testing.manual_worker import ManualWorker
 from relet.work.runs.run import RunStop
-from tests.support.waiting import until
+from tests.support.waiting import WAIT_SECONDS, until
 from tests.work import tasks
 from tests.work.conftest import Sandbox
 
@@ -422,12 +421,13 @@ def test_job_still_running_after_the_shutdown_grace_period_is_requeued_without_u
 @pytest.mark.slow
 def test_stopping_a_worker_requeues_even_a_job_that_cannot_be_interrupted(sandbox: Sandbox) -> None:
     worker = sandbox.worker()
-    job = tasks.stubborn.options(timeout=60).enqueue(sandbox.ledger, 2.0)
+    signal_file = sandbox.folder / "finish"
+    job = tasks.stubborn_until_file_exists.enqueue(sandbox.ledger, str(signal_file))
     until(sandbox.lines)
-    began = time.monotonic()
     worker.stop()
-    assert worker.wait(10)
-    assert time.monotonic() - began < 1.5
+    has_stopped = worker.wait(WAIT_SECONDS)
+    signal_file.touch()
+    assert has_stopped
     assert sandbox.row(job).state is State.READY
     until(lambda: sandbox.lines() == ["begun", "late"])
 

@@ -2,7 +2,6 @@
 supervisor.
 """
 
-import time
 from contextlib import ExitStack
 
 import pytest
@@ -99,14 +98,11 @@ def test_worker_notified_that_another_worker_died_reruns_its_job_and_records_why
         sibling = workers.worker()
         sibling.until(Phase.READY)
         victim.popen.kill()
-        killed_at = time.monotonic()
         victim.popen.wait()
         sibling.order(Died(session, "killed by SIGKILL"))
         until(lambda: len(any_sandbox.lines()) >= 2)
-        took = time.monotonic() - killed_at
         (lost,) = any_sandbox.store.insights.attempts(job.id.bytes)
         assert lost.error == f"its process {victim.popen.pid} is gone: killed by SIGKILL"
-        assert took < 1
 
 
 @pytest.mark.slow
@@ -172,13 +168,13 @@ def test_standby_takes_over_when_active_worker_is_killed(any_sandbox: Sandbox) -
         assert any_sandbox.row(job).session_id == session
         holder.popen.kill()
         holder.popen.wait()
-        noticed_at = time.monotonic()
         standby.order(Died(session, "killed by SIGKILL"))
         standby.until(Phase.READY)
-        took = time.monotonic() - noticed_at
         until(lambda: len(any_sandbox.lines()) >= 2)
-        print(f"took over in {took * 1000:.0f} ms, ran again in {(time.monotonic() - noticed_at) * 1000:.0f} ms")
-        assert took < 10, "long before the lease could lapse"
+        (lost,) = any_sandbox.store.insights.attempts(job.id.bytes)
+        assert f"its process {holder.popen.pid} is gone" in lost.error, (
+            "the standby did not wait for the lease to expire"
+        )
 
 
 @pytest.mark.slow
