@@ -162,7 +162,9 @@ class Model:
         job.deadline_at = created_at + spec.get("deadline", inf) * SECOND
         if not is_copy:
             job.not_before = created_at + spec.get("delay", spec.get("at", 0)) * SECOND - 1
-        if job.is_nested or any(other.may_be_merged for other in self.jobs.values() if other.spec is spec):
+        # A call that was merged into another job has replaced that job's arguments, which include the name.
+        originals = [other for other in self.jobs.values() if other.spec is spec or other.info.args == info.args]
+        if job.is_nested or any(other.may_be_merged for other in originals):
             self.note_merges([job])
         return job
 
