@@ -1,6 +1,7 @@
 """Every feature goes on in the new store where it was."""
 
 from contextlib import closing, suppress
+from uuid import UUID
 
 import pytest
 
@@ -185,6 +186,19 @@ def test_history_continues_past_a_job_that_is_larger_than_a_page(new_store: NewS
         moving.run(reports.append)
     assert {report.done for report in reports if report.stage == "history"} == {1, 2, 3}
     assert dump(target) == dump(source)
+
+
+@pytest.mark.parametrize("wait_for_history", [False, True])
+def test_id_of_a_finished_job_prevents_a_second_job_only_once_the_history_has_arrived(
+    new_store: NewStore, wait_for_history: bool
+):
+    source, target = new_store("sqlite"), new_store("sqlite")
+    job_id = UUID("7b0d9c52-3f0e-4b6a-9d51-0c2a8e4f6a17")
+    with closing(App(source)) as app:
+        app.enqueue_by_name("mail", {}, job_id=job_id).cancel()
+    move_until("opened", source, target, wait_for_history=wait_for_history)
+    with closing(App(target)) as app:
+        assert app.enqueue_by_name("mail", {}, job_id=job_id).state == ("cancelled" if wait_for_history else "ready")
 
 
 def test_history_does_not_overwrite_a_newer_job_with_the_same_id(new_store: NewStore):

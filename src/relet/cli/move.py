@@ -21,7 +21,7 @@ _PROGRESS_INTERVAL_US = 2 * SECOND
 _MILESTONES = {
     "closed": "the old store is closed; copying the unfinished work",
     "verified": "the unfinished work is copied and verified",
-    "opened": "the new store is open: start your workers and producers with its URL now",
+    "opened": "the move is complete, and the new store is open: start your workers and producers with its URL now",
     "left": "the history is copied and verified",
 }
 _COUNTS = {
@@ -39,7 +39,7 @@ def configure(parser: Parser) -> None:
     mode.add_argument(
         "--wait-for-history", action="store_true", help="open the new store only when it has all finished jobs too"
     )
-    mode.add_argument("--rollback", action="store_true", help="undo an interrupted move, and reopen the old store")
+    mode.add_argument("--rollback", action="store_true", help="undo a move that is not complete; reopen the old store")
     add_confirmation_flags(parser)
     add_output_flags(parser)
 
@@ -81,14 +81,17 @@ def _run_move(move: Move, args: Namespace, out: Output) -> None:
     try:
         move.run(_ProgressPrinter(out), wait_for_history=args.wait_for_history)
     except StoreError as error:
-        raise CommandError(Exit.UNREACHABLE, "the move has stopped", str(error), _next_step(move)) from error
+        raise CommandError(Exit.UNREACHABLE, "relet move has stopped", str(error), _next_step(move)) from error
     except KeyboardInterrupt:
-        raise CommandError(Exit.FORCED, "the move was interrupted", _next_step(move)) from None
+        raise CommandError(Exit.FORCED, "relet move was interrupted", _next_step(move)) from None
 
 
 def _next_step(move: Move) -> str:
     if move.has_switched:
-        return "No job was lost. Next: keep the old store, and run the same command again to finish the move"
+        return (
+            "No job was lost. The move is complete, so it cannot be rolled back. Next: keep the old store, and run the "
+            "same command again for the remaining steps, such as copying the history"
+        )
     return "No job was lost. Next: run the same command again, or add --rollback to go on with the old store"
 
 

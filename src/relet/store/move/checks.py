@@ -60,8 +60,8 @@ def target_taken(target: Database, origin: str) -> str:
         return ""
     if record.phase in (Phase.LEAVING, Phase.SWITCHED, Phase.OPEN):
         return (
-            f"The target {target.url} is part of an unfinished move, together with {record.other_url}. No job was "
-            "moved. Finish that move first, by running its command again."
+            f"Jobs or history are still being copied between the target {target.url} and {record.other_url}. No job "
+            "was moved. Let that relet move command finish first, or run it again if it has stopped."
         )
     if record.origin != origin or target.version != newest(target.engine):
         return (

@@ -95,7 +95,7 @@ class Move:
 
     @property
     def has_switched(self) -> bool:
-        """Whether the new database has taken over the jobs, after which the move cannot be rolled back."""
+        """Whether the move is complete, and so cannot be rolled back. The history may still have to be copied."""
         return self.source.record is not None and self.source.record.phase in (Phase.SWITCHED, Phase.LEFT)
 
     def _load_source(self) -> None:
@@ -109,8 +109,8 @@ class Move:
             raise NotFound(f"There is no store at {source.url}. Nothing was changed. Check the first URL.")
         if source.record and source.record.phase in TARGET_PHASES:
             raise Refused(
-                f"Store {source.url} is the target of an unfinished move. Nothing was changed. Finish that move "
-                f"first: relet move {source.record.other_url} {source.url}"
+                f"Store {source.url} is still receiving jobs or history from another store. Nothing was changed. "
+                f"Let that command finish first: relet move {source.record.other_url} {source.url}"
             )
         if source.record:
             self._origin = source.record.origin
@@ -262,8 +262,9 @@ class Move:
         if self.has_switched:
             new_url = _record_of(self.source).other_url
             raise Refused(
-                f"The move cannot be rolled back, because {new_url} may already have accepted or run jobs. Nothing "
-                f"was changed. Let the move finish, and then move back: relet move {new_url} {self.source.url}"
+                f"The move is complete and cannot be rolled back, because {new_url} may already have accepted or run "
+                "jobs. Nothing was changed. Run the command without --rollback to copy any remaining history, and "
+                f"then move back: relet move {new_url} {self.source.url}"
             )
         if self.source.record is None and not self._target_is_ours():
             raise Refused(target_problem or f"No move of {self.source.url} is in progress. Nothing was changed.")
