@@ -27,6 +27,8 @@ EXPECTED_RUNS = {
     "total": [[1, 2]],
     "count": [0, 1, 2],
     "report": ["globex"],
+    "digest": ["triggered"],
+    "remind": ["kept"],
 }
 """The argument of each successful run, by task and in order."""
 
@@ -56,13 +58,15 @@ class Office:
             def task(ctx: Context, value: int | str, customer: str = "") -> int | str:
                 ctx.log("running")
                 ctx.cost("0.02")
-                if name == "flaky" or (name == "book" and not self.books_are_open):
+                if name in ("flaky", "spam") or (name == "book" and not self.books_are_open):
                     raise ValueError("not now")
                 return self.note(name, value)
 
             app.task(name=name, **options)(task)
 
-        declare("count")
+        declare("count", limits=[Limit("counter", rate="1000/day")])
+        declare("remind", queue="depot")
+        declare("spam", retry=1)
         declare("sell")
         declare("load")
         declare("report")
@@ -74,6 +78,11 @@ class Office:
         declare("book", order="account", retry=1)
         declare("flaky", retry=Retry(2, backoff="fixed", first="1h"), breaker=Breaker(failures=1, cool="1h"))
         app.budget("monthly", "100 USD/month", queue="depot")
+        app.budget("overall", "100 USD/month", closes=["depot"])
+
+        @app.routine(name="digest", cron="0 3 29 2 *", queue="depot")
+        def digest() -> None:
+            self.note("digest", "triggered")
 
         @app.task(name="total")
         def total(ctx: Context) -> None:
@@ -127,6 +136,7 @@ class Office:
                     tasks[name].enqueue(number, "acme")
             tasks["ship"].options(priority=5).enqueue("urgent")
             jobs["invite"] = tasks["invite"].enqueue("someone@example.com")
+            tasks["spam"].enqueue(1)
             parked = {
                 "approved": tasks["order"].enqueue(1),
                 "cancelled": tasks["order"].enqueue(2),
@@ -136,6 +146,7 @@ class Office:
                 "held": tasks["report"].enqueue("globex", "globex"),
             }
             with app.worker(slots=1):
+                self._operate(app)
                 until(lambda: all(job.state == "scheduled" for job in parked.values()))
                 until(
                     lambda: jobs["book1"].state == "dead" and len(self.receiver.received) == 2 and "load" in self.runs
@@ -143,6 +154,18 @@ class Office:
             app.emit("packed", "before the move")
             self.ids = {name: job.id for name, job in (jobs | parked).items()}
         run_sql(url, """insert into relet.inbox (task, args) values ('ship', '{"value": "from SQL"}')""")
+
+    def _operate(self, app: App) -> None:
+        """Trigger a routine, cancel jobs in bulk, mute an error and save a search, as an operator would."""
+        until(lambda: run_sql(app.url, "select 1 from relet.schedule where name = 'digest'"))
+        app.routines["digest"].trigger()
+        app.tasks["remind"].enqueue("cancelled")
+        action = app.bulk.start("cancel", task="remind")
+        until(lambda: app.bulk.get(action.id).ended_at)
+        app.tasks["remind"].enqueue("kept")
+        (cause,) = until(lambda: app.dead.causes(task="spam"))
+        app.dead.mute(cause.key)
+        app.views.save("depot", "queue:depot")
 
     def finish(self, url: str) -> None:
         """Let the work go on, and check that every job ran once, in its order and with its data."""

@@ -14,6 +14,7 @@ from relet.errors import Contended, OutcomeUnknown, StoreMoved, StoreUnavailable
 from relet.store.cluster import config
 from relet.store.cluster.local import LocalCluster, free_addresses
 from relet.store.cluster.replica import connect
+from relet.store.open import open_store
 from tests.cli.conftest import Cli
 from tests.move.conftest import NewStore, with_jobs
 from tests.move.office import Office, dump, run_sql
@@ -87,6 +88,11 @@ def test_killed_and_resumed_moves_between_all_engines_do_not_change_how_jobs_run
     first, last = new_store("sqlite"), f"sqlite:///{Path.cwd()}/last.db"
     office.begin(first)
     assert cli("tokens", "add", "deploy", "--url", first).status == Exit.OK
+    assert cli("alerts", "add", "slack", office.receiver.url, "--url", first).status == Exit.OK
+    with closing(open_store(first)) as store:
+        store.set_weight("shared", "acme", 3, "ann")
+        store.common_secret("cookies", "secret")
+        store.begin_once("api", "request-1", "", office.ids["invite"].bytes)
     before = dump(first)
     assert "$encrypted" in str(before["job"])
     producer = Producer(office, first)
@@ -103,6 +109,8 @@ def test_killed_and_resumed_moves_between_all_engines_do_not_change_how_jobs_run
         assert len(set(nodes.compare().values())) == 1
     after = dump(last)
     assert [table for table, rows in before.items() if not set(rows) <= set(after[table])] == []
+    with office.app(last) as app:
+        app.alerts.delete("slack")  # The office expects only its webhook's messages.
     office.finish(last)
     assert office.runs["sell"] == list(range(len(producer.accepted_by)))
 
