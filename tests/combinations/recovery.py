@@ -1,5 +1,8 @@
 """End a sequence: remove every cause that can keep a job from running, and expect every job to end."""
 
+import re
+from uuid import UUID
+
 from relet import State
 from relet.runtime.clock import MINUTE
 from tests.combinations.calls import CUSTOMERS, FLOWS, QUEUES
@@ -59,11 +62,19 @@ def _retry_dead_jobs(play: Player, retried: set[str]) -> bool:
     for job in play.model.known_jobs():
         if job.is_dead and job.name not in retried:
             play.retry(job.name)
-            if "relet lines release" in str(play.refusal):
-                play.release_line(job.info.order)
-                play.retry(job.name)
+            _follow_advice_about_cycle(play, job)
             retried.update([job.name] if play.refusal is None else [])
     return len(retried) > before
+
+
+def _follow_advice_about_cycle(play: Player, job: KnownJob) -> None:
+    """If the retry was refused because the job would wait for itself, do as the error says, and retry again."""
+    if found := re.search(f"Job {job.info.id} cannot be retried: .* relet lines release (.*)", str(play.refusal)):
+        play.release_line(found[1])
+        play.retry(job.name)
+    if found := re.search(r"it would wait for job (\S+),", str(play.refusal)):
+        play.cancel(play.model.name_of(UUID(found[1])))
+        play.retry(job.name)
 
 
 def _wait(play: Player) -> bool:

@@ -72,4 +72,20 @@ def test_bulk_retry_does_not_make_two_flows_wait_for_each_other(stage: Stage):
         play.work()
         play.retry_all()
 
-        assert [job.name for job in play.model.known_jobs() if job.is_dead] == ["line2"]
+        assert sum(job.is_dead for job in play.model.known_jobs()) == 1
+
+
+def test_flow_is_not_retried_if_its_child_has_begun_to_wait_for_it(stage: Stage):
+    with stage.players() as (play,):
+        grandchild = call("grandchild", order="line1")
+        play.enqueue(
+            call("flow", task="flow", order="line1", children=[call("child", task="flow", children=[grandchild])])
+        )
+        for _ in range(4):
+            play.work()
+            play.advance(5)
+        play.retry("child")
+        play.work()
+        play.retry("flow")
+
+        assert "cannot be retried: it would wait for job" in str(play.refusal)

@@ -11,6 +11,7 @@ These are all the ways to wait:
 
 A new job cannot close a cycle, because nothing waits for it yet, and `relet.job.dependencies` checks the jobs of one
 call against each other. Every change that makes an existing job wait for something more must call this module first.
+The retry of a dead job instead calls `find_cycle` afterwards, in the same transaction.
 
 The functions here are generators that yield SQL statements and do no I/O.
 """
@@ -38,15 +39,16 @@ def line_waits_for(order_key: str, awaited: Collection[bytes]) -> SqlScript[bool
     return bool(awaited) and (yield from _Search(awaited).starting_at((), order_key))
 
 
-def flow_at_front_waiting_for(order_key: str, job_id: bytes, others: Collection[bytes]) -> SqlScript[bytes | None]:
-    """Return the flow that is first for this order key, if it waits for the job `job_id` or for one of `others`.
+def find_cycle(job_id: bytes) -> SqlScript[bytes | None]:
+    """Return a job that this job waits for and that in turn waits for this job, or None if there is none.
 
-    A flow that has started keeps its place, so such a job could never run if it were put behind the flow.
+    Call this after a change that can create a cycle in several ways, and roll the change back if it has.
     """
-    for (flow_id,) in (yield SqlStep("waits_flow_head", [{"key": order_key}], fetch=True)):
-        if flow_id != job_id:
-            search = _Search({job_id, *others} - {flow_id})
-            return flow_id if (yield from search.starting_at([flow_id])) else None
+    awaited = yield from _Search({job_id}).awaited_by([job_id])
+    if awaited and (yield from waits_for(awaited, job_id)):
+        for other in sorted(awaited):
+            if (yield from waits_for([other], job_id)):
+                return other
     return None
 
 
@@ -102,10 +104,11 @@ class _Search:
             seen |= level
             if len(self._targets) == 1:
                 level = yield from _without_parents_of(min(self._targets), level)
-            level = (yield from self._awaited_by(level)) - seen
+            level = (yield from self.awaited_by(level)) - seen
         return bool(level)
 
-    def _awaited_by(self, waiters: Collection[bytes]) -> SqlScript[set[bytes]]:
+    def awaited_by(self, waiters: Collection[bytes]) -> SqlScript[set[bytes]]:
+        """Return the jobs and batches that `waiters` wait for directly, and that can lead to a target."""
         awaited: set[bytes] = {node for (node,) in (yield from _fetch("waits_directly", waiters))}
         awaited |= yield from _awaited_key_holders(waiters)
         for job_id, key, place in (yield from _fetch("waits_position", waiters)):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Any, NamedTuple
@@ -28,7 +28,7 @@ from relet.store.dependencies import order_keys
 from relet.store.dependencies.consequences import DELETED, FAILED, Moved, consequences, notify_children, release_jobs
 from relet.store.dependencies.next_runs import run_first
 from relet.store.dependencies.resolve import notify_remaining_children
-from relet.store.dependencies.waits import flow_at_front_waiting_for, is_awaited
+from relet.store.dependencies.waits import find_cycle, is_awaited
 from relet.store.flows.reading import flows_among
 from relet.store.flows.reset import records_to_reset, reset_records
 from relet.store.flows.undo import refuse_child_retry, refuse_retry, reopen_flow
@@ -62,7 +62,6 @@ class DeadLetterMethods(StoreMethods):
                 refuse_retry(flow, other_arguments=args is not None)
             for letter in letters:
                 refuse_child_retry(tx, letter.job_id, options_of(letter.options).flow)
-                _refuse_retry_behind_waiting_flow(tx, letter)
             if unique is not None:
                 letters = [letter.with_key(unique) for letter in letters]
             unique_flags = {letter.job_id: _take_unique(tx, *letter) for letter in letters}
@@ -87,7 +86,6 @@ class DeadLetterMethods(StoreMethods):
             if not (letters := _lock_letters(tx, [job_id])):
                 return None
             refuse_child_retry(tx, job_id, options_of(letters[0].options).flow)
-            _refuse_retry_behind_waiting_flow(tx, letters[0])
             rows = records_to_reset(tx, job_id, step)
             unique_flags = {job_id: _take_unique(tx, *letters[0])}
             reset_records(tx, rows)
@@ -97,8 +95,12 @@ class DeadLetterMethods(StoreMethods):
     @retry_transient
     def retry_many_dead(self, job_ids: Sequence[bytes], by: str) -> list[bytes]:
         notify_remaining_children(self._db, job_ids)
-        with self._db.write() as tx:
-            return _retry_all(tx, job_ids, by)
+        while True:
+            try:
+                with self._db.write() as tx:
+                    return _retry_all(tx, job_ids, by)
+            except _RetryWouldDeadlock as refusal:
+                job_ids = [job_id for job_id in job_ids if job_id != refusal.job_id]
 
     def resolve_dead(self, job_id: bytes, resolved: bool, by: str, notes: str) -> bool:
         return bool(self.resolve_many_dead({job_id: notes}, resolved, by))
@@ -131,6 +133,12 @@ class DeadLetterMethods(StoreMethods):
             deleted = unneeded(tx, [letter.job_id for letter in _lock_letters(tx, job_ids)], is_dead=True)
             _delete_letters(tx, deleted)
             return deleted
+
+
+class _RetryWouldDeadlock(Refused):
+    """A retry was rolled back, because the job `job_id` or one of its child jobs would have waited for itself."""
+
+    job_id = b""
 
 
 class _LockedLetter(NamedTuple):
@@ -169,43 +177,23 @@ def _retry_all(tx: Tx, job_ids: Sequence[bytes], by: str, *, with_flow: bool = F
     """
     letters = _lock_letters(tx, job_ids)
     unique_flags = dict[bytes, int]()
-    ordered = set[bytes]()
     flows = {flow.job_id: flow for flow in flows_among(tx, [letter.job_id for letter in letters])}
     for letter in letters:
-        options = options_of(letter.options)
         with suppress(Refused):
             if letter.job_id in flows:
                 refuse_retry(flows[letter.job_id])
             if not with_flow:
-                refuse_child_retry(tx, letter.job_id, options.flow)
-            _refuse_retry_behind_waiting_flow(tx, letter, ordered)
+                refuse_child_retry(tx, letter.job_id, options_of(letter.options).flow)
             unique_flags[letter.job_id] = _take_unique(tx, *letter)
-            if options.order is not None:
-                ordered.add(letter.job_id)
     _requeue(tx, [letter for letter in letters if letter.job_id in unique_flags], unique_flags, by)
     return list(unique_flags)
-
-
-def _refuse_retry_behind_waiting_flow(tx: Tx, letter: _LockedLetter, retried_with: Collection[bytes] = ()) -> None:
-    """Raise Refused if the retried job would have to run after a flow that is itself waiting for the job.
-
-    `retried_with` lists the other jobs with order keys that this transaction retries. They are not back in their lines
-    yet, so the search cannot see what they will wait for. It assumes that they could wait for this job.
-    """
-    key = options_of(letter.options).order
-    if key is not None and (flow_id := run_script(tx, flow_at_front_waiting_for(key, letter.job_id, retried_with))):
-        raise Refused(
-            f"Job {UUID(bytes=letter.job_id)} cannot be retried: it has the order key {key!r}, so it would run after "
-            f"the flow {UUID(bytes=flow_id)}, which is waiting for this job. Nothing was changed. Cancel the flow, or "
-            f"let this job go ahead of it with `relet lines release {shlex.quote(key)}`, and then retry."
-        )
 
 
 def _requeue(tx: Tx, letters: Sequence[_LockedLetter], unique_flags: Mapping[bytes, int], by: str) -> None:
     """Move locked dead jobs to `ready`, running each statement once for all of them.
 
     A job goes to `waiting` instead if it must first pass a per-key limit, or get a position in a queue that tenants
-    share.
+    share. Raises Refused if a job would then wait for itself. The caller must let that roll the transaction back.
     """
     if not letters:
         return
@@ -218,14 +206,14 @@ def _requeue(tx: Tx, letters: Sequence[_LockedLetter], unique_flags: Mapping[byt
     )
     tx.many("retry_log", [{**row, "message": message} for row in rows])
     flags = _reopen_related(tx, letters)
-    children: list[bytes] = []
+    flow_by_child: dict[bytes, bytes] = {}
     for flow in flows_among(tx, flags):
         flags[flow.job_id] |= int(Flag.FLOW if flow.undoes is None else Flag.FLOW | Flag.UNDO)
-        children += reopen_flow(tx, flow)
+        flow_by_child |= dict.fromkeys(reopen_flow(tx, flow), flow.job_id)
     moves = [
         Moved(letter.job_id, flags[letter.job_id] | unique_flags[letter.job_id], State.WAITING) for letter in letters
     ]
-    moves, heads = _rejoin_order_keys(tx, letters, moves)
+    moves, heads, moved_to_front = _rejoin_order_keys(tx, letters, moves)
     waiting = [moved for moved in moves if moved.flags & _NEEDS_ADMISSION]
     for name, group in (
         ("retry_ready", [moved for moved in moves if not moved.flags & _NEEDS_ADMISSION]),
@@ -237,18 +225,49 @@ def _requeue(tx: Tx, letters: Sequence[_LockedLetter], unique_flags: Mapping[byt
     tx.many("erase_dead", rows)
     if waiting or heads:
         run_script(tx, consequences([*waiting, *run_script(tx, release_jobs(heads))]))
-    if children:  # Also retry the dead child jobs that made these flows fail.
-        _retry_all(tx, children, by, with_flow=True)
+    if flow_by_child:
+        _retry_children(tx, flow_by_child, by)
+    for letter in letters:
+        if letter.job_id in moved_to_front or flags[letter.job_id] & Flag.FLOW:
+            _refuse_cycle(tx, letter)
+
+
+def _retry_children(tx: Tx, flow_by_child: Mapping[bytes, bytes], by: str) -> None:
+    """Retry the dead child jobs that made their flows fail. If one would wait for itself, its flow is refused."""
+    try:
+        _retry_all(tx, list(flow_by_child), by, with_flow=True)
+    except _RetryWouldDeadlock as refusal:
+        refusal.job_id = flow_by_child[refusal.job_id]
+        raise
+
+
+def _refuse_cycle(tx: Tx, letter: _LockedLetter) -> None:
+    """Raise Refused if this retried job now waits for a job that is waiting for it.
+
+    That can happen in two ways. A job rejoins its order key behind a flow that waits for the job. Or a flow waits again
+    for a child job that has meanwhile begun to wait for the flow.
+    """
+    if (other := run_script(tx, find_cycle(letter.job_id))) is None:
+        return
+    message = (
+        f"Job {UUID(bytes=letter.job_id)} cannot be retried: it would wait for job {UUID(bytes=other)}, which is "
+        "waiting for it, directly or through other jobs. Nothing was changed. Cancel that job, and then retry."
+    )
+    if (key := options_of(letter.options).order) is not None:
+        message += f" If the order key causes the wait, you can instead run: relet lines release {shlex.quote(key)}"
+    refusal = _RetryWouldDeadlock(message)
+    refusal.job_id = letter.job_id
+    raise refusal
 
 
 def _rejoin_order_keys(
     tx: Tx, letters: Sequence[_LockedLetter], moves: Sequence[Moved]
-) -> tuple[list[Moved], order_keys.Heads]:
+) -> tuple[list[Moved], order_keys.Heads, set[bytes]]:
     """Put retried jobs back in the queues of their order keys, if later jobs with those keys have proceeded without
     them.
 
-    Returns the state changes of the jobs that did not have to rejoin, and the jobs that are now first for their order
-    key.
+    Returns the state changes of the jobs that did not have to rejoin, the jobs that are now first for their order key,
+    and the jobs that were put ahead of all waiting jobs because another job waits for them.
     """
     ordered = {
         letter.job_id: options for letter in letters if (options := options_of(letter.options)).order is not None
@@ -256,11 +275,12 @@ def _rejoin_order_keys(
     heads = run_script(tx, order_keys.lock(list(ordered)))
     rejoining = [moved for moved in moves if moved.job_id in ordered and moved.job_id not in heads]
     if not rejoining:
-        return list(moves), {}
+        return list(moves), {}, set()
     tx.many("retry_waiting", [{"job_id": moved.job_id, "flags": moved.flags} for moved in rejoining])
     keys = {moved.job_id: ordered[moved.job_id].order or "" for moved in rejoining}
     awaited = {job_id for job_id in keys if run_script(tx, is_awaited(job_id, ordered[job_id]))}
-    return [moved for moved in moves if moved.job_id not in keys], run_script(tx, order_keys.rejoin(keys, awaited))
+    new_heads = run_script(tx, order_keys.rejoin(keys, awaited))
+    return [moved for moved in moves if moved.job_id not in keys], new_heads, awaited
 
 
 def _reopen_related(tx: Tx, letters: Sequence[_LockedLetter]) -> dict[bytes, int]:

@@ -27,11 +27,6 @@ union all
 select w.job_id from relet.waiting w
 where w.order_key = :key and w.order_place >= :n and w.order_place < :place and (w.edges > 1 or w.flags & 512 <> 0);
 
--- name: waits_flow_head
--- Return the head of a line if it is a flow that is in the middle of a step.
-select l.job_id from relet.order_line l
-where l.key = :key and exists (select 1 from relet.step s where s.job_id = l.job_id and s.state = 'open');
-
 -- name: waits_unplaced
 -- Return the jobs that this transaction has added to lines but that have no position yet, in order and with their order
 -- keys. SQLite assigns positions at once.
