@@ -1,8 +1,10 @@
-"""Share one store connection among all threads of an app, and combine their enqueues into group commits.
+"""Share one store connection among all threads of an app, and commit their enqueues together.
 
-A caller adds its jobs to a commit queue and then waits for the connection. The thread that gets the connection writes
-the whole queue in one transaction, and the other threads only pick up their results. A busy producer therefore makes
-few commits, and a quiet one never waits. Code inside an open transaction uses that transaction's connection instead.
+A thread adds its jobs to a shared list, and then waits for the connection. The thread that gets the connection writes
+the whole list in one transaction (a group commit), and the other threads only pick up their results. A busy app
+therefore needs few commits, and a lone enqueue is never delayed.
+
+Code inside an open transaction uses that transaction's connection instead.
 """
 
 from __future__ import annotations

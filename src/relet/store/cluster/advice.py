@@ -84,7 +84,10 @@ def _with_majority(responding: Statuses) -> list[int]:
 
 
 def _address_steps(cluster: Cluster, responding: Statuses) -> Iterator[str]:
-    """Yield advice if a node's address in `cluster.toml` differs from the one it joined with, which etcd still uses."""
+    """Yield advice for each node whose address in `cluster.toml` has changed since the node joined the cluster.
+
+    Such a change has no effect on etcd, which keeps calling the old address.
+    """
     if not responding:
         return
     urls = responding[_most_current(responding)].peer_urls

@@ -22,7 +22,7 @@ def tls_context(folder: NodeFolder, *, server: bool = False) -> ssl.SSLContext:
     Raises OSError if a certificate file cannot be loaded.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
-    # Checking the host name adds nothing, because any holder of the cluster's key can sign any name.
+    # Skip the host name check. Anyone who has the cluster's key can create a certificate for any name anyway.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
     context.load_verify_locations(folder.authority)

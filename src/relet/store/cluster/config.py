@@ -77,10 +77,10 @@ class NodeAddress(NamedTuple):
 
     @property
     def listen_address(self) -> NodeAddress:
-        """The address to listen on.
+        """The local address on which the node's servers listen.
 
-        A node that is configured by host name listens on all interfaces. Many machines resolve their own name to a
-        loopback address, which other nodes could not reach.
+        A node that is configured by host name listens on all interfaces. Listening on the name would not do, because
+        many machines resolve their own name to a loopback address, which other nodes cannot reach.
         """
         if not self.is_host_name:
             return self

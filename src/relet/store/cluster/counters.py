@@ -1,7 +1,7 @@
-"""Replicate the counters that SQLite keeps outside ordinary rows, and that its session extension does not record.
+"""Replicate SQLite's counters: `pragma user_version` and the last id of each `autoincrement` table.
 
-These are `pragma user_version` and the sequences of `autoincrement` tables. A change becomes SQL text that sets the
-new value, which nodes with an older version of Relet can run too.
+SQLite's session extension, which records all other changes for the cluster, does not record these. A change to a
+counter is therefore sent as SQL text that sets the new value. Nodes with an older version of Relet can run that too.
 """
 
 from __future__ import annotations
@@ -27,14 +27,15 @@ def read_counters(driver: Driver) -> Counters:
     rows: list[Any] = []
     if driver.raw.table_exists("main", "sqlite_sequence"):
         rows = driver.execute("select name, seq from main.sqlite_sequence order by name, rowid desc")
-    # If a table is listed twice, SQLite uses its first row, which is the last one in this order.
+    # If `sqlite_sequence` has two rows for a table, SQLite uses the older one. It sorts last here, so `dict` keeps it.
     return Counters(application_id, user_version, dict(rows))
 
 
 def counter_statements(driver: Driver, before: Counters, *, removed_table: bool) -> list[str]:
-    """Return SQL with which other nodes repeat this transaction's changes to SQLite's counters.
+    """Return SQL that repeats this transaction's changes to SQLite's counters on the other nodes.
 
-    An example is an `autoincrement` sequence. Raises UsageError.
+    The counters are `pragma user_version` and the `autoincrement` sequences, and `before` has their earlier values.
+    Raises UsageError if the transaction has changed `pragma application_id`.
     """
     after = read_counters(driver)
     if after.application_id != before.application_id:
@@ -45,12 +46,14 @@ def counter_statements(driver: Driver, before: Counters, *, removed_table: bool)
     statements = [] if after.user_version == before.user_version else [f"pragma user_version = {after.user_version}"]
     for table in before.sequences | after.sequences:
         value = after.sequences.get(table)
-        # Raise a sequence to its table's largest id, as the inserts on other nodes will. The next id is unaffected.
+        # Other nodes will increase this `autoincrement` sequence to the table's largest id when they insert the rows.
+        # Do the same here so that all nodes agree. This does not change which id comes next.
         largest = _largest_id(driver, table)
         if largest is not None and (not isinstance(value, int) or value < largest):
             value = max(largest, _as_integer(driver, value))
             driver.execute(_set_sequence(driver, table, value))
-        # Recreating a table resets its sequence on the other nodes, whatever the sequence's value on this node.
+        # Dropping and recreating a table resets its sequence on the other nodes. So if a table was removed, send every
+        # sequence, even one whose value has not changed here.
         if removed_table or value != before.sequences.get(table):
             statements.append(_set_sequence(driver, table, value))
     return statements

@@ -1,7 +1,7 @@
 """The database connection to a cluster node's replica, which is its local SQLite copy of the store.
 
-A write transaction runs on the replica first, and its changes are then appended to the replicated log. The write takes
-effect only if its entry directly follows the last entry that the replica had applied.
+A write transaction runs on the replica first. Its changes are then appended to the log that all nodes share. The append
+succeeds only if the replica was up to date, that is, if it had applied every earlier log entry.
 """
 
 from __future__ import annotations
@@ -27,9 +27,10 @@ from relet.store.sqlite.tx import SqliteTx
 T = TypeVar("T")
 
 NO_CLOCK = -1
-"""The constant value of `relet.lease_clock()` in a cluster, whose machines share no monotonic clock.
+"""The placeholder that the SQL function `relet.lease_clock()` always returns in a cluster.
 
-See `leases.py` for how leases expire without one.
+Other stores use that clock to expire workers' leases, but the machines of a cluster share no monotonic clock.
+`leases.py` describes how leases expire there.
 """
 LONG_TRANSACTION_HOLD_US = 10 * SECOND
 """The longest time for which a transaction opened by user code may block the writes of other nodes.
@@ -102,10 +103,12 @@ class ClusterDbConnection(SqliteDbConnection):
 
     # ── calls ─────────────────────────────────────────────────────────────────────────────────────────────────────
     def repeat(self, call: Callable[[], T]) -> T:
-        """Run `call`, and retry it whenever another node wrote first. It may contain at most one write transaction.
+        """Run `call`, and run it again if its write conflicts with a write by another node.
 
-        A read-only call that returns None ("not found") runs once more if the replica may have been behind the log.
-        Raises Contended if the retries exceed the write lock timeout.
+        `call` may contain at most one write transaction. If it only reads and returns None ("not found"), this node's
+        data may have been out of date, so it runs once more after the node has caught up.
+
+        Raises Contended if the conflicts go on for longer than the write lock timeout.
         """
         deadline = self._real.steady() + WRITE_LOCK_TIMEOUT_US
         with self._call_scope():
@@ -191,16 +194,17 @@ class ClusterDbConnection(SqliteDbConnection):
 
     @contextmanager
     def write(self) -> Generator[SqliteTx]:
-        # Run the caller's pending work first, because the write may block for seconds if etcd is unreachable.
+        # The caller may have left a callback (`meanwhile`) to run before any wait. Run it now, because this write
+        # may block for seconds if etcd is unreachable.
         self._run_pending_work()
         with self._call_scope(), super().write() if self.in_long_transaction else self._replicated_write() as tx:
             yield tx
 
     @contextmanager
     def long_transaction(self) -> Generator[SqliteTx]:
-        """Open a transaction that cannot be retried after a write conflict.
+        """Open a write transaction for user code, which Relet cannot run again after a conflict with another node.
 
-        It first waits until this node has the exclusive right to write, so that no conflict can occur.
+        To rule out conflicts, this first waits until this node has the exclusive right to write.
         """
         with self._call_scope():
             if not self.in_long_transaction:
@@ -215,10 +219,11 @@ class ClusterDbConnection(SqliteDbConnection):
                 raise (Unstorable(_TOO_LONG) if took_us > LONG_TRANSACTION_HOLD_US else Contended(_OVERTAKEN)) from None
 
     def _queue_for_write(self) -> None:
-        """Join the queue of nodes that want to write, and wait until this node is first.
+        """Wait until this node has the exclusive right to write to the cluster.
 
-        From then on, this node blocks the writes of the others. To keep that time short, two things happen before it
-        joins: it checks that the replica can be locked, and lets the replica catch up with the log.
+        Nodes queue up for that right, and the first in the queue blocks the writes of the others. To keep that time
+        short, this method does the slow work before it joins the queue. It checks that the local database can be
+        locked, and lets that database catch up with the cluster.
         """
         with suppress(_RollBack), super().write():
             raise _RollBack
@@ -227,14 +232,17 @@ class ClusterDbConnection(SqliteDbConnection):
         self._is_current = True
 
     def run_script(self, statements: Sequence[str]) -> None:
-        """Run SQL statements as the entire content of the open write transaction, and replicate them as text.
+        """Run SQL statements in the open write transaction, and have the other nodes run the same SQL text.
 
-        See `ChangeRecorder.run_script`.
+        The transaction must contain nothing else. See `ChangeRecorder.run_script`.
         """
         self._recorder.run_script(statements)
 
     def request_comparison(self) -> int:
-        """Make every node hash its copy of the database for comparison. Return the number of the requesting log entry."""
+        """Make every node hash its copy of the database, so that the copies can be compared.
+
+        The request is an entry in the replicated log. Returns the number of that entry.
+        """
 
         def append() -> int:
             with self._replicated_write(compare=True):
@@ -299,10 +307,10 @@ class ClusterDbConnection(SqliteDbConnection):
         )
 
     def _publish(self, attempt: _Attempt, entry: Entry) -> None:
-        """Append the entry to the replicated log and, if that succeeds, allow the local commit.
+        """Append a transaction's entry to the replicated log and, if that succeeds, allow the local commit.
 
-        An entry that requests a comparison of the replicas is not committed here. The node's follower thread applies it
-        instead, because that thread has to hash the replica at exactly this entry.
+        One kind of entry is never committed here: a request that all nodes hash their databases for comparison. The
+        background thread that applies the log must handle it, in order to take the hash at exactly that entry.
         """
         attempt.data = entry.encode(attempt.common_format)
         hold_us = SECOND + 2 * (self._real.steady() - attempt.began_at) + len(attempt.data)
@@ -316,11 +324,11 @@ class ClusterDbConnection(SqliteDbConnection):
         self._is_current = self._recorder.may_commit = True
 
     def _resolve_attempt(self, attempt: _Attempt) -> None:
-        """Determine whether a write that was rolled back locally has nevertheless taken effect through the replicated
-        log.
+        """Find out the outcome of a write transaction that was rolled back on this node.
 
-        The rollback has already released SQLite's write lock. Returns normally if the transaction's result is valid.
-        Raises Overtaken if another node wrote first, so the transaction has to run again.
+        The write may still have reached the replicated log, and has then taken effect. Returns normally if the caller
+        may use the transaction's result. Raises Overtaken if another node wrote first, so that the transaction has to
+        run again. SQLite's write lock is not held during this call.
         """
         answer = attempt.answer
         if isinstance(answer, NoAnswer):
@@ -337,7 +345,11 @@ class ClusterDbConnection(SqliteDbConnection):
                 self.writer.wait(lambda _: self.position().number > attempt.after.number)
 
     def _confirm_current(self, seen: Position) -> None:
-        """Raise Overtaken if a transaction that wrote nothing has read outdated data, so that it is run again."""
+        """Check that a transaction that only read has seen the cluster's latest data.
+
+        `seen` is the last log entry that this node had applied. If newer ones exist, this raises Overtaken so that the
+        transaction runs again.
+        """
         if not self._is_current and (head := self.writer.head()) > seen.number:
             self._start_over(Queued(head, -1))
         self._is_current = True

@@ -17,9 +17,10 @@ from relet.store.cluster.config import NodeAddress
 from relet.store.cluster.log import NoAnswer, Trimmed
 
 TIMEOUTS_US = (SECOND, SECOND, SECOND, 3 * SECOND)
-"""Request timeouts, indexed by the number of consecutive calls that got no reply.
+"""The timeout of an etcd request after 0, 1, 2 or more consecutive calls without a reply.
 
-The first ones are short, because a request that was forwarded to a dead leader is never answered.
+The first timeouts are short so that a retry comes soon. A request that was forwarded to a dead leader is never
+answered.
 """
 HISTORY_TIMEOUT_US = 30 * SECOND
 QUOTA_BYTES = 4 * 2**30
@@ -97,7 +98,11 @@ def prefix_range(prefix: bytes) -> Request:
 
 
 def has_version(key: bytes, version: int, end: bytes = b"") -> Request:
-    """Build the condition that a key, or every key from it up to `end`, has this version. Version 0 means absent."""
+    """Build a condition for an etcd transaction: `key` must have been written exactly `version` times.
+
+    Version 0 means that the key does not exist. If `end` is given, the condition covers all keys from `key` up to
+    `end`.
+    """
     return {"key": key, "target": "VERSION", "version": version, **({"range_end": end} if end else {})}
 
 

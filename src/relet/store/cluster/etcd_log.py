@@ -1,11 +1,11 @@
 """The cluster's replicated log, stored in etcd.
 
-The log's entries are the successive versions of one etcd key. Writers wait for their turn to append in the writer
-queue, which has one etcd key (a "ticket") for each of them.
+Each log entry is a new version of one and the same etcd key. Writers that want to append wait in a queue. Each waiting
+writer has an etcd key of its own, called its ticket.
 
-A large entry is first written to several keys, its parts. The etcd transaction that appends the entry stores only a
-list of these keys, and deletes the parts. Readers find them in etcd's history, one revision before the entry. So a
-large transaction is still atomic, and trimming the log also frees its parts.
+A large entry is split, and each part is first written to a temporary key. One etcd transaction then appends the list of
+these keys as the entry, and deletes the keys. Readers still find the parts in etcd's history, one revision before the
+entry. This keeps a large transaction atomic, and trimming the log also frees the parts.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ PART_PREFIX = b"part/"
 PAGE_REVISIONS = 8
 """The number of etcd revisions that a lagging node reads per request. Each holds at most one log entry."""
 MEAN_BYTES = 24_000
-"""The target for the mean size of etcd requests, which bounds etcd's memory.
+"""The average size that etcd requests should not exceed, in order to limit etcd's memory use.
 
-etcd keeps its last 5,500 requests in memory regardless of their size. After a large request, empty ones are therefore
-sent to lower the mean.
+etcd keeps its last 5,500 requests in memory, however large they are. After a large request, Relet therefore sends empty
+requests, which push the large one out sooner.
 """
 
 
@@ -55,9 +55,10 @@ def load_entry(etcd: Etcd, pair: KeyValue) -> LoggedEntry:
 
 
 def read_backlog(etcd: Etcd, after: int, last: int) -> Iterator[KeyValue]:
-    """Yield the versions of the log's key from after the revision `after` up to the revision `last`. Raises Trimmed.
+    """Yield the log entries that were written after the etcd revision `after`, up to the revision `last`.
 
-    This needs little memory, whereas a watch sends up to 1,000 revisions in one message, whatever their size.
+    They are read in small pages to save memory. An etcd watch would send up to 1,000 revisions in one message, however
+    large they are. Raises Trimmed if some of the entries have been deleted.
     """
     for first in range(after + 1, last + 1, PAGE_REVISIONS):
         page = range(first, min(first + PAGE_REVISIONS, last + 1))
@@ -66,9 +67,9 @@ def read_backlog(etcd: Etcd, after: int, last: int) -> Iterator[KeyValue]:
 
 
 def node_of(key: bytes) -> int:
-    """Return the node number that is part of this etcd key.
+    """Return the node number in an etcd key of the form `PREFIX/NODE...`.
 
-    The key belongs to a waiting writer or to a node's progress report.
+    Such keys represent waiting writers and the nodes' progress reports.
     """
     return int(key.split(b"/")[1])
 
@@ -111,12 +112,17 @@ class EtcdLog:
                 if not reply.succeeded:
                     return reply
                 self._stored_parts.add(key)
-        # This also deletes the partial uploads of other writers, which have lost this position in the log.
+        # Delete the temporary keys of all split entries. Parts that other writers have uploaded are useless now,
+        # because this entry takes the log position that they were meant for.
         delete_parts: Request = {"request_delete_range": prefix_range(PART_PREFIX)}
         return self._put_if_next(after, ticket, LOG_KEY, data[:1] + b" ".join(starts), leave, delete_parts)
 
     def _put_if_next(self, after: int, ticket: WriterTicket, key: bytes, value: bytes, *more: Request) -> Reply:
-        """Write an etcd key if this writer may append the log entry after `after`. Otherwise queue up to write."""
+        """Write an etcd key, but only if this writer is entitled to append the next log entry.
+
+        It is entitled if the last entry has the number `after` and no other node is waiting ahead of it. Otherwise the
+        key is not written, and the writer joins the queue of waiting writers.
+        """
         queued: Request = {"key": self._ticket_key(ticket), "target": "CREATE", "create_revision": ticket.join_revision}
         when = (has_version(LOG_KEY, after), *((queued,) if ticket.join_revision else self._no_other_node_queued))
         reply = self._etcd.transact(put(key, value), *more, when=when, otherwise=self._join_requests(ticket))

@@ -31,7 +31,7 @@ _EXIT_CAUSES = {
     Obstacle.REPLACED: "permanently removed from the cluster",
     Obstacle.ETCD_EXITS: "^(?:fatal|panic): .{0,300}",
 }
-"""The patterns that find the cause of an exit in etcd's last lines. The first one that matches applies."""
+"""Regular expressions that find out from etcd's last output lines why it exited. The first match counts."""
 
 
 class EtcdExit(NamedTuple):
@@ -74,7 +74,7 @@ def member_name(node: int) -> str:
 
 
 def has_etcd_data(folder: NodeFolder) -> bool:
-    """Return whether this folder has etcd data, which means that etcd has already run as a member from it."""
+    """Return whether the node's folder contains etcd data, which shows that the node has already joined the cluster."""
     return any((folder.etcd / "data/member/wal").glob("*.wal"))
 
 

@@ -31,7 +31,7 @@ class MemberVersions(msgspec.Struct, frozen=True):
     server: Version = ()
     """The version of the member's program."""
     cluster: Version = ()
-    """The version of the data, which etcd raises once all members run a newer minor version."""
+    """The version of the etcd cluster's data format. etcd upgrades it once all members run a newer minor version."""
 
 
 def version_text(version: Version) -> str:

@@ -1,7 +1,7 @@
-"""A node's data folder, which holds its replica, etcd's data and a small state file.
+"""A cluster node's data folder, which holds its copy of the database, etcd's data and a small state file.
 
-The node process publishes its state to the writers on its machine through the state file. The state cannot be kept in
-the replica, because it has to change while a writer holds the replica's lock and while there is no replica.
+Through the state file, the node process tells other processes on its machine whether they may write. The database
+cannot serve for this, because the state must also change while the database is locked or missing.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ _NODE_HEALTHY_OFFSET = _BARRIER_BYTES + _OBSTACLE_BYTES + _FORMAT_BYTES
 _CLUSTER_HEALTHY_OFFSET = _NODE_HEALTHY_OFFSET + _TIME_BYTES
 
 STARTING = "has not compared its clock with another node yet"
-"""The reason for which a node refuses writes while it starts.
+"""The reason that a node gives for refusing writes while it is starting.
 
-Writers wait until this reason is cleared. Any other reason makes them fail at once.
+A write waits until this reason no longer applies. With any other reason, a write fails at once.
 """
 
 
@@ -38,9 +38,10 @@ class NodeState(NamedTuple):
     """The state that a running node process publishes to the writers on its machine."""
 
     barrier: int = 0
-    """An etcd revision from which this machine's processes learn whether they may write to the cluster.
+    """Tells waiting writers on this machine whether their turn to write has come.
 
-    Nodes queue up to write. A process that joined that queue before this revision has no other node ahead of it.
+    Writers from all nodes wait in one queue in etcd, and each knows the etcd revision at which it joined. A writer may
+    proceed if its revision is lower than this value, because no other node is ahead of it then.
     """
     obstacle: str = ""
     """The reason why the node refuses writes, or empty if it accepts them.

@@ -1,10 +1,11 @@
-"""Expire worker leases in a cluster, whose machines share no clock.
+"""Expire the leases of dead workers in a cluster, whose machines share no clock.
 
-A lease expires when a node has observed no renewal for the lease's whole duration. Only time during which the
-replicated log was reachable counts, so an outage of the cluster expires no lease.
+Each node measures on its own clock how long a lease has gone without a renewal. It expires the lease when that time
+reaches the lease's duration. Time during which the cluster was unreachable does not count, so downtime of the cluster
+expires no lease.
 
-A worker measures its lease from the moment it sent the renewal, which is before any node saw it. The worker therefore
-always gives up its lease before a node expires it.
+A worker counts from the moment it sent its renewal, which is before any node saw the renewal. The worker therefore
+always stops its jobs before a node expires its lease.
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ from relet.store.cluster.store import host_prefix
 from relet.store.port.isolation import Isolation, Selection
 
 Renewal = tuple[bytes, int]
-"""Identifies one lease renewal by the worker's session id and its `renewed_at` time, which is only compared for
-equality.
+"""One renewal of a worker's lease: the id of the worker's database session, and the `renewed_at` time.
+
+The time comes from another machine's clock, so it is used only to notice that it has changed.
 """
 
 
@@ -26,9 +28,9 @@ class LeaseWatch:
     """Tracks how long this node has seen each lease go without a renewal, and expires overdue leases."""
 
     def __init__(self, db: ClusterDbConnection, boot: str, isolation: Isolation | None = None) -> None:
-        """`boot` is the id of this machine's current boot.
+        """Start tracking leases. `boot` is an id that changes whenever this machine restarts.
 
-        Leases of workers from an earlier boot of this machine expire at once.
+        If a worker on this machine has another boot id, it died in the restart, and its lease expires at once.
         """
         self._db = db
         self._boot = boot

@@ -59,7 +59,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
     compare: bool = False
     """True if every node must hash its copy of the database at this log entry, so that the copies can be compared."""
     earlier: tuple[bytes | Replayed, ...] = ()
-    """The transaction's changes in order, except for the final row changes, which are in the field `patchset`.
+    """The changes that other nodes apply, in order, before the row changes in the field `patchset`.
 
     Each element is either a set of encoded row changes or a SQL statement that every node executes itself.
     """
@@ -97,9 +97,9 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LoggedEntry(NamedTuple):
-    """An encoded entry with its position in the log.
+    """An encoded log entry, with its entry number and the etcd revision at which it was written.
 
-    Entry numbers have no gaps. Revisions are etcd's, and also increase when other keys change.
+    Entry numbers are consecutive. Revisions have gaps, because writes to other etcd keys increase them too.
     """
 
     number: int
@@ -118,9 +118,9 @@ class WriterTicket(NamedTuple):
 
 
 class Queued(NamedTuple):
-    """The log's reply that nothing was appended and the writer has to wait in the writer queue.
+    """The reply to a writer that may not append to the replicated log yet, and has to wait behind other writers.
 
-    `join_revision` is the etcd revision at which it joined the queue, and `head` is the number of the last log entry.
+    `head` is the number of the last log entry. `join_revision` is the etcd revision at which the writer began to wait.
     """
 
     head: int
@@ -145,9 +145,11 @@ class Log(Protocol):
     def append(self, after: int, data: bytes, ticket: WriterTicket) -> LoggedEntry | Queued:
         """Try to append an entry to the log.
 
-        The append succeeds if the last entry has the number `after` and no other node is ahead in the queue of waiting
-        writers. On success the writer leaves that queue, and otherwise it joins it. A writer that is already queued
-        calls this only once `NodeState.barrier` shows that no other node is ahead of it.
+        Two conditions must hold: the last entry has the number `after`, and no other node is ahead in the queue of
+        waiting writers. If so, the entry is appended and the writer leaves the queue. If not, the writer joins the
+        queue.
+
+        A queued writer must not try again until `NodeState.barrier` shows that no other node is ahead of it.
         """
         ...
 

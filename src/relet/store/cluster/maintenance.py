@@ -24,7 +24,7 @@ from relet.store.sqlite.migrate import split_statements, version
 
 
 def schema_version(cluster: Cluster) -> tuple[int, int]:
-    """Return the local replica's schema version, and the oldest version that code must support to use it."""
+    """Return two schema versions: that of this node's database, and the oldest that a client may have to use it."""
     with local_connection(cluster) as db, db.read() as tx:
         return version(tx.driver)
 

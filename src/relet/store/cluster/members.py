@@ -1,7 +1,7 @@
 """Manage cluster membership: create a cluster, join it, and remove a member so that it can be replaced.
 
-A node that has lost etcd's data may join only as a new member. Under its old membership it could help to elect a leader
-that lacks acknowledged entries.
+A node that has lost its etcd data must join as a new member. As its old self, it would vote in elections without
+knowing the writes that it once acknowledged. That could elect a leader that lacks those writes.
 """
 
 from __future__ import annotations
@@ -125,10 +125,10 @@ def _register_first_member(cluster: Cluster, folder: NodeFolder, process: EtcdPr
 
 
 def join(cluster: Cluster, folder: NodeFolder, etcd: Etcd) -> dict[str, str]:
-    """Become a member through another node's etcd, and return all peer URLs by member name.
+    """Add this node to the cluster by calling the etcd of a node that is already a member.
 
-    The call can be repeated after a crash at any point, even if the cluster has no majority until this member starts.
-    Raises NumberTaken or NoAnswer.
+    Returns the URL of every member, by member name. It is safe to repeat the call after a crash at any point, even if
+    the cluster needs this node to regain a majority. Raises NumberTaken or NoAnswer.
     """
     key = _claim_key(folder.number)
     token = _folder_token(folder)
@@ -189,9 +189,9 @@ def _claim_key(node: int) -> bytes:
 
 
 def _folder_token(folder: NodeFolder) -> bytes:
-    """Return the random token that distinguishes this folder from others with the same node number.
+    """Return the random id of this data folder, which shows whether a node number was registered from this folder.
 
-    The token is stored with etcd's data, so the two are lost together.
+    The id is stored next to etcd's data, so a node that loses that data also gets a new id.
     """
     file = folder.etcd / "token"
     if not file.exists():

@@ -23,7 +23,10 @@ from relet.store.port.nodes import NodeRole, NodeRow, NodeStatusReport
 
 MAJORITY = 2
 NEWEST_JOBS = 100_000
-"""The number of newest jobs that are scanned to count the last minute's jobs. No index orders jobs by finish time."""
+"""How many of the newest jobs are read to count those that finished in the last minute.
+
+The limit is needed because the finish time has no index.
+"""
 
 Statuses = Mapping[int, NodeStatus]
 Activity = Mapping[int, tuple[int, int]]

@@ -1,4 +1,7 @@
-"""Request a node's status, its logs or a snapshot of its replica from the node's own server, without a majority."""
+"""Fetch a node's status, its logs or a copy of its database from the node's own HTTPS server.
+
+These requests bypass etcd, so they also work when the cluster has no majority.
+"""
 
 from __future__ import annotations
 
@@ -41,9 +44,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
     head: int = 0
     applied: int | None = None
     synced: int | None = None
-    """The number of the last log entry that the replica has synced to disk, which may lag behind `applied`.
+    """The number of the last log entry that the node has flushed to disk.
 
-    Both fields are None if the node has no usable replica.
+    It may be lower than the field `applied`, which includes unflushed entries. Both are None if the node has no usable
+    copy of the database.
     """
     synced_revision: int = 0
     opened_at_entry: int = -1
@@ -65,10 +69,9 @@ class NodeStatus(msgspec.Struct, frozen=True):
     version: str = ""
     now: int = 0
     skew_us: int = 0
-    """A lower bound on how far the node's wall clock is ahead of the querying machine's clock (negative if it is
-    behind).
+    """How far the node's wall clock is at least ahead of the clock of the machine that asked for this status.
 
-    The querying machine computes this value.
+    The value is negative if the node's clock is behind. The asking machine fills it in.
     """
 
 

@@ -1,9 +1,10 @@
-"""Record the changes of a transaction, so that other nodes can apply them.
+"""Record the changes of a transaction, so that the other nodes of the cluster can apply them.
 
-Row changes are recorded by SQLite's session extension, and schema statements as text. Recording a row costs more than
-writing it. Statements that claim or finish hundreds of jobs are therefore "replayed": they are sent as text and values,
-and every node executes them. Such a statement starts with the marker `REPLAYABLE`, which promises that the rows it
-writes depend only on its values and the tables.
+SQLite's session extension records changed rows. Schema statements are recorded as text.
+
+Recording a row costs more than writing it, which matters for statements that claim or finish hundreds of jobs. These
+are "replayed" instead: their SQL and parameters are sent, and every node executes them. Such a statement starts with
+the marker `REPLAYABLE`. Its effect must depend only on its parameters and the contents of the tables.
 """
 
 from __future__ import annotations
@@ -32,14 +33,19 @@ _INDEPENDENT_OF_ROWS = re.compile(
     rf"{_COMMENTS}(?:create\s+(?:table|trigger|view)\b|drop\s+(?:trigger|view|index)\b|create\s+index[^(]*\([^()]*\)[\s;]*$)",
     re.I | re.S,
 )
-"""Matches schema statements that have the same effect before and after a transaction's row changes.
+"""Matches the schema statements that may safely follow row changes within one transaction.
 
-The order matters because other nodes run an entry's schema statements before they apply its rows.
+Other nodes always run a transaction's schema statements first, and apply its rows afterwards. For these statements,
+that order makes no difference.
 """
 
 
 class _TracedStatement(NamedTuple):
-    """A schema statement, with SQLite's schema version just before it ran and whether rows had been written by then."""
+    """A statement that changes the schema, as seen just before it ran.
+
+    `cookie` is SQLite's schema version at that moment. `after_rows` is true if the transaction had already written
+    rows.
+    """
 
     sql: str
     cookie: int
@@ -52,9 +58,9 @@ class ChangeRecorder:
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
         self._idle_session = apsw.Session(replica.raw, "main")
-        """An idle session of SQLite's session extension, which records nothing but must exist.
+        """A change recorder of SQLite's session extension that records nothing, and only keeps the extension active.
 
-        SQLite would never record a `delete from t` that was prepared while the connection had no session.
+        If a `delete from t` is prepared while no such recorder exists, SQLite never reports the rows that it deletes.
         """
         self._session = self._idle_session
         self._cookie = 0
@@ -63,9 +69,10 @@ class ChangeRecorder:
         self._script: Sequence[str] = ()
         self._earlier: list[bytes | Replayed] = []
         self._replays: bool | None = False
-        """Whether this transaction replicates statements marked `REPLAYABLE` as SQL text instead of as row changes.
+        """Whether other nodes receive this transaction's bulk statements as SQL text, instead of their changed rows.
 
-        None means undecided. The first such statement sets it to True, unless triggers could fire.
+        Only statements marked `REPLAYABLE` qualify. The value is None until the first of them runs. It then becomes
+        True, unless triggers could fire.
         """
         self._running: tuple[str, Any, int] | None = None
         """The running statement that is replicated as SQL text instead of as row changes, or None.
@@ -151,10 +158,13 @@ class ChangeRecorder:
             self._traced.append(
                 _TracedStatement(sql, self.replica.cookie(), bool(self._earlier) or not self._session.is_empty)
             )
-        # After a savepoint, replicate row changes only. A rollback to it could not undo recorded SQL text.
+        # From the first savepoint on, send changed rows instead of SQL text to the other nodes. SQL text that is
+        # already recorded would not be undone by a rollback to the savepoint.
         elif _SAVEPOINT.match(sql):
             self._replays = False
-        elif _ATTACH.match(sql):  # An authorizer slows down every new statement, so it is set only when needed.
+        # Block writes to attached databases. The authorizer callback slows down every new statement, so set it only
+        # now.
+        elif _ATTACH.match(sql):
             self.replica.raw.authorizer = _refuse_attached_writes
         return True
 

@@ -25,25 +25,29 @@ from relet.store.sqlite.tx import SqliteTx, statements
 
 _QUOTED_OR_COMMENT = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?\*/""", re.S)
 _CONFLICT_CLAUSE = re.compile(r"\bon\s+conflict\s+(?:ignore|replace|rollback|fail)\b", re.I)
-"""Matches `on conflict` clauses in a table definition, which cannot be replicated.
+"""Matches `on conflict` clauses in a table definition. A table with such a clause cannot be replicated.
 
-Other nodes apply a transaction's rows in any order, and retry a row that temporarily violates a constraint. Such a
-clause would drop the row instead.
+Other nodes apply a transaction's rows in any order, so a row may violate a constraint for a moment. Normally that row
+is tried again later. With such a clause, a row would be lost instead.
 """
 
 _INBOX_GUARD_FUNCTION = "insert_into_a_cluster_only_through_app_transaction"
 INBOX_GUARD = (
     f"create trigger relet_inbox_guard before insert on relet_inbox begin select {_INBOX_GUARD_FUNCTION}(); end"
 )
-"""SQL for a trigger that stops other programs from inserting into a node's table `inbox`.
+"""SQL for a trigger that stops other programs from enqueueing jobs by inserting directly into a node's database.
 
-Such rows would not be replicated. The trigger calls a function that only Relet's connections have, so other programs
-get an error that shows the function's name.
+Their rows in the table `inbox` would not be replicated. The trigger calls a SQL function that exists only on Relet's
+connections. Other programs get an error, in which the function's name tells them what to do.
 """
 
 
 class Position(NamedTuple):
-    """The last log entry in a replica, with the schema checksum after that entry and the id of the log."""
+    """How far a node's database has applied the replicated log.
+
+    `number` and `revision` identify the last applied entry. `layout` is the schema's checksum after that entry, and
+    `log` is the id of the log.
+    """
 
     number: int
     revision: int
@@ -125,9 +129,9 @@ class Replica:
         return zlib.crc32(msgspec.msgpack.encode(self._sql.all("copy_layout")))
 
     def checked_position(self) -> Position:
-        """Return the replica's position. Call this at the start of a transaction.
+        """Return how far this database has applied the replicated log. Call this at the start of a transaction.
 
-        Raises Damaged if the schema differs from the one that the log produced.
+        Raises Damaged if the schema has been changed in any other way than through the log.
         """
         position = self.position()
         state = self.cookie(), position.layout

@@ -15,7 +15,10 @@ from relet.store.cluster.etcd import Etcd, prefix_range
 from relet.store.cluster.etcd_log import node_of
 
 KEEP_BYTES = 256 * 2**20
-"""The most bytes of log that are kept for an absent node. Beyond that, the node must download the whole database."""
+"""How many bytes of the replicated log are kept so that a node that is down can catch up later.
+
+A node that falls further behind must download the whole database.
+"""
 FULL_BYTES = 2**30
 """The log size at which writes are refused if the log cannot be trimmed. This is well below etcd's own quota."""
 
@@ -50,9 +53,9 @@ def read_reports(etcd: Etcd) -> dict[int, NodeReport]:
 
 
 def trim_point(reports: Mapping[int, NodeReport], log_bytes: int) -> int:
-    """Return the revision up to which the log may be trimmed.
+    """Return the etcd revision up to which old entries of the replicated log may be deleted.
 
-    This is the revision that all three nodes have on disk, or that two have once the log exceeds `KEEP_BYTES`.
+    Normally all three nodes must have the entries on disk. Once the log is larger than `KEEP_BYTES`, two are enough.
     """
     revisions = sorted(reports[node].revision if node in reports else 0 for node in NODES)
     return revisions[1 if log_bytes > KEEP_BYTES else 0]
@@ -64,7 +67,7 @@ def common_format(reports: Mapping[int, NodeReport]) -> int:
 
 
 def is_outvoted(node: int, reports: Mapping[int, NodeReport]) -> bool:
-    """Return whether this node's database differed from the other two at the last comparison, while those two matched."""
+    """Return whether the last comparison showed that the other two nodes have the same data and this node does not."""
     if len(reports) < len(NODES) or len({report.compared for report in reports.values()}) > 1:
         return False
     one, other = (report.digest for number, report in reports.items() if number != node)

@@ -1,4 +1,7 @@
-"""The cluster store: the SQLite store on a replica, with each method retried when another node wrote first."""
+"""The store of a cluster, which is the SQLite store running on this node's copy of the database.
+
+Each method is retried if its write conflicts with a write by another node.
+"""
 
 from __future__ import annotations
 
@@ -25,10 +28,10 @@ def host_prefix(node: int) -> str:
 
 
 def _retry_when_overtaken(cls: type[T]) -> type[T]:
-    """Wrap every method of the class, including private ones, in `ClusterDbConnection.repeat`.
+    """Make every method of the class, including private ones, retry after a write conflict with another node.
 
-    When another node wrote first, only the innermost method around the write transaction runs again. An operation that
-    consists of several transactions is therefore never repeated as a whole.
+    If such methods call each other, only the innermost one, which contains the write transaction, runs again. Earlier
+    transactions of the same call are therefore never repeated. See `ClusterDbConnection.repeat`.
     """
 
     def wrap(method: Callable[..., object]) -> Callable[..., object]:
@@ -91,7 +94,11 @@ class ClusterInsights(SqliteInsights):
         return True
 
     def job(self, job_id: bytes) -> JobRow | None:
-        """Return a job, or None if it exists on no node. A stale None could make the caller enqueue the job twice."""
+        """Return a job, or None if it does not exist.
+
+        Before returning None, this node catches up with the cluster. A wrong None could make the caller enqueue the job
+        twice.
+        """
         if (row := super().job(job_id)) is not None:
             return row
         self.catch_up()

@@ -75,17 +75,20 @@ class Writer:
         return self._retry_until_reply(self.log.head)
 
     def append(self, after: Position, data: bytes, hold_us: int) -> LoggedEntry | Queued:
-        """Try once to append an entry. If this raises NoAnswer, the caller must call `resolve`."""
+        """Try once to append an entry to the replicated log.
+
+        If this raises NoAnswer, the outcome is unknown, and the caller must find it out with `resolve`.
+        """
         self._ticket = self._ticket._replace(hold_us=hold_us)
         answer = self.log.append(after.number, data, self._ticket)
         self._ticket = self._ticket._replace(join_revision=answer.join_revision if isinstance(answer, Queued) else 0)
         return answer
 
     def resolve(self, after: Position, data: bytes, failure: NoAnswer) -> LoggedEntry | Queued:
-        """Determine the outcome of a log append whose reply was lost.
+        """Find out whether an entry was appended to the replicated log, after the reply to that request was lost.
 
-        The entry is sent again until its position in the log is filled, by this entry or by another. After that, a
-        delayed copy of the request can no longer succeed.
+        The lost request could still arrive later. The entry is therefore sent again until the log has a next entry,
+        whether this one or another writer's. From then on, the lost request can no longer succeed.
 
         Raises OutcomeUnknown if the outcome cannot be determined, or StoreUnavailable if no request was ever sent.
         """
@@ -95,7 +98,9 @@ class Writer:
             while isinstance(answer := self.append(after, data, self._ticket.hold_us), Queued):
                 if answer.head > after.number:
                     next_entry = self.log.entry_after(after.revision)
-                    if next_entry.number != after.number + 1:  # etcd 3.4 can drop watch events after a compaction.
+                    # The entry that was read is not the next one. etcd 3.4 can skip changes after it compacts its
+                    # history.
+                    if next_entry.number != after.number + 1:
                         raise Trimmed
                     return next_entry if next_entry.data == data else answer
                 self.wait(lambda state: state.barrier > self._ticket.join_revision)

@@ -1,7 +1,8 @@
 """Run the blocking store calls of an async transaction, each in its own thread.
 
-A thread pool would deadlock. SQLite allows one writer at a time, and a PostgreSQL transaction may wait for another's
-row. Waiting calls could occupy every pool thread, while the transaction that they wait for needs a thread to finish.
+A thread pool could deadlock. Calls often wait for another transaction's lock, on the whole SQLite database or on a
+PostgreSQL row. If waiting calls filled the pool, the transaction that holds the lock would get no thread in which to
+finish.
 """
 
 from __future__ import annotations
@@ -48,7 +49,8 @@ async def begin_in_own_thread(begin: Callable[[], L], undo: Callable[[], object]
 
     def begin_and_hand_over() -> L:
         transaction = begin()
-        # Transfer ownership of the transaction before this thread exits, as a new thread may reuse the thread id.
+        # Make the caller's thread the transaction's owner before this helper thread exits. Otherwise a new thread that
+        # reuses this thread's id would be mistaken for the owner.
         transaction.take_over(owner)
         return transaction
 
@@ -70,7 +72,10 @@ async def end_in_own_thread(end: Callable[[], T]) -> T:
 
 
 def run_for_caller(future: Future[T], call: Callable[[], T], caller: int) -> None:
-    """Run `call` on behalf of `caller` and store the outcome in `future`, unless the future has been cancelled."""
+    """Run `call` in this helper thread, and store its result or exception in `future`.
+
+    `caller` is the id of the thread or async task that waits for it. Nothing runs if the future has been cancelled.
+    """
     act_for(caller)
     if not future.set_running_or_notify_cancel():
         return

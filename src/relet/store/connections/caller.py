@@ -34,7 +34,10 @@ def loop_runs_here() -> bool:
 
 
 def act_for(caller: int) -> None:
-    """Attribute all calls in the current context to `caller`, which is waiting for them."""
+    """Make `caller_id` return `caller` in the current context.
+
+    A helper thread uses this when it makes store calls for a waiting thread or async task.
+    """
     _ACTING_FOR.set(caller)
 
 

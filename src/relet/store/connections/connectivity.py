@@ -18,7 +18,10 @@ RECONNECT_WINDOW_US = 5 * SECOND
 """How long calls wait for a server that is restarting or failing over."""
 
 RETRY_US = 6 * SECOND
-"""The longest pause before a failed call is retried. Failures that are this close together count as one outage."""
+"""The longest pause before a failed store call is retried.
+
+Two failures that are at most this far apart are counted as one period of unavailability.
+"""
 MAX_OUTAGE_PERIODS = 100
 """The maximum number of outage periods kept in memory.
 
@@ -65,7 +68,10 @@ class ReconnectWindow:
 
 
 class Connectivity:
-    """Emits outage and recovery events, based on reports of failed and successful store calls. Thread-safe."""
+    """Emits events when the store becomes unreachable and when it is back. Thread-safe.
+
+    Callers report each failed and each successful store call to this object.
+    """
 
     def __init__(self, clock: Clock, emit: Emitter) -> None:
         self._clock = clock
@@ -86,10 +92,12 @@ class Connectivity:
         """The most recent period without writes. It outlives `take_outages`, because the outage may still go on."""
 
     def record_failure(self, error: BaseException, called_at: int | None = None) -> bool:
-        """Record a failed call, and emit each outage event at most once per second.
+        """Record that a store call failed, and emit an event about it, at most once per second for each kind of event.
 
-        Returns True if the error means that the store was unavailable, and False if the caller must handle it. Callers
-        that poll continuously pass `called_at`, the start of the call, so that the length of the outage is recorded.
+        Returns True if the error means that the store was unavailable. Any other error is left to the caller to handle.
+
+        Callers that poll continuously pass `called_at`, the time at which the call began. The time since then is
+        recorded as downtime.
         """
         if not isinstance(error, StoreUnavailable | Contended | OutcomeUnknown):
             return False
@@ -128,10 +136,11 @@ class Connectivity:
         return periods
 
     def record_success(self, failures_before: int) -> None:
-        """Record a successful call. `failures_before` is the value that `failure_count` had when the call began.
+        """Record that a store call succeeded, and report that the store is back if it was unreachable.
 
-        If another call has failed since then, this success may predate the failure and does not prove a recovery. The
-        method is cheap when there is no outage.
+        `failures_before` is the value of `failure_count` when the call began. If another call has failed since then,
+        nothing is reported, because that failure may be the newer news. The method is cheap while the store is
+        reachable.
         """
         if self._unreachable_since is not None and failures_before == self.failure_count:
             self._report_recovery()

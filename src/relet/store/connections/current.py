@@ -1,7 +1,6 @@
-"""Track which database connection the calling code must use instead of the app's shared connection.
+"""Track when store calls must use a specific database connection instead of the app's shared one.
 
-That is a connection passed to `SharedStore.through`, or the connection of a transaction that a `with` block or a
-running job has opened.
+This is the case inside a transaction that a `with` block or a running job has opened, and inside `SharedStore.through`.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ class ReplayedCode(Protocol):
 
 
 class Running(Protocol):
-    """The job run in which the calling code executes."""
+    """The interface of the job that the calling code is running in."""
 
     @property
     def context(self) -> Any:
@@ -54,7 +53,10 @@ class Running(Protocol):
 
     @property
     def between_steps(self) -> ReplayedCode | None:
-        """A handle on the flow if the caller is flow code outside any step. None inside a step or an ordinary job."""
+        """An object for logging without duplicates from a flow's own code, which runs again whenever the flow resumes.
+
+        None if the caller is inside a step of the flow, or in a job that is not a flow.
+        """
         ...
 
     def wait_for(self, job_id: bytes) -> None:
@@ -113,7 +115,7 @@ def waiting_for(job_id: bytes) -> Generator[None]:
 
 
 def unless_replayed(report: Callable[[], object]) -> None:
-    """Call `report`, unless a resumed flow is only re-executing code that it has already run."""
+    """Call `report`, but not a second time when a resumed flow re-executes its code from the start."""
     run = RUNNING.get(None)
     if run is None or (code := run.between_steps) is None:
         report()
@@ -133,9 +135,10 @@ def in_transaction() -> bool:
 
 
 def scoped_connection(location: Callable[[], str]) -> SharedConnection | None:
-    """Return the connection that the innermost enclosing `with` block or running job has selected, or None.
+    """Return the connection that store calls must use here, or None if they can use the app's shared connection.
 
-    Only connections to the store at `location()` count.
+    The innermost `with` block that has selected a connection decides, and otherwise the running job's transaction.
+    `location` returns the store's address. Connections to other stores are ignored.
     """
     scope = _SCOPE.get()
     run = RUNNING.get(None)

@@ -1,4 +1,7 @@
-"""Watch all the jobs and batches for which one process waits, with one thread and one cheap query."""
+"""Notice when jobs or batches finish, for all callers in this process that are waiting for a result.
+
+One thread polls for all of them with one cheap query.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +17,9 @@ FIRST_INTERVAL_US = 3 * MS
 SHORT_INTERVAL_US = 10 * MS
 MAX_INTERVAL_US = 250 * MS
 INTERVAL_PER_WAIT_US = 50
-"""The minimum interval between polls for ended jobs grows by this much for each waiting caller.
+"""The time that each waiting caller adds to the minimum pause between two polls for finished jobs.
 
-This keeps thousands of callers from occupying the connection.
+With thousands of waiting callers, the polls would otherwise occupy the connection.
 """
 
 
@@ -57,7 +60,10 @@ class EndWatcher:
                     self._changed.notify()
 
     def finish_poll(self, timeout: float) -> None:
-        """Wait at most `timeout` seconds (-1: no limit) for a poll in progress, which could reopen a closed store."""
+        """Wait until the current poll for finished jobs is over, but at most `timeout` seconds (-1: no limit).
+
+        A poll that is still running when the store is closed could reopen it.
+        """
         if self._polling.acquire(timeout=timeout):
             self._polling.release()
 

@@ -16,10 +16,10 @@ from relet.store.port.store import Store
 from relet.store.port.values import Enqueued
 
 RETRY_DELAYS_US = (20_000, 200_000, 1_000_000, 3_000_000)
-"""The delays before each retry of an enqueue whose outcome is unknown.
+"""The delays before each retry of an enqueue whose reply from the database was lost.
 
-Retrying is safe because the job ids stay the same. The application cannot do this, because each new call creates new
-ids.
+These retries reuse the job ids, so they cannot create duplicates. A retry by the application could, because each new
+call creates new ids.
 """
 
 
@@ -68,19 +68,18 @@ class EnqueueTicket:
 
 
 class CommitLeadership:
-    """Lets one thread (the leader) commit all waiting enqueue requests while the other callers sleep.
+    """Lets one thread (the leader) commit the enqueue requests of all threads, while the other threads sleep.
 
-    If the callers waited at the connection's lock instead, each would have to acquire it only to read its result. A new
-    caller could get the lock between them and commit its jobs alone.
+    Simply letting all threads wait for the connection's lock would be slower. Each would have to acquire the lock just
+    to read its result, and a new thread could get in between and commit only its own jobs.
 
-    Waking is only an optimization. A caller that is not woken tries the lock after a timeout, and only the lock decides
-    which thread writes.
+    Correctness depends only on that lock, not on this class. A thread that is never woken tries the lock after a
+    timeout.
     """
 
     def __init__(self) -> None:
         self._leader: tuple[EnqueueTicket, int] | None = None
-        """The enqueue request and thread id of the caller that is committing for all waiting callers, or is
-        about to.
+        """The leader, which is the thread that commits for all waiting threads: its own enqueue request and thread id.
         """
         self._asleep: deque[EnqueueTicket] = deque()
 
@@ -106,9 +105,9 @@ class CommitLeadership:
             ticket.waiter = None
 
     def step_down(self, ticket: EnqueueTicket) -> None:
-        """Stop being the thread that commits for all callers (the leader), if this request's caller has that role.
+        """Give up the role of committing for all waiting threads, if the thread that made this enqueue request has it.
 
-        If there is then no leader, wake the caller that has slept longest so that it takes over.
+        If no thread has the role afterwards, the one that has slept longest is woken to take it over.
         """
         if (leader := self._leader) is not None and leader[0] is ticket:
             self._leader = None
@@ -188,7 +187,8 @@ def _retry_after_lost_reply(
         pause(wait_us)
         try:
             return store.enqueue(jobs, batches) if batches else store.enqueue(jobs)
-        # These errors are conclusive, since the store first checked whether the earlier attempt wrote the jobs.
+        # Raise these errors as they are. The store raises them only after it has checked whether the first attempt
+        # wrote the jobs, so there is nothing left to find out.
         except (Unconfirmed, UniqueConflict):
             raise
         except (Refused, NotFound) as error:

@@ -1,10 +1,10 @@
 """Track which threads of this process are opening a connection or are inside a SQLite transaction.
 
-This serves two purposes. First, a fork waits until no other thread is doing either. Otherwise the child could inherit a
-held lock and never be able to write: SQLite tracks file locks per process and holds internal locks during a call, and
-Python locks a module during its import.
-
-Second, a thread that would wait for a lock that it holds itself gets an error instead of a deadlock.
+This has two uses:
+- A fork waits until all other threads are done with both. Otherwise the child could inherit a lock that is never
+  released, and could never write. Such locks are SQLite's file locks, which it tracks per process, SQLite's internal
+  locks during a call, and Python's lock on a module that is being imported.
+- A thread that is about to wait for a lock that it holds itself gets an error instead of a deadlock.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ class WatchedConnection(Protocol):
 
     @property
     def in_long_transaction(self) -> bool:
-        """Whether user code has a transaction block open on this connection.
+        """Whether user code has a transaction block, such as `app.transaction()`, open on this connection.
 
-        If not, the connection may merely be waiting for the write lock.
+        If this is false, the connection does not necessarily hold the write lock. It may still be waiting for it.
         """
         ...
 
@@ -86,7 +86,8 @@ class OpenTransactions:
     def begin(self, connection: WatchedConnection) -> None:
         """Record that this thread begins a transaction. If another thread is forking, wait for the fork first."""
         this_thread = self._owner_threads[connection] = get_ident()
-        # A thread with an open transaction must not wait for the fork, which is waiting for that transaction.
+        # Wait for the fork only if this thread has no other transaction open. The fork waits for open transactions, so
+        # the two would wait for each other.
         while self._forking_thread not in (0, this_thread) and self._count_owned_by(this_thread) == 1:
             del self._owner_threads[connection]
             pause(FORK_POLL_US)

@@ -1,4 +1,4 @@
-"""See through the proxies in which tracing libraries wrap database connections."""
+"""Unwrap database connections that a tracing library has wrapped in a proxy object."""
 
 from __future__ import annotations
 

@@ -35,10 +35,11 @@ class Withdrawn(Exception):
 
 
 class SharedConnection:
-    """A store connection with a lock and a commit queue, for use by several threads.
+    """A store connection that several threads can use. Their enqueues are collected and committed together.
 
-    The lock is re-entrant in order to detect calls from a signal handler, a `__del__` method or a logging handler. Such
-    a call interrupts another one in the same thread, so it must not wait for that call to finish.
+    A signal handler, a `__del__` method or a logging handler may call the store while the same thread is already inside
+    a store call. Waiting for the interrupted call would deadlock. The connection's lock is therefore re-entrant, which
+    lets this class detect that case.
     """
 
     def __init__(
@@ -66,13 +67,12 @@ class SharedConnection:
         """While a savepoint is open, the id of the thread that will end it and a condition that signals its end."""
         self._leadership = CommitLeadership()
         self._give_way = False
-        """A request that the committing thread stop waiting for the database's write lock.
+        """Set to make the committing thread stop waiting for the database's write lock, in order to break a deadlock.
 
-        It is set by a waiting caller whose own open transaction holds that lock, to avoid a deadlock.
+        A caller sets it if its own open transaction holds that lock while it waits for the committing thread.
         """
         self._deferred: deque[EnqueueTicket] = deque()
-        """The enqueue requests that were made while the same thread was using the connection, for example by a signal
-        handler.
+        """Enqueue requests that interrupted another store call in the same thread, for example from a signal handler.
 
         They are written as soon as the interrupted call finishes.
         """
@@ -189,9 +189,9 @@ class SharedConnection:
                 )
 
     def _checked_lock(self, ticket: EnqueueTicket | None = None) -> AbstractContextManager[bool]:
-        """Return the connection's lock, after checking that waiting for it is not a deadlock.
+        """Return the connection's lock for the caller to acquire. Raises UsageError if waiting for it would deadlock.
 
-        The thread that holds the lock may itself be waiting for a transaction that this caller has open.
+        That happens if the thread that holds the lock is waiting for a transaction that the caller has open.
         """
         if self._lock.acquire(timeout=DEADLOCK_CHECK_AFTER_S):
             self._lock.release()
@@ -207,7 +207,8 @@ class SharedConnection:
             while ticket is not None and not self.withdraw(ticket):
                 if ticket.done:
                     return
-                # Make the committing thread put this request back in the queue, so that it can be withdrawn.
+                # The committing thread has already taken this enqueue request. Ask it to put the request back, so that
+                # the request can be cancelled.
                 self._give_way = True
                 pause(MS)
             raise
@@ -229,10 +230,10 @@ class SharedConnection:
                 self._lock.release()
 
     def finish(self) -> None:
-        """Detach this object from its transaction, which is about to end, so that later calls are refused.
+        """Refuse all further calls on this object, because its transaction is about to end.
 
-        A call in progress finishes first. One may still be running in a helper thread whose async caller has stopped
-        waiting.
+        This first waits for a call in progress. Such a call can exist if an async caller was cancelled while a helper
+        thread was still running its call.
         """
         with self._lock:
             self.store = None
@@ -262,21 +263,20 @@ class SharedConnection:
                 self.store.set_give_way_check(None)
 
     def _interruptible_store(self) -> Store:
-        """Return the store, set up so that its wait for the database's write lock can be interrupted.
+        """Return the store, set up so that another thread can interrupt its wait for the database's write lock.
 
-        A caller interrupts the wait if its own open transaction holds that lock, which would otherwise be a deadlock.
+        This prevents a deadlock when a thread holds that lock in an open transaction and waits for this connection.
         """
         store = self._get_or_open_store()
         store.set_give_way_check(self._should_give_way)
         return store
 
     def _write_deferred(self) -> None:
-        """Write the enqueue requests that were deferred because they interrupted another call, for example from a
-        signal handler.
+        """Write the jobs that were enqueued in the middle of another store call, for example by a signal handler.
 
-        This method can be interrupted too. The interrupting call then either finds the connection free or is deferred
-        as well. Unless writing fails, this method also writes such newly deferred requests, because no later call may
-        come to write them.
+        A signal handler can interrupt this method too. Its jobs are then either written at once, if the connection is
+        free, or postponed as well. This method also writes those new jobs, because there may be no later call to do so.
+        After a failed write, it stops picking up new ones.
         """
         remaining = len(self._deferred)
         while remaining and self._deferred:

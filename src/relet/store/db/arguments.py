@@ -12,9 +12,10 @@ from relet.store.db.script import SqlScript, SqlStep
 
 
 def set_arguments(arguments: Mapping[bytes, str]) -> SqlScript[None]:
-    """Write new arguments for jobs that the caller has locked. The arguments are already serialized for storage.
+    """Replace the arguments of jobs, which the caller must have locked.
 
-    Each job also stores which encryption key a worker needs to run it, and that is updated to match.
+    `arguments` maps each job id to its new arguments, already serialized and possibly encrypted. A job also records
+    which encryption key a worker needs to read its arguments, and that record is updated too.
     """
     rows = list[dict[str, Any]]()
     rekeyed = list[dict[str, Any]]()

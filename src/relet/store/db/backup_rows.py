@@ -1,4 +1,4 @@
-"""The tables and columns that hold a finished job. They are copied before a deletion, so that it can be undone."""
+"""The tables and columns to copy before a finished job is deleted, so that an operator can undo the deletion."""
 
 from __future__ import annotations
 

@@ -18,11 +18,13 @@ from relet.store.db.secret_columns import READ_MEMBERS, TABLES, SecretColumn
 _ALWAYS_DECRYPTED = frozenset(
     ("claim_lane", "claim_wide", "session_claim", "once_row", "bulk_rows", "bulk_lease", "alert_destination")
 )
-"""The SQL statements whose rows are decrypted even for a user who may not see encrypted values (`Cipher.concealing`).
+"""The SQL statements whose results are always decrypted, even for a user who may not see encrypted values.
 
-A worker that claims a job needs its arguments. A repeated HTTP request must get its original response. All users may
-see which operation a bulk action performs, and the rest of that action's request is hidden later, for display.
-An alert channel's credentials are read only to send to it.
+See `Cipher.concealing`. The reasons are:
+- A worker needs the arguments of the jobs that it claims.
+- A repeated HTTP request must get the same response as the first time.
+- Every user may see what kind of change a bulk action makes. Its other details are hidden before they are displayed.
+- The credentials of an alert channel are read only in order to send alerts to it.
 """
 
 
@@ -66,7 +68,11 @@ class Cipher:
         ]
 
     def encrypt_arguments(self, args: str, options: Options) -> str:
-        """Encrypt a job's arguments, adding hashes of the terms that its options declare searchable."""
+        """Encrypt a job's arguments.
+
+        Values that the job's options mark as searchable are also stored as hashes, so that the job can be found by
+        them.
+        """
         return self.keys.encrypt(args, terms_of(args, options.searchable) if options.searchable else ())
 
     def encrypt_jobs(self, jobs: Sequence[NewJob]) -> list[NewJob]:
@@ -79,11 +85,14 @@ class Cipher:
         ]
 
     def has_term(self, stored: str, term: str) -> bool:
-        """Return whether encrypted job arguments contain this searchable term."""
+        """Return whether a job's encrypted arguments match a search term, by looking for the term's hash in `stored`."""
         return any(term_hash in stored for term_hash in self.keys.hashes(term))
 
     def encrypt_results(self, settles: Sequence[Settle]) -> list[Settle]:
-        """Encrypt the results of successful runs, for statements that take them as positional parameters."""
+        """Return copies of these job outcomes with their return values encrypted.
+
+        This is for SQL statements with positional parameters, which are not encrypted automatically.
+        """
         return [
             replace(settle, result=self.keys.encrypt(settle.result)) if settle.result else settle for settle in settles
         ]

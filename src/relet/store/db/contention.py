@@ -28,8 +28,8 @@ S = TypeVar("S", bound=HasRealClock)
 BatchWork = Callable[[Tx, Selection], R]
 """A function that does one batch of maintenance work in a transaction.
 
-It reads candidate rows and processes only the ones that its `Selection` argument allows. The caller can thereby skip
-rows that cause errors.
+It reads the rows that need work, and lets its `Selection` argument filter them. Through that filter, the caller can
+leave out rows that have caused errors.
 """
 
 RETRY_DELAYS_US = (5_000, 20_000, 80_000, 300_000)
@@ -42,13 +42,13 @@ exception, because a deadlock is over once it is reported.
 
 
 def retry_transient(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], R]:
-    """Decorate a store method so that it is retried after an error that is known to have written nothing.
+    """Decorate a store method so that it is retried after a temporary error, if it is certain that nothing was written.
 
-    A deadlock, a lost race or a lock timeout is retried several times. A lost connection, or a server that turned out
-    to be read-only, is retried once. The last error reaches the caller.
+    After a deadlock, a conflict with another transaction or a lock timeout, there are several retries. After a lost
+    connection, or if the server turns out to be read-only, there is one. The last error is raised to the caller.
 
-    This is meant for methods that operators and producers call. Methods that only workers use are not decorated,
-    because the workers' loops have their own backoff.
+    Use this for methods that applications and operators call. Methods that only workers call do not need it, because
+    the workers' loops have their own backoff.
     """
 
     @wraps(method)
@@ -97,9 +97,10 @@ class StoreMethods:
             return work(tx, selection)
 
     def _write_independent(self, name: str, pieces: Mapping[str, BatchWork[int]], limit: int) -> dict[str, int]:
-        """Run several independent maintenance functions, and return the count that each reports, by name.
+        """Run several independent maintenance functions, and return the count that each one returns, by name.
 
-        They normally share one transaction. While one of them keeps failing, each gets its own.
+        They normally run in one transaction. If one of them keeps failing, each runs in its own transaction, so that
+        the others still succeed.
         """
 
         def separately() -> dict[str, int]:

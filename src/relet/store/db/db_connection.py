@@ -43,9 +43,10 @@ class Tx(Protocol):
         ...
 
     def many(self, name: str, rows: Sequence[Params]) -> list[int]:
-        """Run a statement once per parameter row, in order, and return the row count of each run.
+        """Run a statement once for each set of parameters in `rows`, in order, and return each execution's row count.
 
-        This takes one round trip if the engine supports that. A statement that takes all rows at once has one count.
+        This takes one round trip if the engine supports that. Some statements are written to process all of `rows` in
+        one execution, and then only one count is returned.
         """
         ...
 
@@ -91,8 +92,8 @@ class DbConnection(Protocol):
     def long_transaction(self) -> AbstractContextManager[Tx]:
         """Open a write transaction that the caller may keep open for a long time.
 
-        Until it ends, each `write`, `read` and further `long_transaction` on this connection is a savepoint in it,
-        which is rolled back alone if it fails.
+        While it is open, `write`, `read` and `long_transaction` on this connection create savepoints inside it. If one
+        of those blocks fails, only its savepoint is rolled back.
         """
         ...
 
@@ -102,7 +103,7 @@ class DbConnection(Protocol):
         ...
 
     def take_over(self, thread: int) -> None:
-        """Record which thread will end the open long transaction."""
+        """Record that `thread` is now responsible for ending the transaction that `long_transaction` opened."""
         ...
 
     def time_limit(self, us: int) -> AbstractContextManager[None]:
@@ -123,10 +124,10 @@ def now_in(tx: Tx) -> int:
 
 
 class Overtaken(Contended):
-    """Another node of the cluster wrote first.
+    """A write conflicted with a write by another node of the cluster, and was rolled back.
 
-    The store immediately reruns the method that contains the write block. A method must therefore have at most one
-    write block, and do nothing before it that is unsafe to repeat.
+    The store reacts by calling the failed method again at once. A store method must therefore contain at most one write
+    transaction, and everything before that transaction must be safe to repeat.
     """
 
 
@@ -140,7 +141,7 @@ class Deadlocked(Contended):
 class SelfDeadlock(UsageError):
     """The caller would wait forever for a lock that it holds itself.
 
-    Other callers whose jobs were part of the same group commit do not get this error.
+    If the enqueues of several threads were being committed together, only the thread with the lock gets this error.
     """
 
 

@@ -63,9 +63,10 @@ class Keyring:
         """The fingerprint of the key that encrypts, or None if values are written unencrypted."""
 
     def encrypt(self, text: str, terms: Iterable[str] = ()) -> str:
-        """Return the stored form of a value, with hashes of its search `terms`.
+        """Encrypt a value for storage. Hashes of the search terms `terms` are attached, so that it can be found by
+        them.
 
-        An already encrypted value is unchanged.
+        A value that is already encrypted is returned unchanged.
         """
         if self.current is None or not text or parts_of(text):
             return text
@@ -89,8 +90,8 @@ class Keyring:
             return stored
 
     def hashes(self, term: str) -> list[str]:
-        """Return the hashes of a search term, one per encryption key, in the form in which they appear in stored
-        values.
+        """Return the hashes that an encrypted value contains if it matches this search term, one for each encryption
+        key.
         """
         return [key.hash(term) for key in self._keys.values()]
 

@@ -1,8 +1,8 @@
-"""The schema migrations, which are forward-only steps in `steps/NNNN_name.ENGINE.sql`.
+"""The schema migrations, which are the files `steps/NNNN_name.ENGINE.sql`. They cannot be reverted.
 
-Each step runs once, in one transaction. Its "floor" is the oldest schema version that code must support in order to
-write to the migrated store. Steps expand the schema first and contract it a release later, so that old and new code can
-run side by side across one step.
+Each step runs once, in one transaction. A step also has a "floor": code that knows only schema versions below the floor
+may no longer write to the store. A step adds the new parts of the schema, and obsolete parts are removed a release
+later. Old and new code can therefore run side by side across one step.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from relet.errors import SchemaMismatch
 from relet.store.db.statements import folder
 
 FLOORS = {1: 1, 2: 1, 3: 3, 4: 4, 5: 5, 6: 5, 7: 7, 8: 7} | dict.fromkeys(range(9, 34), 9)
-"""For each migration step, the oldest schema version that code must support in order to write after that step."""
+"""Maps each schema version to the oldest version whose code may still write to a store with that schema."""
 
 
 class SchemaStep(NamedTuple):

@@ -1,6 +1,6 @@
-"""Detect a store that is closed because `relet move` is moving, or has moved, its data to another database.
+"""Detect a store that refuses writes because `relet move` is moving, or has moved, its data to another database.
 
-The package `store/move/` closes such a store.
+The move itself is implemented in the package `store/move/`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ _REFUSAL = re.compile(rf"(?:ConstraintError: )?({REFUSAL_PREFIX}.*)")
 
 
 def raise_if_closed(refusals: Sequence[Row]) -> None:
-    """Raise StoreMoved if a move to another database has closed this store. `refusals` are the rows of `READ_REFUSAL`."""
+    """Raise StoreMoved if the store refuses writes because its data is being moved, or was moved, to another database.
+
+    `refusals` is the result of the query `READ_REFUSAL`, which returns the error message in that case.
+    """
     if refusals:
         raise StoreMoved(refusals[0][0])
 

@@ -11,9 +11,10 @@ from relet.job.job import Options, TimeLimits, decode_options, encode_options, o
 
 
 def with_false_start(text: str | None) -> str | None:
-    """Return a job's stored options, updated to count that a worker claimed the job but did not start it.
+    """Return a job's options JSON with its count of false starts increased by one.
 
-    Options that a newer version has written are kept. Unreadable options are returned unchanged.
+    A false start means that a worker claimed the job but did not start it. Fields from a newer version of Relet are
+    preserved. Unreadable JSON is returned unchanged.
     """
     try:
         count = decode_options(text).false_starts
@@ -24,10 +25,10 @@ def with_false_start(text: str | None) -> str | None:
 
 
 def without_time_limits(text: str | None, us: int) -> str | None:
-    """Return a job's stored options without an expiry or deadline that would pass too early.
+    """Return a job's options JSON without an expiry or deadline that is due within `us` microseconds of its enqueue.
 
-    A limit is removed if it falls within `us` microseconds after the job's enqueue. The options also record `us`, so
-    that the worker ignores such limits in the task's definition too. Unreadable options are returned unchanged.
+    The task's definition may have such time limits too. `us` is therefore saved in the options, so that the worker also
+    ignores those. Unreadable JSON is returned unchanged.
     """
     options = options_of(text)
     if text is not None and options == Options():
@@ -39,9 +40,10 @@ def without_time_limits(text: str | None, us: int) -> str | None:
 
 
 def with_time_limits(text: str | None, limits: TimeLimits) -> str | None:
-    """Return a job's stored options with the expiry and deadline that `without_time_limits` has removed.
+    """Return a job's options JSON with its earlier expiry and deadline (`limits`) restored.
 
-    A limit that the job has now is kept, because a later enqueue with the same unique key may have extended it.
+    This reverses `without_time_limits`. An expiry or deadline that the job has now is kept, because a duplicate enqueue
+    may have extended it in the meantime.
     """
     options = options_of(text)
     if options.time_limits == limits:

@@ -1,5 +1,7 @@
-"""Find the items (jobs, schedules and other stored objects) that make a maintenance task fail, report them, and skip
-them until they work again.
+"""Keep one bad job from blocking a whole maintenance task.
+
+If a batch of maintenance work fails, this module finds the items that caused the error, such as jobs or schedules. It
+reports them, and skips them until they work again.
 """
 
 from __future__ import annotations
@@ -19,17 +21,19 @@ R = TypeVar("R")
 FIRST_RETRY_US = SECOND
 MAX_RETRY_US = MINUTE
 FAILED_RETRIES = 10
-"""The number of failed retries after which a maintenance batch stops retrying items that caused errors before."""
-SEARCH_US = 500 * MS
-"""The longest time that a failed maintenance batch spends searching for the jobs or other items that caused the
-failure.
+"""The most retries of known bad items, such as jobs, that may fail within one batch of maintenance work.
 
-The limit lets other maintenance tasks run.
+The remaining bad items have to wait for a later batch.
+"""
+SEARCH_US = 500 * MS
+"""How long to search for the job or other item that made a batch of maintenance work fail.
+
+The search is limited so that other maintenance tasks get to run.
 """
 REPORTS_PER_MINUTE = 10
 REPORT_AGAIN_US = HOUR
 FORGET_US = 30 * MINUTE
-"""A job or other item that made maintenance fail is forgotten if maintenance has not come across it for this long.
+"""How long to remember a job or other item that made maintenance fail, once maintenance no longer finds it.
 
 By then it has been deleted, or another worker has processed it.
 """
@@ -46,9 +50,9 @@ class _Failure:
 
     @property
     def has_failed_alone(self) -> bool:
-        """Whether maintenance has failed on this job or other item alone.
+        """Whether this job or other item has caused an error when it was processed on its own.
 
-        If not, the item was only part of a failing batch and may be healthy.
+        If not, it was only part of a batch that failed, and may be fine.
         """
         return self.delay_us > 0
 
@@ -59,8 +63,9 @@ class _FailingItems:
 
     failures: dict[Item, _Failure] = field(default_factory=dict[Item, _Failure])
     skipped_rows: int = 0
-    """The number of rows that the previous maintenance batch skipped because their job or other item causes errors. One
-    item can have many rows.
+    """How many rows the previous batch of maintenance work left out because they belong to items that cause errors.
+
+    One item, such as a job, can have many rows.
     """
 
 
@@ -79,11 +84,11 @@ class _Batch(Generic[R]):
 
 
 class Quarantine(Isolation):
-    """Tracks the items (such as jobs) that make one maintenance task fail in this process. Not thread-safe.
+    """Finds and skips the items, such as jobs, that make one maintenance task fail. Not thread-safe.
 
-    A batch is first tried whole, without the items that are known to fail. If it fails, its items are tried in their
-    order, in smaller groups. An item that fails alone is reported and retried after a delay that doubles. The item
-    stays in the store.
+    A batch of work is first tried as a whole, leaving out the known bad items. If it fails, it is tried again in
+    smaller groups, in the same order. An item that fails on its own is reported, and is retried later with a delay that
+    doubles each time. Bad items stay in the store, and only this process knows about them.
     """
 
     def __init__(self, task_name: str, clock: Clock, emit: Emitter) -> None:
@@ -97,15 +102,14 @@ class Quarantine(Isolation):
         self._batch_reported_at: int | None = None
         self._interruption: Exception | None = None
         self.more_work = False
-        """Whether errors have kept the maintenance task from finishing its current run, so that it should run again
-        soon.
-        """
+        """Whether the maintenance task should run again soon, because errors kept it from finishing its work."""
 
     @contextmanager
     def run(self) -> Generator[None]:
-        """Wrap one run of the maintenance task.
+        """Return a context manager to put around each run of the maintenance task.
 
-        If a store error interrupted a batch after part of it was committed, that error is raised when the block ends.
+        A store error may interrupt a batch of work after part of it was committed. That error is held back so that the
+        task can handle the committed part, and is raised when the `with` block ends.
         """
         self.has_skipped_items = False
         self.more_work = False
@@ -150,9 +154,10 @@ class Quarantine(Isolation):
         return batch.results
 
     def _process(self, batch: _Batch[R], batch_item: Item) -> None:
-        """Process a batch: first the items that are not quarantined, then the quarantined ones whose retry is due.
+        """Process one batch of maintenance work: first the normal items, then known bad items that are due for a retry.
 
-        `batch_item` is a placeholder under which a failure is recorded if it occurs before any item has been selected.
+        An error that occurs before any item has been selected cannot be blamed on one. It is recorded under the
+        placeholder `batch_item`.
         """
         failures = batch.piece.failures
         if batch_item in failures and not self._due(batch.piece, [batch_item]):
@@ -212,7 +217,7 @@ class Quarantine(Isolation):
                 size = 1
 
     def _set_aside(self, piece: _FailingItems, items: Sequence[Item]) -> None:
-        """Quarantine the remaining items of a failed batch when the search for the faulty item runs out of time.
+        """Skip these items for now, because time ran out while searching them for the one that made a batch fail.
 
         Newer items can then be processed without waiting for that search to finish.
         """
@@ -223,9 +228,10 @@ class Quarantine(Isolation):
         self._leave_out()
 
     def _try(self, batch: _Batch[R], selection: Selection) -> Exception | None:
-        """Process the selected items once.
+        """Process the selected items once, and return None on success.
 
-        Return the error if one of them may have caused it, and raise other errors such as an outage.
+        An error that one of the items may have caused is returned. Any other error, such as a lost connection, is
+        raised.
         """
         try:
             batch.results.append(batch.attempt(selection))
@@ -236,8 +242,9 @@ class Quarantine(Isolation):
         return None
 
     def _due(self, piece: _FailingItems, candidates: Sequence[Item]) -> list[Item]:
-        """Record that these failing items still exist, and return the ones whose retry is due, longest
-        overdue first.
+        """Return those of the known bad items in `candidates` that are due for a retry, the most overdue first.
+
+        All candidates are also marked as seen, so that they are not forgotten.
         """
         now = self._clock.steady()
         for item in candidates:
@@ -262,9 +269,10 @@ class Quarantine(Isolation):
             self._emit("maintenance.item_failed", name=self._task_name, **facts)
 
     def _report_batch(self, name: str, error: Exception) -> None:
-        """Report that a batch failed although each of its items succeeds in smaller groups.
+        """Report that a batch of maintenance work failed as a whole, although it succeeded when split into smaller
+        groups.
 
-        This may be a bug that keeps forcing the maintenance task to work in slow, small transactions.
+        This may point to a bug, and it forces the maintenance task to use many small, slow transactions.
         """
         now = self._clock.steady()
         if self._batch_reported_at is None or now - self._batch_reported_at >= REPORT_AGAIN_US:

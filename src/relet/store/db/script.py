@@ -1,6 +1,7 @@
-"""SQL scripts, which are generators that yield named statements and are sent the resulting rows.
+"""Write database logic as generators, called SQL scripts, so that it works on any connection.
 
-A script does no I/O itself, so the same code runs on the store's own connection and on a connection of the caller.
+A script yields the name and parameters of each SQL statement, and receives the result rows through `send`. It does no
+I/O itself. The same code can therefore run on the store's connection or on the application's own.
 """
 
 from __future__ import annotations

@@ -16,13 +16,16 @@ class SecretColumn(msgspec.Struct, frozen=True):
 
     name: str
     written_by: str = ""
-    """The names of the statements that write the column, separated by spaces.
+    """The names of the SQL statements that write this column, separated by spaces.
 
-    A name has the suffix `:parameter` if the parameter is not named like the column. Statements that only copy another
-    column are not listed.
+    The value is expected in a parameter named like the column. Write `statement:parameter` if the name differs.
+    Statements that only copy the value from another column are not listed.
     """
     member: str = ""
-    """If set, the column is a JSON object that SQL builds or reads, and only this member of it is encrypted."""
+    """For a column that holds a JSON object, the one member to encrypt. The rest stays readable for SQL.
+
+    If this is empty, the whole value is encrypted.
+    """
     plain: str = ""
     """A value of this column that reveals nothing and is therefore stored unencrypted.
 
@@ -54,9 +57,10 @@ class Table:
 
     @property
     def least_key(self) -> dict[str, Any]:
-        """Return SQL parameters for a primary key that sorts before every row of the table.
+        """Return a primary key lower than that of any row, from which to start paging through the table.
 
-        The name of each parameter determines its SQL type.
+        The key is a dict of SQL parameters. Their names matter, because a parameter's SQL type is derived from its
+        name.
         """
         return dict(
             (name if index else "id", bytes(16))
@@ -150,10 +154,10 @@ READ_MEMBERS = {
 
 
 def rotation_statements() -> dict[str, str]:
-    """Generate the statements for key rotation.
+    """Generate the SQL statements that re-encrypt stored values with a new encryption key.
 
-    `stored_TABLE` reads a page of a table by primary key. `rotate_TABLE_COLUMN` replaces a value, unless it has changed
-    or its row is locked.
+    `stored_TABLE` reads a page of a table in primary key order. `rotate_TABLE_COLUMN` replaces one value, unless the
+    value has changed since it was read or its row is locked.
     """
     statements: dict[str, str] = {}
     for table in TABLES:

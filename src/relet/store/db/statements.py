@@ -81,7 +81,10 @@ def _read_statements(engine: str) -> Mapping[str, str]:
 
 
 def _lookup_join(engine: str, join: re.Match[str]) -> str:
-    """Return a join whose order is fixed: a cross or left join on SQLite, and a lateral subquery on PostgreSQL."""
+    """Translate a `lookup join`, Relet's own syntax for a join that the query planner must not reorder.
+
+    It becomes a cross or left join on SQLite, and a lateral subquery on PostgreSQL.
+    """
     left, table, alias, condition = join.groups()
     if engine == "sqlite":
         return f"{left or 'cross '}join {table} {alias} on {condition}"
@@ -89,7 +92,7 @@ def _lookup_join(engine: str, join: re.Match[str]) -> str:
 
 
 def _expand(sql: str, block: str, block_text: str) -> str:
-    """Replace each call of a shared block in a statement by the block's text."""
+    """Insert a reusable SQL fragment into a statement, by replacing each `relet.BLOCK(...)` with `block_text`."""
     first, *calls = sql.split(f"relet.{block}(")
     parts = (call.partition(")") for call in calls)
     return first + "".join(block_text.replace("{id}", argument) + rest for argument, _, rest in parts)
@@ -161,7 +164,8 @@ def for_sqlite(sql: str) -> str:
 
 
 def for_postgres(sql: str, schema: str) -> str:
-    """Adapt a statement to PostgreSQL by naming the schema in it, so that a connection pooler needs no
-    session state.
+    """Adapt a statement to PostgreSQL by writing the actual schema name in front of each table and function.
+
+    Setting `search_path` instead would not be reliable behind a connection pooler.
     """
     return sql if schema == "relet" else re.sub(r"\brelet\.", f'"{schema}".', sql)

@@ -74,10 +74,10 @@ def view_names(engine: str) -> frozenset[str]:
 
 
 def checked_version(engine: str, url: str, read_inventory: Callable[[], Inventory]) -> tuple[int, int]:
-    """Return the schema version and the oldest version that code must support to write, or (0, 0) if no store has been
-    created yet.
+    """Check that none of Relet's tables are missing, and return two schema versions.
 
-    Raises TablesMissing if a store has been created and lacks some of its tables.
+    The first is the store's own version. The second is the oldest version whose code may still write to the store. Both
+    are 0 if no store has been created yet. Raises TablesMissing if an existing store lacks some of its tables.
     """
     inventory = read_inventory()
     while problem := _describe_damage(engine, inventory):

@@ -1,14 +1,18 @@
-"""Apply everything that follows when a job changes its state.
+"""Update everything else that is affected when a job changes its state.
 
-A job that ends can affect its children, its batch, the schedule that created it, the webhook address that it names, and
-the jobs that wait for its order key or its keyed limits.
+When a job ends, that can affect:
+- the jobs that depend on it (its children), and its batch,
+- the schedule that created it, and the webhook URL that it names,
+- the next job with the same order key, since such jobs run one at a time,
+- the jobs that wait for capacity in the same per-key concurrency or rate limit.
 
-The functions here are generators that yield SQL statements and do no I/O. They run in the transaction that changed the
-job's state, which may be on the application's own connection. Work is done only for jobs whose state row has a matching
-`Flag`.
+A job's `Flag` bits tell which of these apply, and no work is done for the others. The functions here are generators
+that yield SQL statements and do no I/O. They run in the transaction that changed the job's state, which may be on the
+application's own connection.
 
-Locks are taken in this order, each kind sorted by id or name: the changed jobs' state rows, batches, children, edges,
-schedules, order keys, limit rules, limit keys (gates), tenant shares.
+To avoid deadlocks, locks are taken in this order, each kind sorted by id or name: the changed jobs' state rows,
+batches, children, dependencies (table `edge`), schedules, order keys, limit rules, limit keys (table `gate`), tenants
+(table `share`).
 """
 
 from __future__ import annotations
@@ -35,9 +39,10 @@ from relet.store.port.values import LimitPause
 FAILED = "failed"
 """The outcome of a finished batch in which at least one job is dead or was cancelled."""
 RETRYABLE = "retryable"
-"""The outcome of a failed batch that can still succeed if its dead jobs are retried.
+"""The outcome of a batch that has failed, but could still succeed if its dead jobs were retried.
 
-Dependent jobs that are set to wait for a retry (`hold`) keep waiting. The others treat the batch as `FAILED`.
+A job that depends on the batch keeps waiting if it has the option `hold`, which means "wait for a retry". All other
+dependent jobs treat the batch as failed.
 """
 GONE = "gone"
 """The outcome recorded for a parent that no longer exists in the store."""
@@ -45,9 +50,9 @@ DELETED = "deleted"
 """The outcome recorded for a parent that was deleted from the dead letters and so can never be retried."""
 
 MAX_CHILDREN_NOTIFIED = 500
-"""The number of child jobs that one transaction normally notifies of their parents' outcomes.
+"""The most dependent jobs (children) that one transaction updates when the jobs that they wait for end.
 
-The limit is not hard. Children that wait for the first failure in a batch are notified first and may exceed it.
+There is one exception. Children that wait for the first failure in a batch are updated first, and all at once.
 """
 FAILURE = "failure"
 """The outcome reported for a batch that is still running although one of its jobs has failed.
@@ -68,10 +73,10 @@ A job with none of them affects nothing else.
 """
 
 ADMISSION_FLAGS = int(Flag.GATED | Flag.ORDERED)
-"""The flags that mark a job as having a per-key limit or an order key. They are set at enqueue.
+"""The job flags for "has a per-key limit" and "must run in order with other jobs". They are set at enqueue.
 
-They are a subset of `CONSEQUENCE_FLAGS`. When a job with only these flags ends, the only extra work is to let the next
-waiting job proceed.
+They are a subset of `CONSEQUENCE_FLAGS`. When a job that has no other flags ends, the only extra work is to let the
+next waiting job proceed.
 """
 
 _FAIR = int(Flag.FAIR)
@@ -81,17 +86,18 @@ _KEY_FLAGS = int(Flag.UNIQUE | Flag.ORDERED)
 _UNDO = int(Flag.UNDO)
 _FLAGS_EXCEPT_ORDERED = CONSEQUENCE_FLAGS & ~_ORDERED
 _KEEPS_SLOTS = (State.READY, State.RUNNING, State.WAITING)
-"""The states that a job can move to without freeing capacity in its per-key concurrency limits.
+"""The new job states that free no capacity in a per-key concurrency limit.
 
-In these states the job either still counts against those limits or does not count yet.
+A ready or running job still counts against its limits, and a waiting job does not count yet.
 """
 
 
 class Moved(NamedTuple):
-    """A job that has moved to another state, with the flags that it had before the move.
+    """A state change of a job: its id, the flags that it had before, and its new state.
 
-    A move to `waiting` means that the job's dependencies are met. It still has to pass its per-key limits, or get its
-    position in a queue that tenants share fairly.
+    The new state `waiting` has a special meaning here: the job's dependencies are met, but it cannot become ready
+    directly. It must first pass its per-key limits, or be given its place among other tenants' jobs in a fair-share
+    queue.
     """
 
     job_id: bytes
@@ -102,15 +108,15 @@ class Moved(NamedTuple):
 def consequences(
     moves: Iterable[Moved], due: Iterable[Row] = (), pauses: Sequence[LimitPause] = (), *, later: bool = False
 ) -> SqlScript[Counter[str]]:
-    """Update the other jobs that these state changes affect. Return how many jobs the per-key limits admitted, per
-    queue.
+    """Update the other jobs that are affected by these state changes of jobs.
 
-    If that cancels a job, the effects of the cancellation are applied too. Per-key limits are then checked, including
-    the limit keys that are `due` for a check and the new `pauses`. Finally, jobs in queues that tenants share get their
-    positions.
+    First, dependent jobs are released or cancelled. A cancellation can in turn affect further jobs. Next, jobs that
+    wait for a per-key limit are admitted if there is capacity now. Last, jobs in fair-share queues are given their
+    places in the queue. Returns the number of jobs that the limits admitted, by queue.
 
-    With `later`, the limits are checked by the next transaction that resolves dependencies instead. Use it if the
-    caller still has to lock more jobs, or if the transaction may stay open.
+    `due` lists further (limit name, key) pairs to check, and `pauses` lists limits to pause. With `later`, checking the
+    limits is left to the next `resolve_dependencies`. Use that if the caller still has to lock more jobs, or if the
+    transaction may stay open for long.
     """
     pending = list(moves)
     fired: list[Moved] = []
@@ -141,7 +147,8 @@ def consequences(
         yield SqlStep(
             "outbox_notify", [{"job_id": job_id, "event": f"job.{to}"} for job_id, _, to in sorted(to_notify)]
         )
-    # With `later`, periodic maintenance releases the next job of each ordered sequence instead.
+    # Jobs with the same order key run one at a time, so release the next one. With `later`, periodic maintenance does
+    # that instead.
     if ordered and not later:
         unblocked += yield from _advance_order_keys(ordered, successors)
     return (yield from _admit(unblocked, left, due, pauses, later=later))
@@ -157,9 +164,10 @@ def admission_flags_of(flag_values: Collection[int]) -> int:
 
 
 def admit_successors(successes: Sequence[Settle]) -> SqlScript[None]:
-    """Let the next jobs proceed that were waiting for the order keys or keyed limits of these successful jobs.
+    """Release the jobs that were waiting for these successful jobs to get out of their way.
 
-    This is a shortcut for `consequences`, for jobs whose end has no other effects.
+    A released job is either the next one with the same order key, or was waiting for capacity in a per-key limit. This
+    is a faster form of `consequences` for jobs whose end has no other effects.
     """
     heads = yield from order_keys.leave([settle.job_id for settle in successes if settle.flags & _ORDERED])
     unblocked = (yield from release_jobs(heads)) if heads else []
@@ -174,10 +182,10 @@ def _admit(
     *,
     later: bool = False,
 ) -> SqlScript[Counter[str]]:
-    """Check jobs whose dependencies are met against their per-key limits, then position those in queues that tenants
-    share.
+    """Make jobs ready whose dependencies are met, as far as their per-key limits allow.
 
-    Return the number of jobs that the limits admitted, per queue.
+    Jobs in fair-share queues are also given their places among the other tenants' jobs. `left` lists jobs that no
+    longer use capacity in their limits. Returns the number of jobs that the limits admitted, by queue.
     """
     newcomers = [moved.job_id for moved in unblocked if moved.flags & _GATED]
     admission = defer_admission(newcomers, left) if later else pass_gates(newcomers, left, due, pauses)
@@ -187,10 +195,11 @@ def _admit(
 
 
 def _advance_order_keys(ended: Sequence[Moved], successors: undo_keys.Successors) -> SqlScript[list[Moved]]:
-    """Unblock the jobs that had to run in order after these ended jobs.
+    """Release the next job after each of these ended jobs, among jobs that run one at a time by order key.
 
-    If a flow is being rolled back, its entry in `successors` runs next instead. Return the unblocked jobs that are not
-    ready yet. They must still pass limits, or get a position in a queue that tenants share.
+    If an ended job is a flow that must be rolled back, the job that rolls it back goes next, as given in `successors`.
+    Returns the released jobs that cannot become ready directly, because they have per-key limits or are in a fair-share
+    queue.
     """
     if undos := [moved.job_id for moved in ended if moved.flags & _UNDO and moved.to is not State.DEAD]:
         successors = successors | (yield from undo_keys.blocking_flows(undos))
@@ -205,11 +214,13 @@ def _advance_order_keys(ended: Sequence[Moved], successors: undo_keys.Successors
 def notify_children(
     outcomes: Mapping[bytes, str], failing: Sequence[bytes] = (), fan_out: ChildFanOut | None = None
 ) -> SqlScript[list[Moved]]:
-    """Record the outcomes of these jobs and batches for the children that wait for them.
+    """Pass the outcomes of ended jobs and batches to the jobs that depend on them (their children).
 
-    `failing` lists batches that are still running but have had a failure. Return the children that were cancelled
-    because they can no longer run, and the children that still have to pass limits or get a fair-share position. A
-    parent with very many children notifies them in chunks (see `ChildFanOut`).
+    `failing` lists batches that are still running but have had a failure. Very many children are handled in chunks (see
+    `ChildFanOut`).
+
+    Returns the state changes that the caller must process further. These are the children that were cancelled, and the
+    released children that have per-key limits or are in a fair-share queue.
     """
     waiting, unfinished_parents = yield from (fan_out or ChildFanOut()).take_chunk(outcomes, failing)
     if not waiting:
@@ -223,9 +234,9 @@ def notify_children(
 
 
 def record_outcomes(ends: Iterable[tuple[bytes, bytes, str]]) -> SqlScript[list[Row]]:
-    """Write each parent's outcome to its dependency row (edge), given (child, parent, outcome) tuples.
+    """Store the outcomes of parent jobs in the table `edge`, which has one row for each dependency.
 
-    Return the edges that had no outcome before.
+    `ends` holds (child, parent, outcome) tuples. Returns the rows that had no outcome before.
     """
     rows = [{"child_id": child, "parent_id": parent, "outcome": outcome} for child, parent, outcome in sorted(ends)]
     return (yield SqlStep("edge_end_one", rows, fetch=True))
@@ -238,11 +249,11 @@ def lock_children(children: Iterable[bytes], name: str = "waiting_lock") -> SqlS
 
 
 def apply_ended_edges(edges: Sequence[Row], flags: dict[bytes, int]) -> SqlScript[list[Moved]]:
-    """Release or cancel child jobs whose parents have just ended. Each edge is (child, parent, required outcome, actual
-    outcome).
+    """Release or cancel child jobs whose parents have just ended.
 
-    Return the children that were cancelled, and those that must still pass limits or get a position in a queue that
-    tenants share.
+    Each of `edges` is one dependency: (child, parent, required outcome, actual outcome). Returns the children that were
+    cancelled, and the released children that cannot become ready directly, because they have per-key limits or are in a
+    fair-share queue.
     """
     if not edges:
         return []
@@ -252,7 +263,8 @@ def apply_ended_edges(edges: Sequence[Row], flags: dict[bytes, int]) -> SqlScrip
         flags = flags | (yield from lock_children(late))
     failed = {child: (parent, outcome) for child, parent, need, outcome in edges if not satisfied(need, outcome)}
     merged = sorted(child for child in failed if flags.get(child, 0) & Flag.MERGED)
-    # One job may stand for several enqueue calls with the same unique key. It runs if any call has no failed parent.
+    # Several enqueue calls with the same unique key may have been merged into one job, each with its own parents. That
+    # job still runs if the parents of at least one call have not failed.
     for (child,) in (yield from _fetch("edge_has_viable_call", "job_id", merged)):
         del failed[child]
     still_viable = [child for child in sorted(done) if child in flags and child not in failed]
@@ -263,10 +275,10 @@ def apply_ended_edges(edges: Sequence[Row], flags: dict[bytes, int]) -> SqlScrip
 
 
 def release_jobs(children: Mapping[bytes, int]) -> SqlScript[list[Moved]]:
-    """Move jobs whose dependencies are met from `waiting` to `scheduled` or `ready`. `children` maps job ids to flags.
+    """Move jobs whose dependencies are met from `waiting` to `scheduled` or `ready`.
 
-    A job that has per-key limits, or is in a queue that tenants share, stays in `waiting` and is returned. The caller
-    must still check its limits or assign its queue position.
+    `children` maps job ids to flags. Jobs that have per-key limits or are in a fair-share queue stay in `waiting` and
+    are returned. The caller must check their limits, or give them their places among the other tenants' jobs.
     """
     plain = [child for child in sorted(children) if not children[child] & (_FAIR | _GATED)]
     fair = yield from newly_shared(plain)
@@ -325,10 +337,10 @@ _OUTCOME_TEXTS = {
 
 
 def _count_in_batches(ended: Sequence[Moved]) -> SqlScript[tuple[dict[bytes, str], list[bytes]]]:
-    """Count these ended jobs in their batches, and report the outcomes of child jobs to their flows.
+    """Update the counters of the batches to which these ended jobs belong.
 
-    Return the outcomes of the batches that are now complete, and the ids of the batches that are still running but have
-    had a failure.
+    If a job was started by a flow, its outcome is also passed to that flow. Returns two values: the outcome of each
+    batch that is now complete, and the ids of the batches that are still running but have just had a failure.
     """
     if not ended:
         return {}, []
@@ -367,10 +379,7 @@ def _count_in_batches(ended: Sequence[Moved]) -> SqlScript[tuple[dict[bytes, str
 
 
 def _update_schedules(fired: Sequence[Moved]) -> SqlScript[None]:
-    """Record the outcomes of these runs on the schedules that created them.
-
-    A run of a deleted schedule changes nothing.
-    """
+    """Record the outcome of each of these ended jobs on the schedule that created it, if that schedule still exists."""
     if not fired:
         return
     rows = [{"job_id": moved.job_id, "outcome": moved.to.value} for moved in sorted(fired)]
@@ -384,15 +393,18 @@ def _update_schedules(fired: Sequence[Moved]) -> SqlScript[None]:
 def close_batches(batches: Sequence[bytes]) -> SqlScript[dict[bytes, str]]:
     """Mark batches as complete if all their jobs have ended, and return the outcomes of those batches.
 
-    A batch is complete again when its retried jobs have ended. That affects only the children that still wait for it.
+    A batch can complete a second time, after its dead jobs were retried. The new outcome then reaches only the
+    dependent jobs that are still waiting for the batch.
     """
     rows = yield from _fetch("batch_close", "batch_id", sorted(batches))
     return {batch: batch_outcome(dead, given_up) for batch, dead, given_up in rows}
 
 
 def batch_outcome(dead: int, given_up: int) -> str:
-    """Return the outcome of a batch without open jobs. `given_up` is nonzero if a job was cancelled, or died and was
-    deleted.
+    """Return the outcome of a batch whose jobs have all ended.
+
+    `dead` counts its dead jobs, which could still be retried. `given_up` is nonzero if a job can never succeed, because
+    it was cancelled, or was deleted after it died.
     """
     if given_up:
         return FAILED
@@ -404,15 +416,14 @@ def _fetch(name: str, column: str, values: Sequence[bytes]) -> SqlScript[list[Ro
 
 
 class ChildFanOut:
-    """Spreads the notification of very many child jobs over several transactions, because other writers wait while a
-    transaction lasts.
+    """Updates very many dependent jobs (children) in chunks, so that no transaction blocks other writers for long.
 
-    All jobs that end in one transaction share a budget of `MAX_CHILDREN_NOTIFIED` children. Only children that wait for
-    the first failure in a batch may exceed it.
+    One transaction updates at most `MAX_CHILDREN_NOTIFIED` children, however many parents end in it. Only children that
+    wait for the first failure in a batch may exceed that number.
 
-    The transaction that ends the parent handles the first chunk and stores a cursor in the table `crowd`. A later
-    transaction continues after that cursor, even after a crash. No child is notified twice, because its edge already
-    has an outcome.
+    The transaction that ends the parent handles the first chunk, and saves its progress in the table `crowd`. Later
+    transactions continue from there, even after a crash. No child is updated twice, because its dependency row shows
+    whether it already has the parent's outcome.
     """
 
     def __init__(self) -> None:
@@ -421,9 +432,10 @@ class ChildFanOut:
     def take_chunk(
         self, outcomes: Mapping[bytes, str], failing: Collection[bytes]
     ) -> SqlScript[tuple[list[Row], set[bytes]]]:
-        """Return the (child, parent) pairs to notify now, and the parents that have more children.
+        """Choose which dependent jobs this transaction tells about their parents' outcomes.
 
-        Store a cursor for each such parent.
+        Returns the chosen (child, parent) pairs, and the parents that have children left over. For those parents, the
+        progress is saved so that a later transaction can continue.
         """
         ends = {**outcomes, **dict.fromkeys(failing, FAILURE)}
         rows = [{"parent_id": p, "outcome": ends[p], "most": self._remaining + 1} for p in sorted(ends)]
@@ -444,11 +456,10 @@ class ChildFanOut:
         return chunk, unfinished
 
     def _first_chunk(self, edges: list[Row], failing: Collection[bytes]) -> list[Row]:
-        """Choose the (child, parent) pairs to notify in this transaction, which may notify only a limited number of
-        children.
+        """Choose the (child, parent) dependencies to update now, when there are too many for one transaction.
 
-        Children of the `failing` batches come first and are all included, even if they exceed the limit. Parents with
-        the fewest children come next, and ties are broken by id.
+        All children of the batches in `failing` are included, even beyond the limit. The remaining room goes first to
+        the parents with the fewest children, with ties broken by id.
         """
         sizes = Counter(parent for _, parent in edges)
         order = sorted(edges, key=lambda edge: (edge[1] not in failing, sizes[edge[1]], edge[1], edge[0]))

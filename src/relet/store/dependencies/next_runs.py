@@ -1,7 +1,7 @@
-"""Handle "next runs": jobs that wait for an earlier job with the same unique key. This module does no I/O.
+"""Queue a job behind an existing job that has the same unique key. The later job is called a "next run".
 
-A next run is stored under the unique key, followed by a separator that no key contains and a sequence number. A
-dependency edge makes it wait for the run before it.
+Two jobs cannot be stored under the same key. A next run therefore gets a suffix: a separator that no key contains, and
+a sequence number. It also gets a dependency on the job before it. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ _SEPARATOR = "\x1f"
 
 
 def next_key(key: str) -> str:
-    """Return the stored unique key for the job that is queued behind the job with this key.
+    """Return the unique key under which to store a duplicate job that waits behind the job stored under `key`.
 
-    It has the next sequence number as its suffix.
+    The result is the original unique key with the next sequence number as a suffix.
     """
     base, _, nth = key.partition(_SEPARATOR)
     return f"{base}{_SEPARATOR}{int(nth or 0) + 1:09}"
@@ -37,16 +37,19 @@ def edge_params(
 
 
 def key_range(task: str, key: str) -> dict[str, Any]:
-    """Return the SQL parameters that select all runs with a unique key, from the key itself to before `key_end`."""
+    """Return the SQL parameters for a range query that finds all jobs with this unique key.
+
+    The range, from `key` up to `key_end`, includes the duplicates that are stored with a numbered suffix.
+    """
     return {"task": task, "key": key, "key_end": f"{key} "}
 
 
 def serialize_next_runs(jobs: Iterable[Row]) -> SqlScript[set[bytes]]:
-    """Keep jobs with the same unique key from running at once, even if they were enqueued concurrently.
+    """Add dependencies so that jobs with the same unique key never run at once, even if enqueued concurrently.
 
-    `jobs` lists (id, task, stored key) of waiting jobs that the caller has locked. A job that was queued behind a
-    duplicate is made to wait for every other job with its key, except the jobs that already wait for it. Return the ids
-    of the jobs that got a new dependency.
+    `jobs` lists (id, task, stored key) of waiting jobs that the caller has locked. Only those that were queued behind a
+    duplicate are changed. Each is made to wait for all other jobs with its key, unless that would create a cycle.
+    Returns the ids of the jobs that got a new dependency.
     """
     delayed: set[bytes] = set()
     for job_id, task, key in jobs:
@@ -62,10 +65,13 @@ def serialize_next_runs(jobs: Iterable[Row]) -> SqlScript[set[bytes]]:
 
 
 def run_first(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
-    """Give a dead job its unique key back for a retry. Return the conflicting job, or None on success.
+    """Take a dead job's unique key again so that the job can be retried.
 
-    Another job with the key is not a conflict if it waits for the dead job, for example because the two must run in
-    order. Refusing the retry would block both, so the other job is queued behind the retry.
+    Returns None on success, or the id of another job that has the key now.
+
+    There is one exception. The other job may itself be waiting for the dead job, for example because they must run in
+    order. Refusing the retry would then block both forever. So the retried job gets the key, and the other job is
+    queued behind it.
     """
     take_key = SqlStep("retry_unique", [{"task": task, "key": key, "job_id": job_id}], fetch=True)
     ((first,),) = yield take_key
@@ -87,7 +93,10 @@ def run_first(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
 
 
 def _wait_for_run(job_ids: Iterable[bytes], earlier_run: bytes) -> SqlScript[set[bytes]]:
-    """Make these locked waiting jobs wait for an earlier run. Return the jobs that did not wait for it before."""
+    """Make these waiting jobs depend on `earlier_run`, an earlier job with the same unique key.
+
+    The caller must have locked the jobs. Returns those for which the dependency is new.
+    """
     rows = [{"child_id": job_id, "parent_id": earlier_run} for job_id in job_ids]
     delayed = [job_id for (job_id,) in (yield SqlStep("next_run_edge", rows, fetch=True))]
     yield SqlStep("next_run_count", [{"job_id": job_id} for job_id in delayed])

@@ -1,7 +1,8 @@
-"""The transactions that let the next job of an order key run, in cases other than the end of the previous job.
+"""Start the next job of an order key in the cases where no previous job has just ended.
 
-Jobs with the same order key run one at a time. They form a "line", whose first job is its "head". An "arrival" is a row
-that lists the order keys of newly enqueued jobs, whose lines may not have a head yet.
+Jobs with the same order key run one at a time, in order. In this module they are called a "line", and the first of them
+is its "head". An enqueue does not start a line itself. It lists the order keys of its new jobs in one row, called an
+"arrival", which is processed after the commit.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from relet.store.dependencies.consequences import consequences, release_jobs
 from relet.store.port.isolation import Selection
 
 MAX_JOBS_STARTED = 2_000
-"""The approximate number of new jobs that one transaction processes, among jobs that must run in order."""
+"""About how many newly enqueued jobs one transaction checks for whether they are first in their order key."""
 
 
 class OrderKeyMethods(StoreMethods):
@@ -52,9 +53,10 @@ class OrderKeyMethods(StoreMethods):
 
 
 def _advance_stalled(stalled: Sequence[Row], tx: Tx, selection: Selection) -> None:
-    """Unblock sequences of ordered jobs that are stuck behind a finished or dead job.
+    """Release jobs that are stuck behind a finished or dead job with the same order key.
 
-    Each row of `stalled` is (order key, id of the first job, whether that job has finished).
+    Jobs with the same order key run one at a time. Each row of `stalled` is (order key, id of the blocking job, whether
+    that job has finished rather than died).
     """
     chosen = selection.take(stalled, "order key")
     ended = [head for _, head, has_ended in chosen if has_ended]
@@ -64,9 +66,10 @@ def _advance_stalled(stalled: Sequence[Row], tx: Tx, selection: Selection) -> No
 
 
 def start_selected_lines(tx: Tx, selection: Selection) -> int:
-    """Let the first job run in each selected sequence of ordered jobs that has new jobs.
+    """Release the first newly enqueued job of each order key that `selection` allows, unless an earlier job is ahead.
 
-    The other sequences are left for later. Return how many were selected.
+    Jobs with the same order key run one at a time. Keys that are not selected are left for later. Returns the number of
+    selected keys.
     """
     arrivals: dict[bytes, str] = dict(tx.all("isolated_arrivals", limit=selection.read_limit))  # type: ignore[arg-type]  # two columns
     candidates = [(key, arrival) for arrival, keys in arrivals.items() for key in _keys_or_text(keys)]
@@ -86,8 +89,8 @@ def start_selected_lines(tx: Tx, selection: Selection) -> int:
 def _keys_or_text(keys: str) -> list[str]:
     """Decode a JSON list of order keys.
 
-    Invalid JSON is returned as if it were one key. Maintenance can then skip that value and still process the valid
-    lists.
+    If the JSON is invalid, the start of the text is returned as the only key. Maintenance can then single out that bad
+    value, skip it, and still process the valid lists.
     """
     try:
         return list(dict.fromkeys(msgspec.json.decode(keys, type=list[str])))
@@ -96,7 +99,10 @@ def _keys_or_text(keys: str) -> list[str]:
 
 
 def start_arrivals(tx: Tx, limit: int) -> int:
-    """Let the first new job run in each idle sequence of ordered jobs. Return the number of new jobs processed."""
+    """Release each newly enqueued job that has an order key and no earlier job with that key ahead of it.
+
+    Jobs with the same order key run one at a time. Returns the number of new jobs that were checked.
+    """
     taken = list[dict[str, bytes]]()
     jobs = 0
     for arrival, size in tx.all("order_arrivals", limit=limit):
@@ -109,6 +115,6 @@ def start_arrivals(tx: Tx, limit: int) -> int:
 
 
 def advance(tx: Tx, steps: SqlScript[order_keys.Heads]) -> None:
-    """Run the SQL `steps` that change sequences of ordered jobs, and release the jobs that are now first."""
+    """Run `steps`, a SQL script that changes which job is first in its order key, and release the new first jobs."""
     if heads := run_script(tx, steps):
         run_script(tx, consequences(run_script(tx, release_jobs(heads))))

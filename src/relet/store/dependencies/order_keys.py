@@ -1,7 +1,8 @@
-"""Run the jobs of each order key one at a time.
+"""Make jobs that have the same order key, such as `account:7`, run one at a time and in order.
 
-The jobs of one key form a "line", whose first job is its "head". New jobs join at the end, and when the head ends, the
-next job becomes the head. Only a head ever leaves `waiting`, so claiming needs no knowledge of order keys.
+The jobs with one key are called a "line", and the first of them is its "head". New jobs join at the end. When the head
+ends, the next job becomes the head. All other jobs stay in the state `waiting`, so workers can claim jobs without
+knowing about order keys.
 
 The functions here are generators that yield SQL statements and do no I/O.
 """
@@ -19,12 +20,17 @@ from relet.store.db.script import SqlScript, SqlStep
 from relet.store.limits.keyed_limits import make_ready
 
 MAX_JOBS_PER_JOIN = 1_000
-"""The most jobs that one `order_join` statement takes. It must not exceed the increment of the sequence `order_seq`."""
+"""The most jobs that one execution of the SQL statement `order_join` may append to their order keys.
+
+The statement numbers them from one value of the database sequence `order_seq`, so this must not exceed that sequence's
+increment.
+"""
 
 Heads = dict[bytes, int]
-"""The flags, by job id, of jobs that have just reached the front of a sequence of ordered jobs.
+"""Jobs whose turn has just come among the jobs with their order key, as a map from job id to flags.
 
-The jobs are still locked in `waiting`. The caller must release them, subject to their due time, limits and fair share.
+They are still in the state `waiting`, and are locked. The caller must release them, which checks their due time, limits
+and fair share.
 """
 
 
@@ -34,11 +40,11 @@ def keys_of(jobs: Iterable[NewJob]) -> list[tuple[bytes, str]]:
 
 
 def join(jobs: Sequence[tuple[bytes, str]]) -> SqlScript[None]:
-    """Append new jobs, given as (id, order key), to the queues of their order keys. The jobs must just have been
-    written to `waiting`.
+    """Queue each new job behind the other jobs with its order key. Such jobs run one at a time.
 
-    They keep the given order, and take their positions when the transaction commits. No order key is locked, because
-    the caller's transaction may stay open. Ids that were not written are ignored.
+    `jobs` holds (id, order key) pairs of jobs that were just written to the table `waiting`. Other ids are ignored. The
+    jobs keep the given order, and get their final places when the transaction commits. No order key is locked, because
+    the application's transaction may stay open for long.
     """
     for first in range(0, len(jobs), MAX_JOBS_PER_JOIN):
         yield SqlStep(
@@ -47,19 +53,22 @@ def join(jobs: Sequence[tuple[bytes, str]]) -> SqlScript[None]:
 
 
 def start(keys: Iterable[str]) -> SqlScript[Heads]:
-    """Select the first waiting job to run in each of these sequences of ordered jobs, if the sequence is idle."""
+    """For each of these order keys that has no current job, make its first waiting job the current one.
+
+    Jobs with the same order key run one at a time.
+    """
     return (yield from _advance((yield from _lock_or_create(keys))))
 
 
 def rejoin(jobs: Mapping[bytes, str], awaited: Collection[bytes]) -> SqlScript[Heads]:
-    """Put retried jobs back in the queues of their order keys, after later jobs with those keys have proceeded.
+    """Queue retried jobs again under their order keys, after later jobs with those keys have gone ahead of them.
 
-    `jobs` maps job ids to order keys, and the jobs must just have been written to `waiting`. A job normally goes to the
-    end. `awaited` lists the jobs on which other jobs depend. These go to the front instead, because a dependent job
-    ahead of them would block them forever.
+    Jobs with the same order key run one at a time. `jobs` maps job ids to order keys, and these jobs must just have
+    been written to the table `waiting`.
 
-    Such a job even displaces the key's current job if that one is still waiting for its parents. Raises Contended if
-    another transaction has locked the job to be displaced.
+    A retried job normally goes to the end. The jobs in `awaited` go to the front, because other jobs depend on them,
+    and a dependent job ahead of them would wait forever. They even go before the key's current job, if that job is
+    still waiting for its parents. Raises Contended if another transaction has locked that job.
     """
     yield SqlStep("order_requeue", [{"job_id": job_id} for job_id in jobs])
     yield from join([(job_id, key) for job_id, key in jobs.items() if job_id not in awaited])
@@ -81,13 +90,13 @@ def rejoin(jobs: Mapping[bytes, str], awaited: Collection[bytes]) -> SqlScript[H
 
 
 def overtaken(parents: Collection[bytes]) -> SqlScript[dict[bytes, set[bytes]]]:
-    """Find retried jobs that may be stuck behind a job that depends on them, and return them by parent.
+    """Find retried jobs that may be deadlocked with a job that depends on them, and return them by parent id.
 
-    A retried job normally goes to the front of its order key's queue if another job depends on it. If the retry and the
-    dependent job commit at the same time, the retry misses the dependency and goes to the end. Should the dependent job
-    be ahead under the same key, neither could ever run.
+    Jobs with the same order key run one at a time. Suppose that job B depends on the retried job A and has the same
+    key. The retry normally puts A in front of B. But if the retry and B's enqueue commit at the same time, the retry
+    does not see B, and A goes to the end. If B is then ahead, neither can ever run.
 
-    Only `parents` and the members of batches in `parents` are checked.
+    Only the jobs in `parents`, and the members of the batches in `parents`, are checked.
     """
     rows = [{"parent_id": parent} for parent in sorted(parents)]
     by_parent: dict[bytes, set[bytes]] = {}
@@ -98,10 +107,10 @@ def overtaken(parents: Collection[bytes]) -> SqlScript[dict[bytes, set[bytes]]]:
 
 
 def bring_forward(parents: Collection[bytes]) -> SqlScript[Heads]:
-    """Move retried jobs to the front of their order key's queue if other jobs depend on them. Locked jobs are skipped.
+    """Move retried jobs ahead of all other jobs with their order key, if they may be stuck behind a dependent job.
 
-    The function `overtaken` finds these jobs. Raises Contended if another transaction has locked a job that must be
-    displaced.
+    The function `overtaken` finds such jobs among `parents`. Those that are locked are skipped. Raises Contended if
+    another transaction has locked a job that would have to move back.
     """
     late = sorted(set[bytes]().union(*(yield from overtaken(parents)).values()))
     held = yield SqlStep("order_lock_waiting", [{"job_id": job_id} for job_id in late], fetch=True)
@@ -110,7 +119,10 @@ def bring_forward(parents: Collection[bytes]) -> SqlScript[Heads]:
 
 
 def lock(job_ids: Sequence[bytes]) -> SqlScript[dict[bytes, str]]:
-    """Lock the sequences of ordered jobs in which one of these jobs is first. Return their keys by job id."""
+    """Lock each order key whose current job is one of these jobs. Return the keys by job id.
+
+    Jobs with the same order key run one at a time, and the current job is the one whose turn it is.
+    """
     rows = yield SqlStep("order_lock", [{"job_id": job_id} for job_id in job_ids], fetch=True)
     return {job_id: key for key, job_id in rows}
 
@@ -122,21 +134,24 @@ def leave(job_ids: Sequence[bytes]) -> SqlScript[Heads]:
 
 
 def continuing(dead: Sequence[bytes]) -> SqlScript[list[bytes]]:
-    """Return the dead jobs whose options let the jobs ordered after them run despite the failure."""
+    """Return those of the dead jobs that do not block later jobs with their order key, according to their options."""
     rows = yield SqlStep("job_options", [{"job_id": job_id} for job_id in dead], fetch=True)
     return [job_id for job_id, options in rows if options_of(options).order_continues]
 
 
 def _lock_or_create(keys: Iterable[str]) -> SqlScript[list[str]]:
-    """Lock the rows of these sequences of ordered jobs, creating any that are missing.
+    """Lock the database row of each of these order keys, and create the rows that are missing.
 
-    Return the keys of the new sequences, which have no first job yet.
+    Returns the keys whose rows were created. No job has been chosen to run first for those yet.
     """
     return [key for (key,) in (yield SqlStep("order_open", [{"keys": _json(sorted(set(keys)))}], fetch=True))]
 
 
 def _advance(keys: Sequence[str]) -> SqlScript[Heads]:
-    """Move each of these locked sequences of ordered jobs on to its next job, and delete the empty sequences."""
+    """Give the turn to the next job of each of these order keys, and delete the keys that have no jobs left.
+
+    Jobs with the same order key run one at a time. The caller must have locked the keys.
+    """
     if not keys:
         return {}
     new_heads = yield SqlStep("order_advance", [{"keys": _json(keys)}], fetch=True)

@@ -1,7 +1,8 @@
-"""Resolve the dependencies of newly enqueued jobs, and repair dependencies that are inconsistent.
+"""Connect newly enqueued jobs to the jobs that they depend on (their parents), and repair broken dependencies.
 
-An enqueue only inserts rows. Resolving happens afterwards. It flags each unfinished parent of the new job as having
-children, and copies the outcome of each finished parent to the dependency row (the edge).
+An enqueue only inserts rows. The rest, called resolving, happens after its commit. An unfinished parent is flagged, so
+that it updates its children when it ends. If a parent has already finished, its outcome is copied to the dependency's
+row in the table `edge`.
 """
 
 from __future__ import annotations
@@ -41,7 +42,10 @@ from relet.store.port.isolation import Selection
 from relet.store.port.values import ReadyPosition, VerifyResult
 
 PARENT_SEARCHES = 3
-"""How often to search the state tables for a parent that keeps changing its state, before leaving it for later."""
+"""How many times to look for a parent job before leaving it for later.
+
+Each job state has its own table, so a search can miss a job that changes its state meanwhile.
+"""
 
 RETRY_DELAYS_US = (5_000, 25_000)
 """The delays between attempts to resolve the dependencies of jobs whose parents were locked.
@@ -186,7 +190,10 @@ def _repair_waiting(job_ids: Sequence[bytes], tx: Tx, selection: Selection) -> l
 
 
 def notify_remaining_children(db: DbConnection, parents: Iterable[bytes]) -> None:
-    """Notify all remaining children of these ended jobs and their batches, before the jobs are retried or deleted."""
+    """Finish passing the outcomes of these ended jobs, and of their batches, to the jobs that depend on them.
+
+    A job with very many dependent jobs does that in chunks. Call this before such a job is retried or deleted.
+    """
     with db.read() as tx:
         unfinished = tx.each("fan_out_exists", [{"parent_id": parent} for parent in parents])
     for (parent,) in sorted(set(unfinished)):
@@ -201,7 +208,9 @@ def notify_remaining_children(db: DbConnection, parents: Iterable[bytes]) -> Non
 
 
 def _notify_selected_children(parent: bytes, tx: Tx, selection: Selection) -> bool:
-    """Notify the selected children of this parent. Returns whether there were any."""
+    """Pass an ended job's outcome to those of its dependent jobs that `selection` allows. Return whether there were
+    any.
+    """
     for _, outcome, past in tx.all("isolated_fan_out", parent_id=parent):
         _notify_chunk(tx, parent, outcome, past, selection)
     return bool(selection.taken)
@@ -224,11 +233,12 @@ def _notify_chunk(tx: Tx, parent: bytes, outcome: str, past: bytes, selection: S
 
 
 def _resolve_jobs(tx: Tx, untold: Sequence[bytes]) -> tuple[set[bytes], set[bytes]]:
-    """Link these new jobs to their parents. Return the parents and the jobs that must be handled later.
+    """Connect these new jobs to the jobs that they depend on (their parents).
 
-    A parent is postponed, with its children, if another transaction has locked it. It is also postponed if it must
-    first move to the front of its sequence of ordered jobs. A job is postponed if it has just gained another
-    dependency.
+    Returns two sets that must be handled later:
+    - Parents that another transaction has locked, or that must first move ahead of other jobs with their order key.
+      Their children are left for later too.
+    - New jobs that have just gained another dependency.
     """
     edges = _open_edges(tx, untold)
     parents = {parent for _, parent in edges}
@@ -247,11 +257,12 @@ def _open_edges(tx: Tx, job_ids: Sequence[bytes]) -> list[Row]:
 
 
 def _with_new_edges(tx: Tx, unique_jobs: Sequence[bytes], known_edges: Sequence[Row]) -> set[bytes]:
-    """Return the jobs in `unique_jobs` that have gained dependencies beyond `known_edges`.
+    """Return the jobs in `unique_jobs` that now have more dependencies than those listed in `known_edges`.
 
-    A duplicate enqueue may have added parents to a job before the job was locked. A job may also have to wait for
-    another job with its unique key. The jobs must be locked, or a concurrent transaction would count a dependency
-    twice.
+    This can happen to jobs with a unique key in two ways. A duplicate enqueue may have added parents before the job was
+    locked. Or this function makes the job wait for another job with the same key.
+
+    The caller must have locked the jobs, or a concurrent transaction could count a dependency twice.
     """
     if not unique_jobs:
         return set()
@@ -261,8 +272,10 @@ def _with_new_edges(tx: Tx, unique_jobs: Sequence[bytes], known_edges: Sequence[
 
 
 def _finish_resolving(flags: dict[bytes, int], ended: Sequence[tuple[bytes, bytes, str]]) -> SqlScript[None]:
-    """Record the outcomes of the `ended` parents, mark the locked jobs in `flags` as resolved, and release the jobs
-    that can run.
+    """Store the outcomes of parents that have already ended, and release the new jobs that need not wait any longer.
+
+    `flags` maps the ids of the new jobs, which are locked, to their flags. All of them are marked as checked. `ended`
+    holds (child, parent, outcome) tuples.
     """
     edges = yield from record_outcomes(end for end in ended if end[0] in flags)
     moves: list[Moved] = yield from apply_ended_edges(edges, flags)
@@ -276,14 +289,17 @@ def _finish_resolving(flags: dict[bytes, int], ended: Sequence[tuple[bytes, byte
 
 
 def mark_parents(tx: Tx, parents: set[bytes]) -> tuple[dict[bytes, str], set[bytes]]:
-    """Flag the unfinished parents as having children. Return the outcomes of the finished parents, and the ids of the
-    parents that another transaction has locked.
+    """Flag these parent jobs, so that they update their dependent jobs when they end.
 
-    Parents that are batches are locked first, while this transaction holds no other lock. Waiting for a batch is safe,
-    because a job that ends locks its batch just briefly. A locked job is skipped instead. The lock's owner may need one
-    of the other parents, or may be a caller's transaction that stays open.
+    Returns the outcomes of the parents that have already ended, and the ids of those that another transaction has
+    locked.
 
-    The state tables are searched in the order in which jobs move through them, each with a new snapshot.
+    Parents that are batches are locked first, while this transaction holds no other lock. It is safe to wait for them,
+    because a batch is only ever locked briefly. It is not safe to wait for a job. The other transaction may need one of
+    the other parents, or may be the application's own and stay open.
+
+    Each job state has its own table. These are searched in the order in which jobs pass through them, each with a new
+    snapshot.
     """
     batches = _for_each_parent(tx, "parent_lock_batch", parents)
     outcomes: dict[bytes, str] = {

@@ -1,12 +1,14 @@
-"""Make a flow's undo job the successor to the flow's unique key and order key. This module does no I/O.
+"""Keep the next flow with the same unique key or order key waiting while a failed flow is rolled back.
 
-Otherwise the next flow with the same key could start while the undo job runs, and have its work undone.
+The rollback is done by a separate job, the flow's undo job. If the next flow started meanwhile, its work could be
+undone too. The undo job therefore takes over both keys:
+- Order key: the undo job takes the flow's place at the front of the jobs with that key. If the dead flow is meant to
+  block those jobs, it gets its place back when the undo job has finished.
+- Unique key: the undo job holds the key under its own task name, so that a new enqueue of the flow is not treated as
+  its duplicate. When the new flow is first claimed, it looks for the undo job and waits for it. The old flow's end is
+  committed by then, so this check has no race, whichever version of Relet enqueued the new flow.
 
-- The undo job becomes the head of the flow's line. If the flow is dead and blocks its line, the undo job gives the line
-  back when it has finished.
-- The undo job holds the flow's unique key under its own task name. An enqueue of the flow therefore never merges into
-  it. The new flow looks for the undo job when it is first claimed, and then waits for it like a next run. At that
-  point the old flow's end has been committed, so this check has no race, whichever version of Relet enqueued the job.
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -21,14 +23,14 @@ from relet.store.db.script import SqlScript, SqlStep
 from relet.store.dependencies import order_keys
 
 Successors = dict[bytes, bytes]
-"""Maps the first job in a sequence of ordered jobs to the job that takes its place."""
+"""Maps a job that is first among the jobs with its order key to the job that takes over that place."""
 
 
 def inherit_keys(flow_ids: Iterable[bytes]) -> SqlScript[Successors]:
-    """Pass each ended flow's keys to the job that is about to roll it back, so that the next flow with the same key
-    waits.
+    """Pass the unique key and order key of each failed flow to the job that is about to roll the flow back.
 
-    Call this before the undo jobs are notified. Pass the result to `pass_lines` once order keys may be locked.
+    The next flow with the same key then waits for the rollback. Call this before the rollback jobs are told that their
+    flows have ended. Pass the result to `pass_lines` later, when the lock order allows locking order keys.
     """
     successors: Successors = {}
     rows = yield SqlStep("undo_to_release", [{"job_id": flow_id} for flow_id in flow_ids], fetch=True)
@@ -46,7 +48,7 @@ def inherit_keys(flow_ids: Iterable[bytes]) -> SqlScript[Successors]:
             yield SqlStep("undo_take_key", [undo | {"task": task + UNDO_SUFFIX, "key": flow.unique}])
         if is_head:
             successors[flow_id] = undo_id
-        # The jobs ordered after the flow have already proceeded, so the undo job queues behind them.
+        # Later jobs with the flow's order key have already gone ahead, so the job that rolls the flow back goes last.
         elif flow.order is not None:
             yield SqlStep("order_step_back", [undo])
             yield from order_keys.join([(undo_id, flow.order)])
@@ -54,19 +56,19 @@ def inherit_keys(flow_ids: Iterable[bytes]) -> SqlScript[Successors]:
 
 
 def blocking_flows(undo_ids: Iterable[bytes]) -> SqlScript[Successors]:
-    """Find the dead flows that must keep blocking the jobs ordered after them, although their rollback has ended.
+    """Return the dead flows that must still block later jobs with their order key, now that their rollback has ended.
 
-    Return the flow ids by the id of the undo job.
+    `undo_ids` are the jobs that did the rollbacks. The result maps each such job to its flow.
     """
     rows = yield SqlStep("undo_dead_flow", [{"job_id": undo_id} for undo_id in undo_ids], fetch=True)
     return {undo_id: flow_id for undo_id, flow_id, options in rows if not options_of(options).order_continues}
 
 
 def pass_lines(successors: Mapping[bytes, bytes], also_lock: Sequence[bytes] = ()) -> SqlScript[None]:
-    """Replace the first job in sequences of ordered jobs, as `successors` specifies.
+    """Let other jobs take over the first place among the jobs with an order key.
 
-    All sequences that a transaction changes must be locked in one pass. `also_lock` lists the first jobs of the other
-    such sequences.
+    `successors` maps each job that is first now to its replacement. To avoid deadlocks, a transaction must lock all
+    order keys that it changes at once. `also_lock` lists the first jobs of the other keys that it will change.
     """
     if successors:
         yield from order_keys.lock(sorted({*successors, *also_lock}))

@@ -1,13 +1,13 @@
-"""Determine whether one job waits for another, so that no change makes a job wait for itself.
+"""Detect dependency cycles, so that no change makes a job wait for itself.
 
-These are all the ways to wait:
-
-- A job waits for its open parents, which are jobs or batches.
-- A next run waits for the earlier runs with its unique key. This is stored like a parent.
-- A job with an order key waits for the jobs ahead of it in its line.
+These are all the ways of waiting:
+- A job waits for its unfinished parents, which are jobs or batches.
+- A duplicate job can wait for earlier jobs with its unique key. These are stored as its parents.
+- A job with an order key waits for the earlier jobs with that key.
 - A batch waits for its members.
 - A flow waits for its child jobs.
-- A flow waits for the job that holds the unique key of a child job, and checks for a cycle whenever it tries again.
+- A flow waits for a job that has the unique key that one of its child jobs needs. The flow checks for a cycle each time
+  it tries again.
 
 A new job cannot close a cycle, because nothing waits for it yet, and `relet.job.dependencies` checks the jobs of one
 call against each other. Every change that makes an existing job wait for something more must call this module first.
@@ -35,7 +35,10 @@ def waits_for(waiters: Collection[bytes], awaited: bytes) -> SqlScript[bool]:
 
 
 def line_waits_for(order_key: str, awaited: Collection[bytes]) -> SqlScript[bool]:
-    """Return whether a job ordered after all jobs with this key would wait for a job or batch in `awaited`."""
+    """Return whether a new job with this order key would have to wait for one of the jobs or batches in `awaited`.
+
+    The new job would wait for all earlier jobs with the key, and so also for everything that those wait for.
+    """
     return bool(awaited) and (yield from _Search(awaited).starting_at((), order_key))
 
 
@@ -55,14 +58,16 @@ def find_cycle(job_id: bytes) -> SqlScript[bytes | None]:
 def would_wait_for_itself(job_id: bytes, options: Options, parents: Collection[bytes]) -> SqlScript[bool]:
     """Return whether adding these parents to an existing job would create a dependency cycle.
 
-    If not, other transactions that could complete a cycle are blocked until this transaction commits.
+    If the answer is no, it stays true until this transaction commits, because other transactions that could complete a
+    cycle are blocked until then.
     """
     if job_id in parents:
         return True
     new_parents = yield from _without_parents_of(job_id, set(parents))
     if not new_parents:
         return False
-    # A concurrent transaction may be adding the reverse dependency to a parent that has a unique key.
+    # Skip the search if nothing can be waiting for this job. A parent with a unique key might be, because a concurrent
+    # duplicate enqueue can add a dependency to that parent.
     may_be_awaited = options.order is not None or options.batch is not None or (yield from is_awaited(job_id, options))
     if not may_be_awaited and not (yield from _fetch("unique_key_of", new_parents)):
         return False
@@ -89,12 +94,13 @@ class _Search:
         self._targets = set(targets)
         self._target_positions: list[Row] | None = None
         self._searched_before: dict[str, int] = {}
-        """For each sequence of ordered jobs, the position before which all jobs have been searched."""
+        """For each order key, how far its jobs have been searched. All jobs before this position are done."""
         self._unplaced: dict[bytes, str] | None = None
 
     def starting_at(self, waiters: Collection[bytes], order_key: str | None = None) -> SqlScript[bool]:
-        """Return whether `waiters`, or a job ordered last under `order_key`, would wait for one of the search's
-        targets.
+        """Return whether any job in `waiters` waits, directly or indirectly, for one of the jobs that are searched for.
+
+        If `order_key` is given, the same is checked for a new job that would run after all jobs with that key.
         """
         level = set(waiters)
         if order_key is not None:
@@ -119,9 +125,10 @@ class _Search:
         return awaited
 
     def _ahead_of_position(self, key: str, place: int) -> SqlScript[set[bytes]]:
-        """Return the jobs to search next among those before this position in a sequence of ordered jobs.
+        """Return the jobs to visit next in the search, out of those with this order key that run before position
+        `place`.
 
-        A job is included if it is a target of the search or can lead to one.
+        Only the jobs that are searched for, or that could lead to one of them, are included.
         """
         start = self._searched_before.get(key, _LINE_START)
         if place <= start:
@@ -136,9 +143,9 @@ class _Search:
         return {job_id for (job_id,) in rows}
 
     def _ahead_of_line_end(self, key: str, job_id: bytes | None = None) -> SqlScript[set[bytes]]:
-        """Return the jobs that run before a job that is appended to this sequence of ordered jobs.
+        """Return the jobs to visit next in the search, out of those that a new job with this order key would run after.
 
-        The appended job is `job_id`, which joins the sequence at the commit, or any job that joins later.
+        `job_id` is that new job, if this transaction has already written it.
         """
         ahead = yield from self._ahead_of_position(key, _LINE_END)
         for other, other_key in (yield from self._unplaced_jobs()).items():
@@ -155,16 +162,20 @@ class _Search:
 
 
 def _awaited_key_holders(flows: Collection[bytes]) -> SqlScript[set[bytes]]:
-    """Return the jobs that block these flows from enqueueing a child job, by holding the child's unique key."""
+    """Return the jobs that these flows are waiting for because of a unique key conflict.
+
+    Each such job has the unique key of a child job that one of the flows wants to enqueue.
+    """
     reasons = yield from _fetch("waits_refused_children", flows)
     holders = {holder for (reason,) in reasons if (holder := awaited_key_holder(reason))}
     return {job_id for job_id, *_ in (yield from _fetch("unique_key_of", holders))}
 
 
 def _without_parents_of(job_id: bytes, nodes: set[bytes]) -> SqlScript[set[bytes]]:
-    """Remove the job's existing parents from a search for dependency cycles, because they cannot wait for the job.
+    """Return `nodes` without the jobs that this job already depends on.
 
-    This avoids walking a whole chain again for each dependency that is added.
+    Those cannot be waiting for this job, so the search for cycles can skip them. Otherwise it would walk a long chain
+    of jobs again for each new dependency.
     """
     rows = [{"child_id": job_id, "parent_id": node} for node in sorted(nodes)]
     return nodes - {parent for (parent,) in (yield SqlStep("edge_open", rows, fetch=True))}

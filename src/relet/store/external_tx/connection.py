@@ -43,7 +43,10 @@ class ExternalConnection(Protocol):
 
     @property
     def after_commit(self) -> AfterCommit | None:
-        """The way to run a statement after the commit, or None if the library does not report commits."""
+        """A function that schedules a SQL statement to run after the caller's commit.
+
+        None if the database library offers no hook for commits.
+        """
         ...
 
     def require_transaction(self) -> None:

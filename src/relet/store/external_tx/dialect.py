@@ -23,10 +23,10 @@ PARTS = {
     "bulk_waiting": ("part_fresh", "part_inserted", "part_waiting", "part_closed"),
     "bulk_due": ("part_fresh", "part_inserted", "part_due", "part_closed"),
 }
-"""The SQL fragments of each bulk insert.
+"""The names of the SQL fragments from which each statement for inserting many jobs is assembled.
 
-`bulk_ready` is for jobs that are all due now, and `bulk_due` for delayed ones. `bulk_waiting` is for jobs with limits
-or tenant shares, which are admitted and given their queue positions after the commit.
+`bulk_ready` inserts jobs that are all due now, and `bulk_due` inserts delayed ones. `bulk_waiting` inserts jobs that
+have per-key limits or go to a fair-share queue. Those become ready only after the commit.
 """
 
 _LISTS = Arrays(list, list, list)
@@ -101,7 +101,7 @@ def bulk_script(jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> Enq
     jobs = mark_parents(jobs)
     simple = [job for job in jobs if job.options.unique is None and not job.after]
     if len(simple) < len(jobs):
-        # Make the commit wait for the synchronous standby even if this enqueue turns out to write nothing.
+        # With synchronous replication, make the commit wait for the replica even if this enqueue writes nothing.
         yield SqlStep("standby_await", [{}], fetch=True)
         return (yield from enqueue_script(jobs, batches, external=True))
     for group in group_by_flags(simple):
@@ -116,7 +116,8 @@ def bulk_script(jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> Enq
 def _insert_chunk(jobs: Sequence[NewJob]) -> SqlScript[None]:
     name = "bulk_ready"
     params = _LISTS.columns(jobs)
-    # Jobs with limits or in a queue that tenants share start in `waiting`, and are released after the commit.
+    # Jobs that have per-key limits or go to a fair-share queue cannot become ready directly. They start in the table
+    # `waiting`, and are released after the commit.
     if has_share(jobs[0]) or jobs[0].waits:
         name = "bulk_waiting"
         zeros = [0] * len(jobs)
@@ -125,7 +126,8 @@ def _insert_chunk(jobs: Sequence[NewJob]) -> SqlScript[None]:
         name = "bulk_due"
         params = params | _LISTS.due(jobs)
     closed = yield SqlStep(name, [params], fetch=True)
-    # The insert was refused because tenants share the queue. Flag the jobs for fair sharing and insert again.
+    # The insert was refused because the queue interleaves the jobs of its tenants (fair share), and these jobs lack the
+    # flag for that. Set it and insert again.
     if closed and closed[0][1] is None:
         for group in group_by_flags(mark_shared(jobs, (yield from check_queues_open(jobs)))):
             yield from _insert_chunk(group)

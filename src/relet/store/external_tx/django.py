@@ -53,10 +53,13 @@ def driver_connection(wrapper: Any) -> object:
 def find_django_transaction(
     get_location: Callable[[], StoreLocation], *, in_test: bool = False, manual: bool = True
 ) -> object | None:
-    """Return the Django connection to the store's database that is in `atomic()` or has autocommit off, or None.
+    """Return the Django connection that has a transaction open on the store's database, or None.
 
-    `get_location` is called only inside a transaction, so this is cheap otherwise. With `in_test`, Django's test
-    database also matches. If `manual` is False, only `atomic()` counts.
+    A connection counts if it is inside `atomic()`. With `manual`, it also counts if it has autocommit off. With
+    `in_test`, Django's test database counts as the store's database.
+
+    `get_location` returns the store's address. It is called only if some transaction is open, which keeps the usual
+    case cheap.
     """
     if not has_django():
         return None
@@ -85,10 +88,11 @@ def open_atomic_block() -> str | None:
 
 
 class OrmConnections:
-    """Tracks the Django connections of all threads, so that async code can cheaply see that no transaction is open.
+    """Tracks the Django connections of all threads, so that async code can cheaply rule out an open transaction.
 
-    Asking the ORM's thread instead would cost more than the enqueue itself. Django reports each new connection.
-    Connections of threads that started before this object are known only after `add_current_thread`.
+    Django runs the ORM calls of async code in a separate thread, and asking that thread would cost more than the
+    enqueue itself. New connections are reported by a Django signal. A thread that is older than this object must call
+    `add_current_thread` to make its connections known.
     """
 
     def __init__(self) -> None:
@@ -110,7 +114,10 @@ class OrmConnections:
         self._unknown_threads.discard(current_thread())
 
     def may_have_transaction(self, loop: object) -> bool:
-        """Return False only if the ORM's thread for this event loop is certain to have no transaction."""
+        """Return whether the thread that runs Django ORM calls for this event loop might have a transaction open.
+
+        False is certain, and True only means that the caller has to check.
+        """
         threads = getattr(_orm_executor(loop), "_threads", None)
         if threads is None or any(thread in self._unknown_threads for thread in tuple(threads)):
             return True
@@ -127,10 +134,11 @@ class OrmConnections:
 async def has_orm_transaction(
     location: StoreLocation, known: OrmConnections, *, in_test: bool = False, anywhere: bool = False
 ) -> bool:
-    """Return whether Django's ORM has a transaction open on the store's database for this async code.
+    """Return whether this async code runs inside a Django transaction on the store's database.
 
-    Django runs the ORM calls of async code in a separate thread. Returns False if that thread is blocked, because it
-    may be waiting for this code. With `anywhere`, an `atomic()` block on any other database counts too.
+    Django runs the ORM calls of async code in a separate thread, so that thread is asked. If it is blocked, the result
+    is False, because it may be waiting for this very code and would never answer. With `anywhere`, an `atomic()` block
+    on any other database counts too.
     """
     import asyncio
 
@@ -177,7 +185,7 @@ def _is_called_by_sync_code() -> bool:
 
 
 def _orm_executor(loop: object) -> object:
-    """Return the executor that `SyncToAsync` would pick for an ORM call, or None if it would create one."""
+    """Return the executor in which asgiref would run a Django ORM call for this event loop, or None if it has none yet."""
     from asgiref.sync import AsyncToSync, SyncToAsync
 
     sync_to_async_class = cast("Any", SyncToAsync)

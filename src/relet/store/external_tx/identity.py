@@ -20,7 +20,10 @@ those values with the original.
 
 
 class Endpoint(NamedTuple):
-    """Everything that decides which database a connection reaches. Some poolers route by the user or the options."""
+    """The connection settings that determine which PostgreSQL database a connection reaches.
+
+    The user and the options are included because some connection poolers route by them.
+    """
 
     host: str
     port: str
@@ -45,10 +48,10 @@ class DatabaseIdentity:
         return self._verdicts.get(endpoint)
 
     def compare(self, endpoint: Endpoint, rows: Iterable[Iterable[Any]]) -> bool:
-        """Return whether `rows`, the endpoint's reply to `IDENTITY_SQL`, identify the store's database.
+        """Return whether the connection to `endpoint` leads to the store's database, and remember the answer.
 
-        This opens a short connection to the store, because its identity changes with each restart. Raises
-        StoreUnavailable.
+        `rows` is the result of the query `IDENTITY_SQL` on that connection. The same query is run on a new connection
+        to the store, because its result changes whenever the server restarts. Raises StoreUnavailable.
         """
         import psycopg
 

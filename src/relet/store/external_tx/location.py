@@ -62,7 +62,8 @@ class StoreLocation:
         tests: Mapping[str, Any] = settings.get("TEST") or {}
         name = str(settings["NAME"])
         test = str(tests.get("NAME") or "")
-        if self.engine == "sqlite":  # Django has replaced the original file name, so any SQLite test database matches.
+        # In tests, Django overwrites the original file name in its settings. Accept any SQLite test database.
+        if self.engine == "sqlite":
             return vendor == "sqlite" and ("memory" in name or bool(test))
         if vendor != "postgresql":
             return False

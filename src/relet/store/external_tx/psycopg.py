@@ -43,9 +43,9 @@ class _PsycopgAdapter(Generic[C]):
 
     @property
     def _is_pipelined(self) -> bool:
-        """Whether pipeline mode is on.
+        """Whether the connection is in psycopg's pipeline mode.
 
-        A statement's rows then arrive only when a `pipeline()` block ends, even a nested one.
+        In that mode, the results of a statement arrive only when a `pipeline()` block ends. A nested block is enough.
         """
         return bool(self._connection.pgconn.pipeline_status)
 
@@ -66,7 +66,7 @@ class PsycopgConnection(_PsycopgAdapter[Connection[Any]]):
 
     @property
     def after_commit(self) -> AfterCommit | None:
-        # Django reports only the commit of an atomic() block that began in autocommit mode.
+        # Django's `on_commit` works only inside an atomic() block that was entered with autocommit on.
         django = self._django
         return self._on_commit if django is not None and django.in_atomic_block and django.commit_on_exit else None
 

@@ -1,6 +1,7 @@
-"""Remove jobs from a test's separate store when the Django transaction in which they were enqueued rolls back.
+"""In tests, remove enqueued jobs again when the surrounding Django transaction rolls back.
 
-Django has no signal for a rollback, so this module wraps the methods of each connection involved.
+A test's store is separate from Django's database, so the rollback does not remove them by itself. Django has no signal
+for a rollback, so this module wraps the methods of each connection involved.
 """
 
 from __future__ import annotations

@@ -28,10 +28,10 @@ _text = cache(text)
 def adapt(
     source: Connection | Session | scoped_session[Any], engine: Engine, is_store: Callable[[SqlalchemyConnection], bool]
 ) -> SqlalchemyConnection:
-    """Return the adapter for a connection, or for a session's connection to the store's database.
+    """Wrap a SQLAlchemy connection, or a session's connection to the store's database, so that Relet can use it.
 
-    A session with several binds uses its default bind if `is_store` accepts it, and otherwise the only one that it
-    accepts. Raises UsageError.
+    `is_store` tells whether a connection leads to the store's database. If a session has several binds, the default
+    bind is preferred. Otherwise exactly one bind must lead there, or UsageError is raised.
     """
     if isinstance(source, Connection):
         return SqlalchemyConnection(source)
@@ -121,7 +121,8 @@ class SqlalchemyConnection:
 
     @property
     def after_commit(self) -> AfterCommit | None:
-        # Only a session reports commits, and one that was given a connection may be part of a larger transaction.
+        # Only a Session has an after-commit hook. If the Session is bound to a connection, the hook is unreliable,
+        # because the real commit may come later, from an outer transaction.
         session = self._session
         if session is None or session.twophase or self._connection in (session.bind, *_binds_of(session)):
             return None

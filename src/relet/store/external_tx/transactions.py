@@ -75,7 +75,11 @@ class Transactions:
     """Writes an app's jobs in the transactions of its callers."""
 
     def __init__(self, url: str, clock: Clock, open_store: Callable[[], object], keys: str = "") -> None:
-        """`open_store` opens the app's own store, which creates the tables in a SQLite file that has none."""
+        """Prepare to write jobs for the store at `url`.
+
+        `open_store` opens the app's own connection. It is called to create Relet's tables if a SQLite file has none
+        yet.
+        """
         self.location = StoreLocation(url)
         self._clock = clock
         self._keys = keys
@@ -83,7 +87,10 @@ class Transactions:
         self._connection_locks: WeakValueDictionary[int, Any] = WeakValueDictionary()
         self._registry_lock = ProcessLock()
         self._has_functions = False
-        """Whether the PostgreSQL schema is known to have `enqueue_single`. Callers may not have opened the store."""
+        """Whether the SQL function `enqueue_single` is known to exist in PostgreSQL.
+
+        This needs a check of its own, because the app may never have opened the store and verified its schema.
+        """
 
     def enqueue(self, tx: Any, jobs: Sequence[NewJob], batches: Sequence[NewBatch] = ()) -> list[Enqueued]:
         """Write all jobs or none in the transaction of `tx`, so that they commit or roll back with it.
@@ -138,10 +145,10 @@ class Transactions:
             return await self._awrite(external, script)
 
     def _connection_lock(self, tx: object, make: Callable[[], T]) -> T:
-        """Return the lock that serializes Relet's writes on this connection.
+        """Return the lock that lets only one Relet call at a time write on this connection.
 
-        Each write uses a savepoint, and savepoints nest. Without the lock, rolling back one refused call would also
-        undo the jobs of concurrent calls.
+        Each call writes inside a savepoint. The savepoints of concurrent calls would nest, so rolling back one failed
+        call would also undo the jobs of the others.
         """
         with self._registry_lock.here():
             lock: T = self._connection_locks.setdefault(id(tx), make())
@@ -164,7 +171,8 @@ class Transactions:
                     work = _await_despite_cancellation(wait_for(work, ROLLBACK_TIMEOUT_S))
                 return normalize_rows(await work)
             sql, rows = self._prepared(statement)
-            # This short statement has no savepoint, so cancelling it could abort the caller's transaction.
+            # Let this short statement finish even if the task is cancelled. It runs without a savepoint, so
+            # interrupting it could abort the caller's whole transaction.
             if statement.name == "enqueue_single":
                 return normalize_rows(await _await_despite_cancellation(external.execute(sql, rows[0])))
             if statement.fetch:
@@ -242,8 +250,9 @@ class Transactions:
         general = self._dialect.script(jobs, batches)
         if self.location.engine == "sqlite":
             return (yield from _in_savepoint(general))
-        # Check that the SQL function exists, because calling a missing one would abort the caller's transaction.
-        # Without it, the general statements either work or report the missing tables.
+        # Check that the SQL function `enqueue_single` exists, because calling a missing function would abort the
+        # caller's transaction. If it is missing, the slower general statements are used. They also report missing
+        # tables.
         if not self._has_functions:
             ((self._has_functions,),) = yield SqlStep("enqueue_single_exists", [{"schema": self._schema}], fetch=True)
         if self._has_functions and (job := single_job(jobs, batches)) is not None:
@@ -258,7 +267,10 @@ class Transactions:
         return (yield from _in_savepoint(general))
 
     def _holding_notifications(self, script: EnqueueScript, after_commit: AfterCommit) -> EnqueueScript:
-        """Run an enqueue so that waking the workers (NOTIFY) does not make the caller's commit wait for other commits."""
+        """Run an enqueue, but postpone the NOTIFY that wakes the workers until after the caller's commit.
+
+        In PostgreSQL, a commit that includes a NOTIFY has to wait for other such commits.
+        """
         ((is_held,),) = yield SqlStep("notifications_hold", [{}], fetch=True)
         answers = yield from script
         if is_held:
@@ -351,9 +363,10 @@ class Transactions:
 
 
 def _raise_cancellation() -> ExternalScript[None]:
-    """Make the server raise a "query cancelled" error, so that the caller gets its driver's usual exception.
+    """Make PostgreSQL raise a "query cancelled" error, so that the caller gets its driver's usual exception.
 
-    This is needed because the SQL function `enqueue_single` has caught the original cancellation.
+    This is used after the server has cancelled an enqueue. The SQL function `enqueue_single` catches that original
+    error and only returns a status.
     """
     yield (
         "do $$ begin raise query_canceled using message = "
@@ -415,9 +428,10 @@ async def _adrive(steps: ExternalScript[T], run: Callable[[SqlOrStep], Awaitable
 
 
 async def _await_despite_cancellation(work: Awaitable[T]) -> T:
-    """Await `work`, and delay any cancellation until it finishes, but by no more than `ROLLBACK_TIMEOUT_S`.
+    """Await `work` to its end even if the current task is cancelled, and raise the cancellation afterwards.
 
-    A single shield is not enough, because anyio's cancel scopes cancel every await.
+    The cancellation is delayed by at most `ROLLBACK_TIMEOUT_S`. One `asyncio.shield` would not be enough, because
+    anyio's cancel scopes cancel every further await as well.
     """
     import asyncio
 

@@ -1,7 +1,8 @@
-"""Let a running flow enqueue its child jobs even though the queue is closed. This module does no I/O.
+"""Let a running flow enqueue its child jobs even if the queue is closed to new jobs.
 
-A queue that was closed by `max_backlog` or for a drain waits for its flows to finish, and a flow waits for its child
-jobs. The flow's own queue, and the queues of the flows that wait for it, therefore stay open to the flow.
+A queue that is being drained, or is over its `max_backlog`, is waiting for its jobs to finish. But a flow cannot finish
+without its child jobs, so refusing them would be a deadlock. A flow may therefore still enqueue into its own queue, and
+into the queues of its parent flows. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from relet.store.db.script import SqlScript, SqlStep
 
 def admits_flow(queue: str, closed_by: str, flow_id: bytes) -> SqlScript[bool]:
     """Return whether this flow may enqueue jobs into a closed queue."""
-    if is_by_budget(closed_by):  # A budget reopens its queues when its window ends, whether or not they are empty.
+    # A queue that a spending budget has closed reopens at a fixed time, so the flow can safely wait for that.
+    if is_by_budget(closed_by):
         return False
     while rows := (yield SqlStep("flow_queue", [{"job_id": flow_id}], fetch=True)):
         ((own_queue, options),) = rows

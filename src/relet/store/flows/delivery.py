@@ -1,25 +1,27 @@
 """Deliver an event, or the outcome of a child job, to the flow that waits for it.
 
-A flow stores each wait as a row in the table `step`. To "answer" the wait is to write the event or outcome to that row.
+Each wait of a flow is a row in the table `step`. To "answer" a wait is to write the event or outcome to that row.
 
-An event reaches a flow if the event's `number`, which is drawn at its commit, is higher than the job's `event_mark`,
-which is read at the enqueue. On PostgreSQL, number 10 can become visible after number 11. Committed events therefore
-also get a `position`, under one lock, and waits take events only in the order of their positions.
+A flow receives only the events that were committed after it was enqueued. For this, each event gets an increasing
+`number` at its commit, and each job saves the latest number as its `event_mark` at its enqueue. On PostgreSQL, number
+10 can become visible after number 11. Committed events therefore also get a `position`, which is assigned under a
+single lock. Flows receive events in the order of these positions.
 
-The sender and the waiting flow each flag the row that they write, and a later transaction processes the flagged rows.
-If both write at the same time, the one that commits last therefore finds the other. Neither waits for an open
-transaction, and a crash loses nothing.
+An event may be sent at the same moment at which a flow begins to wait, so that neither transaction sees the other. Each
+side therefore only flags the row that it writes, and a later transaction processes the flagged rows. The side that
+commits last then finds the other. Neither side waits for an open transaction, and a crash loses nothing. These are the
+flags:
 
-    event.delivered    null for a new event                   `deliver_event` answers the waits for it
-    step.pending = 1   a new wait, also for an existing job   `answer_new_waits` searches for its answer
-    step.pending = 2   an answered wait                       `wake_flows` makes the flow due once it is not running
+    event.delivered is null    a new event       `deliver_event` answers the waits for it
+    step.pending = 1           a new wait        `answer_new_waits` looks for its event, or for its job's outcome
+    step.pending = 2           an answered wait  `wake_flows` makes the flow due as soon as it is not running
 
-A child job writes its outcome to the flow's row in the transaction in which it ends, because the job may be deleted
-before any maintenance task runs.
+A child job does not leave its outcome to a later transaction, because the job may be deleted before then. It writes the
+outcome to the flow's row in the transaction in which it ends.
 
-Several transactions can write an unanswered row, so all lock in the same order: the lock on positions, then waits for
-events by primary key, then waits for child jobs by child id. `answer_new_waits` and `wake_flows` skip locked rows and
-never wait for them.
+Several transactions may try to answer the same wait. To avoid deadlocks, all take their locks in this order: the lock
+for assigning positions, waits for events by primary key, waits for child jobs by child id. `answer_new_waits` and
+`wake_flows` skip locked rows and never wait for them.
 """
 
 from __future__ import annotations
@@ -39,10 +41,9 @@ _ANSWERED = {"pending": 2}
 
 
 def store_event(event: NewEvent) -> SqlScript[int]:
-    """Store an event with a plain insert that blocks no other transaction, because the caller's transaction may stay
-    open.
+    """Store an event, and return how many flow steps are waiting for it at the moment.
 
-    Return how many flow steps are currently waiting for the event.
+    This only inserts a row and blocks no other transaction, because the caller's transaction may stay open for long.
     """
     yield SqlStep("event_new", [event._asdict()])
     return len((yield SqlStep("event_waits", [{"id": event.id, "limit": 2**31}], fetch=True)))
@@ -51,8 +52,8 @@ def store_event(event: NewEvent) -> SqlScript[int]:
 def deliver_event(tx: Tx, event_id: bytes, limit: int) -> tuple[int, int]:
     """Deliver an event to up to `limit` flow steps that wait for it.
 
-    The event must already have its position in the delivery order. Return how many steps were found, and how many of
-    them received an earlier event instead.
+    `assign_positions` must already have numbered the event. Returns two counts: the waiting steps that were found, and
+    those among them that received an older matching event instead.
     """
     waits = tx.all("event_waits", id=event_id, limit=limit)
     answers = _answer_waits(tx, waits)
@@ -62,9 +63,9 @@ def deliver_event(tx: Tx, event_id: bytes, limit: int) -> tuple[int, int]:
 
 
 def deliver_pending_events(tx: Tx, selection: Selection) -> int:
-    """Deliver stored events to the flows that wait for them, where the code that emitted the event could not do so.
+    """Deliver the stored events that their senders could not deliver themselves to the flows that wait for them.
 
-    Return the amount of work done, which is the number of waiting steps, counting at least one per event.
+    Returns the amount of work done: the number of waiting steps, where an event without any counts as one.
     """
     limit = selection.limit
     waits: list[Row] = []
@@ -97,13 +98,13 @@ def _answer_waits(tx: Tx, waits: Sequence[Row]) -> list[Row]:
 
 
 def answer_new_waits(tx: Tx, selection: Selection) -> int:
-    """Check the flow steps that have just begun to wait, in case their event has already occurred or their child job
-    has ended.
+    """Check whether the flow steps that have just begun to wait can continue at once. Return how many were checked.
 
-    Return how many steps were checked.
+    A step can continue if its event has already occurred, or if its child job has already ended.
     """
     records = selection.take(tx.all("step_unchecked", limit=selection.read_limit), "flow")
-    # A locked child job may be ending right now without noticing the waiting flow, so check again later.
+    # Leave a step for later if its child job is locked. That job may be ending right now, in a transaction that cannot
+    # see the waiting step.
     _, locked = mark_parents(tx, {row[5] for row in records if row[5] is not None})
     if records := [row for row in records if row[5] not in locked]:
         tx.many("step_unmark", [step_key_params(row) for row in records])

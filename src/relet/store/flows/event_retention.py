@@ -1,4 +1,7 @@
-"""Delete old events that no flow can receive any more, and mark the dead jobs whose retry would need no events."""
+"""Delete old events that no flow can receive any more.
+
+Dead jobs that would need no events if they were retried are marked, so that they do not keep events from being deleted.
+"""
 
 from __future__ import annotations
 

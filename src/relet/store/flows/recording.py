@@ -32,9 +32,9 @@ _STEP_KEY = attrgetter("job_id", "round", "name", "key")
 
 
 def write_records(tx: Tx, session_id: bytes, records: Sequence[StepRecord]) -> list[Recorded]:
-    """Store these flow steps if the worker still holds their flows, and return one result per step, in order.
+    """Save these flow steps, and return one result for each, in order.
 
-    No two of them may refer to the same row.
+    A step is saved only if this worker still owns the flow's job. The same step must not occur twice in `records`.
     """
     claims = [(record.row.job_id, record.epoch) for record in records]
     params = [{"job_id": job, "session_id": session_id, "epoch": epoch} for job, epoch in sorted(set(claims))]
@@ -61,8 +61,10 @@ def _changes_job(record: StepRecord) -> bool:
 
 
 def _write_jobs(tx: Tx, records: Sequence[StepRecord]) -> None:
-    """Update the flows' jobs for the steps being stored: register new flows, reset retry counters, store
-    progress, add requirements and create undo jobs.
+    """Make the changes to each flow's own job that go along with saving these steps.
+
+    Depending on the step, this registers the job as a flow, resets its retry counters, stores its progress, excludes
+    workers with an older version of Relet, or creates the job that can roll the flow back.
     """
     if first := _job_params(record for record in records if record.first):
         tx.many("flow_begin", first)
@@ -115,9 +117,10 @@ def _write_rows(tx: Tx, records: Sequence[StepRecord], now: int) -> list[StepRow
 
 
 def _write_others(tx: Tx, rows: Sequence[tuple[StepRow, str]], records: Sequence[StepRecord]) -> dict[Row, StepRow]:
-    """Write the flow steps that are not simple successes. Each row is paired with the name of its SQL statement.
+    """Write the flow steps that need more than a plain "succeeded" row, such as waits, sleeps and failures.
 
-    Return the steps that wait for events, as they are now stored. See `delivery.py` for the lock order.
+    `rows` pairs each step with the name of the SQL statement that writes it. Returns the steps that wait for events, as
+    they are now stored. See `delivery.py` for the lock order.
     """
     wait_rows = sorted((row for row, _ in rows if row.kind is _WAIT), key=_STEP_KEY)
     waits = [wait_params_of(row) for row in wait_rows]
@@ -143,10 +146,10 @@ def _write_others(tx: Tx, rows: Sequence[tuple[StepRow, str]], records: Sequence
 
 
 def _step_params(row: StepRow) -> dict[str, Any]:
-    """Return a flow step as SQL parameters.
+    """Return a flow step as parameters for the SQL statement `step_write`.
 
-    Missing times become 0 and missing ids become the flow's own id, because the arrays that carry them cannot hold
-    nulls. See the statement `step_write`.
+    The parameters are sent in arrays that cannot contain nulls. A missing time is therefore sent as 0, and a missing id
+    as the flow's own id.
     """
     awaits_answer = row.state is StepState.OPEN and (row.kind is StepKind.WAIT or row.child_id is not None)
     params = asdict(row)
@@ -157,7 +160,8 @@ def _step_params(row: StepRow) -> dict[str, Any]:
         due_at=row.due_at or 0,
         child_id=row.child_id or row.job_id,
         batch_id=row.batch_id or row.job_id,
-        # Child jobs in a batch are enqueued together with their flow steps, so they cannot have ended yet.
+        # Ask for a later check of whether the awaited event or job outcome is already there. A child job in a batch
+        # needs no check, because it is enqueued in this same transaction.
         pending=int(awaits_answer and row.batch_id is None),
     )
     return params

@@ -9,9 +9,10 @@ from relet.store.db.db_connection import Tx
 
 
 def require_current_workers(tx: Tx, job_id: bytes) -> None:
-    """Keep workers with an older version of Relet from claiming this job, by adding a requirement that they lack.
+    """Keep workers with an older version of Relet from claiming this job.
 
-    The requirement is added only once. The caller must have locked the job's state row. The job may be in any state.
+    The job is made to require a worker label that only current workers have, unless it already does. It may be in any
+    state, and the caller must have locked its row in that state's table.
     """
     for *_, stored in tx.all("stored_arguments", job_id=job_id):
         needs: list[str] = msgspec.json.decode(stored or "[]")

@@ -1,8 +1,8 @@
-"""Reset the saved steps of a dead flow from a chosen step on, so that a retry runs them again.
+"""Reset the saved steps of a dead flow, from a chosen step onwards, so that a retry runs them again.
 
-A step is reset by negating its column `round`, which hides the row from waits, rollbacks and displays. When the step
-runs again, it gets a new row. The hidden row determines the step's new idempotency key, and the point after which a
-waiting step receives events.
+The steps' rows are not deleted. Their column `round` is made negative, which hides them from event delivery, rollbacks
+and displays. A step that runs again gets a new row. The hidden row is still needed to give that step a new idempotency
+key, and to tell a waiting step which events are too old for it.
 """
 
 from __future__ import annotations
@@ -69,16 +69,17 @@ def _refuse_lost_effects(tx: Tx, flow: FlowRow, rows: Sequence[StepRow]) -> None
 
 
 def reset_records(tx: Tx, rows: Sequence[StepRow]) -> None:
-    """Deactivate these saved steps of a dead flow, so that a retry runs them again.
+    """Mark these saved steps of a dead flow as reset, so that a retry runs them again.
 
-    The caller must have called `assign_positions` and locked the dead letter.
+    The caller must have numbered all new events with `assign_positions`, and locked the flow's dead letter.
     """
     params = [asdict(row) | {"n": int(row.has_succeeded)} for row in sorted(rows, key=lambda row: (row.name, row.key))]
     for name in ("step_keep_reset", "wait_erase"):
         tx.many(name, params)
     (flow,) = flows_among(tx, [rows[0].job_id])
     tx.run("flow_mark_reset", job_id=flow.job_id)
-    # Exclude older workers, which would run or roll back a reset step under its previous idempotency key.
+    # A reset step gets a new idempotency key. Workers with an older version of Relet would run it, or roll it back,
+    # under the old key, so keep them from claiming the flow.
     require_current_workers(tx, flow.job_id)
     if flow.undo_id is not None and tx.all("round_lock_undo", job_id=flow.undo_id):
         require_current_workers(tx, flow.undo_id)

@@ -19,9 +19,9 @@ from relet.store.port.flows import FlowRow, StepRecord
 
 
 def enqueue_undo(tx: Tx, records: Mapping[bytes, StepRecord]) -> None:
-    """Give each of these flows a standby job that can roll back its steps, unless the flow already has one.
+    """Create the job that can roll back each of these flows, unless the flow already has one.
 
-    The caller must have locked the flows' rows in `running`.
+    That job stays idle until its flow fails. The caller must have locked the flows' rows in the table `running`.
     """
     created = tx.each("undo_name", [{"job_id": flow, "id": records[flow].undo_id} for flow in sorted(records)])
     rows = [
@@ -31,7 +31,8 @@ def enqueue_undo(tx: Tx, records: Mapping[bytes, StepRecord]) -> None:
     if rows:
         for name in ("undo_job", "undo_flow", "undo_waiting", "undo_edge", "flow_flag"):
             tx.many(name, rows)
-        # Encrypt the undo job's empty arguments, so that only workers that can decrypt the steps claim it.
+        # The rollback job has no arguments, but encrypt them anyway. Only a worker that has the encryption key, and so
+        # can read the flow's steps, will then claim it.
         if tx.cipher is not None:
             run_script(tx, set_arguments({undo: tx.cipher.keys.encrypt("{}") for _, undo in created}))
 
@@ -46,9 +47,9 @@ def release_needed_undos(tx: Tx, job_ids: Iterable[bytes]) -> None:
 
 
 def release_undo(tx: Tx, job_id: bytes) -> bool:
-    """Allow the job that undoes a dead flow's steps to run.
+    """Start the rollback of a dead flow, by letting the job that undoes its steps run.
 
-    Return False if the flow has no such job waiting for permission.
+    Returns False if the flow has no such job, or if that job is no longer waiting to be started.
     """
     return bool(tx.all("undo_unhold", job_id=job_id)) and tx.run("undo_released", job_id=job_id) > 0
 
@@ -111,7 +112,8 @@ def reopen_flow(tx: Tx, flow: FlowRow) -> list[bytes]:
         for name in ("flow_next_round", "round_new_mark", "cursor_erase_all"):
             tx.run(name, job_id=flow.job_id)
         return []
-    # The flow's undo job was cancelled. Storing the next step creates a new one.
+    # The job that would roll this flow back was cancelled, so forget it. A new one is created when the flow saves its
+    # next step.
     if flow.undo_state is not State.WAITING:
         tx.run("flow_without_undo", job_id=flow.job_id)
     tx.all("step_lock_children", job_id=flow.job_id)

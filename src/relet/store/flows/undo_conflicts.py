@@ -21,9 +21,10 @@ def undo_holding(task: str, key: str) -> SqlScript[bytes | None]:
 
 
 def undo_ahead_of(flow_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
-    """Return the job that this new flow must wait for because it rolls back a flow with the same unique key, if any.
+    """Return the job that is rolling back an earlier flow with the same unique key, or None.
 
-    An undo job that itself waits for the new flow (for example by an order key) is ignored, to avoid a deadlock.
+    The new flow `flow_id` must wait for that job. None is also returned if the job is itself waiting for the new flow,
+    for example because they must run in order. Waiting would then be a deadlock.
     """
     undo_id = yield from undo_holding(task, key)
     return None if undo_id is None or (yield from waits_for([undo_id], flow_id)) else undo_id
@@ -45,11 +46,13 @@ def wait_for_undos(flow_ids: Sequence[bytes]) -> SqlScript[None]:
 
 
 def rival_of_undo(flow_id: bytes, undo_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
-    """Return a job that blocks the rollback of a dead flow by holding the same unique key, or None.
+    """Return the job that prevents a dead flow from being rolled back now, or None.
 
-    A job that waits for the flow or its rollback (for example by an order key) cannot start, so it is ignored.
+    That is any other job that has the flow's unique key, because it may work on the same data. A job that is waiting
+    for the flow or for its rollback job `undo_id` does not count, because it cannot start first.
     """
-    # Briefly take the unique key, so that a concurrent enqueue waits for the commit and sees the undo job.
+    # Take the unique key and release it again, in order to lock it. A concurrent enqueue with that key then waits for
+    # this commit, and so sees the rollback job.
     yield SqlStep("retry_unique", [{"task": task, "key": key, "job_id": flow_id}], fetch=True)
     yield SqlStep("cancel_unique", [{"job_id": flow_id}])
     for other, _ in (yield SqlStep("unique_runs", [key_range(task, key)], fetch=True)):
@@ -60,9 +63,10 @@ def rival_of_undo(flow_id: bytes, undo_id: bytes, task: str, key: str) -> SqlScr
 
 
 def rival_of_retry(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None]:
-    """Return the job whose unique key blocks the retry of this dead job, or None.
+    """Return the job that prevents the retry of this dead job because they have the same unique key, or None.
 
-    A dead flow can be blocked by a job that rolls back another flow. A dead undo job can be blocked by a flow.
+    This covers conflicts between flows and rollback jobs. A flow cannot be retried while another flow with its key is
+    being rolled back. A rollback job cannot be retried while another flow has the key.
     """
     if task.endswith(UNDO_SUFFIX):
         for (flow_id,) in (yield SqlStep("undo_of_flow", [{"job_id": job_id}], fetch=True)):
@@ -71,10 +75,11 @@ def rival_of_retry(job_id: bytes, task: str, key: str) -> SqlScript[bytes | None
 
 
 def unfinished_descendant(flow_id: bytes, undo_id: bytes) -> SqlScript[bytes | None]:
-    """Return an unfinished child job of this flow, or an unfinished job that rolls back one of its descendants.
+    """Return a job that still works on behalf of this flow, or None.
 
-    The flow's keys stay taken until all such jobs have ended. A job that waits for the flow's own undo job
-    `undo_id` is ignored, because it cannot end first.
+    That is an unfinished child job, or an unfinished rollback of a child flow at any depth. The flow's unique key and
+    order key stay taken until all such jobs have ended. Jobs that wait for the flow's own rollback job `undo_id` are
+    ignored, because they cannot end before it.
     """
     flows = [flow_id]
     while flows:

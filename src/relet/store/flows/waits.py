@@ -14,9 +14,10 @@ from relet.store.flows.reading import step_key_params, step_of
 from relet.store.port.flows import StepRecord
 
 CURSOR_ROUND = 0
-"""The value of the column `step.round` that marks a row as a read cursor instead of a step.
+"""The value of the column `step.round` for a row that is not a step, but a bookmark in the flow's events.
 
-The cursor stores how far a flow's earlier iterations have read the events with one name.
+A flow can restart itself from the top. The bookmark records the last event of one name that it received before the
+restart.
 """
 
 
@@ -27,7 +28,7 @@ def assign_positions(tx: Tx) -> None:
 
 
 def assign_missing_positions(tx: Tx, names: Iterable[str]) -> None:
-    """Number the new events for delivery, but only if a flow step with one of these names could receive one."""
+    """Give new events their places in the delivery order, but only if a step with one of these names could receive one."""
     if tx.each("event_named_without_position", [{"event": event} for event in {event_of(name) for name in names}]):
         assign_positions(tx)
 
@@ -42,10 +43,10 @@ def wait_params_of(row: StepRow) -> dict[str, Any]:
 
 
 def start_after_previous_events(tx: Tx, records: Sequence[StepRecord]) -> None:
-    """Keep a flow from receiving an event twice, by starting each new wait after the events already received.
+    """Make each new wait of a flow skip the events that the flow has already received.
 
-    That covers earlier reads of the same mailbox and earlier iterations of the flow. If an operator has reset the step,
-    the wait skips all events from before the reset.
+    The flow may have received them in an earlier wait on the same mailbox, or before it restarted itself. If an
+    operator has reset the step, the wait skips all events from before the reset.
     """
     if reset := [
         wait_params_of(record.row) | {"reset_name": record.reset_name} for record in records if record.reset_name
@@ -65,10 +66,11 @@ def start_after_previous_events(tx: Tx, records: Sequence[StepRecord]) -> None:
 
 
 def keep_earliest_event(tx: Tx, rows: Sequence[StepRow]) -> StepRow:
-    """Return the step whose event came first, when a flow waits for one of several events.
+    """Decide which event came first when a flow waits for any one of several events, and return that event's step.
 
-    The other steps are deleted if `rows` shows that step as done, which means that the worker has validated the event's
-    value. Otherwise the worker must validate the returned step and call again.
+    The worker must validate the event's value before the choice is final. It shows that it has done so by passing that
+    step as done in `rows`, and the other steps are then deleted. Until then, the worker must validate the returned step
+    and call again.
     """
     ordered = sorted(rows, key=lambda row: (row.name, row.key))
     waits = [wait_params_of(row) for row in ordered]

@@ -16,11 +16,12 @@ from relet.store.jobs.reorder import PENDING_STATES
 
 
 def abandon_records(tx: Tx, rows: Sequence[StepRow]) -> list[StepRow]:
-    """Delete these steps of a flow if they are unfinished, and cancel their child jobs. Return the current rows.
+    """Delete those of a flow's steps in `rows` that are unfinished, and cancel their child jobs.
 
-    A child job that has started keeps running, and its step is kept. The step of a cancelled job is deleted, so that a
-    later run can enqueue the job again instead of failing with JobCancelled. A deleted step is returned as open and
-    without a child job.
+    A child job that has already started keeps running, and its step is kept. If the job is cancelled, its step is
+    deleted. When the flow next resumes, it can then enqueue the job again instead of failing with JobCancelled.
+
+    Returns the current state of each step. A deleted step is returned as unfinished and without a child job.
     """
     stored = {found[2:4]: step_of(found) for found in tx.each("step_one", [asdict(row) for row in rows])}
     open_rows = [row for _, row in sorted(stored.items()) if row.state is StepState.OPEN]

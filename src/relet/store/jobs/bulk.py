@@ -64,10 +64,10 @@ def _change_state(tx: Tx, action_id: bytes, former: str, state: str) -> bool:
 
 
 def prune_bulk_actions(older_us: int, limit: int, tx: Tx, selection: Selection) -> int:
-    """Delete the selected bulk actions that finished long ago, removing at most `limit` per-job rows of each in one
-    call.
+    """Delete old finished bulk actions, and return how many were processed.
 
-    Returns the number of actions processed.
+    An action has one row for each job that it affected. One call deletes at most `limit` of those per action, so a
+    large action takes several calls.
     """
     old = selection.take(tx.all("bulk_old", older_us=older_us, limit=selection.read_limit), "bulk action")
     for (action_id,) in old:

@@ -100,15 +100,16 @@ def _honour_cancels(tx: Tx, selection: Selection) -> int:
 
 
 def find_and_cancel(tx: Tx, job_ids: Iterable[bytes]) -> dict[bytes, State | None]:
-    """Cancel jobs whose cancel requests are already in the table `control`. Returns the state in which each was found.
+    """Find these jobs and cancel them. Return the state in which each was found.
 
-    The state tables are searched in the order in which a job moves (running, waiting, scheduled, ready). Each search
-    takes locks and has its own snapshot, so a job that moves on in the meantime is found in its next state.
+    The caller must already have written the cancel requests to the table `control`.
 
-    A job that a worker claims between two searches may be missed, and that worker cannot see the uncommitted cancel
-    request. The search therefore repeats until the job is found.
+    Each state has its own table, and a job may move between them during the search. The tables are therefore searched
+    in the order in which jobs move: running, waiting, scheduled, ready. Each query takes locks and sees fresh data, so
+    a job that moves on is found in its next table. Only a job that a worker claims meanwhile can be missed, and that
+    worker cannot see the uncommitted request. The search therefore repeats until all jobs are found.
 
-    The effects on other jobs are applied last, because that requires all cancelled jobs to be locked.
+    Dependent jobs and batches are updated last, because all cancelled jobs must be locked before that.
     """
     found_in: dict[bytes, State | None] = {}
     moves: list[Moved] = []

@@ -42,9 +42,9 @@ ERROR_PAGE_SIZE = 1_000
 """The number of errors that one query reads when dead letters are filtered by their error text."""
 
 _NEEDS_ADMISSION = int(Flag.GATED | Flag.FAIR)
-"""The flags of a job that cannot become ready directly.
+"""The flags that send a retried job to the state `waiting` instead of `ready`.
 
-It must first pass its per-key limits, or get a position in a queue that tenants share.
+Such a job must first pass a per-key limit, or be given its place among other tenants' jobs in a fair-share queue.
 """
 
 _UNRESOLVED = DeadFilter(resolved=False)
@@ -159,10 +159,10 @@ def _lock_letters(tx: Tx, job_ids: Iterable[bytes]) -> list[_LockedLetter]:
 
 
 def _delete_letters(tx: Tx, job_ids: Sequence[bytes]) -> None:
-    """Delete locked dead jobs, and update the jobs that could have been affected by a retry.
+    """Delete these dead jobs, which the caller has locked, and update the jobs that were waiting for them.
 
-    Children that were waiting for a retry are cancelled, including those of a batch that has no open jobs. The jobs
-    behind the deleted ones with the same order key proceed.
+    Dependent jobs that were waiting for a retry are cancelled. So are those that wait for a deleted job's batch, if all
+    other jobs of that batch have ended. Later jobs with the same order key, which the dead job was blocking, may run.
     """
     outcomes = dict.fromkeys(job_ids, DELETED) | dict.fromkeys(abandon_batches(tx, job_ids), FAILED)
     skipped = run_script(tx, notify_children(outcomes))
@@ -190,7 +190,7 @@ def _retry_all(tx: Tx, job_ids: Sequence[bytes], by: str, *, with_flow: bool = F
 
 
 def _requeue(tx: Tx, letters: Sequence[_LockedLetter], unique_flags: Mapping[bytes, int], by: str) -> None:
-    """Move locked dead jobs to `ready`, running each statement once for all of them.
+    """Put these dead jobs, which the caller has locked, back into their queues.
 
     A job goes to `waiting` instead if it must first pass a per-key limit, or get a position in a queue that tenants
     share. Raises Refused if a job would then wait for itself. The caller must let that roll the transaction back.
@@ -286,8 +286,8 @@ def _rejoin_order_keys(
 def _reopen_related(tx: Tx, letters: Sequence[_LockedLetter]) -> dict[bytes, int]:
     """Count retried jobs as unfinished again in their batches and schedules, and return each job's new flags.
 
-    The flags ensure that children are notified of the job's next outcome, that its limits are checked again, and that
-    it gets a position if tenants share its queue.
+    The flags switch on the extra handling that a job needs. Examples are updating its dependent jobs when it ends,
+    checking its limits, and placing it in a fair-share queue.
     """
     rows = [{"job_id": letter.job_id} for letter in letters]
     awaited = {job_id for (job_id,) in tx.each("edge_awaited", rows)}

@@ -1,7 +1,7 @@
 """Delete jobs that have ended, unless another job still needs them.
 
-The shared SQL block `needed_by` in `sql/deletion.sql` is the one rule for that. Pruning passes over the jobs and batches
-that it protects, and every other deletion is checked by `refuse_if_needed` or `unneeded`.
+What "needs" means is defined once, by the SQL fragment `needed_by` in `sql/deletion.sql`. The automatic cleanup of old
+jobs and batches uses that fragment directly. All other deletions must call `refuse_if_needed` or `unneeded`.
 """
 
 from __future__ import annotations
@@ -29,9 +29,10 @@ _ERASE_STATEMENTS = (
 
 
 def refuse_if_needed(tx: Tx, job_id: bytes, *, is_dead: bool) -> None:
-    """Raise Refused if a job that has not finished still needs this job.
+    """Raise Refused if this job must not be deleted, because an unfinished job still needs it.
 
-    Jobs that only wait for a dead letter's retry do not protect it. Deleting it means that there will be no retry.
+    A dead job may be deleted even if other jobs are waiting for it to be retried. Deleting it tells them that there
+    will be no retry.
     """
     for flow in flows_among(tx, [job_id]):
         refuse_delete(tx, flow)

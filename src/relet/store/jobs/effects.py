@@ -19,11 +19,11 @@ class _RollBack(Exception):
 
 
 class RelationalEffects:
-    """The SQL implementation of `relet.store.port.store.EffectsTransaction`, which commits a task's own writes together
-    with its outcome.
+    """The transaction in which a task's own database writes are committed together with the outcome of its job.
 
-    The worker's session row is locked only when the outcome is written, because the task may take a long time before
-    that. Without a session, this class serves as a `relet.store.port.store.StoreTransaction`.
+    This implements `relet.store.port.store.EffectsTransaction`. The worker's row in the table `session` is not locked
+    until the outcome is written, because the task may run for a long time. Outside a worker, the class serves as a
+    plain `relet.store.port.store.StoreTransaction`.
     """
 
     def __init__(self, db: DbConnection, session_id: bytes, store: Store) -> None:
@@ -41,10 +41,10 @@ class RelationalEffects:
         return self._tx.connection
 
     def settle(self, settle: Settle, updates: JobUpdates) -> SettleAnswer:
-        """Write the run's outcome and commit, or roll back if the outcome is refused.
+        """Write the job's outcome and commit. Roll back everything if the outcome is refused.
 
-        The worker's session is locked meanwhile, so its jobs can be taken back only entirely before or entirely after
-        this write.
+        The worker's row in the table `session` is locked during this write. If the worker's lease expires, its jobs are
+        therefore taken away either before or after the write, never in the middle.
         """
         answer = SettleAnswer.FENCED
         try:
@@ -68,11 +68,12 @@ class RelationalEffects:
             pass
 
     def _write_updates(self, settle: Settle, updates: JobUpdates) -> list[LimitPause]:
-        """Write the job's progress, logs and costs. Return the limits to pause because those costs have exhausted a
-        budget.
+        """Write the job's progress, logs and costs.
 
-        The job's row in `running` is locked first. The worker's regular transaction (`Store.turn`) may be writing the
-        same progress and log lines. It locks in the same order, so the two cannot deadlock.
+        If those costs use up a budget, the per-key limits that the caller must pause are returned.
+
+        The worker may be writing the same progress and log lines on another connection, in `Store.turn`. Both lock the
+        job's row in the table `running` first, so they cannot deadlock.
         """
         self._tx.all("settle_lock", job_id=settle.job_id, session_id=self._session_id, epoch=settle.epoch)
         return write_spend(self._tx, write_job_updates(self._tx, self._session_id, updates))

@@ -32,11 +32,11 @@ def enqueue_script(
 ) -> EnqueueScript:
     """Yield the SQL statements that enqueue all of the jobs or none, and return the result for each job, in order.
 
-    `external` means that the transaction is the caller's and may stay open for long. Jobs in queues that tenants share
-    then get their queue positions only after the commit. `flow_id` is the flow that enqueues the jobs, if any.
+    Set `external` if the transaction is the application's own and may stay open for long. Jobs in fair-share queues
+    then get their places in the queue only after the commit. `flow_id` is the flow that enqueues the jobs, if any.
 
-    Raises Refused (a closed queue), UniqueConflict, NotFound (a missing parent) and UsageError (a dependency cycle).
-    The transaction must then be rolled back.
+    Raises Refused for a closed queue, NotFound for a missing parent, UsageError for a dependency cycle, or
+    UniqueConflict. The transaction must then be rolled back.
     """
     jobs = mark_shared(mark_parents(jobs), (yield from check_queues_open(jobs, flow_id)))
     yield from check_parents_exist(jobs, batches)
@@ -86,11 +86,11 @@ def write_waiting_jobs_and_batches(
     *,
     external: bool = False,
 ) -> SqlScript[None]:
-    """Write the jobs that wait for parents or limits, then the batches. Finally, assign positions to the jobs in queues
-    that tenants share.
+    """Do the second half of an enqueue, after the jobs that need not wait have been written.
 
-    This runs after the other jobs have been written. In the caller's own transaction (`external`), the positions are
-    assigned only after the commit.
+    This writes the jobs that wait for parents or limits, and then the batches. Last, jobs in fair-share queues get
+    their places among the other tenants' jobs. In the application's own transaction (`external`), that last part
+    happens after the commit instead.
     """
     gated = [job for job in jobs if job.waits and not job.after and job.options.unique is None]
     rows = [waiting_params(job) for job in gated]
@@ -101,7 +101,8 @@ def write_waiting_jobs_and_batches(
     unlinked: list[NewJob] = []
     for job in topological_order(jobs) if any(map(starts_waiting, jobs)) else ():
         if starts_waiting(job) and job.id not in answers:
-            # Store the earlier jobs' dependencies first, because a unique key conflict triggers a check for cycles.
+            # If this job's unique key is taken, the conflict handling searches for dependency cycles. That search must
+            # see the batches and order keys of the jobs written so far, so store those first.
             if job.options.unique is not None and (job.after or job.options.order is not None):
                 yield from _link_to_batches_and_lines(unlinked, answers)
                 unlinked = []
@@ -118,7 +119,7 @@ def write_waiting_jobs_and_batches(
 
 
 def _link_to_batches_and_lines(jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued]) -> SqlScript[None]:
-    """Add these newly written jobs to their batches, and to the sequences of jobs that must run in order."""
+    """Add these newly written jobs to their batches, and queue each behind the earlier jobs with its order key."""
     created = [job for job in jobs if answers[job.id].created]
     members = [{"batch_id": bytes.fromhex(job.options.batch), "job_id": job.id} for job in created if job.options.batch]
     yield SqlStep("member_new", members)
@@ -165,10 +166,9 @@ def batch_members(
 
 
 def _count_replaced(jobs: Sequence[NewJob], totals: Mapping[bytes, Sequence[bytes]]) -> SqlScript[dict[bytes, int]]:
-    """Count, per batch, the jobs that this enqueue call has already replaced with a later job that has the same unique
-    key.
+    """Count, for each batch, its jobs that have already been cancelled within this enqueue call.
 
-    These jobs ended before their batch was written.
+    That happens when a later job in the same call has the same unique key and replaces the earlier job.
     """
     if not any(job.on_conflict == "replace" and job.options.unique is not None for job in jobs):
         return {}
@@ -178,9 +178,9 @@ def _count_replaced(jobs: Sequence[NewJob], totals: Mapping[bytes, Sequence[byte
 
 
 class KeyOwners:
-    """Redirects dependencies within one enqueue call.
+    """Points dependencies at the right job when a parent in the same enqueue call turns out to be a duplicate.
 
-    If a parent was not created because its unique key is taken, its children wait for the job that has the key.
+    Such a parent is not created. Its children wait for the existing job with the same unique key instead.
     """
 
     def __init__(self, jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued]) -> None:
@@ -189,11 +189,12 @@ class KeyOwners:
         self._members: dict[bytes, list[bytes]] | None = None
 
     def with_actual_parents(self, job: NewJob) -> NewJob:
-        """Return the job with each parent that was skipped as a duplicate replaced by the existing job with that unique
-        key.
+        """Return the job with its dependencies corrected for parents that were not created because they are duplicates.
 
-        A batch does not include its skipped duplicates. A job that waits for a batch therefore also waits for the
-        corresponding existing jobs, unless it is waiting for the batch to fail.
+        Each such parent is replaced by the existing job with the same unique key.
+
+        Duplicates are also left out of their batch. A job that depends on a batch is therefore made to wait for those
+        existing jobs as well, unless it is waiting for the batch to fail.
         """
         after: dict[bytes, After] = {}
         for parent in job.after:
@@ -244,9 +245,10 @@ def check_parents_exist(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> 
 
 
 def check_queues_open(jobs: Sequence[NewJob], flow_id: bytes | None = None) -> SqlScript[list[str]]:
-    """Raise Refused if one of the jobs' queues is closed, unless it stays open to the flow `flow_id`.
+    """Raise Refused if one of the jobs' queues is closed to new jobs.
 
-    Returns the queues that are shared fairly among tenants.
+    The flow `flow_id` may still enqueue into some closed queues (see `admits_flow`). Returns the names of those of the
+    queues that use fair sharing between tenants.
     """
     queue_rows = yield SqlStep(
         "enqueue_closed", [{"queue": name} for name in sorted({job.queue for job in jobs})], fetch=True
@@ -258,8 +260,9 @@ def check_queues_open(jobs: Sequence[NewJob], flow_id: bytes | None = None) -> S
 
 
 def starts_waiting(job: NewJob) -> bool:
-    """Return whether a new job starts in `waiting`, because it has parents or limits, or needs a position in a queue
-    that tenants share.
+    """Return whether a new job starts in the state `waiting`.
+
+    That is the case if it depends on other jobs, has per-key limits, or goes to a fair-share queue.
     """
     return job.waits or has_share(job)
 
@@ -274,7 +277,8 @@ def queue_closed_error(name: str, by: str, reason: str) -> Refused:
 
 def _write_plain_jobs(jobs: Sequence[NewJob]) -> SqlScript[None]:
     distinct: dict[bytes, NewJob] = {}
-    for job in jobs:  # A statement that takes all rows at once would not notice a repeated id.
+    # Remove repeated ids here, because the SQL statements insert all rows at once and would not notice them.
+    for job in jobs:
         distinct.setdefault(job.id, job)
     rows = [job_params(job) for job in distinct.values()]
     yield SqlStep("enqueue_job", rows)

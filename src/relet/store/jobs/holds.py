@@ -1,8 +1,9 @@
-"""Pause or throttle the jobs of one customer. Such a pause or throttle is called a "hold".
+"""Pause or throttle the jobs of one customer. The code calls such a pause or throttle a "hold".
 
-Held jobs wait in `scheduled`, marked like jobs that a circuit breaker has postponed. The SQL that claims jobs cannot
-tell a job's customer. The claiming transaction therefore reads the holds and marks the claims that they block, and the
-worker postpones those jobs instead of starting them.
+The SQL that claims jobs does not know which customer a job belongs to, so these jobs are claimed like any others. The
+same transaction then checks the claimed jobs against the holds, and marks those that must not run. The worker postpones
+the marked jobs instead of starting them. They wait in the state `scheduled`, in the same way as jobs that a circuit
+breaker has postponed.
 """
 
 from __future__ import annotations
@@ -83,9 +84,10 @@ def _select_postponed(tx: Tx, hold: CustomerHold, selection: Selection, max_jobs
 
 
 def _admit_by_rate(tx: Tx, hold: CustomerHold, now: int, selection: Selection) -> list[bytes]:
-    """Return the jobs that a customer's throttle admits now, and mark each as admitted in its options.
+    """Return the postponed jobs of a throttled customer that may run now.
 
-    Admissions are evenly spaced. Unused capacity accumulates for at most one second.
+    Each is marked in its options, so that the throttle does not postpone it again. Jobs are let through at even
+    intervals. At most one second's worth of unused capacity is carried over.
     """
     every_us = max(1, *(rate.window_us // rate.units for rate in parse_rates(hold.rate)))
     clock_was_set_back = hold.next_at > now + every_us + SECOND

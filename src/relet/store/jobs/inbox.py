@@ -66,7 +66,7 @@ def _process_rows(builder: InboxJobBuilder, tx: Tx, selection: Selection) -> Inb
 
 
 def _wait_for_closed_queues(tx: Tx, jobs: dict[InboxRow, NewJob]) -> set[InboxRow]:
-    """Mark the rows whose jobs belong to a closed queue, and return them."""
+    """Set aside the job requests in the table `inbox` whose queue is closed, until it reopens. Return their rows."""
     queues = [{"queue": name} for name in sorted({job.queue for job in jobs.values()})]
     closed = {name for name, by, _, _ in tx.each("enqueue_closed", queues) if by is not None} if queues else set[str]()
     waiting = {row for row, job in jobs.items() if job.queue in closed}
@@ -76,10 +76,10 @@ def _wait_for_closed_queues(tx: Tx, jobs: dict[InboxRow, NewJob]) -> set[InboxRo
 
 
 def _enqueue_each(tx: Tx, jobs: Sequence[tuple[InboxRow, NewJob]], waiting: set[InboxRow]) -> dict[InboxRow, Exception]:
-    """Enqueue the jobs in order, and return the errors of the rows that the store refuses.
+    """Enqueue the jobs that SQL clients have requested, in order, and return the error for each rejected request.
 
-    One refusal fails the whole enqueue, so the list is then halved until the refused row is alone. A row whose queue
-    has just been closed is added to `waiting` instead.
+    One rejected job fails the whole enqueue, so the list is halved repeatedly to find it. A request whose queue has
+    just been closed is not an error. It is added to the set `waiting`.
     """
     if not jobs:
         return {}

@@ -23,7 +23,8 @@ class JobReading(StoreMethods):
     """Read-only queries for jobs and their attempts, logs and usage."""
 
     def job(self, job_id: bytes) -> JobRow | None:
-        # Use a transaction to detect a change of the primary server. The old one would still answer a lone query.
+        # Read inside a transaction, which checks that the server is still the primary. After a failover, the old server
+        # would answer a single query with outdated data.
         with self._db.read() as tx:
             return read_job(tx, job_id)
 
@@ -128,7 +129,11 @@ class OrderReading(StoreMethods):
 
 
 def line_row(tx: Tx, key: str) -> LineRow | None:
-    """Read the first job and the backlog of a sequence of ordered jobs. Returns None if it has no first job."""
+    """Return the current job of an order key and the number of jobs waiting behind it, or None if it has no current
+    job.
+
+    Jobs with the same order key run one at a time.
+    """
     for job_id, waiting in tx.all("insight_line", key=key, cap=ORDER_KEY_COUNT_CAP):
         if head := read_job(tx, job_id):
             return LineRow(key, head, int(waiting))

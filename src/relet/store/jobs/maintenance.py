@@ -52,11 +52,10 @@ class MaintenanceMethods(StoreMethods):
         return sum(counts, Counter[str]())
 
     def _promote(self, tx: Tx, limit: int) -> list[Row]:
-        """Move due jobs out of `scheduled`, and return one row for each. Engines may override this with a faster
-        version.
+        """Move jobs that have become due out of the table `scheduled`, and return one row for each.
 
-        The row is (queue, None, 0) for a job that is now ready. It is (queue, id, flags) for a job that must still pass
-        its limits, or get a position in a queue that tenants share.
+        The row is (queue, None, 0) if the job is now ready. It is (queue, id, flags) if the job needs more work first,
+        because it has per-key limits or is in a fair-share queue. Engines may override this with a faster version.
         """
         promoted = tx.all("promote_due", limit=limit) + tx.all("promote_special", limit=limit)
         if promoted:
@@ -119,10 +118,9 @@ class MaintenanceMethods(StoreMethods):
 
 
 def _admit_promoted(tx: Tx, promoted: Sequence[Row], due_gates: Iterable[Row]) -> Counter[str]:
-    """Check jobs that have just become due against their per-key limits, and position those in queues that tenants
-    share.
+    """Finish making due jobs ready, for those that have per-key limits or are in a fair-share queue.
 
-    Returns the number of jobs that became ready, by queue.
+    `promoted` holds the rows that `_promote` returned. Returns the number of all jobs that became ready, by queue.
     """
     queues = Counter(queue for queue, _, flags in promoted if not flags & _GATED)
     moves = [Moved(job_id, flags, State.WAITING) for _, job_id, flags in promoted if flags]
@@ -163,9 +161,10 @@ def _prune_limit_keys(tx: Tx, selection: Selection) -> int:
 
 
 def _prune_undo_jobs(older_us: int, tx: Tx, selection: Selection) -> int:
-    """Delete the internal jobs that would undo a flow's steps, for flows that have nothing to undo.
+    """Delete the idle rollback jobs of flows that have no steps to roll back.
 
-    Such a job would otherwise prevent the deletion of its flow forever, even after an operator has resolved the flow.
+    A rollback job is created in advance, and waits in case its flow must be undone. While it exists, the flow can never
+    be deleted, even after an operator has marked the failure as resolved.
     """
     rows = selection.take(tx.all("undo_idle", older_us=older_us, limit=selection.read_limit), "job")
     if idle := [job_id for (job_id,) in rows]:

@@ -1,4 +1,7 @@
-"""Open, renew and end worker sessions, and take back the jobs that an ended session held."""
+"""Register workers, renew their leases, and take back the jobs of workers that have stopped or died.
+
+A worker's registration in the database is called its session.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,8 @@ class SessionMethods(StoreMethods):
             _withdraw_suspicions(tx, former)
 
     def _record_outages_before_start(self) -> None:
-        # Downtime is detected from jobs left waiting, so record it before this worker starts to claim them.
+        # Record any period without workers now. It is detected from the jobs that were left waiting, and this worker is
+        # about to claim those.
         with self._db.write() as tx:
             update_outages(tx, begin_check(tx, lock=True), is_starting=True)
 
@@ -108,10 +112,10 @@ class SessionMethods(StoreMethods):
         return self._reclaim_jobs(session_id, cause, only_lapsed=True)
 
     def _reclaim_jobs(self, session_id: bytes, cause: str, *, only_lapsed: bool) -> Reclaimed | None:
-        """End a worker's session and take back its jobs.
+        """End a worker's registration (its session), and take back the jobs that it had claimed.
 
-        If taking back one job fails, that job stays claimed. A later search for lapsed sessions (`reclaim_candidates`)
-        finds it again.
+        If taking back one job fails, that job stays claimed. `reclaim_candidates` finds it again in its next search for
+        dead workers.
         """
 
         def end(tx: Tx, selection: Selection) -> Reclaimed | None:
@@ -128,8 +132,9 @@ class SessionMethods(StoreMethods):
 
 
 def _claim_from_row(row: Row) -> Claim:
-    """Rebuild the `Claim` of a running job from its row. `seq` is 0, because the queue position is no longer stored or
-    needed.
+    """Rebuild the `Claim` of a running job from its database row.
+
+    The field `seq`, the job's position in its queue, is set to 0. It is neither stored nor needed once the job runs.
     """
     job_id, epoch, task, queue, rank, flags, attempt, crashes, suspicions, releases, *facts = row
     counters = Counters(attempt, crashes, suspicions, releases)
@@ -138,10 +143,9 @@ def _claim_from_row(row: Row) -> Claim:
 
 
 def read_session_status(tx: Tx, session_id: bytes, statement: str = "session_held", **params: object) -> SessionStatus:
-    """Read which jobs a worker's session still holds, and any operator requests such as to stop the worker or cancel a
-    job.
+    """Read which jobs a worker still owns, and whether an operator has asked to stop the worker or cancel a job.
 
-    `statement` names the SQL statement that lists the held jobs.
+    `statement` is the name of the SQL statement that lists the jobs.
     """
     state = tx.all("session_state", session_id=session_id)
     if not state:
@@ -153,9 +157,10 @@ def read_session_status(tx: Tx, session_id: bytes, statement: str = "session_hel
 
 
 def _withdraw_suspicions(tx: Tx, former: bytes) -> None:
-    """Record that a worker which lost its lease is still alive, so that its jobs are not blamed for a crash.
+    """Record that a worker whose lease expired did not crash after all. `former` is its old session id.
 
-    The jobs are cleared of the suspicion that they crashed the process, also for when the worker's session ends.
+    When a worker dies, its jobs are suspected of having caused the crash. This clears those suspicions, and prevents
+    new ones if the old session has yet to be ended.
     """
     tx.run("session_lives", session_id=former)
     for name in ("unsuspect_ready", "unsuspect_running", "unsuspect_scheduled", "unsuspect_waiting", "suspects_clear"):
@@ -165,9 +170,9 @@ def _withdraw_suspicions(tx: Tx, former: bytes) -> None:
 def _end_session(
     tx: Tx, session_id: bytes, cause: str, ended: Ended, selection: Selection, *, only_lapsed: bool
 ) -> Reclaimed | None:
-    """End a session and take back its jobs.
+    """End a worker's registration (its session), and take back the jobs that it had claimed.
 
-    Returns None if there was nothing to end, or the lease turned out to be valid.
+    Returns None if there was nothing to do. With `only_lapsed`, that includes a worker whose lease is still valid.
     """
     session_rows = tx.all("reclaim_lock_session", session_id=session_id)
     if session_rows and only_lapsed and not session_rows[0][2]:
@@ -205,9 +210,10 @@ def _end_session(
 
 
 def _move_claims(tx: Tx, job_ids: Sequence[bytes], session_id: bytes) -> None:
-    """Assign claimed jobs to another session id.
+    """Change which worker session these running jobs belong to.
 
-    This temporarily hides them from the statements that end a session, which act on all of its jobs.
+    The SQL that cleans up after a dead worker acts on all jobs of its session. Moving a job to a dummy session and back
+    exempts it from that cleanup.
     """
     if job_ids:
         tx.many("isolated_claim_move", [{"job_id": job_id, "session_id": session_id} for job_id in job_ids])
@@ -224,8 +230,9 @@ def _record_suspects(tx: Tx, session_id: bytes, held: Sequence[HeldJob]) -> dict
 
 
 def _apply_consequences(tx: Tx, flags: dict[bytes, int], cancelled: Sequence[bytes], dead: Sequence[bytes]) -> None:
-    """Update the children, batches and limits of the jobs that were cancelled or declared dead when their session
-    ended, and record those jobs for the metrics.
+    """Update whatever depends on the jobs that were cancelled or declared dead when their worker's session ended.
+
+    This covers their dependent jobs, batches and limits. The jobs are also recorded for the metrics.
     """
     moves = [Moved(job_id, flags[job_id], State.CANCELLED) for job_id in cancelled]
     moves += [Moved(job_id, flags[job_id], State.DEAD) for job_id in dead]

@@ -1,6 +1,6 @@
 """Change the priority or the due time of jobs that are not running yet.
 
-A job that is claimed first is left unchanged.
+If a worker claims a job before the change reaches it, the job is left unchanged.
 """
 
 from __future__ import annotations
@@ -42,9 +42,10 @@ class PendingJob(NamedTuple):
 
 
 class ReorderMethods(StoreMethods):
-    """Store methods that reprioritize and snooze jobs.
+    """Store methods that change the priority or the due time of jobs.
 
-    They lock all their jobs first, and check limits and tenant shares once at the end, as the lock order requires.
+    To avoid deadlocks, each method first locks all its jobs. Only then does it update per-key limits and the order of
+    fair-share queues.
     """
 
     def prioritize(self, job_id: bytes, priority: int) -> State | None:
@@ -139,9 +140,10 @@ def _change_ranks(jobs: Sequence[PendingJob], priorities: Mapping[bytes, int]) -
 
 
 def _make_ready_again(jobs: Sequence[PendingJob]) -> SqlScript[set[bytes]]:
-    """Move jobs from `waiting` back to `ready` without checking their limits, which they had already passed.
+    """Move jobs that were ready before a priority change from the table `waiting` back to `ready`.
 
-    Jobs in queues that tenants share are returned instead, because they still need a position.
+    Their limits are not checked again. Jobs in fair-share queues are not moved but returned, because the caller must
+    give them new places among the other tenants' jobs.
     """
     shared = {job.job_id for job in jobs if job.flags & Flag.FAIR}
     shared |= yield from newly_shared(job.job_id for job in jobs if job.job_id not in shared)
@@ -166,7 +168,8 @@ def _make_due_now(jobs: Sequence[PendingJob]) -> SqlScript[list[Moved]]:
 def postpone(jobs: Sequence[PendingJob], due: Mapping[bytes, int]) -> SqlScript[list[Moved]]:
     """Postpone jobs until their times in `due`. A job that is waiting for a per-key limit stops waiting for it.
 
-    The caller must pass the returned moves to `consequences`, which frees the jobs' slots in their limits.
+    The caller must pass the returned state changes to `consequences`, which frees the capacity that the jobs had
+    reserved in their limits.
     """
     waiting, scheduled, ready = _by_state(jobs, [{"job_id": job.job_id, "run_at": due[job.job_id]} for job in jobs])
     yield SqlStep("postpone_scheduled", scheduled)
@@ -181,9 +184,9 @@ def postpone(jobs: Sequence[PendingJob], due: Mapping[bytes, int]) -> SqlScript[
 
 
 def postpone_until(job_id: bytes, flags: int, state: State, run_at: int, *, later: bool = False) -> SqlScript[None]:
-    """Postpone one job until `run_at`, and free its slots in its limits.
+    """Postpone one job until `run_at`, and free the capacity that it had reserved in its per-key limits.
 
-    With `later`, the jobs that can use those slots are admitted by a later transaction (see `consequences`).
+    With `later`, other jobs get that capacity only in a later transaction (see `consequences`).
     """
     moves = yield from postpone([PendingJob(job_id, flags, state)], {job_id: run_at})
     yield from consequences(moves, later=later)
@@ -194,7 +197,8 @@ def _adjust_time_limits(
 ) -> None:
     """Keep postponed jobs from expiring, by dropping any expiry or deadline that would pass before the job is due.
 
-    A user who postpones a job wants it to run. Jobs listed in `limits` get the values given there instead.
+    A user who postpones a job wants it to run. For the jobs in `limits`, the expiry and deadline given there are
+    restored instead.
     """
     affected = job_params(job.job_id for job in jobs if job.job_id in due or job.job_id in limits)
     rows: list[Params] = []

@@ -1,7 +1,7 @@
 """Enqueue one job on PostgreSQL in one round trip, with the SQL function `enqueue_single`.
 
-The function handles the everyday cases, on Relet's connections and on the caller's. It declines all others without
-writing anything, and the caller then uses the general statements.
+This fast path handles the common cases, on Relet's connections and on the application's own. In any other case the
+function writes nothing, and the caller falls back to the general enqueue.
 """
 
 from __future__ import annotations

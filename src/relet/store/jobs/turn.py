@@ -77,16 +77,16 @@ def write_settles(
     before: Sequence[Moved] = (),
     pauses: Sequence[LimitPause] = (),
 ) -> tuple[SettleAnswer, ...]:
-    """Write the outcome of each run whose job the worker still holds. Return, in order, whether each outcome was
-    accepted.
+    """Save the outcomes of jobs that a worker has run, and return for each, in order, whether it was accepted.
 
-    If there are several outcomes for one run, the first counts.
+    An outcome is saved only if the worker still owns the job. If one run has several outcomes, the first counts.
 
-    The limit `pauses` are written even if the worker has lost the job, because an external service's request to slow
-    down applies no matter which run received it. They take effect for the jobs waiting behind the ones finished here.
+    `pauses` are limits to pause because an external service has asked to slow down. They are saved even if the worker
+    has lost the job, since the request is valid anyway. They already apply to the jobs that wait for the capacity freed
+    here.
 
-    The effects on other jobs are applied together at the end, including those of `before`, the earlier state changes of
-    this transaction. All state rows are locked by then, so two transactions whose jobs share batches cannot deadlock.
+    Dependent jobs and batches are updated last, also for `before`, the state changes made earlier in this transaction.
+    All changed jobs are locked by then, so two transactions with jobs in the same batches cannot deadlock.
     """
     answers, moves = _write_outcomes(tx, session_id, settles)
     run_script(tx, consequences([*before, *moves], pauses=pauses))
@@ -120,10 +120,10 @@ def _write_outcomes(
 
 
 def _handle_false_starts(tx: Tx, settles: Sequence[Settle], answers: Sequence[SettleAnswer]) -> None:
-    """Record in a job's options that a worker claimed the job but never called its function.
+    """Record in each job's options if the worker claimed it but never called its function (a "false start").
 
-    Only outcomes that the store has accepted count. A new flow stops in this way if an earlier flow with its unique key
-    is still being rolled back. The new flow is then made to wait for that rollback.
+    Only outcomes that the store has accepted are considered. One cause of a false start is a new flow whose predecessor
+    with the same unique key is still being rolled back. Such a flow is made to wait for that rollback.
     """
     unstarted = [
         settle
@@ -140,10 +140,10 @@ def _handle_false_starts(tx: Tx, settles: Sequence[Settle], answers: Sequence[Se
 def _write_first_outcomes(
     tx: Tx, session_id: bytes, settles: Sequence[Settle], first: set[int]
 ) -> tuple[tuple[SettleAnswer, ...], list[Moved]]:
-    """Write only the first outcome that was reported for each run. `first` holds the indexes of those outcomes in
-    `settles`.
+    """Save job outcomes from a list that has several outcomes for the same run of a job.
 
-    The duplicates are treated like outcomes that arrive after the run has already ended.
+    Only the first outcome of each run is saved, and `first` holds their indexes in `settles`. The others get the same
+    answer as an outcome that arrives after the run has ended.
     """
     written, moves = _write_outcomes(tx, session_id, [settles[index] for index in sorted(first)])
     answers = iter(written)
@@ -159,11 +159,10 @@ def _write_group(tx: Tx, to: State, unique: bool, rows: Sequence[Params]) -> Non
 
 
 def delete_claims(tx: Tx, session_id: bytes, settles: Sequence[Settle]) -> list[SettleAnswer]:
-    """Delete the jobs' rows from `running` after their outcomes have been written, and return whether each outcome was
-    accepted.
+    """Delete the jobs' rows from the table `running`, as the last step of saving their outcomes.
 
-    An outcome is accepted if its row was still there. Otherwise the job's history shows whether it is a duplicate or
-    came too late.
+    Returns an answer for each outcome. It is accepted if the row was still there. Otherwise the job's history shows
+    whether the outcome is a duplicate or came too late.
     """
     fences = [fence_of(session_id, settle) for settle in settles]
     deleted = tx.many("settle_running", fences)
@@ -174,18 +173,18 @@ def delete_claims(tx: Tx, session_id: bytes, settles: Sequence[Settle]) -> list[
 
 
 def fence_of(session_id: bytes, settle: Settle) -> dict[str, Any]:
-    """Return the SQL parameters that identify one run: the job id, the worker's session id, and the job's count of
-    claims.
+    """Return the SQL parameters with which a statement checks that this worker still owns the job.
+
+    They are the job id, the worker's session id, and `epoch`, which counts how often the job has been claimed.
     """
     return {"job_id": settle.job_id, "session_id": session_id, "epoch": settle.epoch}
 
 
 def answer_for_invalid_claim(settle: Settle, evidence: Sequence[Row]) -> SettleAnswer:
-    """Classify a run's outcome that arrived when the worker no longer held the job, using the stored history of that
-    run (`evidence`).
+    """Decide how to answer a worker that reports the outcome of a job that it no longer owns.
 
-    The result is REPLAYED if an outcome was already written, EXPIRED if the job's history is gone, and otherwise FENCED
-    (refused).
+    `evidence` is the stored history of that run. The answer is REPLAYED if an outcome was already saved, and EXPIRED if
+    the job's history has been deleted. Otherwise it is FENCED, which means that the outcome is refused.
     """
     if not evidence:
         return SettleAnswer.EXPIRED

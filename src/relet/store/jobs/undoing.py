@@ -35,7 +35,8 @@ class UndoMethods(StoreMethods):
         moves = list[Moved]()
         fired = list[bytes]()
         with self._db.write() as tx, _without_webhook_events(tx, list(remaining)):
-            # Search each state twice, because a due job with limits can move back to `waiting` during the search.
+            # Search all states twice. A job with per-key limits moves back to `waiting` when it becomes due, so one
+            # pass could miss it.
             for state in PENDING_STATES * 2:
                 locked = tx.each(f"lock_{state}", job_params(sorted(remaining)))
                 rows = [{"job_id": job_id, **remaining.pop(job_id)._asdict()} for job_id, _ in locked]
@@ -85,8 +86,9 @@ def _restore_params(table: str, cells: list[Any]) -> dict[str, Any]:
 
 @contextmanager
 def _without_webhook_events(tx: Tx, job_ids: Sequence[bytes]) -> Generator[None]:
-    """Keep the block from sending webhooks for these jobs, by deleting the events that database triggers
-    record in it.
+    """Send no webhooks for the changes that the `with` block makes to these jobs.
+
+    Database triggers record the webhook events regardless, so they are deleted again at the end of the block.
     """
     ((last,),) = tx.all("outbox_last_id")
     yield

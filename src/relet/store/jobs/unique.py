@@ -1,11 +1,13 @@
-"""Enqueue jobs that have a unique key, and handle conflicts. This module yields SQL statements and does no I/O itself.
+"""Enqueue jobs that have a unique key, and handle duplicates.
 
-The "holder" is the existing job that has the key. It will not necessarily do the new job's work, because it may have
-expired, may be being cancelled, or may already be running. The holder is therefore inspected, and changed only while it
-is locked.
+The existing job with the same key is called the "holder". The new job cannot always be dropped in its favour, because
+the holder may have expired, may be being cancelled, or may already be running. The holder is therefore inspected first.
+It is changed only while it is locked.
 
-A new job that must run after the holder is a "next run". Its stored key is the unique key, a separator that no key
-contains, and a number. It also gets a dependency on the previous run.
+Sometimes the new job must run after the holder, and is then called a "next run". It gets a dependency on the previous
+job. Its key is stored with a suffix: a separator that no key contains, and a sequence number.
+
+The functions here yield SQL statements and do no I/O.
 """
 
 from __future__ import annotations
@@ -66,7 +68,10 @@ _TOO_MANY_PARENTS = (
 
 
 class NeedsResolving(Enqueued):
-    """The enqueue result of a job whose parents or limits `Store.resolve_dependencies` still has to check."""
+    """An enqueue result that tells the caller to run `Store.resolve_dependencies` after the commit.
+
+    The job cannot start until that method has checked its parents or limits.
+    """
 
 
 def needs_resolving(answer: Enqueued) -> bool:
@@ -173,17 +178,19 @@ def _handle_conflict(job: NewJob, params: Sequence[dict[str, Any]], holder: KeyH
 
 
 def _would_close_cycle(job: NewJob, holder: KeyHolder, action: ConflictAction) -> SqlScript[bool]:
-    """Return whether resolving a unique key conflict with `action` would create a dependency cycle.
+    """Return whether handling a duplicate job with `action` would create a dependency cycle.
 
-    The action merges the new job into the existing job (`holder`), or replaces that job. In case of a cycle, the new
-    job must be queued behind the existing one instead. That is always safe, because nothing waits for a new job.
+    `holder` is the existing job with the same unique key. The action either merges the new job into it or replaces it.
+    If that would create a cycle, the caller must queue the new job behind the existing one instead. That is always
+    safe, because nothing waits for a new job.
     """
     parents = [after.parent_id for after in job.after]
     if parents and (yield from would_wait_for_itself(holder.job_id, holder.options, parents)):
         return True
     if action is not ConflictAction.REPLACE or job.options.order is None:
         return False
-    # The new job would run last among the jobs with its order key, and inherit the old job's children and batch.
+    # The new job would run after all other jobs with its order key. It would also inherit the old job's children and
+    # batch, so there is a cycle if one of those earlier jobs waits for them.
     taken_over = [child for (child,) in (yield SqlStep("edge_open_children", [{"job_id": holder.job_id}], fetch=True))]
     if holder.options.batch is not None:
         taken_over.append(bytes.fromhex(holder.options.batch))
@@ -197,10 +204,10 @@ def _insert_next_run(job: NewJob, params: dict[str, Any], holder: KeyHolder) -> 
 
 
 def _replace_holder(job: NewJob, holder: KeyHolder) -> SqlScript[Enqueued]:
-    """Cancel the existing job with this unique key (`holder`, which is locked), and insert the new job in its place.
+    """Cancel the existing job with the same unique key (`holder`, which is locked), and insert the new job instead.
 
-    The new job takes over the old job's key, its children, its batch, and its dependency on any earlier job with the
-    key.
+    The new job takes over the old job's key, its dependent jobs and its batch. If the old job was waiting for an
+    earlier job with the key, the new job waits too.
     """
     holder_params = {"job_id": holder.job_id}
     flags = holder.flags
@@ -257,8 +264,9 @@ def _merge_into_holder(job: NewJob, holder: KeyHolder) -> SqlScript[Enqueued]:
 
 
 def _move_to_waiting(holder: KeyHolder, row: dict[str, Any]) -> SqlScript[None]:
-    """Move the existing job with the unique key back to `waiting`, so that its parents, limits and tenant share are
-    checked again.
+    """Move the existing job with the same unique key back to the state `waiting`, after a duplicate was merged into it.
+
+    Its parents, its limits and its place in a fair-share queue are then checked again.
     """
     if holder.state in (State.READY, State.SCHEDULED):
         yield SqlStep(f"recall_{holder.state}", [row])
@@ -268,11 +276,12 @@ def _move_to_waiting(holder: KeyHolder, row: dict[str, Any]) -> SqlScript[None]:
 
 
 def _add_parents(job: NewJob, holder: KeyHolder, flags: int) -> SqlScript[tuple[range, int]]:
-    """Add the new job's parents to the existing job with its unique key. Returns their positions among that job's
-    parents, and its new flags.
+    """Make the existing job with the same unique key (`holder`) also wait for the parents of the new, duplicate job.
 
-    An existing job that originally had no parents waits for the new ones but runs whatever their outcome, because a
-    later enqueue must not keep it from running.
+    Returns the indexes of the added parents in the existing job's list of parents, and that job's new flags.
+
+    If the existing job had no parents at first, it runs even if the new parents fail. A later enqueue must not keep it
+    from running.
     """
     new = (yield from _new_parents(job, holder)) if job.after else []
     if not new:
@@ -298,10 +307,10 @@ def _add_parents(job: NewJob, holder: KeyHolder, flags: int) -> SqlScript[tuple[
 
 
 def _relax_parents(job: NewJob, holder: KeyHolder) -> SqlScript[bool]:
-    """Keep a failed parent from blocking the existing job with the unique key, unless the new job has that parent too.
+    """Let the existing job with the same unique key (`holder`) run even if one of its own parents fails.
 
-    The existing job now also does the new job's work, so such a parent must not cause it to be cancelled or kept
-    waiting. Returns whether there was such a parent.
+    The new, duplicate job has been merged into it, so it now does the work of both. A parent that the new job does not
+    have must therefore not cancel or block it by failing. Returns whether any dependency was changed.
     """
     holder_params = {"job_id": holder.job_id}
     named = [holder_params | {"parent_id": after.parent_id} for after in job.after]
@@ -310,7 +319,8 @@ def _relax_parents(job: NewJob, holder: KeyHolder) -> SqlScript[bool]:
     ended = yield SqlStep("parent_outcome", [{"parent_id": parent} for parent in others], fetch=True)
     met = {parent for parent, outcome in ended if satisfied(others[parent], outcome)}
     params = {after.parent_id: after.when for after in job.after if after.parent_id not in met}
-    # The job stands for several duplicate enqueue calls, whose parents are tracked separately.
+    # Nothing to change if several enqueue calls with parents were merged into this job. Each call's parents are tracked
+    # separately, and the job runs if those of any one call allow it.
     if params and holder.flags & Flag.MERGED:
         return False
     needs |= {row[0]: row[1] for row in (yield SqlStep("edge_needs", [holder_params], fetch=True))}
@@ -319,9 +329,10 @@ def _relax_parents(job: NewJob, holder: KeyHolder) -> SqlScript[bool]:
 
 
 def _new_parents(job: NewJob, holder: KeyHolder) -> SqlScript[list[After]]:
-    """Return the new job's parents that the existing job with its unique key does not wait for yet.
+    """Return the parents of the new, duplicate job that must be added to the existing job with the same unique key.
 
-    Parents that finished before the existing job started, or before now if it has not started, are omitted.
+    Parents that the existing job already waits for are left out. So are parents that have already finished, unless they
+    finished only after the existing job had started.
     """
     since = holder.now if holder.claimed_at is None else holder.claimed_at
     rows = [{"child_id": holder.job_id, "parent_id": after.parent_id, "since_at": since} for after in job.after]

@@ -1,9 +1,8 @@
-"""Store the state of circuit breakers: record run outcomes, grant probes (trial runs), and open or close a breaker on
-request.
+"""Store the state of circuit breakers.
 
-Each method locks the breaker's row from the read until the commit, and `relet.job.breaker` computes the new state.
-Outcomes therefore count in commit order, and when two callers request the last free probe, only one gets it. A call
-that changes nothing writes nothing.
+The methods record job outcomes, grant trial runs ("probes"), and open or close a breaker on request. Each method locks
+the breaker's row until the commit, and lets `relet.job.breaker` compute the new state. Outcomes therefore count in
+commit order, and two callers cannot both get the last trial run. A call that changes nothing writes nothing.
 """
 
 from __future__ import annotations
@@ -46,10 +45,10 @@ The rest are woken by the maintenance task that makes due jobs ready.
 """
 
 WAKE_DELAY_US = SECOND
-"""The delay before postponed jobs run again after their circuit breaker has closed.
+"""How long the jobs that a circuit breaker has postponed still wait after the breaker closes.
 
-The delay gives every process time to learn that the breaker is closed. Otherwise a process could claim and postpone a
-job in a tight loop. That happens if it still considers the breaker open, or has seen failures that are not stored yet.
+This gives every worker time to learn that the breaker is closed. A worker may still consider it open, or may have seen
+failures that are not stored yet. Without the delay, that worker would claim and postpone the same job in a tight loop.
 """
 
 
@@ -202,7 +201,10 @@ def _breaker_row(row: Row) -> BreakerRow:
 
 
 def _apply_report(tx: Tx, before: BreakerRow, report: BreakerReport, now: int) -> BreakerRow:
-    """Apply a worker's report of probe results and run outcomes to a locked breaker, and return the updated row."""
+    """Update a circuit breaker with the job outcomes and trial results that a worker reports, and return its new row.
+
+    The caller must have locked the breaker.
+    """
     status = before.status
     for verdict in report.verdicts:
         probe = {"breaker": before.name, "token": verdict.token, "epoch": verdict.epoch}

@@ -36,11 +36,10 @@ _ALERT_EXHAUSTED = 2
 
 
 def charge(tx: Tx, sums: Mapping[Spent, int], now: int) -> list[LimitPause]:
-    """Charge these costs to the budgets that cover them, and pause or close the queues of each budget that is now
-    exhausted.
+    """Add these costs to the spending budgets that cover them.
 
-    Return the per-key limits that those budgets must also pause. The caller pauses them later, because locking limits
-    now would violate the lock order.
+    If that uses up a budget, its queues are paused or closed. A budget may also have to pause per-key limits. Those are
+    returned for the caller to pause later, because locking them now could deadlock.
     """
     if not sums:
         return []
@@ -215,8 +214,8 @@ class BudgetMethods(KeyedLimitMethods):
 
 
 def _lock_all_and_get(tx: Tx, name: str) -> list[Row]:
-    """Lock all budgets until the commit, and return the (rule, origin) row of the named one in a list that may be
-    empty.
+    """Lock all budgets until the commit, and return the named budget's (rule, origin) row as a list of zero or one
+    rows.
 
     All budgets are locked because several can close the same queue. No other budget may close a queue while this
     transaction reopens it.

@@ -119,10 +119,10 @@ class KeyedLimitMethods(QueueLimitMethods):
 
 
 def _free_lost_slots(slots: Sequence[Row], bounds: Mapping[str, bytes], tx: Tx, selection: Selection) -> list[bytes]:
-    """Free the slots of keyed limits that are still held by jobs that are neither ready nor running.
+    """Repair per-key limits in which capacity is still reserved for jobs that are neither ready nor running.
 
-    Each of `slots` is (limit name, key, job id), and is checked again after its limit key is locked. Returns the ids of
-    the jobs whose slots were freed.
+    Each of `slots` is one such reservation: (limit name, key, job id). It is checked again under the limit's lock
+    before it is freed. Returns the ids of the jobs whose reservations were freed.
     """
     chosen = selection.take(slots, "job", lambda slot: slot[2])
     run_script(tx, lock_gates_and_rules((name, key) for name, key, _ in chosen))
@@ -167,7 +167,7 @@ def gate_rows(tx: Tx, keys: list[GateKey], cap: int = COUNT_CAP) -> list[GateRow
 
 
 def _read_rule(tx: Tx, name: str) -> tuple[QueueRule, tuple[int, str], bool]:
-    """Return a keyed limit's rule, its limit-wide pause, and whether the limit has been declared.
+    """Return a per-key limit's rule, the pause that applies to all its keys, and whether the limit has been declared.
 
     The pause is (end time, reason). An end time of 0 means that the limit is not paused.
     """

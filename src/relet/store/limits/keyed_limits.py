@@ -1,12 +1,14 @@
-"""Let waiting jobs become ready as their keyed limits (concurrency or rate limits per key) allow.
+"""Enforce per-key concurrency and rate limits, such as "two jobs at a time for each customer".
 
-An admitted job holds a slot of each of its limits. When it is no longer ready or running, the slot goes to the next
-waiting job. In this module, a "gate" is one key of a keyed limit. The functions are generators that yield SQL
-statements and do no I/O. They run as the last part of `consequences`, which applies the effects of job state changes.
+A job stays in the state `waiting` until its limits admit it. It then becomes ready and holds a "slot", a reservation of
+capacity, in each limit. When the job is no longer ready or running, the slot goes to the next waiting job. A "gate" is
+one key of one limit, such as one customer.
 
-A transaction handles all its jobs together, so that it can lock the gates in one pass, ordered by name and key. The
-lock order is: the jobs' state rows, the limit rules, then the gates. If slots are only freed and no new job needs one,
-`hand_over` first tries a faster path.
+The functions are generators that yield SQL statements and do no I/O. They run at the end of `consequences`, which
+applies the effects of job state changes. If slots are only being freed, the faster `hand_over` is tried first.
+
+To avoid deadlocks, a transaction handles all its jobs together and locks in this order: the jobs' state rows, the limit
+rules, then all gates at once, sorted by name and key.
 """
 
 from __future__ import annotations
@@ -43,9 +45,10 @@ MAX_WAITERS_CHECKED = 100
 The next transaction checks the rest.
 """
 EXTRA_WAITERS_CHECKED = 3
-"""When N slots of a limit are freed, N plus this many waiting jobs are checked for admission.
+"""How many extra waiting jobs to check when a limit has room for more jobs.
 
-The margin is needed because some of those jobs may have been postponed, or may also be blocked by another limit.
+If there is room for N, checking only N may not fill it. Some of them may have been postponed, or may be blocked by
+another limit.
 """
 
 
@@ -58,7 +61,9 @@ class Admitted(NamedTuple):
     """The waiting jobs that one transaction has allowed to run under their concurrency or rate limits."""
 
     queues: Counter[str]
-    """The number of jobs per queue that their limits have let through, not counting the fast path `hand_over`."""
+    """The number of jobs that their limits have admitted, by queue. Jobs admitted by the shortcut `hand_over` are not
+    counted.
+    """
     fair: list[bytes]
     """The ids of admitted jobs in fair-share queues. They still need a position in their queue."""
 
@@ -70,13 +75,14 @@ def pass_gates(
     pauses: Sequence[LimitPause] = (),
     already_freed: Sequence[FreedSlot] = (),
 ) -> SqlScript[Admitted]:
-    """Admit as many jobs as their keyed limits allow.
+    """Make as many waiting jobs ready as their per-key concurrency and rate limits allow.
 
-    - `newcomers` are waiting jobs that only their limits still block. The caller has locked them.
-    - `left` are jobs that are no longer ready or running, or that have stopped waiting for a limit.
-    - `due` are further (limit name, key) pairs whose waiters must be checked.
-    - `pauses` take effect first, so they already apply to the jobs that would take over the freed slots.
-    - `already_freed` are slots that the caller has freed. The caller has locked their keys.
+    - `newcomers` are waiting jobs that nothing but their limits still blocks. The caller has locked them.
+    - `left` are jobs whose capacity can go to other jobs. They are no longer ready or running, or no longer wait for a
+      limit.
+    - `due` are further (limit name, key) pairs whose waiting jobs must be checked.
+    - `pauses` are limits to pause. They take effect before any job is admitted.
+    - `already_freed` is capacity that the caller has freed itself. The caller has locked those limit keys.
     """
     to_check = dict.fromkeys(due, MAX_WAITERS_CHECKED)
     lock = _try_lock_gates if already_freed else _lock_gates
@@ -107,7 +113,8 @@ def pass_gates(
     gates = yield from _read_usage(locked, rules, now)
     locked_waiters = yield from _lock_waiters(gates, to_check)
     new_candidates = [ahead_if_resuming(candidate, gates) for candidate in new_candidates]
-    # A job can be both a new and a waiting candidate if its parent finished early, so deduplicate by id.
+    # A new job may already be listed among the jobs waiting for a limit, if its parent finished early. Keep each job
+    # only once.
     candidates = {candidate.job_id: candidate for candidate in (*new_candidates, *locked_waiters)}
     decision = decide(list(candidates.values()), gates)
     admitted = yield from _write_decision(decision)
@@ -116,10 +123,10 @@ def pass_gates(
 
 
 def defer_admission(newcomers: Sequence[bytes], left: Sequence[bytes]) -> SqlScript[Admitted]:
-    """Mark jobs so that their keyed limits are checked later, which avoids locking the limits now.
+    """Mark jobs so that the next `resolve_dependencies` updates their per-key limits. This avoids locking the limits
+    now.
 
-    `newcomers` are jobs that need a slot of a limit, and `left` are jobs whose slots must be freed. Both are handled
-    the next time that job dependencies are resolved.
+    `newcomers` are jobs that need capacity in a limit. `left` are jobs whose reserved capacity must be freed.
     """
     for name, job_ids in (("resolve_again", newcomers), ("slot_leave", left)):
         yield SqlStep(name, [{"job_id": job_id} for job_id in sorted(job_ids)])
@@ -127,10 +134,11 @@ def defer_admission(newcomers: Sequence[bytes], left: Sequence[bytes]) -> SqlScr
 
 
 def free_marked(marked: Sequence[Row]) -> SqlScript[None]:
-    """Free the limit slots that `defer_admission` marked, unless their jobs have taken them again since.
+    """Free the capacity in per-key limits that `defer_admission` has marked for freeing.
 
-    Each row of `marked` is (limit name, key, job id). The other slots of these jobs are kept, because a job whose limit
-    key has changed may already hold a slot of its new key.
+    Each row of `marked` is one reservation: (limit name, key, job id). It is kept if the job has reserved it again
+    since. The job's other reservations are kept too, because its key may have changed and it may already hold capacity
+    under the new key.
     """
     yield from lock_gates_and_rules((name, key) for name, key, _ in marked)
     slots = [{"limit_name": name, "key": key, "job_id": job_id} for name, key, job_id in marked]
@@ -151,10 +159,10 @@ def lock_gates_and_rules(keys: Iterable[GateKey]) -> SqlScript[None]:
 
 
 def _free_slots(left: Sequence[bytes]) -> SqlScript[list[FreedSlot]]:
-    """Free the slots that these jobs hold in their keyed limits, and return the freed slots.
+    """Free the capacity that these jobs have reserved in their per-key limits, and return what was freed.
 
-    A job that holds no slot may have been waiting for one, with other jobs queued behind it. The result includes an
-    empty entry (zero units) for each of its limit keys, so that the caller checks those other jobs too.
+    A job without a reservation may have been waiting for one, and other jobs may be queued behind it. An entry of zero
+    units is returned for each of its limit keys, so that the caller checks those other jobs too.
     """
     if not left:
         return []
@@ -206,7 +214,8 @@ def _lock_rules(names: Collection[str]) -> SqlScript[dict[str, _Rule]]:
     stored_names = {name for name, *_ in rows}
     rules = {name: _Rule(rule) for name in names if (rule := default_rule(name)) is not None}
     unknown = [{"rule": name, "until_at": FOREVER} for name in sorted(set(names) - stored_names - rules.keys())]
-    # Lock a placeholder row for an undeclared limit, so that a concurrent declaration sees our waiting jobs.
+    # A limit that is not declared yet has no row, so create and lock a placeholder. A concurrent declaration then waits
+    # for this transaction, and sees the jobs that wait for the limit.
     if unknown:
         yield SqlStep("gate_unknown", unknown)
         rows += yield SqlStep("gate_rules", unknown, fetch=True)
@@ -234,8 +243,8 @@ def _lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
 def _try_lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
     """Lock the rows of these (limit name, key) pairs, skipping any that another transaction has locked.
 
-    Use this instead of `_lock_gates` when the transaction already holds some of these locks, because waiting out of
-    order could deadlock.
+    Use this instead of `_lock_gates` if the transaction has already locked some such rows. They must be locked in
+    sorted order, so waiting for more of them could deadlock.
     """
     yield SqlStep("gate_new", _key_params(keys))
     rows = yield SqlStep("gate_try_lock", _key_params(keys), fetch=True)
@@ -274,9 +283,9 @@ def tallies_at(rules: Mapping[GateKey, QueueRule], now: int) -> SqlScript[defaul
 
 
 def _lock_waiters(gates: Mapping[GateKey, KeyedLimit], to_check: Mapping[GateKey, int]) -> SqlScript[list[Candidate]]:
-    """Lock and return the waiting jobs that their keyed limits may admit now.
+    """Lock and return the first jobs that wait for each (limit name, key) pair, as candidates for becoming ready.
 
-    For each limit key, the next waiting job after those is recorded in `KeyedLimit.behind`.
+    `to_check` gives the number of jobs per pair. The job that comes after them is stored in `KeyedLimit.behind`.
     """
     waiters_by_key: dict[GateKey, list[Candidate]] = defaultdict(list)
     for candidate in (yield from _read_waiters({key: to_check.get(key, 0) for key in gates})):
@@ -300,10 +309,10 @@ def _lock_waiters(gates: Mapping[GateKey, KeyedLimit], to_check: Mapping[GateKey
 
 
 def _write_decision(decision: Decision) -> SqlScript[Admitted]:
-    """Store which jobs their keyed limits have admitted.
+    """Write the result of checking waiting jobs against their per-key limits.
 
-    Admitted jobs get their slots, and postponed jobs are rescheduled. For each remaining job, the limit key that it
-    waits for is recorded.
+    Admitted jobs get their capacity reserved, and postponed jobs are rescheduled. For every other job, the limit and
+    key that it is waiting for are recorded.
     """
     slots = [
         {"limit_name": name, "key": key, "job_id": candidate.job_id, "units": units, "epoch": candidate.epoch}
@@ -345,13 +354,13 @@ class FreedSlot(NamedTuple):
 
 
 def hand_over(left: Sequence[bytes]) -> SqlScript[tuple[set[bytes], dict[GateKey, int]]]:
-    """Pass the limit slots of jobs that are no longer ready or running directly to the next waiting jobs.
+    """Pass the limit capacity that the jobs in `left` no longer need directly to the next waiting jobs.
 
-    This fast path applies only if a job holds exactly one slot, and the first waiting job needs nothing else. The limit
-    keys of all freed slots are locked when it returns.
+    This is a fast path for per-key limits. It applies only if a job has exactly one reservation, and the next waiting
+    job needs nothing else. The affected limit keys stay locked.
 
-    Returns two values. The first is the ids of the jobs whose slots were freed. The second maps each limit key that
-    still needs the full check (`pass_gates`) to its number of freed slots.
+    Returns two values. The first is the ids of the jobs whose capacity was freed. The second is the capacity that could
+    not be passed on, by (limit name, key). It needs the full check in `pass_gates`.
     """
     rows = yield SqlStep("slot_vacate", [{"job_id": job_id} for job_id in left], fetch=True)
     if not rows:
@@ -375,9 +384,10 @@ def hand_over(left: Sequence[bytes]) -> SqlScript[tuple[set[bytes], dict[GateKey
 
 
 def keep_tallies(slots: Sequence[FreedSlot], rates: Mapping[str, Sequence[Rate]], now: int) -> SqlScript[None]:
-    """Add the start times of the jobs that held these freed limit slots to the rate limit counters.
+    """Keep counting jobs against their rate limits after they have given up their reservations in those limits.
 
-    A job's start counts against a rate limit for the whole time window, even after the job has given up its slot.
+    A job's start counts for the limit's whole time window. Its start time is therefore moved from the freed reservation
+    (`slots`) to the limit's counters.
     """
     units: Counter[Row] = Counter()
     for (name, key), slot_units, started_at in slots:
@@ -400,10 +410,10 @@ def keep_tallies(slots: Sequence[FreedSlot], rates: Mapping[str, Sequence[Rate]]
 
 
 def make_ready(job_ids: Sequence[bytes]) -> SqlScript[None]:
-    """Move jobs from `waiting` to `ready` in the given order. The caller must ensure that nothing blocks them any more.
+    """Move jobs from the table `waiting` to `ready`, in the given order. Nothing may be blocking them any more.
 
-    This is used for jobs that were next for an order key or a keyed limit, and only on SQLite. On PostgreSQL, the
-    statement that finds these jobs also makes them ready.
+    This is used on SQLite only, for jobs whose turn has come under an order key or a per-key limit. On PostgreSQL, the
+    statement that finds such jobs also makes them ready.
     """
     ((last,),) = yield SqlStep("seq_reserve", [{"count": len(job_ids)}], fetch=True)
     placed = [{"job_id": job_id, "seq": seq} for seq, job_id in enumerate(job_ids, last - len(job_ids) + 1)]

@@ -28,7 +28,10 @@ from relet.store.db.db_connection import Row, Tx, now_in
 CODE = "code"
 PERSON = "person"
 UNDECLARED = ""
-"""The `origin` value of a placeholder rule, for a keyed limit that jobs refer to but that is not declared yet."""
+"""The value of a limit rule's column `origin` if the rule is only a placeholder.
+
+A placeholder is created when jobs use a per-key limit that has not been declared yet.
+"""
 
 
 class QueueLimitMethods(StoreMethods):
@@ -98,8 +101,9 @@ def reset_rule(tx: Tx, name: str, by: str) -> bool:
 def _lock_rule(tx: Tx, name: str) -> Row | None:
     """Lock a limit's rule in order to change it, and return its row if it exists.
 
-    If the rule is for a queue that has no active limit yet, also wait until workers have finished claiming jobs, and
-    block further claims. The rule is locked first, because workers take these two locks in the same order.
+    Giving a queue its first limit needs a second lock, because workers may be claiming its jobs without any check. That
+    lock waits for the claims in progress and blocks new ones. Workers take the two locks in the same order, which
+    prevents deadlocks.
     """
     locked = tx.all("limit_lock", rule=name)
     queue = queue_of(name)

@@ -92,9 +92,10 @@ def all_queues(tx: Tx, cap: int, only: str = ANY_TEXT) -> list[QueueRow]:
 
 
 def _count_waiting(tx: Tx, cap: int) -> Counter[str]:
-    """Count the waiting jobs of each queue, excluding the standby jobs that only roll back flows.
+    """Count the waiting jobs of each queue, without the idle internal jobs that exist only to roll back a failed flow.
 
-    Nothing is excluded if the count reached `cap`, because callers recognise an incomplete count by that total.
+    If the total reaches `cap`, those jobs are not subtracted. Callers must still see from the total that counting
+    stopped early.
     """
     rows = tx.all("queue_waiting", cap=cap)
     waiting = _sum_by_queue(rows)

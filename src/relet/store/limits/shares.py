@@ -1,15 +1,19 @@
-"""Order the jobs of tenants that share a queue by start-time fair queueing, and store the tenants' weights.
+"""Interleave the jobs of different tenants in a fair-share queue, and store the tenants' weights.
 
-Workers claim the ready jobs of each queue and priority in the order of a position number. A new job's position is one
-step behind its tenant's last job, but never earlier than the position that is being served now. A step is a constant
-divided by the tenant's weight. As a result, busy tenants alternate in proportion to their weights, and a single tenant
-gets the whole queue. A new tenant is served in the first round, and an idle tenant saves up no credit. Claiming needs
-no knowledge of tenants.
+The algorithm is start-time fair queueing. Within a queue and priority, workers claim ready jobs in the order of a
+position number, and need to know nothing about tenants. A new job's position is that of its tenant's last job plus a
+step, which is a constant divided by the tenant's weight. It is never earlier than the position that workers are
+claiming now.
 
-The functions that assign positions are generators that yield SQL statements and do no I/O. They lock rows of the table
-`share` until the commit, ordered by queue, rank and tenant. These are the last locks that a transaction takes. An
-enqueue inside the application's own transaction assigns no positions, because that transaction may stay open for long.
-Its jobs go to `waiting` and get their positions when their dependencies are resolved after the commit.
+As a result, busy tenants alternate in proportion to their weights, and a tenant that is alone gets the whole queue. A
+new tenant is served promptly, and an idle tenant saves up no credit.
+
+The functions that assign positions are generators that yield SQL statements and do no I/O. They lock the tenants' rows
+in the table `share` until the commit, sorted by queue, rank (negated priority) and tenant. These are the last locks
+that a transaction takes.
+
+The application's own transaction may stay open for long, so an enqueue in it takes no such locks. Its jobs go to the
+state `waiting`, and get their positions after the commit.
 """
 
 from __future__ import annotations
@@ -29,11 +33,10 @@ from relet.store.db.script import SqlScript, SqlStep
 from relet.store.limits.queue_limits import CODE, PERSON
 
 MAX_SALT = 8192
-"""The upper bound of a small per-tenant offset that keeps jobs of different tenants from getting the same queue
-position.
+"""The upper bound of a small offset that is added to each tenant's queue positions, to avoid ties between tenants.
 
-The offset must be smaller than the gap between the positions of two consecutive jobs of one tenant. That gap is
-11,531,520 at weight 1, and 11,531 at the greatest weight.
+The offset must be smaller than the gap between two consecutive jobs of one tenant. That gap is 11,531,520 at weight 1,
+and 11,531 at the greatest weight.
 """
 
 
@@ -47,9 +50,9 @@ class TenantJob(NamedTuple):
 
 
 def mark_shared(jobs: Sequence[NewJob], fair: Iterable[str]) -> Sequence[NewJob]:
-    """Return the jobs, with `is_shared` set on each job that has no tenant but goes to a fair-share queue.
+    """Return the jobs with `is_shared` set on those that go to a fair-share queue without naming a tenant.
 
-    `fair` has the names of the fair-share queues.
+    Such jobs also have to take turns with the tenants' jobs. `fair` has the names of the fair-share queues.
     """
     queues = frozenset(fair)
     if not queues:
@@ -71,8 +74,9 @@ def tenant_job_of(job: NewJob) -> TenantJob:
 
 
 class TenantGroups(NamedTuple):
-    """Jobs grouped by queue, priority and tenant, as input for `share_take`, the SQL statement that assigns queue
-    positions.
+    """Jobs grouped by queue, priority and tenant, in order to give them their places in a fair-share queue.
+
+    This is the input of the SQL statement `share_take`.
     """
 
     rows: list[dict[str, Any]]
@@ -144,9 +148,10 @@ def free_shared(children: Iterable[bytes]) -> SqlScript[None]:
 
 
 def newly_shared(children: Iterable[bytes]) -> SqlScript[set[bytes]]:
-    """Flag and return the jobs whose queue has started to be shared fairly among tenants since they were enqueued.
+    """Find the jobs whose queue was switched to fair sharing between tenants after they were enqueued.
 
-    `children` are waiting jobs that have no tenant and are about to become ready.
+    `children` are waiting jobs without a tenant that are about to become ready. The jobs that are found get the
+    fair-share flag, and are returned.
     """
     rows = [{"job_id": child} for child in sorted(children)]
     return {job_id for (job_id,) in (yield SqlStep("share_mark", rows, fetch=True))} if rows else set()

@@ -22,7 +22,7 @@ RETENTION = ((HOUR, 35 * DAY), (DAY, 400 * DAY))
 """Pairs of (bucket length, retention time) for the hourly and daily cost totals."""
 
 ALL_TIME = 0
-"""The bucket length that marks all-time totals, which count from the creation of the store."""
+"""The bucket length under which the all-time cost totals are stored, next to the hourly and daily ones."""
 
 _MAX_ADDITION = 10**17 * ONE
 

@@ -196,8 +196,8 @@ def _write_health(
 ) -> HealthChange | None:
     """Store the health of `subject` (a queue, a worker or the whole system) if it differs from `before`.
 
-    Returns a change only if it switched between healthy and unhealthy. With `always`, the subject's first status is
-    stored even if it is healthy.
+    Returns the change if the subject went from healthy to unhealthy or back, and otherwise None. A subject that has
+    always been healthy is normally not stored at all. With `always`, it is.
     """
     previous = HEALTHY if before is None else before.standing
     if state == previous and not (before is None and always):

@@ -1,9 +1,11 @@
-"""Detect and store outages: the intervals in which no worker could work on a queue.
+"""Detect and store outages, which are periods in which no worker could work on a queue.
 
-Outages are detected during the periodic health check, and `relet.job.uptime` defines what counts as one. Only workers
-run that check. A period without any check is therefore reconstructed from its traces: sessions that ended or were not
-renewed, jobs that were waiting, and the downtimes that surviving workers report. A starting worker runs the check
-before it claims jobs, because claiming would erase the evidence of what was waiting.
+`relet.job.uptime` defines exactly what counts. Outages are detected by the periodic health check.
+
+Only workers run that check, so it does not run while all workers are down. Such a period is reconstructed afterwards
+from its traces: workers that stopped or let their lease expire, jobs that were left waiting, and downtimes that
+surviving workers report. A starting worker runs the check before it claims jobs, because claiming would erase those
+traces.
 """
 
 from __future__ import annotations
@@ -142,13 +144,13 @@ class OutageInputs:
     """
 
     def __init__(self, tx: Tx, check: OutageCheck, *, is_starting: bool = False, is_reader: bool = False) -> None:
-        """Prepare to read the workers and waiting jobs from which outages are detected.
+        """Prepare to read the workers and waiting jobs from which periods without a working worker are detected.
 
-        `is_starting` means that the caller is a worker that has no session yet. `is_reader` means that the caller is
-        not a worker, and so does not know whether the store accepts writes.
+        Set `is_starting` if the caller is a worker that has not registered yet. Set `is_reader` if the caller is not a
+        worker, and so does not know whether the store accepts writes.
 
-        With either flag, a long gap since the last health check suggests that all workers are gone. Their leases are
-        then not trusted, even if they have not expired.
+        With either flag, a long time without health checks is taken to mean that all workers are gone, even if their
+        leases have not expired.
         """
         self._tx = tx
         self._is_reader = is_reader
@@ -191,10 +193,10 @@ class OutageInputs:
         return server, serves
 
     def _left_at(self, session: _Session) -> int:
-        """Return the time at which a departed worker was last known to be working.
+        """Return when a worker that has stopped or died was last known to be working.
 
-        This is its last lease renewal or the end of its session. It can also be the time of the last health check,
-        because this worker may have run that check.
+        That is normally the time of its last lease renewal, or the time at which it was deregistered. If the last
+        health check came later, that time may be used instead, because this worker may have run the check.
         """
         if session.end_cause in CLEAN_EXITS and session.ended_at is not None:
             return session.ended_at
@@ -241,19 +243,19 @@ class OutageInputs:
         return [server for server in servers if server.can_serve(queue, tasks)]
 
     def _gone_since(self, open_outage: Outage | None) -> Sequence[ServingWorker]:
-        """Return the workers that have left since the ongoing outage began, or all departed workers if there is no
-        outage.
+        """Return the stopped or dead workers that the queue's ongoing outage does not account for yet.
 
-        Workers that left earlier are already accounted for in that outage.
+        An outage is a period in which no worker could work on the queue. These are the workers that left after it
+        began. If there is no ongoing outage, all stopped or dead workers are returned.
         """
         if open_outage is None:
             return self.gone
         return list(takewhile(lambda server: (server.left_at or 0) > open_outage.began_at, self.gone))
 
     def evaluate(self, queue: str, open_outage: Outage | None) -> tuple[int | None, Outage | None]:
-        """Return (the time at which the queue's ongoing outage ended, the new outage that has begun).
+        """Check whether a period in which no worker could work on this queue (an outage) has ended or begun.
 
-        Either can be None.
+        Returns the end time of `open_outage`, and the new outage. Either is None if there is no such change.
         """
         now = self.check.now
         able = self.capable_workers(queue, self.live)
@@ -273,9 +275,9 @@ class OutageInputs:
 
 
 def update_outages(tx: Tx, check: OutageCheck, *, is_starting: bool = False) -> None:
-    """Begin and end the outages of all queues. Call this before `record_check`.
+    """Record, for every queue, whether a period in which no worker could work on it has begun or ended.
 
-    `is_starting` means that the caller is a worker that has no session yet.
+    Call this before `record_check`. Set `is_starting` if the caller is a worker that has not registered yet.
     """
     _apply_clock_change(tx, check)
     inputs = OutageInputs(tx, check, is_starting=is_starting)
@@ -315,8 +317,10 @@ def _apply_clock_change(tx: Tx, check: OutageCheck) -> None:
 
 
 def _is_worth_storing(outage: Outage, ended_at: int) -> bool:
-    """Return whether an ended outage is worth storing: it was planned, or it affected jobs and lasted long enough to
-    notice.
+    """Return whether a period in which a queue was not served is worth storing, now that it has ended.
+
+    A planned pause always is. Any other period is stored only if jobs were waiting and it lasted at least
+    `MIN_OUTAGE_US`.
     """
     return outage.planned or (outage.is_downtime and ended_at - outage.began_at >= MIN_OUTAGE_US)
 
@@ -361,12 +365,13 @@ def _downtime_explains_outage(
     *,
     all_down: bool,
 ) -> bool:
-    """Return whether a period in which this worker could not work should be recorded as an outage of the queue.
+    """Return whether to record that the queue was not served while this worker was unable to work.
 
-    Normally it is recorded if no worker could work at all (`all_down`), or if no other worker could serve the queue.
+    Normally the answer is yes if no worker at all could work (`all_down`), or if this was the queue's only worker.
 
-    `overlapping` lists outages that are already recorded for that period. The new outage replaces them only if this
-    worker serves the queue and they describe the same event.
+    `overlapping` lists outages of the queue that are already recorded for that time. If there are any, the worker's
+    report would replace them. The answer is then yes only if this worker serves the queue and they describe the same
+    event.
     """
     now = inputs.check.now
     others = [server for server in inputs.capable_workers(queue, inputs.live) if server.worker != worker]

@@ -1,11 +1,11 @@
-"""Store and read run statistics and queue depths.
+"""Store and read statistics about job runs, and the number of jobs in each queue.
 
-Each worker adds what it has counted since its last write. Queue depths are sampled by one worker on behalf of all. Rows
-are always written in the same order, so two workers that update the same rows cannot deadlock.
+Each worker regularly adds what it has counted since its last write. One worker samples the queue sizes on behalf of
+all. Rows are always written in the same order, so two workers that update the same rows cannot deadlock.
 
-Run outcomes are counted in the transaction that ends the runs, so no count is lost when a worker is killed. That
-transaction only inserts one row per queue and task into the table `ran`, and never waits for a lock there. The next
-worker that writes statistics folds these rows in. Durations are counted in the worker's memory, so the last second of
+The outcome of a run is counted in the transaction that saves it, so no count is lost when a worker is killed. To avoid
+waiting for locks, that transaction only inserts one row per queue and task into the table `ran`. The next worker that
+writes statistics adds those rows to the totals. Durations are collected in the worker's memory, so the last second of
 them can be lost.
 """
 
@@ -45,17 +45,16 @@ _ACCEPTED = SettleAnswer.ACCEPTED
 
 
 class RunCount(NamedTuple):
-    """The number of runs with the same queue, task and outcome that have ended in one transaction.
+    """The number of job runs that ended in one transaction and have the same queue, task and outcome.
 
-    The fields are the columns of the table `ran`, and `came` is the outcome.
+    This is one row of the table `ran`. The field `came` is the outcome.
     """
 
     queue: str
     task: str
     came: str
     excused: int
-    """1 if these runs do not count against the queue's health, because the task itself chose their outcome. Otherwise
-    0.
+    """1 if the task itself chose this outcome, so that the runs do not count against the queue's health. Otherwise 0.
 
     See `relet.job.run_stats.EXCUSED`.
     """
@@ -86,7 +85,8 @@ class RunStatsMethods(StoreMethods):
     """The store methods that write run statistics and queue depths, shared by all database engines."""
 
     def add_run_stats(self, news: PendingStats) -> None:
-        # If a stored run count is damaged, add only this worker's new statistics. `count_ends` reports the damage.
+        # Also add the pending run counts from the table `ran`. If a damaged row makes that fail, add only this worker's
+        # own statistics, and leave it to `count_ends` to report the damage.
         with_turns = partial(self._add_figures, news, MAX_PENDING_COUNTS)
         self.isolation.with_fallback("add figures", with_turns, partial(self._add_figures, news, 0))
 
@@ -164,9 +164,10 @@ def _count_ends_of_selected(limit: int, tx: Tx, selection: Selection) -> int:
 
 
 def _summed(ran: Iterable[Row], uncounted: Iterable[Row]) -> _Rows:
-    """Sum, by queue and task, the finished runs that have not been added to the run statistics yet.
+    """Sum up the finished runs that are not in the statistics yet, by queue and task.
 
-    `ran` and `uncounted` are rows from the tables of those names.
+    `ran` holds the counts that workers have recorded. `uncounted` holds one row for each job that ended outside a
+    worker.
     """
     rows: _Rows = {}
     for queue, task, outcome, excused, n in ran:

@@ -141,7 +141,10 @@ class Copier:
         return self._needed.without(rows, table.columns.index(owner))
 
     def _put_history(self, pages: Mapping[str, Sequence[Row]], target: Transaction) -> None:
-        """Copy rows of finished jobs, and verify them before the commit. Afterwards, pruning could delete them."""
+        """Copy rows of finished jobs to the new store, and verify them in the same transaction.
+
+        Verifying later would not work, because the new store may delete old jobs as soon as they are committed.
+        """
         for name, page in pages.items():
             table = self._tables[name]
             owner = table.columns.index(OWNER_COLUMNS[name])

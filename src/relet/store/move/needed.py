@@ -24,7 +24,7 @@ _ROOTS = (
     ("firing", "job_id", "job_id is not null and ended_at is null"),
     ("once", "job_id", "status is null"),
 )
-"""The starting points of the search for data that must be copied first, as (table, id column, row condition)."""
+"""Where the search begins for the data that a moved store needs at once, as (table, id column, row condition)."""
 
 Reference = tuple[str, str, tuple[str, ...]]
 """A link to follow when finding the rows to copy first: (table, indexed id column, columns with related ids)."""
@@ -35,14 +35,20 @@ _DIRECT: tuple[Reference, ...] = (
     ("member", "job_id", ("batch_id",)),
     ("delivery", "sender_id", ("id", "job_id")),
 )
-"""The links that are followed only one level from unfinished work. A job reads its parents, but not theirs."""
+"""The references that are followed only one step from an unfinished job when choosing what to copy first.
+
+For example, a job reads the results of its parents, but not those of its grandparents.
+"""
 
 _TRANSITIVE: tuple[Reference, ...] = (
     ("step", "job_id", ("child_id", "batch_id")),
     ("flow", "job_id", ("undo_id", "undoes")),
     ("member", "batch_id", ("job_id",)),
 )
-"""The links between jobs that are followed to any depth, because a flow's rollback includes its child flows."""
+"""The references between jobs that are followed to any depth when choosing what to copy first.
+
+Rolling back a flow also rolls back its child flows, and their children in turn.
+"""
 
 
 class NeededIds:
@@ -74,9 +80,9 @@ class NeededIds:
                     self._add(source.scan_ids(Table(table, referenced), column, ids), depth + 1)
 
     def _parent_flows(self, source: Transaction) -> Iterator[Row]:
-        """Yield the parent flows of the unfinished jobs, which must be copied together with those jobs.
+        """Yield the ids of the flows that started the unfinished jobs. They must be copied together with those jobs.
 
-        For example, the parent is needed to refuse a retry of a cancelled flow's child.
+        For example, the retry of a child job is refused if its flow was cancelled, and checking that needs the flow.
         """
         if not source.has_rows("flow"):
             return

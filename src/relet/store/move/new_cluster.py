@@ -25,7 +25,10 @@ from relet.store.sqlite.open import REPLICA_APPLICATION_ID
 
 
 def is_working_store(file: Path) -> bool:
-    """Return whether the file has been used as a store. A backup has no write-ahead log until Relet opens it."""
+    """Return whether the file is a SQLite store in normal use, as opposed to a backup or a cluster node's database.
+
+    A backup is recognized by not being in WAL mode, which Relet switches on when it opens a store.
+    """
     try:
         with closing(connect(file.absolute())) as driver:
             driver.execute("select count(*) from relet_schema_version")
@@ -34,16 +37,17 @@ def is_working_store(file: Path) -> bool:
     except apsw.BusyError:
         return True
     except apsw.Error:
-        return False  # Copying the file reports the error.
+        return False  # The file is unreadable. That error is reported later, when the file is copied.
 
 
 @contextmanager
 def first_node(cluster: Cluster, file: Path | None) -> Generator[NodeFolder]:
-    """Set up the first node of a new cluster from `file`. The `with` block must write `cluster.toml`.
+    """Set up the first node of a new cluster with the data from `file`. The `with` block must write `cluster.toml`.
 
-    If the file is a store in use, it is closed to further work, and reopened after an error. A backup or another node's
-    database is left unchanged, so that it can be restored again. The call can be repeated after a crash. Raises
-    Refused, UsageError or StoreError.
+    If the file is a store in normal use, it is made to refuse all further work. That is reverted if the setup fails. A
+    backup or another node's database is left unchanged, so that it can be restored again.
+
+    The call can be repeated after a crash. Raises Refused, UsageError or StoreError.
     """
     if file is None or not is_working_store(file):
         yield members.create_first_node(cluster, file)

@@ -71,7 +71,11 @@ class PostgresTransaction(Transaction):
     """A transaction on PostgreSQL. It leaves no state on the session, so it also works behind a pooler."""
 
     def __init__(self, tx: PostgresTx, schema: str, layouts: dict[str, Layout], lock_order: list[str]) -> None:
-        """`layouts` and `lock_order` are shared by all transactions of a database, and are changed in place."""
+        """Wrap an open transaction.
+
+        `layouts` caches each table's columns, and `lock_order` is the order in which to lock the tables. Both are
+        changed in place, and shared by all transactions on this database.
+        """
         self._tx = tx
         self._schema = schema
         self._layouts = layouts
@@ -121,7 +125,10 @@ class PostgresTransaction(Transaction):
         return self.scan(table, f"{column} = any(:ids::uuid[])", ids="{" + ",".join(map(bytes.hex, ids)) + "}")
 
     def _json_values(self, table: str, columns: Sequence[str]) -> str:
-        """Return the expressions that convert the JSON array `sent` to these columns. Ids are in base64 there."""
+        """Return SQL expressions that read these columns from `sent`, a JSON array with the values of one row.
+
+        Ids are base64-encoded in that array.
+        """
         types = self.layout(table).types
         return ", ".join(
             f"encode(decode(sent ->> {index}, 'base64'), 'hex')::uuid"
@@ -187,7 +194,8 @@ class PostgresTransaction(Transaction):
         return self.execute(sql)[0][0]
 
     def set_fence(self, refusal: str) -> None:
-        # Some tables may be missing, because a newer Relet that knows more tables can roll back the move.
+        # Skip tables that do not exist. A move can be rolled back by a newer version of Relet, which knows tables that
+        # this database does not have.
         present = self.table_names()
         self._lock_order[:] = [table for table in self._lock_order if table in present]
         self._lock_tables()
@@ -205,11 +213,11 @@ class PostgresTransaction(Transaction):
         self._tx.connection.execute("; ".join(triggers).encode())
 
     def _lock_tables(self) -> None:
-        """Lock Relet's tables without causing a deadlock that could abort another transaction.
+        """Lock all of Relet's tables exclusively, without causing a deadlock that could abort another transaction.
 
-        The tables are locked in two passes. The first blocks no enqueue, and waits long enough for autovacuum to give
-        way. The second gives up before the server checks for deadlocks. The next attempt then starts with the table
-        that was busy.
+        A first pass takes weak locks. They block no enqueue, so it can wait long enough for autovacuum to give way. A
+        second pass takes the exclusive locks, with a timeout shorter than the server's deadlock detection. If it times
+        out, Contended is raised, and the next attempt locks the busy table first.
         """
         tables = ", ".join(f"relet.{table}" for table in self._lock_order)
         self.execute(f"lock table {tables} in share update exclusive mode")

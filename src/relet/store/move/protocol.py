@@ -101,7 +101,8 @@ class Move:
     def _load_source(self) -> None:
         """Read the move's status from the source database.
 
-        The target's status must be read first, or a copy in progress could seem abandoned.
+        Read the target's status before calling this. In the opposite order, a copy that another process has just begun
+        could look abandoned.
         """
         source = self.source
         source.load()
@@ -138,9 +139,10 @@ class Move:
             )
 
     def _target_is_ours(self) -> bool:
-        """Return whether the target database was reserved for moving this source.
+        """Return whether the target database is reserved for the move of this very source store.
 
-        Once the source has handed over its jobs, the target must also hold the exact copy that the source has accepted.
+        Once the target has taken over the jobs, it must also contain the same copy of the data that the source has
+        approved.
         """
         record = self.target.record
         if record is None or record.phase not in TARGET_PHASES:
@@ -194,7 +196,8 @@ class Move:
             with closing(NeededIds()) as needed:
                 with self.source.read() as tx:
                     needed.collect(tx)
-                    # An unfinished bulk action needs the history first, or it would miss the uncopied jobs.
+                    # If a bulk action is in progress, copy the finished jobs before switching to the new store too.
+                    # Otherwise the action would miss the jobs that are not copied yet.
                     wait_for_history |= tx.has_rows("bulk_action", "ended_at is null")
                 self._transfer(Copier(self.source, self.target, needed, report), report, wait_for_history)
         if self._target_is_ours():
@@ -206,7 +209,10 @@ class Move:
         return bool(leaving and copy and copy.phase is Phase.VERIFIED and copy.move_id == leaving.move_id)
 
     def _close_both(self, report: Report) -> None:
-        """Block the use of both stores for the copy. The target is reserved and emptied first, to keep downtime short."""
+        """Make both the old and the new store refuse all work, so that the data can be copied.
+
+        The new store is reserved and emptied first, which keeps the old store's downtime short.
+        """
         source = self.source
         target = self.target
         move_id = source.record.move_id if source.record else _new_id()
@@ -248,10 +254,10 @@ class Move:
         report(Progress("left"))
 
     def roll_back(self, *, dry_run: bool = False) -> str:
-        """Abort the move: reopen the source and empty the target. Return the reason if the target was not emptied.
+        """Abort the move: let the source store accept work again, and empty the target.
 
-        The target keeps refusing work, with an error that names the source. A program with the new URL therefore cannot
-        leave jobs there.
+        Returns the reason why the target could not be emptied, or "". The target keeps refusing work, with an error
+        that names the source. A program that already uses the new URL therefore cannot enqueue jobs there by mistake.
         """
         target_problem = ""
         try:

@@ -39,13 +39,19 @@ class MoveRecord(msgspec.Struct, frozen=True):
 
     phase: Phase
     move_id: str
-    """An id that changes each time the source store is closed for a move. Reopening the source invalidates any copy."""
+    """An id that changes each time the source store starts to refuse work for a move.
+
+    If the source accepts work again in between, a copy with the old id is out of date.
+    """
     origin: str
     """The unique id of the store that is being moved, from its table `origin`."""
     other_url: str
     """The URL of the other store, without secrets."""
     copy_id: str = ""
-    """The id of one attempt to copy the data. On handing over its jobs, the source saves which copy may be used."""
+    """The id of one attempt to copy the data.
+
+    When the target takes over the jobs, the source saves this id to record which copy is the valid one.
+    """
     history_below: bytes = ABOVE_ALL_IDS
     """The progress of copying the history: finished jobs with ids below this one are not copied yet."""
     started_at: int = 0

@@ -104,7 +104,8 @@ class SqliteTransaction(Transaction):
 
     @contextmanager
     def bypassing_fence(self) -> Generator[None]:
-        # Other connections stay blocked, because the flag that permits writes is reset before the commit.
+        # Set the flag that lets writes pass the blocking triggers. It is cleared again before the commit, so other
+        # connections never see it.
         self.execute(f"update relet.{MOVE_TABLE} set bypass = 1")
         yield
         self.execute(f"update relet.{MOVE_TABLE} set bypass = 0")

@@ -17,7 +17,8 @@ WHOLE = (
 )
 """The tables that are copied completely, in this order, before the new store takes over.
 
-`queue` follows `share`, whose trigger writes to it. `webhook` is last, so that no copied row causes a webhook event.
+`queue` comes after `share`, because a trigger on `share` writes to it. `webhook` comes last, so that copying the other
+tables sends no webhooks.
 """
 
 DETAILS = {
@@ -43,10 +44,10 @@ JOBS = {"flow": "job_id", "finished": "job_id", "job": "id"}
 """
 
 OWNER_COLUMNS = DETAILS | JOBS
-"""The tables that hold history, each with the id column that starts its primary key.
+"""The tables that hold the history of finished jobs, each with the id column that its primary key starts with.
 
-Rows that unfinished jobs need are copied before the new store takes over (see `needed.py`). The other rows are copied
-afterwards.
+Only the rows that unfinished jobs need are copied before the new store takes over (see `needed.py`). The other rows are
+copied afterwards.
 """
 
 COPIED = (*OWNER_COLUMNS, *WHOLE)

@@ -37,9 +37,9 @@ class BulkItem(NamedTuple):
 
     job_id: bytes
     outcome: str
-    """The status of this job in the bulk action. It starts as "pending" and becomes "done" or "skipped".
+    """What the bulk action has done with this job: "pending" at first, and then "done" or "skipped".
 
-    Undoing the bulk action turns "done" into "undone" or "kept".
+    If the bulk action is undone, "done" becomes "undone", or "kept" if the job stays changed.
     """
     was: str
     why: str = ""
@@ -81,26 +81,27 @@ class AdminPort(Protocol):
         ...
 
     def lease_bulk(self, action_id: bytes, token: bytes, lease_us: int) -> BulkRow | None:
-        """Acquire the lease to run the next step of a bulk action.
+        """Take the exclusive right to run the next step of a bulk action, for `lease_us`.
 
-        Returns None if it has finished or is leased elsewhere.
+        Returns None if the action has finished, or if another caller has that right (the lease).
         """
         ...
 
     def fence_bulk(self, row: BulkRow, token: bytes) -> AbstractContextManager[list[BulkItem] | None]:
-        """Open a transaction for one step of a bulk action, provided that the caller still holds the action's lease.
+        """Open a transaction for one step of a bulk action, if the caller still has the lease from `lease_bulk`.
 
-        Yields a list, to which the `with` block appends the jobs that it has handled. That list is committed together
-        with all store calls in the block. The lease and the bulk action's state cannot change until the block ends.
+        Yields a list. The `with` block appends the jobs that it has handled, and these are committed together with all
+        its store calls. Neither the lease nor the bulk action's state can change until the block ends.
 
-        Yields None instead if the lease was lost or the bulk action has changed state.
+        Yields None instead if the lease was lost or the bulk action's state has changed.
         """
         ...
 
     def settle_bulk(self, row: BulkRow, token: bytes, items: Sequence[BulkItem], state: str) -> None:
-        """Record the result of a step of a bulk action and release its lease. Does nothing if the lease was lost.
+        """Record the result of one step of a bulk action, and give up the lease from `lease_bulk`.
 
-        If the action was stopped or undone in the meantime, that takes precedence over `state`.
+        `state` is the action's new state. It is ignored if an operator has stopped or undone the action in the
+        meantime. Does nothing if the lease was lost.
         """
         ...
 
@@ -131,9 +132,10 @@ class AdminPort(Protocol):
     def resolve_many_dead(
         self, notes: Mapping[bytes, str], resolved: bool, by: str, epochs: Mapping[bytes, int] | None = None
     ) -> list[bytes]:
-        """Mark the dead letters of the jobs in `notes` as resolved or unresolved. Return the ids of the changed ones.
+        """Mark several dead letters as resolved or unresolved, and return the ids of those that changed.
 
-        `epochs` gives the expected number of the run in which each job died. A job that died in another run is skipped.
+        `notes` maps each job's id to its note. `epochs` optionally maps it to the number of the run in which the job
+        died. A job is then skipped if it has since been retried and has died again.
         """
         ...
 
@@ -165,9 +167,10 @@ class AdminPort(Protocol):
         ...
 
     def park(self, job_ids: Sequence[bytes], hold: str) -> list[bytes]:
-        """Postpone jobs because their customer is paused or throttled, and return their ids.
+        """Postpone jobs because their customer is paused or throttled, and return the ids of the postponed jobs.
 
-        Applies only to jobs that are ready or wait for a keyed limit.
+        `hold` is the name of that pause or throttle. Only jobs that are ready, or that wait for a per-key limit, are
+        affected.
         """
         ...
 
@@ -227,10 +230,10 @@ class AdminInsights(Protocol):
         ...
 
     def waiting_bulk_items(self, action_id: bytes, limit: int, before: bytes | None) -> list[BulkItem]:
-        """Return a page of the jobs in the state `waiting` that a bulk action has yet to handle, newest first.
+        """Return a page of the jobs that a bulk action has yet to handle and that are in the state `waiting`.
 
-        The page starts before the job id `before`. It is drawn from `limit` consecutive pending items, so a short page
-        is not necessarily the last.
+        The newest come first, starting before the job id `before`. Only `limit` of the action's pending jobs are
+        examined, so a short page is not necessarily the last.
         """
         ...
 

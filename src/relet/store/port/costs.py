@@ -17,10 +17,9 @@ class CostFilter(msgspec.Struct, frozen=True):
     until: int
     """The end of the period. Only time buckets that begin before it are included."""
     by: Collection[str] = ()
-    """The columns by which cost totals are grouped. The choices are `at` (time), `queue`, `task`, `model`, `tenant` and
-    `kind`.
+    """The columns by which the cost totals are grouped, as in SQL's GROUP BY.
 
-    Totals are summed over the other columns.
+    The choices are `at` (time), `queue`, `task`, `model`, `tenant` and `kind`.
     """
     queue: str = ""
     task: str = ""

@@ -22,9 +22,9 @@ class WriteMode(StrEnum):
     SAVE = "save"
     """Write the flow step's row, unless the step is already stored as done or failed."""
     SHOW = "show"
-    """Write the step's row for display only.
+    """Write the step's row only so that operators can see it.
 
-    The flow does not wait for the write, and a later write may supersede it.
+    The flow continues without waiting for this write, and a later write may replace it.
     """
     BLAME = "blame"
     """Mark this failed step as the cause of the flow's failure, so that retrying the flow runs the step again."""
@@ -33,7 +33,7 @@ class WriteMode(StrEnum):
     FENCE = "fence"
     """Check that the worker still owns the flow's job, and update that job without saving a step."""
     NUMBER = "number"
-    """Store only `result_no`, the position of a finished step in the order in which the flow received its results."""
+    """Update only a finished step's `result_no`, which records in what order the flow received its steps' results."""
     START = "start"
     """Enqueue one job, and save its id as the flow step's result. Only `record_steps` accepts this mode."""
     ABANDON = "abandon"
@@ -45,9 +45,9 @@ class WriteMode(StrEnum):
 
 
 class StepRecord(msgspec.Struct, frozen=True, gc=False):
-    """A request to store a flow step, which applies only if the worker still holds the job.
+    """A worker's request to save one step of a flow.
 
-    Writing it twice is harmless.
+    It is ignored if the worker no longer owns the flow's job. Sending it twice is harmless.
     """
 
     epoch: int
@@ -71,11 +71,11 @@ class StepRecord(msgspec.Struct, frozen=True, gc=False):
     needs_current_workers: bool = False
     """True if older versions of Relet would misread the flow from now on, so that their workers must not claim it."""
     previous_key: str | None = None
-    """The key of the step that received the previous event, if the flow reads a series of events (a mailbox)."""
+    """If this step waits for the next event in a series (a mailbox), the key of the step that got the previous one."""
     reset_name: str | None = None
-    """The name of the step that this new wait replaces, after an operator has retried the flow from a chosen step.
+    """The name of the old step that this waiting step replaces, if an operator has retried the flow from a chosen step.
 
-    The new wait receives only the events emitted since that retry.
+    The new step receives only the events that were emitted after that retry.
     """
     progress: tuple[float, str] | None = None
     """The percentage and the message to show while the flow waits."""
@@ -121,9 +121,9 @@ class FlowRow(NamedTuple):
     back.
     """
     undo_id: bytes | None
-    """The id of the standby job that rolls back the flow's completed steps if needed.
+    """The id of the job that would roll back the flow's completed steps. It stays idle unless that is needed.
 
-    The standby job covers only the steps since the flow last started over. It is deleted when the flow succeeds.
+    It covers only the steps since the flow last started over, and is deleted when the flow succeeds.
     """
     undo_state: State | None
     """The state of the job that rolls back the flow's steps. `waiting` means that no rollback was triggered."""
@@ -145,14 +145,15 @@ class NextRound(NamedTuple):
     args: str
     """The new arguments as JSON."""
     received: Sequence[StepKey]
-    """For each event name, the last waiting step whose result the flow received before restarting itself."""
+    """For each event name, the step that received the last such event before the flow restarted itself."""
     mailboxes: Sequence[str]
     """The step names of the event streams (mailboxes) that the flow read from before restarting itself."""
 
 
 class EventHorizon(NamedTuple):
-    """The cutoff for deleting events, as an event number and a time. No unfinished or dead job can receive earlier
-    events.
+    """The point before which events may be deleted, given both as an event number and as a time.
+
+    No unfinished or dead job can still receive an event from before that point.
     """
 
     event_mark: int
@@ -195,10 +196,11 @@ class FlowPort(Protocol):
         jobs: Sequence[NewJob] = (),
         batches: Sequence[NewBatch] = (),
     ) -> list[Recorded]:
-        """Store steps of one running flow and enqueue these child jobs, in one transaction.
+        """Save steps of one running flow and enqueue its new child jobs, in one transaction.
 
-        Nothing is written if the worker session no longer holds the flow's job. Raises the same errors as `enqueue`,
-        except that the queues of the flow and its ancestors admit the jobs unless a budget has closed them.
+        Nothing is written if the worker no longer owns the flow's job. Raises the same errors as `enqueue`, with one
+        exception. The queues of the flow and of its parent flows accept the jobs even while closed, unless a spending
+        budget has closed them.
         """
         ...
 
@@ -246,10 +248,11 @@ class FlowPort(Protocol):
         ...
 
     def keep_earliest_event(self, session_id: bytes, record: StepRecord, rows: Sequence[StepRow]) -> Recorded:
-        """Return the step whose event came first, when a flow waits for one of several events (`flow.first`).
+        """Decide which event came first when a flow waits for one of several (`flow.first`), and return that event's
+        step.
 
-        If `rows` shows that step as done, the step is marked as the winner and the other steps are deleted. Nothing is
-        written unless the worker still owns the job of `record`.
+        If the worker passes that step as done in `rows`, the choice becomes final and the other steps are deleted.
+        Nothing is written unless the worker still owns the flow's job, which `record` identifies.
         """
         ...
 
@@ -266,9 +269,10 @@ class FlowPort(Protocol):
         ...
 
     def mark_plain_dead(self, plain_tasks: Collection[str], after: bytes, limit: int) -> bytes | None:
-        """Mark the dead jobs of these tasks as not being flows, so that old events need not be kept for their retry.
+        """Mark dead jobs that are not flows, so that old events are no longer kept in case those jobs are retried.
 
-        Handles one page of dead letters. Returns the cursor for the next page, or None after the last page.
+        `plain_tasks` are the tasks that are known not to be flows. One call handles one page of dead letters. Returns
+        the cursor for the next page, or None after the last page.
         """
         ...
 
@@ -285,10 +289,11 @@ class FlowPort(Protocol):
         ...
 
     def sweep_flows(self, after: bytes, limit: int) -> bytes | None:
-        """For one page of flows, do the cleanup that workers with an older version of Relet (schema version 17) omit.
+        """Clean up one page of flows after workers with an older version of Relet (schema version 17).
 
-        Deletes the stored steps of deleted jobs, passes the outcomes of finished child jobs to their flows, and records
-        cancelled undo jobs. Returns the cursor for the next page, or None after the last page.
+        Those workers leave three things undone: deleting the steps of deleted jobs, passing the outcomes of finished
+        child jobs to their flows, and recording that a flow's rollback job was cancelled. Returns the cursor for the
+        next page, or None after the last page.
         """
         ...
 
@@ -310,7 +315,10 @@ class FlowInsights(Protocol):
         ...
 
     def unfinished_descendant(self, flow_id: bytes, undo_id: bytes) -> bytes | None:
-        """Return an unfinished job that a flow's rollback must wait for: a child job, or a descendant's undo job."""
+        """Return a job that must end before this flow can be rolled back, or None.
+
+        That is an unfinished child job, or the unfinished rollback of a child flow at any depth.
+        """
         ...
 
     def flows(self, wanted: FlowFilter) -> list[FlowRow]:
@@ -329,12 +337,15 @@ class FlowInsights(Protocol):
         ...
 
     def step_generations(self, job_id: bytes, round_: int) -> dict[StepKey, int]:
-        """Count the earlier successes of each step that an operator has reset, in the flow's iteration `round_`."""
+        """Return how often each step of a flow had already succeeded before an operator reset it to run again.
+
+        Only steps in the flow's iteration `round_` are counted.
+        """
         ...
 
     def steps_named(self, job_id: bytes, round_: int, keys: Sequence[StepKey]) -> list[StepRow]:
-        """Return a flow's stored steps that have these step keys and belong to the round `round_`.
+        """Return the stored steps of a flow that have these keys and belong to its iteration `round_`.
 
-        A flow starts a new round each time that it is retried after its steps were undone.
+        A new iteration begins when the flow restarts itself with `flow.again`, or is retried after a rollback.
         """
         ...

@@ -195,12 +195,13 @@ class Insights(
         ...
 
     def window(self, before: bytes | None, count: int, state: State | None = None) -> bytes | None:
-        """Return the id of the job that is `count` jobs older than the job `before`, to bound how many jobs a query
-        scans.
+        """Go back `count` jobs from the job `before`, and return the id of the job there.
 
-        Returns None if there are not that many. If `before` is None, counting starts at the newest job. With `state`,
-        only jobs in that state count, and succeeded and cancelled are treated as one state. The query reads only an
-        index.
+        Callers use that id as a lower bound, to limit how many jobs a query scans. Returns None if there are not that
+        many jobs.
+
+        If `before` is None, counting starts at the newest job. With `state`, only jobs in that state count, and
+        succeeded and cancelled are treated as one state. The query reads only an index.
         """
         ...
 
@@ -214,12 +215,13 @@ class Insights(
     def unused_features(self) -> frozenset[str]:
         """Return the names of the features that have no data in this store.
 
-        The possible names are "flows", "batches", "lines", "routines", "limits", "webhooks", "costs" and "bulk".
+        The possible names are "flows", "batches", "lines" (order keys), "routines" (schedules), "limits", "webhooks",
+        "costs" and "bulk" (bulk actions).
         """
         ...
 
     def standby_undos(self, cap: int) -> int:
-        """Count the standby jobs that run only if a flow's steps must be rolled back. Examines at most `cap` jobs."""
+        """Count the idle internal jobs that exist only to roll back a flow if it fails. Examines at most `cap` jobs."""
         ...
 
     def search(self, text: str, before: bytes | None = None, window: int = 1_000) -> SearchResult:
@@ -274,10 +276,10 @@ class Insights(
         ...
 
     def session(self, session_id: bytes) -> SessionRow | None:
-        """Return one worker session, or None if it does not exist.
+        """Return one worker's registration (its session), or None if it does not exist.
 
-        The fields `held` (the number of running jobs) and `holder` (the standby group's active worker) are not filled
-        in, because they come from other tables.
+        Two fields come from other tables and are not filled in: `held`, the number of running jobs, and `holder`, the
+        active worker of its active/standby group.
         """
         ...
 

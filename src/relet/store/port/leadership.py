@@ -1,6 +1,8 @@
-"""Store methods for seats. A seat is the active role among standby workers, and only its holder claims jobs.
+"""Store methods for active/standby groups, in which one worker claims jobs and the others wait to take over.
 
-A worker holds the seat until it leaves it or its session ends, so the session's lease is also the lease on the seat.
+The active role is called the group's "seat". A worker keeps it until it gives it up or its session ends. The seat
+therefore needs no lease of its own.
+
 The rules for all store methods are in `store.py`.
 """
 
@@ -12,12 +14,10 @@ import msgspec
 
 
 class Seat(msgspec.Struct, frozen=True):
-    """The status of a seat (the active role among standby workers): its current holder and its successor."""
+    """The status of an active/standby group of workers: which worker is active, and which one is to follow it."""
 
     term: int = 0
-    """How many times a worker has become the active one in this group of standby workers. 0 means that the group is
-    new.
-    """
+    """How many times the active worker of this active/standby group has changed. 0 if no worker has been active yet."""
     since: int = 0
     holder: bytes | None = None
     """The session id of the standby group's active worker, or None if no worker is active."""
@@ -25,19 +25,19 @@ class Seat(msgspec.Struct, frozen=True):
     """The name of the standby group's active worker."""
     rank: int = 0
     lapsed: bool = False
-    """True if the active worker's lease has expired.
+    """True if the active worker's lease has expired, so that it is presumed dead.
 
-    Another worker can take over once that session has been reclaimed.
+    A standby worker can take over as soon as the dead worker's jobs have been taken back.
     """
     heir: bytes | None = None
-    """The worker session designated to become active next.
+    """The session id of the standby worker that has been chosen to become active next.
 
-    While that session is live, no other can take the active role.
+    As long as that worker is alive, no other can become active.
     """
     best: int | None = None
-    """The best (lowest) `seat_rank` setting among the live standby workers, which decides which one takes over.
+    """The lowest `seat_rank` setting among the group's live standby workers. A worker with that rank should take over.
 
-    Set only while no worker is active.
+    This is set only while no worker is active.
     """
 
 
@@ -49,10 +49,10 @@ class LeadershipPort(Protocol):
         ...
 
     def take_seat(self, name: str, session_id: bytes) -> bool:
-        """Make this session the active worker of the named standby group, so that it may claim jobs from now on.
+        """Make this worker the active one in its active/standby group, so that it may claim jobs from now on.
 
-        Returns False if another session is active or is designated as the successor. Until this succeeds, a session in
-        a standby group can write the outcomes of its runs but cannot claim jobs.
+        Returns False if another worker is active, or has been chosen to become active next. A worker on standby cannot
+        claim jobs, but can still save the outcomes of jobs that it is running.
         """
         ...
 
@@ -64,9 +64,8 @@ class LeadershipPort(Protocol):
         ...
 
     def promise_seat(self, name: str, session_id: bytes) -> bool:
-        """Designate this session as the next active worker of its standby group, so that the current one hands over to
-        it.
+        """Choose this worker to become active next in its active/standby group, so that the active worker hands over.
 
-        Returns False if the session is not live, is shutting down, or is already the active worker.
+        Returns False if the worker is not alive, is shutting down, or is already active.
         """
         ...

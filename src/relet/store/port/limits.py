@@ -137,18 +137,18 @@ class LimitPort(Protocol):
         ...
 
     def claim_probe(self, session_id: bytes, request: ClaimRequest, breakers: Collection[str]) -> ProbeClaim:
-        """Claim one job as a probe (trial run) that tests whether a half-open circuit breaker can close.
+        """Claim one job as a trial run (a "probe"), to test whether a half-open circuit breaker can close again.
 
-        Each breaker in `breakers` that guards the job must be half-open and below its maximum number of concurrent
-        probes. The probe counts towards that maximum for as long as the worker holds the job.
+        A job qualifies only if all of `breakers` that apply to it are half-open and allow one more concurrent trial. It
+        counts as a trial in progress for as long as the worker owns it.
         """
         ...
 
     def request_probe(self, breaker: str, token: bytes, for_us: int) -> tuple[bool, BreakerRow | None]:
-        """Request permission to make a call as a probe of a half-open circuit breaker.
+        """Ask a half-open circuit breaker for permission to make one trial call (a "probe").
 
-        The probe counts as in flight until its outcome is reported, or for `for_us`. Returns whether it was granted,
-        and the breaker's row, which is None if there is no such breaker.
+        The trial counts as in progress until its outcome is reported, but for at most `for_us`. Returns whether
+        permission was granted, and the breaker's row, which is None if there is no such breaker.
         """
         ...
 

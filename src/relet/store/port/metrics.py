@@ -173,18 +173,17 @@ class MetricsPort(Protocol):
         ...
 
     def count_ends(self, limit: int) -> int:
-        """Add jobs that ended without a worker reporting an outcome to the run statistics, each exactly once.
+        """Add the jobs that ended outside a worker, for example by cancellation, to the statistics.
 
-        Handles at most `limit` jobs, and returns their number.
+        Each job is counted exactly once. Handles at most `limit` jobs, and returns their number.
         """
         ...
 
     def record_depths(self, every_us: int, cap: int = 100_000) -> bool:
-        """Record the job counts of each queue, unless that was done within the last `every_us`, in which case return
-        False.
+        """Record how many jobs each queue has, counting up to `cap`.
 
-        Counts stop at `cap`. Counting many jobs is slow, so it is done only once a minute when at least a tenth of
-        `cap` jobs are scheduled or waiting.
+        Returns False and does nothing if that was already done within the last `every_us`. Counting many jobs is slow,
+        so it happens only once a minute if at least a tenth of `cap` jobs are scheduled or waiting.
         """
         ...
 
@@ -210,9 +209,9 @@ class MetricsPort(Protocol):
         ...
 
     def record_downtime(self, worker: str, downtimes: Sequence[Downtime]) -> None:
-        """Record the periods in which this worker could not work, as the reason for outages of queues.
+        """Record the periods in which this worker was unable to work, to explain why queues were not served then.
 
-        Such a period applies to a queue if this worker would have served the queue, or if no other worker could work
+        A period is recorded for a queue if this worker would have served the queue, or if no other worker could work
         either.
         """
         ...

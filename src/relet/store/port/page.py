@@ -40,7 +40,8 @@ def like_pattern(part: str | None) -> str:
 def next_id(raw: bytes) -> bytes | None:
     """Return the id that follows `raw`, or None if `raw` is the highest possible id.
 
-    Used as the exclusive `before` cursor of a newest-first listing, the result makes the page start at `raw`.
+    Listings exclude the id that is passed as `before`. Pass this result instead to get a page that starts with `raw`
+    itself.
     """
     number = int.from_bytes(raw) + 1
     return number.to_bytes(16) if number < 1 << 128 else None

@@ -9,9 +9,9 @@ from enum import Enum, auto
 
 
 class PendingWork(Enum):
-    """A sign that a maintenance task may have work to do.
+    """The kinds of maintenance work that may be pending.
 
-    Members are in the column order of the SQL statement `pending_work`.
+    The members must be in the same order as the columns of the SQL statement `pending_work`.
     """
 
     DUE = auto()
@@ -34,7 +34,7 @@ class PendingWork(Enum):
     FLOWS = auto()
     """An event, or the outcome of a child job, has not been delivered to its flow yet."""
     WAITING = auto()
-    """There is something to check for consistency: a job that waits for others, a taken limit slot, or an unfinished
+    """The consistency check has something to check: a waiting job, reserved capacity in a limit, or an unfinished
     batch.
     """
     ENDS = auto()

@@ -100,7 +100,9 @@ class JobRow(NamedTuple):
 
     @property
     def starts(self) -> int:
-        """How often the job's function was started. A worker that returned the job unstarted does not count."""
+        """How often the job's function was started. It does not count if a worker claimed the job and gave it back
+        unstarted.
+        """
         return self.epoch and options_of(self.options).starts(self.epoch)
 
     @property
@@ -263,7 +265,10 @@ class ScheduleRow(NamedTuple):
     disable_reason: str | None
     progress: ScheduleProgress
     seen: dict[str, int]
-    """Maps each schedule that this one depends on to how many successful runs it had when this one last fired."""
+    """For each schedule that this one depends on, its number of successful runs when this one last created a job.
+
+    A higher number now means that the dependency has succeeded since.
+    """
     successes: int
     failures: int
     """The number of consecutive runs that ended in the dead letters."""
@@ -316,7 +321,9 @@ class ScheduleRow(NamedTuple):
 
     @property
     def recovers(self) -> bool:
-        """Whether failures have disabled the schedule, and a successful run would enable it again."""
+        """Whether the schedule was disabled because of repeated failures, and would be enabled again by a successful
+        run.
+        """
         return self.definition.recovers and is_disabled_by_failures(self.disabled_by, self.disable_reason)
 
     @property

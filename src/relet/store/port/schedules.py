@@ -87,7 +87,7 @@ class SchedulePort(Protocol):
         ...
 
     def next_admission(self) -> int | None:
-        """Return the earliest time at which a keyed limit may admit a job that waits for its rate or pause, if any."""
+        """Return the earliest time at which a job that is blocked by a per-key rate limit or pause may run, or None."""
         ...
 
     def next_start(self) -> int | None:

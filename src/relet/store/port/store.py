@@ -236,21 +236,23 @@ class Store(
         request: ClaimRequest | None,
         meanwhile: WhileWaiting = None,
     ) -> TurnResult:
-        """Write job updates and the outcomes of finished runs (`settles`), and claim new jobs, normally in one
-        transaction.
+        """Save the outcomes of a worker's finished jobs and claim new jobs for it, normally in one transaction.
 
-        Outcomes that have `Settle.ran` set are also counted in the run statistics. With hundreds of outcomes, an engine
-        may commit them separately from the claim. After OutcomeUnknown, either part or both may therefore have been
-        written. The callback `meanwhile` is called just before waiting for the server or the disk.
+        `settles` are the outcomes, and `updates` are the progress reports and logs of running jobs. Outcomes that have
+        `Settle.ran` set are also counted in the statistics. The callback `meanwhile` is called just before waiting for
+        the server or the disk.
+
+        With hundreds of outcomes, an engine may commit the outcomes and the claims separately. After OutcomeUnknown,
+        either part or both may therefore have been written.
         """
         ...
 
     def claims(self, session_id: bytes, job_ids: Sequence[bytes]) -> tuple[Claim, ...]:
-        """Return the details of these jobs that the worker session has already claimed.
+        """Return the details of jobs that this worker has already claimed.
 
-        A worker calls this when the reply to its claim request was lost. It takes the job ids from
-        `SessionStatus.held`, and then runs or releases the jobs. Each claim is returned as originally issued, except
-        that `seq` and `ready_at` are 0.
+        A worker needs this if the reply to its claim request was lost. It gets the job ids from `SessionStatus.held`,
+        and then runs the jobs or gives them back. The result is the same as the lost reply, except that `seq` and
+        `ready_at` are 0.
         """
         ...
 
@@ -293,9 +295,10 @@ class Store(
         ...
 
     def lane_ends(self, lanes: Sequence[Lane]) -> list[int]:
-        """Return the last queue position for each (queue, priority) in `lanes`, but at least its `Lane.after`.
+        """Return the position of the last ready job for each (queue, priority) in `lanes`.
 
-        A worker that has found no more jobs can start its next search at that position.
+        A worker that has found no more jobs can start its next search there. The result is never lower than
+        `Lane.after`, where the worker's search starts now.
         """
         ...
 
@@ -315,11 +318,11 @@ class Store(
         ...
 
     def renew(self, session_id: bytes, lease_us: int, beat: SessionStats, known: KnownClaims = None) -> SessionStatus:
-        """Extend a worker session's lease, and return the jobs that it still holds and any requests from operators.
+        """Extend a worker's lease, and return the jobs that it still owns and any requests from operators.
 
-        The lease of a session that has ended is not extended. `known` lists (job id, claim number) of the jobs that the
-        worker is running. If listing all of the session's jobs would be too slow, `held` in the result may be
-        restricted to those.
+        If the worker's session has already ended, the lease is not extended. `known` lists the jobs that the worker is
+        running, as (job id, times the job was claimed). If listing all of the worker's jobs would be too slow, the
+        store may check and return only those.
         """
         ...
 
@@ -339,10 +342,10 @@ class Store(
         ...
 
     def poll_session(self, session_id: bytes, known: KnownClaims = None) -> SessionStatus:
-        """Return the jobs that a worker session still holds and any operator requests, without extending its lease.
+        """Return the jobs that a worker still owns and any requests from operators, without extending its lease.
 
         With `known`, the store may check only the jobs listed there. That is cheaper on PostgreSQL, where listing all
-        jobs of a session also scans the dead rows of its finished jobs.
+        of a worker's jobs also scans the deleted rows that vacuum has not removed yet.
         """
         ...
 
@@ -445,9 +448,9 @@ class Store(
         ...
 
     def honour_cancels(self, limit: int) -> int:
-        """Cancel jobs whose cancellation was requested while they ran, and that are now waiting again.
+        """Carry out cancel requests that arrived while a job was running, if that job has since gone back to waiting.
 
-        Returns their number.
+        Returns the number of jobs cancelled.
         """
         ...
 

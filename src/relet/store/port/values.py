@@ -36,9 +36,10 @@ class SessionInfo(msgspec.Struct, frozen=True):
     tier: int = 0
     version: str = ""
     host_boot: str = ""
-    """The host's boot id.
+    """An id that changes whenever the worker's host restarts.
 
-    Processes with the same boot id and `lock_place` can use this worker's lock file to check that it is alive.
+    Another process with the same `host_boot` and `lock_place` can tell from this worker's lock file whether it is
+    alive.
     """
     lock_place: str = ""
     """The `device:inode` of the host-local directory that has the session's lock file, or empty if there is none."""
@@ -53,9 +54,9 @@ class SessionInfo(msgspec.Struct, frozen=True):
 
 
 class Lane(NamedTuple):
-    """A queue and priority from which to claim jobs.
+    """One queue and priority from which a worker wants to claim jobs.
 
-    The worker has already scanned it up to the queue position `after`.
+    The search starts after the queue position `after`, because the worker has already looked at the jobs up to there.
     """
 
     queue: str
@@ -65,9 +66,10 @@ class Lane(NamedTuple):
 
 
 class ClaimRequest(msgspec.Struct, frozen=True):
-    """A worker's request to claim up to `limit` jobs from these lanes (queue and priority), in the given order.
+    """A worker's request to claim up to `limit` jobs.
 
-    Only jobs whose task is in `tasks` and whose requirements are covered by `offers` are claimed.
+    `lanes` lists the (queue, priority) pairs to search, in order. A job is claimed only if its task is in `tasks`, and
+    if all the worker labels that it requires are in `offers`.
     """
 
     limit: int
@@ -77,13 +79,13 @@ class ClaimRequest(msgspec.Struct, frozen=True):
     younger_than_us: int | None = None
     """The minimum time that a job must have been ready before this worker may claim it.
 
-    Set for a standby worker (`tier` above 0), which takes only jobs that other workers have left waiting.
+    It is set for a reserve worker (setting `tier` above 0), which takes only jobs that other workers have left waiting.
     """
     limited: tuple[str, ...] = ()
-    """The requested queues that the worker knows to have a concurrency or rate limit.
+    """Those of the requested queues that the worker knows to have a concurrency or rate limit.
 
-    On engines where workers claim concurrently, a queue with a limit yields no jobs unless it is listed here. The
-    store's reply names any such queue, so that the worker can list it next time.
+    On PostgreSQL, where workers claim concurrently, no jobs are claimed from a limited queue unless it is listed here.
+    The store's reply names any queue that was missing, so that the worker can list it next time.
     """
     durable: bool = True
     """If False, a transaction that only claims jobs may return before its commit has reached the disk."""
@@ -209,10 +211,10 @@ class LimitedQueue(NamedTuple):
 
 
 WhileWaiting = Callable[[float], None] | None
-"""A callback with work that the worker can do while `Store.turn` waits for the database server or the disk.
+"""A callback that lets the worker do other work while a store call waits for the database server or the disk.
 
-Its argument is the fraction of the remaining work to do now, where 1 means all. It must not use the store or raise. It
-may be called with 1 twice, or not at all if the transaction fails.
+`Store.turn` calls it with the fraction of the remaining work to do now, where 1 means all. It may be called with 1
+twice, or not at all if the transaction fails. It must not use the store or raise.
 """
 
 
@@ -238,7 +240,7 @@ class TurnResult(msgspec.Struct, frozen=True):
     recorded: Sequence[Recorded] = ()
     """The store's reply for each flow step that the worker sent to be stored, in the order sent."""
     is_awake: bool = False
-    """True if the store has stopped notifying this worker of new jobs, because the worker keeps finding some."""
+    """True if the worker is so busy that the store has stopped notifying it of new jobs."""
 
 
 class ProbeOutcome(NamedTuple):
@@ -371,8 +373,9 @@ class FiringRound(NamedTuple):
     looked: int = 0
     """The number of schedules that were checked."""
     left: tuple[str, ...] = ()
-    """The checked schedules that remain due, because they wait for other schedules or cannot be evaluated
-    on this host.
+    """The schedules that were checked but are still due.
+
+    They are waiting for other schedules, or this host cannot compute their due times.
     """
     recovered: tuple[str, ...] = ()
     """The schedules that failures had disabled, and that were enabled because a run has succeeded."""
@@ -427,18 +430,17 @@ class BackfillPreview(NamedTuple):
 
 
 class ReassignedRoutine(NamedTuple):
-    """A conflict in which a schedule declared in code now names a different task, while live workers still have the old
-    task.
+    """A report that two programs seem to be competing for the name of a schedule that is declared in code.
 
-    Either two apps declare a schedule with the same name, or the task's function has moved and workers of both versions
-    are running.
+    The schedule was just declared with a new task, but live workers still have the old task. Either two apps use the
+    same schedule name, or the task's function has moved and workers of both versions are running.
     """
 
     schedule: str
     task: str
     before: str
     by: str
-    """The author that was recorded when the scheduled task was previously declared."""
+    """Who last declared or changed the schedule before this declaration."""
 
 
 class DeclareResult(NamedTuple):

@@ -1,8 +1,8 @@
 """The store's protocols and rows for webhooks. The rules for all store methods are in `store.py`.
 
-The transaction that finishes a job also writes an outbox row for each receiver. A maintenance task turns those rows
-into deliveries, each with a job that sends it, in one transaction. An event is therefore never lost, and each receiver
-is notified at least once.
+Webhooks use a transactional outbox. The transaction that finishes a job also writes a row to the table `outbox` for
+each receiver. A maintenance task later replaces each row with a message (a "delivery") and a job that sends it, in one
+transaction. An event is therefore never lost, and each receiver is notified at least once.
 """
 
 from __future__ import annotations

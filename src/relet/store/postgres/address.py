@@ -29,7 +29,8 @@ _DEFAULTS = {
     "client_encoding": "UTF8",
     "connect_timeout": "5",
     "target_session_attrs": "read-write",
-    # These TCP options detect a vanished peer within 15 s. A hung server is caught by Relet's own deadline.
+    # These TCP options detect within 15 s that the server's machine is unreachable. A server that is reachable but
+    # hangs is detected by Relet's own statement deadline.
     "keepalives": "1",
     "keepalives_idle": "5",
     "keepalives_interval": "3",

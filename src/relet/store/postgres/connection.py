@@ -40,7 +40,8 @@ select pg_backend_pid(), pg_is_in_recovery(), current_setting('transaction_read_
 TIMEOUTS = {
     "statement_timeout": str(STATEMENT_MS),
     "lock_timeout": str(LOCK_MS),
-    # A process that freezes in a transaction must lose its locks, or they would block reclaiming its jobs.
+    # End the transaction of a client that freezes. Its locks would otherwise keep other workers from taking over its
+    # jobs.
     "idle_in_transaction_session_timeout": str(STATEMENT_MS),
 }
 PLANNER_SETTINGS = {
@@ -55,7 +56,7 @@ PLANNER_SETTINGS = {
     "max_parallel_workers_per_gather": "0",
     "plan_cache_mode": "force_generic_plan",
 }
-"""Planner settings that keep the frequent statements on their indexes, even if statistics show a table as empty."""
+"""Query planner settings that force index lookups, even if outdated statistics show a table as empty."""
 ISOLATION = {"default_transaction_isolation": "read committed"}
 """The isolation level that the store requires, regardless of the database's or role's default.
 
@@ -65,8 +66,8 @@ lock would not see what the lock's holder committed.
 RELET_SETTINGS = TIMEOUTS | PLANNER_SETTINGS | {"relet_wake.by_notice": "on"}
 """All PostgreSQL settings of Relet's transactions.
 
-`relet_wake.by_notice` tells the server that this client can send the workers' wake-up notifications itself, after the
-commit.
+`relet_wake.by_notice` is Relet's own setting. It tells Relet's SQL functions that they may leave the NOTIFY that wakes
+workers to this client, which sends it after the commit.
 """
 USE_DEFAULT_SETTINGS = "; ".join(f"set local {name} to default" for name in (TIMEOUTS | PLANNER_SETTINGS)).encode()
 """SQL that restores the server's default timeouts and planner settings for the current transaction."""
@@ -124,10 +125,10 @@ class DeadlineConnection(psycopg.Connection[tuple[Any, ...]]):
         Thread(target=cancel, name="relet-cancel", daemon=True).start()
 
     def hand_over(self) -> DeadlineConnection:
-        """Move the libpq connection to a new object with psycopg's defaults, and leave this one closed.
+        """Return a new psycopg connection object for the same server connection, and leave this object closed.
 
-        Code that has kept this object therefore cannot write into a later transaction. Its row factory, adapters and
-        handlers stay behind too.
+        User code that has kept a reference to this object therefore cannot write into a later transaction. The new
+        object has psycopg's default row factory, adapters and handlers, whatever the user has set on this one.
         """
         successor = DeadlineConnection(self.pgconn, tuple_row)
         self.pgconn = PGconn.connect_start(b"=")  # These options are invalid, so libpq contacts no server.
@@ -154,9 +155,10 @@ class OpenedConnection(NamedTuple):
     keeps_statements: bool
     """Whether a transaction-mode pooler keeps the client's prepared statements."""
     must_set_isolation: bool
-    """Whether each autocommit statement must set READ COMMITTED itself.
+    """Whether the isolation level READ COMMITTED must be set anew for each autocommit statement.
 
-    This is needed if the server has another default isolation level and a pooler prevents setting it for the session.
+    That is needed if the server has a different default, and a connection pooler prevents setting it once for the
+    session.
     """
 
 
@@ -175,7 +177,7 @@ def connect(
             raise psycopg.errors.ReadOnlySqlTransaction(
                 "the server is read-only (a standby, or configured as read-only)"
             )
-        # Detect a pooler: the process id that it reports on connect differs from the real server process's.
+        # Detect a connection pooler. It reports a made-up process id on connect, which differs from the real `pid`.
         pooled = pid != connection.info.backend_pid if address.pooler is None else address.pooler
         keeps_statements = pooled and pooler_keeps_statements(connection)
         if not pooled:
@@ -212,10 +214,11 @@ def reset_session(connection: DeadlineConnection) -> int:
 
 
 def pooler_keeps_statements(connection: DeadlineConnection) -> bool:
-    """Return whether the pooler prepares a client's named statements on whichever server session it uses.
+    """Test whether named prepared statements work through this connection pooler.
 
-    PgBouncer does that in transaction mode from version 1.21, if `max_prepared_statements` is set. It gives the
-    statements names of its own, so the server does not know the client's name. The test leaves no name behind.
+    They do with PgBouncer 1.21 or later in transaction mode, if `max_prepared_statements` is set. PgBouncer then
+    prepares them on each server connection under names of its own. The test prepares a statement and checks that the
+    server does not know it by the client's name. It leaves nothing behind under that name.
     """
     pg = connection.pgconn
     with connection.transaction():
@@ -237,7 +240,10 @@ def _refuse_old_server(version: int, shown: str) -> None:
 
 
 _POOLER_TEST_US = SECOND
-"""The timeout for each wait (a second connection, then a notification) when detecting a connection pooler's mode."""
+"""The timeout for each step of the test that detects a connection pooler's mode.
+
+The test waits for a second connection, and then for a notification.
+"""
 UNLISTEN_ATTEMPTS = 20
 """The maximum number of attempts to undo the LISTEN that was run to detect a connection pooler's mode.
 
@@ -246,11 +252,11 @@ One attempt may not be enough, because the pooler can send UNLISTEN to a differe
 
 
 def has_dedicated_session(address: Address, connection: DeadlineConnection) -> bool:
-    """Return whether this connection keeps the same server session for its whole life. Returns False if in doubt.
+    """Return whether this connection has a PostgreSQL server session to itself. Returns False if in doubt.
 
-    A session-mode pooler keeps the server session. A transaction-mode pooler does not, so no state may be left on the
-    server session. Poolers do not report their mode, so this function tests it: only a dedicated session receives
-    notifications while it is idle.
+    Behind a pooler in session mode, it has. In transaction mode, the server session can change after each transaction,
+    so no state may be left on it. Poolers do not report their mode, so this function runs a test: only a connection
+    with its own session receives notifications while it is idle.
     """
     with suppress(psycopg.Error), closing(DeadlineConnection.connect(address.conninfo, autocommit=True)) as other:
         # Wait only briefly, because a session-mode pooler may have no server connection left for a second client.
@@ -263,9 +269,9 @@ def has_dedicated_session(address: Address, connection: DeadlineConnection) -> b
 
 
 def _server_process(connection: DeadlineConnection, first: str = "") -> int:
-    """Return the id of the server process that serves the connection now.
+    """Return the id of the PostgreSQL process that is serving the connection at the moment.
 
-    The SQL in `first` runs in the same request.
+    `first` is optional SQL to run just before, in the same request and so in the same process.
     """
     cursor = connection.execute(f"{first}select pg_backend_pid()".encode())
     while cursor.nextset():

@@ -123,9 +123,10 @@ class PostgresTx:
         return self.wire.connection
 
     def bind(self, name: str, rows: Sequence[Params]) -> list[Bound]:
-        """Encode a named statement and its parameters, so that `together` can send it with others in one round trip.
+        """Encode a named SQL statement and its parameters without running it.
 
-        The result has one entry per row, or one for all rows if the statement takes arrays.
+        The method `together` can then send it with other statements in one round trip. The result has one entry per row
+        of parameters, or a single entry if the statement takes all rows as arrays.
         """
         statement = self._statements[name]
         rows = self._encrypted(name, rows)
@@ -188,10 +189,11 @@ class PostgresDbConnection(ReconnectingConnection):
 
     @contextmanager
     def write(self, settings_sql: str = "") -> Generator[PostgresTx]:
-        """Open a write transaction, and run `settings_sql` in the round trip that begins it.
+        """Open a write transaction. `settings_sql` is sent along with the BEGIN.
 
-        Leaving the block waits for the synchronous standby, so that the caller never relies on data that a failover
-        could lose. This also applies if the block only read data, or raised Refused or NotFound.
+        With synchronous replication, leaving the block waits until the standby server has caught up. The caller
+        therefore never relies on data that a failover could lose. This also applies if the block only read data, or
+        raised Refused or NotFound.
         """
         try:
             with self._transaction(_BEGIN, settings_sql) as tx:

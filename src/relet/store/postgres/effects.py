@@ -1,7 +1,7 @@
-"""The transaction in which user code writes its own rows on PostgreSQL (`ctx.transaction()`, `app.transaction()`).
+"""The PostgreSQL transaction behind `ctx.transaction()` and `app.transaction()`, in which user code writes its rows.
 
-The user's statements run with the server's default timeouts and planner settings. Relet's settings are restored before
-it writes the outcome of the run, because other workers wait for the locks that this write takes.
+The user's statements run with the server's default timeouts and planner settings. Relet switches back to its own
+settings before it saves the job's outcome. That write must be fast, because other workers wait for its locks.
 """
 
 from __future__ import annotations
@@ -48,7 +48,10 @@ class PostgresEffects(RelationalEffects):
         return super().settle(settle, updates)
 
     def _write_outcome(self, settle: Settle, updates: JobUpdates) -> SettleAnswer:
-        """Save how a run ended. A simple success and its logs take one round trip, and other cases one per statement."""
+        """Save the job's outcome and logs.
+
+        A simple success takes one round trip to the server. Other cases take one for each SQL statement.
+        """
         tx = self._tx
         assert isinstance(tx, PostgresTx)
         if updates.records or not (fits_one_round_trip(updates) and all_plain([settle])):
@@ -88,9 +91,10 @@ class PostgresEffects(RelationalEffects):
             )
 
     def is_connection_loss(self, error: BaseException) -> bool:
-        """Return whether the store caused this error by losing the connection.
+        """Return whether this error is due to a lost connection that is not the task's fault.
 
-        If the server ended a transaction that the task left idle or open for too long, that is the task's fault.
+        It is the task's fault if the server closed the connection because the task left its transaction idle or open
+        for too long.
         """
         ended = isinstance(error, psycopg.Error) and error.sqlstate in TRANSACTION_TIMED_OUT
         return self.connection.closed and not ended

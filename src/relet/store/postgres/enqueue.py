@@ -43,9 +43,10 @@ def _statement(schema: str, state_part: str, repeatable: bool) -> Prepared:
 
 
 def insert_jobs(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], *, repeatable: bool) -> None:
-    """Insert jobs together with their `ready` or `scheduled` rows. Raises Refused if a queue is closed.
+    """Insert jobs in the state `ready` or `scheduled`. Raises Refused if a queue is closed.
 
-    With `repeatable`, jobs that already exist are skipped. Without it, they raise AlreadyThere.
+    Set `repeatable` when retrying an enqueue, so that jobs that already exist are skipped. Otherwise they raise
+    AlreadyThere.
     """
     delayed = any(map(is_timed, jobs))
     if len(jobs) == 1 and not delayed and not repeatable:
@@ -55,24 +56,27 @@ def insert_jobs(tx: PostgresTx, schema: str, jobs: Sequence[NewJob], *, repeatab
 
 
 class SharedQueue(Exception):
-    """Raised when jobs are inserted as ordinary jobs, but their queue turns out to be shared fairly among tenants.
+    """Raised internally when an enqueue discovers that its queue uses fair sharing between tenants.
 
-    The caller then repeats the enqueue, this time assigning queue positions by tenant.
+    The jobs were about to be appended to the end of the queue. The caller repeats the enqueue, and this time
+    interleaves them with other tenants' jobs.
     """
 
 
 def _raise_refusal(closed: Sequence[Row]) -> None:
-    """Raise an error if the insert statement refused the jobs. `closed` is its result, which names the queues at fault.
+    """Raise an error if the insert statement has rejected the jobs because of their queue.
 
-    Raises Refused for a closed queue, and SharedQueue for a queue that turned out to be shared fairly among tenants.
+    `closed` is the statement's result, with a row for each such queue. Raises Refused if the queue is closed, and
+    SharedQueue if it uses fair sharing between tenants, which needs a different insert.
     """
     for name, by, reason in closed:
         raise SharedQueue(name) if by is None else queue_closed_error(name, by, reason)
 
 
 def with_shares(tx: PostgresTx, jobs: Sequence[NewJob]) -> Sequence[NewJob]:
-    """Return the jobs, with `is_shared` set on each job that has no tenant but whose queue is shared fairly among
-    tenants.
+    """Look up which of the jobs' queues use fair sharing between tenants, and mark the jobs that have no tenant.
+
+    Returns all the jobs, with `is_shared` set on each job without a tenant that goes to such a queue.
     """
     names = texts(sorted({job.queue for job in jobs}))
     return mark_shared(jobs, [name for (name,) in tx.all("share_queues", queue_texts=names)])
@@ -125,7 +129,8 @@ def insert_with_dependencies(
     for group in group_by_flags(job for job in plain if not has_share(job)):
         insert_jobs(tx, schema, group, repeatable=repeatable)
     unique = [job for job in jobs if job.options.unique is not None]
-    # If a child and its parent share a unique key, the parent must get the key, or the child would wait for itself.
+    # Let parents take their unique keys before their children. If a child won a key that its parent also has, the
+    # parent would count as its duplicate, and the child would wait for itself.
     if unique and any(job.after for job in jobs):
         unique = [job for job in topological_order(jobs) if job.options.unique is not None]
     answers, already_written = take_unique_keys(tx, schema, unique) if unique else ({}, set[bytes]())
@@ -145,15 +150,16 @@ def insert_with_dependencies(
 def _write_fair_share_jobs(
     tx: PostgresTx, schema: str, jobs: Sequence[NewJob], answers: Mapping[bytes, Enqueued], *, repeatable: bool
 ) -> None:
-    """Write the jobs of fair-share queues that wait for no other job or limit. They must already hold their unique
-    keys.
+    """Write those of the jobs that go to a fair-share queue and wait for no other job or limit.
 
-    These jobs are written last, because they lock the tenants' rows in `share`, which come last in the lock order.
+    Any unique keys must already have been acquired. Call this last. It locks the tenants' rows in the table `share`,
+    and to avoid deadlocks these must be a transaction's last locks.
     """
     to_write = [
         job for job in jobs if has_share(job) and not job.waits and (job.id not in answers or answers[job.id].created)
     ]
-    # On a retried enqueue, jobs without a unique key may exist already. Jobs that just took their key are new.
+    # If this enqueue is a retry, jobs without a unique key may already exist. Jobs with a unique key are known to be
+    # new, because they have only just acquired it.
     if repeatable:
         insert_fair_share_jobs(tx, schema, [job for job in to_write if job.options.unique is None], repeatable=True)
         to_write = [job for job in to_write if job.options.unique is not None]
@@ -219,9 +225,10 @@ def _write_waiting_jobs(
     *,
     repeatable: bool,
 ) -> None:
-    """Write the jobs that must wait for parent jobs or keyed limits. They must already hold their unique keys.
+    """Write those of the jobs that must wait for parent jobs or per-key limits.
 
-    Jobs that lost their unique key to another job, and jobs in `already_written`, are skipped.
+    Any unique keys must already have been acquired. Duplicates of existing jobs are skipped, and so are the jobs in
+    `already_written`.
     """
     children = [
         job
@@ -248,10 +255,10 @@ def _write_waiting_jobs(
 
 
 def _waiting_columns(jobs: Sequence[NewJob], known: Collection[bytes]) -> dict[str, object]:
-    """Return the extra SQL array parameters for inserting jobs that must wait before they can run.
+    """Return the extra SQL array parameters for inserting jobs in the state `waiting`.
 
-    For each job, they hold its number of parent jobs and whether all those parents are part of the same enqueue. A job
-    without parents waits only for keyed limits, which are checked later, when dependencies are resolved.
+    For each job they give the number of its parents, and whether all those parents are in `known`, the jobs and batches
+    of the same enqueue. A job without parents waits only for per-key limits, which `resolve_dependencies` checks later.
     """
     ordered = sorted(jobs, key=lambda job: job.id)
     return _ARRAYS.due(jobs) | {
@@ -261,10 +268,11 @@ def _waiting_columns(jobs: Sequence[NewJob], known: Collection[bytes]) -> dict[s
 
 
 def take_unique_keys(tx: PostgresTx, schema: str, jobs: Sequence[NewJob]) -> tuple[dict[bytes, Enqueued], set[bytes]]:
-    """Acquire the unique keys of jobs that, on a conflict, either keep the existing job or raise an error.
+    """Acquire the unique keys of new jobs in bulk, and handle duplicates.
 
-    A job that gets its key is also written, unless it is in a fair-share queue or waits for other jobs. Jobs that an
-    earlier call has written keep their state and do not take a key again.
+    This works only for jobs whose `on_conflict` policy is to keep the existing job or to raise an error. A job that
+    gets its key is also inserted, unless it must start in the state `waiting`. If this enqueue is a retry, jobs that
+    the earlier attempt has written are left as they are.
 
     Returns the results by job id, and the ids of the jobs for which nothing remains to be written. Raises
     UniqueConflict or Refused.
@@ -292,8 +300,9 @@ def take_unique_keys(tx: PostgresTx, schema: str, jobs: Sequence[NewJob]) -> tup
     for winners in group_by_flags(
         job for job in takers if job.id in answers and answers[job.id].created and not starts_waiting(job)
     ):
-        # Fail if a job exists already: an earlier call of this enqueue may have written it since the check above.
-        # That job may have finished, in which case the unique key just taken for it would never be released.
+        # Fail if one of the jobs already exists. An earlier attempt at this enqueue may have committed it since the
+        # check above. If that job has finished meanwhile, nothing would ever release the unique key that was just taken
+        # for it.
         insert_jobs(tx, schema, winners, repeatable=False)
     return (
         (answers | _resolve_key_conflicts(tx, conflicting), known | {job.id for job in conflicting})
@@ -303,9 +312,10 @@ def take_unique_keys(tx: PostgresTx, schema: str, jobs: Sequence[NewJob]) -> tup
 
 
 class NeedsGeneralEnqueue(Exception):
-    """Raised when the bulk enqueue cannot handle the jobs, so that the caller writes them one by one instead.
+    """Raised internally when the fast bulk enqueue cannot handle the jobs. The caller then writes them one by one.
 
-    This happens if another job holds a job's unique key, and the job's parents or order key must be checked for cycles.
+    This happens if a job is a duplicate by its unique key and also has parents or an order key, so that it needs a
+    check for dependency cycles.
     """
 
 

@@ -46,9 +46,9 @@ Violated constraints, a division by zero and errors from user-added triggers are
 """
 
 SERVER_PROBLEMS = ("53", "58", "42501")
-"""SQLSTATE prefixes for problems of the server: resources, system errors and privileges.
+"""SQLSTATE prefixes for problems of the server: lack of resources, system errors and missing privileges.
 
-The data is valid, and must not be altered in response to these errors.
+These errors are not caused by the data, so callers must not react by changing the data that they write.
 """
 
 _ERRORS_BY_SQLSTATE: dict[str, type[StoreError]] = {

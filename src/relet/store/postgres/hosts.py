@@ -1,8 +1,10 @@
-"""Find the primary among the hosts of a URL. It is the writable host with the highest timeline.
+"""Find the primary server among the hosts of a PostgreSQL URL.
 
-PostgreSQL's timeline number rises with each promotion. libpq would try the hosts in order and take the first writable
-one. An unresponsive host would then delay every connection, and a former primary that still runs would receive all of
-them. This module queries all hosts in parallel and caches the answers per process.
+The primary is the writable host with the highest timeline, a number that PostgreSQL increases with each failover.
+
+libpq alone would try the hosts in order and take the first writable one. A host that does not respond would then delay
+every connection, and a former primary that is still running could be chosen. This module therefore queries all hosts in
+parallel, and caches the answers for the process.
 """
 
 from __future__ import annotations
@@ -33,11 +35,10 @@ REFRESH_US = 60 * SECOND
 Reads from a former primary still succeed, so errors alone would not reveal every failover.
 """
 TIMELINE_MEMORY_US = 2 * REFRESH_US
-"""How long to remember the highest PostgreSQL timeline (a number that rises with each failover) once no host reports
-it.
+"""How long to keep rejecting former primaries after the newest primary has disappeared.
 
-During that time, a host with a lower timeline is not accepted as the primary. The number must be forgotten eventually,
-because pg_upgrade resets it to 1.
+The newest primary is recognized by its timeline, a number that PostgreSQL increases with each failover. The highest
+number must be forgotten eventually, because pg_upgrade resets it to 1.
 """
 
 UNKNOWN = 0
@@ -77,9 +78,10 @@ class Hosts:
             return self._known_primary() or self._raise_no_primary()
 
     def is_superseded(self, timeline: int) -> bool:
-        """Return whether a higher timeline has been seen, so that a server on `timeline` is no longer the primary.
+        """Return whether a server with this timeline number has been replaced by a newer primary.
 
-        Blocks only when a refresh is due, and then for at most `GRACE_US`.
+        PostgreSQL increases the timeline with each failover. This blocks only when the hosts are due to be queried
+        again, and then for at most `GRACE_US`.
         """
         if self._clock.steady() >= self._refresh_at:
             with self._changed:
@@ -180,7 +182,7 @@ def timeline_of(connection: DeadlineConnection) -> int:
 
 
 def restart_leases(connection: DeadlineConnection, schema: str, timeline: int) -> None:
-    """Give every open worker session a full new lease, once after each promotion. Raises psycopg.Error.
+    """Give every registered worker a full new lease, once after each database failover. Raises psycopg.Error.
 
     The stored lease deadlines come from the old primary's clock. If the new primary's clock were ahead, live workers
     would lose their jobs. If it were behind, the jobs of dead workers would be left waiting.
@@ -201,8 +203,8 @@ def _query_number(connection: DeadlineConnection, sql: bytes) -> int:
 def _if_supported() -> Generator[None]:
     """Ignore errors in the block that are due to a missing function, schema or write privilege.
 
-    Used when detecting a failover and renewing worker leases after it. Skipping that is safe, because a connection with
-    such a problem cannot expire leases either.
+    This wraps the code that detects a failover and renews the workers' leases afterwards. Skipping the renewal is safe,
+    because a connection with such a problem could not expire any lease either.
     """
     try:
         yield

@@ -1,8 +1,8 @@
-"""Read which jobs a worker session still holds, and any requests that operators have made to it.
+"""Read which jobs a worker still owns, and whether an operator has asked it to stop or to cancel a job.
 
-Listing all jobs of a session can be slow. Each finished job leaves a dead index entry, which vacuum cannot remove while
-an old snapshot is open. A worker therefore lists all its jobs only rarely, and each second checks just the jobs that it
-knows about.
+Listing all of a worker's jobs can be slow. Each finished job leaves a dead index entry, which vacuum cannot remove
+while an old snapshot is open. A worker therefore asks for the full list only rarely. Its check each second covers just
+the jobs that it knows it is running.
 """
 
 from __future__ import annotations
@@ -16,7 +16,10 @@ from relet.store.postgres.arrays import ids, integers
 from relet.store.postgres.db_connection import PostgresDbConnection
 
 LIST_CLAIMS_TIMEOUT_MS = 2_000
-"""How long a lease renewal may spend listing all of a worker's running jobs before it checks only the known ones."""
+"""The timeout for listing all jobs that a worker owns, during a lease renewal.
+
+After a timeout, only the jobs that the worker says it is running are checked.
+"""
 
 
 def read_session_state(tx: Tx, session_id: bytes, known: KnownClaims = None) -> SessionStatus:
@@ -46,9 +49,10 @@ def read_idle_state(db: PostgresDbConnection, session_id: bytes) -> SessionStatu
 
 
 def read_state_with_all_claims(db: PostgresDbConnection, session_id: bytes, known: KnownClaims) -> SessionStatus:
-    """Read a worker session's status with all the jobs that it holds, or with only the `known` jobs if that times out.
+    """Read a worker's status, including a list of all the jobs that it owns.
 
-    This runs after the session's lease was renewed, and a slow listing must not make that renewal appear to fail.
+    If listing them times out, only the jobs in `known` are checked. This runs right after the worker's lease was
+    renewed, and a slow listing must not make the renewal appear to have failed.
     """
     try:
         with db.read() as tx:

@@ -59,14 +59,16 @@ def query_hosts(url: str) -> NodeStatusReport:
     if confirming < needed:
         obstacle = "commits wait for a synchronous standby that is not connected"
     standbys = min(len(primary.connected), sum(server.streaming for server in servers))
-    # Enough standbys must remain to confirm commits, and a majority of hosts to elect a new primary.
+    # Compute how many servers may still fail. Enough standbys must remain to confirm commits, and a majority of all
+    # hosts must remain to elect a new primary.
     may_fail = max(0, standbys - max(needed, len(servers) // 2)) if needed and not obstacle else 0
     return NodeStatusReport("postgresql", nodes, obstacle, may_fail, primary.position, tuple(_advice(nodes, needed)))
 
 
 def confirmations(standby_names: str, connected: Sequence[str]) -> tuple[int, int]:
-    """Return how many standbys a commit needs under this `synchronous_standby_names`, and how many of those are
-    connected.
+    """Return how many standby servers must confirm a commit, and how many eligible ones are connected.
+
+    `standby_names` is the value of PostgreSQL's setting `synchronous_standby_names`.
     """
     counted = _COUNTED.fullmatch(standby_names.lower())
     names = {
@@ -124,7 +126,7 @@ def _role_and_problem(server: _Server, primary: _Server | None) -> tuple[NodeRol
         return "down", server.error
     if server.standby or primary is None:
         return "follower", "" if server.streaming else "it does not stream from a primary"
-    # A host on the primary's timeline is the primary, possibly reached by a second route such as a pooler.
+    # A writable host with the primary's timeline number is the primary itself, possibly reached through a pooler.
     if server.timeline == primary.timeline:
         return "leader", ""
     return "stale", "a deposed primary that still runs"

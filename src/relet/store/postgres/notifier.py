@@ -8,7 +8,7 @@ from relet.runtime.clock import MS, SECOND
 from relet.store.postgres.db_connection import PostgresDbConnection
 
 BUSY_US = SECOND // 20
-"""How long a worker must keep finding jobs before it is marked as awake, so that enqueues stop notifying it."""
+"""How long a worker must keep finding jobs before it counts as busy. Enqueues do not notify a busy worker."""
 IDLE_GAP_US = 3 * MS
 """A worker counts as idle if it has emptied its queues and then requests no jobs for this long."""
 
@@ -31,19 +31,20 @@ class PostgresNotifier:
         return self._db.take_notified()
 
     def close(self) -> None:
-        """Close the socket that `fileno` returns while there is no database connection.
+        """Close the placeholder socket that `fileno` returns while the database is disconnected.
 
-        The connection itself stays open.
+        The database connection itself stays open.
         """
         for end in self._idle_sockets:
             end.close()
 
 
 class SleepState:
-    """Decides when to mark a worker session as asleep (idle) or awake. Enqueues notify only sessions that are asleep.
+    """Decides when to mark a worker as asleep (idle) or awake (busy). An enqueue sends NOTIFY only to sleeping workers.
 
-    A session is marked asleep when it finds no job to claim, and awake only after it has kept finding jobs for a while.
-    Under light load each job therefore sends a notification, and under heavy load none does. This class does no I/O.
+    A worker is marked as asleep when it finds no job to claim. It is marked as awake only after it has kept finding
+    jobs for a while. Under light load each job therefore causes a notification, and under heavy load none does. This
+    class does no I/O.
     """
 
     def __init__(self) -> None:
@@ -63,10 +64,11 @@ class SleepState:
             self._busy_since = None
 
     def record_claim(self, session_id: bytes, claimed: int, now: int, *, exhausted: bool = False) -> bool | None:
-        """Record whether a worker found jobs to claim, and return how its session must now be marked.
+        """Record how many jobs a worker has just claimed, and return whether it should now be notified of new jobs.
 
-        True means asleep (to be notified of new jobs), False means awake, and None means no change. `now` is a reading
-        of any monotonic clock. `exhausted` means that the worker has found fewer jobs than it requested.
+        Returns True to mark the worker as asleep, which turns notifications on, False to mark it as awake, and None for
+        no change. `now` is a reading of any monotonic clock. `exhausted` means that the worker got fewer jobs than it
+        asked for.
         """
         self._exhausted_at = now if exhausted else None
         if session_id != self._session_id:

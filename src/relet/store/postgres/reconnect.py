@@ -34,7 +34,7 @@ POOLED_TIMELINE_CHECK_US = SECOND
 The check is needed because a pooler keeps the client's connection open during a failover.
 """
 HELD_NOTIFICATION = "RL001"
-"""The SQLSTATE of the notice with which the server asks this client to send a NOTIFY itself, after the commit."""
+"""The SQLSTATE of a notice from Relet's SQL functions, which asks this client to send a NOTIFY after the commit."""
 
 
 _CLOCK = SystemClock()
@@ -189,9 +189,10 @@ class ReconnectingConnection:
         return opened
 
     def listen(self) -> bool:
-        """Listen for notifications on this connection and its replacements.
+        """Start listening for notifications, also after later reconnects. Returns whether that is possible.
 
-        Behind a pooler, `listen_url` is used if it is set. Without it, this returns False in transaction mode.
+        Behind a connection pooler, a second connection to `listen_url` is used if that is set. Otherwise listening is
+        not possible through a pooler in transaction mode.
         """
         self._listening = self._listen(self.wire)
         return self._listening
@@ -251,12 +252,14 @@ class ReconnectingConnection:
             self.notified = True
 
     def _on_notice(self, notice: Diagnostic) -> None:
-        """Handle a server notice, to detect a closing connection or a commit that the standby has not confirmed.
+        """Handle a notice from the server.
 
-        If a commit's wait for the standby is interrupted, the server sends a warning. Its text depends on the server's
-        language and so cannot be matched. An immediate shutdown (`quickdie`) sends a warning of the same SQLSTATE
-        class, but does not affect confirmed commits. When the server closes an idle connection, it sends a FATAL
-        notice.
+        Three kinds matter:
+        - A request from Relet's SQL functions to send a NOTIFY after the commit.
+        - A FATAL notice, which means that the server is closing the connection.
+        - A warning during a commit, which means that the synchronous standby has not confirmed the commit. It is
+          recognized by its SQLSTATE, because its text depends on the server's language. An immediate shutdown
+          (`quickdie`) sends a similar warning that says nothing about the commit, so that one is ignored.
         """
         if notice.sqlstate == HELD_NOTIFICATION and notice.message_primary:
             self.held_notifications.add(notice.message_primary)
@@ -268,8 +271,8 @@ class ReconnectingConnection:
     def reset_for_reuse(self) -> bool:
         """Undo what user code has changed on the connection. Returns False if the connection must be closed instead.
 
-        A transaction-mode pooler has already given the server session to others, so that is not reset. If the pooler's
-        mode is unknown, only disconnecting is safe.
+        Behind a pooler in transaction mode, the server session is not reset, because it already belongs to other
+        clients. Behind any other pooler, or if the mode is unknown, the result is False.
         """
         wire = self.connected
         if wire is None or self._listening or wire.connection.pgconn.transaction_status != TransactionStatus.IDLE:

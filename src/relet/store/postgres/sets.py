@@ -1,10 +1,11 @@
-"""Turn a statement about one job into a statement about a set of jobs, so that each is written only once.
+"""Derive a SQL statement for many jobs from the statement for one job, so that the SQL need not be written twice.
 
-Each parameter becomes an array with one element per row. Both resulting shapes force an index lookup for each job,
-whatever the table statistics say:
-
-- A `select` or an `insert` runs as a lateral subquery for each row. It locks, inserts and returns in the rows' order.
-- An `update` or a `delete` matches `= any(...)` of the job ids, and finds its other parameters by the id's position.
+Each parameter becomes an array with one element per job. There are two forms, and both force an index lookup for each
+job, whatever the table statistics say:
+- A `select` or an `insert` runs as a lateral subquery for each job. It locks, inserts and returns rows in the given
+  order.
+- An `update` or a `delete` matches the job ids with `= any(...)`. It finds a job's other parameters by the position of
+  its id in the array.
 """
 
 from __future__ import annotations
@@ -36,10 +37,10 @@ SET_STATEMENTS = frozenset(
         *backup_statements(),
     )
 )
-"""The statements that run once for all their rows.
+"""The names of the single-job SQL statements that are converted to process many jobs in one execution.
 
-All rows share one snapshot, so a statement belongs here only if no row depends on what another row writes. An `update`
-or a `delete` must use `:job_id` exactly once, as `column = :job_id`.
+All jobs then see the same snapshot. A statement therefore belongs here only if its effect on one job does not depend on
+what it wrote for another. An `update` or a `delete` must use `:job_id` exactly once, as `column = :job_id`.
 """
 
 _PARAMETER = re.compile(r"\$(\d+)::(\w+)")

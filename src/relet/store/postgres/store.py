@@ -158,7 +158,8 @@ class PostgresStore(RelationalStore):
             found = read_session_state(tx, session_id, known)
         if found.live or not self._db.pooled:
             return found
-        # The lease seems expired. Read again: behind a pooler, a failover may have just reset all leases.
+        # The lease seems to have expired. Read it again, because a connection pooler can hide a failover, after which
+        # all leases are renewed.
         with self._db.read() as tx:
             return read_session_state(tx, session_id, known)
 
@@ -185,7 +186,8 @@ class PostgresStore(RelationalStore):
     def _enqueue_encrypted(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
         job = single_job(jobs, batches)
         external = self._db.in_long_transaction
-        # An ordinary job needs only a simple insert, unless an open transaction must stay usable after an error.
+        # Use the SQL function `enqueue_single` only if the job has special features, or if an error must not abort the
+        # application's open transaction. Otherwise a simple insert is enough.
         answer = self._enqueue_single(job) if job is not None and (job.flags or external) else None
         if answer is None:
             return super()._enqueue_encrypted(jobs, batches)
@@ -213,9 +215,9 @@ class PostgresStore(RelationalStore):
             return self._enqueue_again(jobs, batches)
 
     def _enqueue_again(self, jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> list[Enqueued]:
-        """Enqueue jobs of which an earlier call has already written some.
+        """Retry an enqueue after its first attempt found that some of the jobs already exist.
 
-        Raises Contended if that call is still writing.
+        An earlier call has written those jobs. Raises Contended if that call is still writing.
         """
         try:
             return self._write_jobs(jobs, batches, repeatable=True)
@@ -236,7 +238,8 @@ class PostgresStore(RelationalStore):
     ) -> list[Enqueued]:
         write = _single_statement_writer(jobs) if not batches and not maybe_shared else None
         answers: dict[bytes, Enqueued] = {}
-        # A retry needs a full transaction, whose commit waits for the standby even if nothing is written.
+        # Use an explicit transaction for a retried enqueue. Its commit waits for the synchronous replica even if the
+        # jobs already exist and nothing is written.
         is_one_write = write and len(jobs) <= CHUNK and not repeatable
         with self._db.single_write() if is_one_write else self._db.write() as tx:
             if write:
@@ -274,10 +277,10 @@ class PostgresStore(RelationalStore):
         return replace(result, is_awake=self._sleep_state.is_awake)
 
     def _set_asleep(self, session_id: bytes, asleep: bool | None) -> None:
-        """Mark a worker session as asleep (to be notified of new jobs) or awake. If `asleep` is None, do nothing.
+        """Mark a worker as asleep, so that enqueues notify it of new jobs, or as awake. None changes nothing.
 
-        Jobs enqueued just before a session is marked asleep sent no notification, so the worker is made to poll once
-        more.
+        A job that was enqueued just before the worker was marked as asleep sent no notification. The worker is
+        therefore made to poll once more.
         """
         if asleep is None:
             return
@@ -302,14 +305,16 @@ class PostgresStore(RelationalStore):
             # Lock the worker's session until the commit, so that its jobs cannot be reclaimed between statements.
             tx.all("session_lock_shared", session_id=session_id)
             recorded = write_records(tx, session_id, updates.records) if updates.records else ()
-            # Lock the running jobs before cost totals and budgets. `ctx.transaction()` locks in the same order.
+            # Lock the running jobs before the cost totals and budgets. `ctx.transaction()` uses the same order, so the
+            # two cannot deadlock.
             if updates.usage:
                 lock_claims(tx, session_id, settles)
             used = write_job_updates(tx, session_id, updates)
             if all_plain(settles) and not updates.limit_pauses and not used:
                 result = run_turn_statement(tx, self._schema, session_id, settles, request)
                 answers = collect_answers(settles, result.missing, partial(settle_any, tx, session_id))
-                # The SQL statement counts the runs in the statistics itself, unless it had to skip an outcome.
+                # The statement above has also added the runs to the statistics. If it skipped any outcome, it has added
+                # none, so add them here.
                 if result.missing:
                     count_runs(tx, settles, answers)
             # Write all outcomes together, because all finished jobs must be locked before any dependent job is updated.
@@ -321,9 +326,9 @@ class PostgresStore(RelationalStore):
             return replace(self._turn_result(tx, result, answers), recorded=recorded)
 
     def _complete_turn(self, session_id: bytes, settles: Sequence[Settle], result: TurnStatementResult) -> TurnResult:
-        """Finish a call of `Store.turn` after the SQL statement that writes run outcomes and claims jobs has committed.
+        """Save any job outcomes that the fast single-statement path of `Store.turn` has skipped, and build the result.
 
-        Writes any outcomes that the statement skipped, and returns the combined result.
+        That statement, which saves outcomes and claims new jobs, has already been committed.
         """
         if result.now is not None and not result.missing:
             answers = (SettleAnswer.ACCEPTED,) * len(settles)
@@ -332,7 +337,8 @@ class PostgresStore(RelationalStore):
             return self._write_skipped_settles(session_id, settles, result)
         except StoreError as error:
             if is_item_error(error) and not result.claims:
-                # On this error the worker resends its run outcomes in halves to find the bad one. Resending is safe.
+                # One of the outcomes may have caused this error. Raise it unchanged, so that the worker resends the
+                # outcomes in halves to find the bad one. Resending is safe.
                 raise
             raise OutcomeUnknown(
                 "The database failed while the worker was saving the outcomes of finished jobs, so some outcomes may "

@@ -1,4 +1,7 @@
-"""Run a worker's "turn" as one SQL statement, which writes the outcomes of its successful runs and claims new jobs."""
+"""Save the outcomes of a worker's successful jobs and claim new jobs for it, all in one SQL statement.
+
+This is the fast path of `Store.turn`.
+"""
 
 from __future__ import annotations
 
@@ -38,9 +41,10 @@ MANY_CLAIMS = 100
 """When at least this many jobs are claimed at once, one index scan finds them faster than one lookup per job."""
 
 LARGE_TURN = 100
-"""The minimum number of both finished runs and requested jobs at which a worker writes outcomes and claims in parallel.
+"""The size from which a worker saves job outcomes and claims new jobs in parallel, on two connections.
 
-Below this size, a second statement and its commit cost more than they save.
+Both the number of outcomes and the number of requested jobs must reach it. Below this size, a second statement and its
+commit cost more than they save.
 """
 SECOND_CONNECTION_IDLE_US = 60 * SECOND
 """The idle time after which the extra connection for parallel statements is closed.
@@ -55,9 +59,9 @@ _SUCCEEDED = State.SUCCEEDED
 _UNIQUE = int(Flag.UNIQUE)
 _COUNTED = int(Flag.COUNTED)
 _SLOW_PATH_FLAGS = ~(_UNIQUE | _COUNTED | int(Flag.FAIR | Flag.FLOW | Flag.RESUMES))
-"""The job flags for which the outcome of a run cannot be written by the single-statement fast path.
+"""The job flags that rule out saving the job's outcome with the fast single SQL statement.
 
-The mask is a plain integer, because enum operations would dominate the cost of the check.
+The mask is a plain integer, because enum operations would be the slowest part of the check.
 """
 
 
@@ -114,9 +118,9 @@ def load_parts() -> dict[str, str]:
 
 
 def all_plain(settles: Sequence[Settle], ignoring: int = 0) -> bool:
-    """Return whether the single-statement fast path can write all these run outcomes.
+    """Return whether all these job outcomes are simple enough to be saved by one fast SQL statement.
 
-    They must be successes of distinct jobs that no other job waits for. Job flags in `ignoring` are allowed, but the
+    They must be successes of distinct jobs that no other job waits for. Job flags in `ignoring` are tolerated, but the
     caller must then do the extra work that those flags require.
     """
     special = _SLOW_PATH_FLAGS & ~ignoring
@@ -208,8 +212,8 @@ def _claim_params(request: ClaimRequest) -> dict[str, object]:
 def _limited_queues(limits: list[str] | None, left: str | None, request: ClaimRequest) -> tuple[LimitedQueue, ...]:
     """Return how many more jobs the worker may start from each requested queue that has a concurrency or rate limit.
 
-    If `request.limited` is empty, the limits were not locked and no job was claimed from those queues. Their entries
-    then have `held` set to False.
+    If the worker did not know about any limits (`request.limited` is empty), they were not locked, and nothing was
+    claimed from those queues. The entries then only name the queues, with `held` set to False.
     """
     if limits is None:
         return ()
@@ -288,9 +292,11 @@ def _in_order(job_ids: list[bytes], found_ids: list[bytes] | None, column: list[
 def settle_and_admit_next(
     tx: PostgresTx, schema: str, session_id: bytes, settles: Sequence[Settle], before: Sequence[Bound]
 ) -> tuple[SettleAnswer, ...]:
-    """Write and count successful runs, and unblock the next jobs that wait for the same order key or keyed limit.
+    """Save the outcomes of successful jobs, add them to the statistics, and release the jobs that were waiting behind
+    them.
 
-    The finished jobs must need no other extra work, such as updating dependent jobs. The statements `before` run first.
+    A released job is either the next one with the same order key, or was waiting for capacity in a per-key limit. The
+    finished jobs must need no other extra work, such as updating dependent jobs. The statements in `before` run first.
     """
     missing = frozenset(run_turn_statement(tx, schema, session_id, settles, None, before).missing)
     if not missing:
@@ -324,10 +330,11 @@ def settle_any(
 def collect_answers(
     settles: Sequence[Settle], missing: Sequence[int], write: Callable[[list[Settle]], Sequence[SettleAnswer]]
 ) -> tuple[SettleAnswer, ...]:
-    """Return the store's reply to each run outcome in `settles`, in order.
+    """Save the job outcomes that a bulk statement has skipped, and return the store's answer for every outcome, in
+    order.
 
-    The outcomes at the `missing` indexes are not written yet, and are passed to `write`. The others are reported as
-    accepted.
+    `missing` holds the indexes of the skipped outcomes in `settles`, and `write` saves them. All others were already
+    saved, and are reported as accepted.
     """
     answers = [SettleAnswer.ACCEPTED] * len(settles)
     for index, answer in zip(missing, write([settles[index] for index in missing]), strict=True):
@@ -351,10 +358,11 @@ def _write_successes(
 
 
 class TurnRunner:
-    """Writes run outcomes and claims jobs in autocommit mode, using two connections in parallel when there are many.
+    """Saves a worker's job outcomes and claims new jobs for it, on two connections in parallel if there are many.
 
-    One statement uses one server process, which limits how fast a worker gets through a backlog. Outcomes and claims
-    touch different rows, so they can run in parallel unless a queue has a limit.
+    A SQL statement runs in a single server process, which limits how fast a worker can get through a backlog. Saving
+    and claiming touch different rows, so they can run in parallel unless a queue has a limit. Both run in autocommit
+    mode.
     """
 
     def __init__(self, db: PostgresDbConnection, clock: Clock) -> None:
@@ -388,7 +396,7 @@ class TurnRunner:
                 _run_autocommit_turn(self._first, session_id, (), request, settle), missing=settled.result(0).missing
             )
         except Exception as error:
-            # Use only one connection for the retry, so that another error shows clearly what was written.
+            # Stop using the second connection for a while. If the retry fails too, it is then clear what was written.
             self._failed_at = self._clock.steady()
             raise OutcomeUnknown(
                 "Saving the worker's job outcomes and claiming new jobs failed, but a part may have been written. "

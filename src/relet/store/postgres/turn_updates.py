@@ -1,4 +1,7 @@
-"""Store log lines, progress and finished flow steps in the round trip that writes run outcomes and claims jobs."""
+"""Save log lines, progress and finished flow steps without an extra round trip to the database.
+
+They are sent together with the statement that saves a worker's job outcomes and claims new jobs.
+"""
 
 from __future__ import annotations
 
@@ -33,9 +36,10 @@ _FIELDS = attrgetter(*(field for field, _ in _COLUMNS.values()))
 
 
 def fits_one_round_trip(updates: JobUpdates) -> bool:
-    """Return whether these job updates can be written without waiting for the reply to any statement.
+    """Return whether these updates from running jobs can all be sent to the database in one round trip.
 
-    That is true of log lines, progress, and flow steps that have just succeeded.
+    That works for log lines, progress, and flow steps that have just succeeded. Other updates need the result of one
+    statement before the next can be sent.
     """
     if updates.usage or updates.pauses or updates.limit_pauses:
         return False

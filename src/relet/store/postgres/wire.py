@@ -95,8 +95,9 @@ class _DecodingContext:
 class Wire:
     """Low-level access to one open connection, bypassing psycopg's cursors.
 
-    `dedicated` means that prepared statements and settings stay on the server session. That is false behind a
-    transaction-mode pooler, and `keeps_statements` then tells whether the pooler itself keeps prepared statements.
+    `dedicated` means that the connection has a server session to itself, on which prepared statements and settings
+    persist. That is not so behind a pooler in transaction mode. `keeps_statements` then tells whether the pooler
+    supports prepared statements anyway.
     """
 
     def __init__(
@@ -156,7 +157,8 @@ class Wire:
     def execute_together(self, statements: Sequence[Bound], *, autocommit: bool) -> list[StatementResult]:
         """Run statements in one round trip and return their results. With `autocommit`, they form one transaction.
 
-        Each statement sees everything that was committed before the earlier ones acquired their locks.
+        Each statement gets a new snapshot. If an earlier one had to wait for a lock, the later ones see what the lock's
+        holder committed.
         """
         setup = self._setup_statements if autocommit and not self._dedicated else []
         commands: deque[Callable[[], None]] = deque()
@@ -246,8 +248,8 @@ class Wire:
     def _only_result(self) -> StatementResult:
         """Wait for the result of the one statement that was sent, and return it.
 
-        A pooler may close the connection right after the statement. That arrives as a second result, whose error is
-        raised.
+        If a connection pooler closes the connection right after the statement, libpq reports that as a second result.
+        Its error is raised.
         """
         first, *later = map(self._result, self.connection.wait(generators.execute(self._pg)))
         assert not later, "A single statement returned more than one result."

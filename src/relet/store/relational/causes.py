@@ -51,14 +51,14 @@ class CauseMethods(StoreMethods):
 def _recurred_causes(tx: Tx, causes: Sequence[Cause], histories: Mapping[str, CauseHistory]) -> set[str]:
     """Return the keys of the groups of similar failures that have come back after being resolved.
 
-    Such a group has new dead letters, and no unresolved older ones. During an incident, a group's latest known failure
-    is usually still unresolved, which saves reading the older dead letters.
+    A group has come back if it has new dead letters and all its older ones are resolved. Its latest old dead letter is
+    checked first. During an incident that one is usually still unresolved, so the rest need not be read.
     """
     renewed = [known for cause in causes if (known := histories.get(cause.key)) and cause.first_at > known.last_at]
     quiet = [known for known in renewed if known.key not in (_open_causes(tx, known.last_at, known.last_at) or ())]
     if not quiet:
         return set()
-    # Check each group of failures only up to its latest known failure, because later dead letters are new.
+    # Look for unresolved dead letters only up to each group's latest known failure. Later ones are the new failures.
     until_at = max(known.last_at for known in quiet)
     older = _open_causes(tx, min(known.first_at for known in quiet), until_at)
     if older is None:

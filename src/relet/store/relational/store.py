@@ -163,7 +163,8 @@ class RelationalStore(
             recorded = write_records(tx, session_id, updates.records) if updates.records else ()
             new_usage = write_job_updates(tx, session_id, updates) if updates else ()
             pauses = (*updates.limit_pauses, *write_spend(tx, new_usage))
-            # Pause keyed limits first, so that the finishing jobs do not pass their slots on to waiting jobs.
+            # Pause the per-key limits before saving the outcomes. Otherwise the finished jobs would pass their capacity
+            # on to waiting jobs, which the pause is meant to stop.
             if pauses:
                 run_script(tx, consequences((), pauses=pauses))
             answers = self._settle(tx, session_id, settles) if settles else ()

@@ -1,4 +1,8 @@
-"""Manage webhooks in SQL, and turn events from the outbox into deliveries, each with a job that sends it."""
+"""The SQL implementation of webhooks.
+
+Events are first recorded in the table `outbox`. This module turns each into a message (a "delivery") and a job that
+sends it.
+"""
 
 from __future__ import annotations
 
@@ -45,9 +49,7 @@ class WebhookMethods(StoreMethods, ABC):
 
     @abstractmethod
     def _resolve_after_commit(self, jobs: Sequence[NewJob]) -> None:
-        """After these webhook-sending jobs are committed, make them ready as far as each receiver's concurrency limit
-        allows.
-        """
+        """Make newly committed jobs that send webhooks ready, as far as each receiver's concurrency limit allows."""
 
     def _sync_triggers(self, tx: Tx) -> None:
         """Enable the triggers that record events if any webhook is active, and disable them otherwise."""
@@ -202,7 +204,10 @@ def _create_selected_deliveries(
 def _deliveries_from_outbox(
     tx: Tx, taken: Sequence[Row], ids: Callable[[int], list[bytes]]
 ) -> tuple[int, list[NewJob]]:
-    """Turn outbox rows into deliveries. Returns the number of rows, and the jobs that send the deliveries."""
+    """Create a webhook message, and a job that sends it, for each event that was taken from the table `outbox`.
+
+    Returns the number of events and the new jobs.
+    """
     rows = [row for outbox_row in taken if (row := _delivery_params(tx, outbox_row))]
     deliveries = [{**row, "id": job_id} for row, job_id in zip(rows, ids(len(rows)), strict=True)]
     return len(taken), _enqueue_deliveries(tx, deliveries)
@@ -295,9 +300,10 @@ def _webhook_row(row: Row) -> WebhookRow:
 
 
 def _delivery_params(tx: Tx, row: Row) -> dict[str, Any] | None:
-    """Turn an outbox row into the parameters of a delivery.
+    """Return the SQL parameters for the webhook message about one event from the table `outbox`.
 
-    A row without a webhook goes to the URL in its job's `notify` option. Returns None if that job no longer exists.
+    If the event names no registered webhook, the message goes to the URL in its job's `notify` option. Returns None if
+    that job no longer exists.
     """
     _, webhook, event, job_id, epoch, at, details = row
     url = "" if webhook else _notify_url(tx, job_id)

@@ -1,7 +1,7 @@
-"""Record the progress of continuous schedules, and cancel their runs when they are no longer needed.
+"""Manage the jobs of continuous schedules, which keep a task running all the time.
 
-A continuous run never ends by itself. Its successful passes (iterations) are recorded while it runs, and it is
-cancelled when its schedule changes.
+Such a job runs its task over and over, and never ends by itself. Each successful iteration (a "pass") is recorded while
+the job runs. The job is cancelled when its schedule changes.
 """
 
 from __future__ import annotations
@@ -25,9 +25,7 @@ CANCELLED_BY = "relet"
 
 
 class _Run(NamedTuple):
-    """A continuously running job whose cancellation has not been requested, with the values that it was
-    created with.
-    """
+    """A job of a continuous schedule, with the settings that it was created with. It has no pending cancel request."""
 
     schedule: str
     job_id: bytes

@@ -49,7 +49,8 @@ def _correct_retries(tx: Tx, selection: Selection) -> int:
     retries = [
         {"job_id": job_id, "epoch": epoch, "ahead_us": ahead_us}
         for job_id, epoch, ahead_us in selection.take(tx.all("retries_ahead", limit=selection.read_limit), "job")
-        if ahead_us is not None and ahead_us > 0  # Another transaction may just have moved the job.
+        # The value can be missing or no longer positive if another transaction has just moved the job.
+        if ahead_us is not None and ahead_us > 0
     ]
     tx.many("retry_move_back", retries)
     tx.many("attempt_move_back", retries)

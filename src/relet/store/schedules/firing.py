@@ -1,4 +1,7 @@
-"""Fire due schedules: create their jobs in the same transaction that locks the schedules."""
+"""Create the jobs of schedules that are due, which is called firing them.
+
+The jobs are created in the same transaction that locks the schedules.
+"""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -115,15 +118,15 @@ def take_newly_disabled(tx: Tx, selection: Selection) -> tuple[tuple[str, str], 
 
 
 def fired_by(jobs: Sequence[NewJob]) -> tuple[Firing, ...]:
-    """Return the firing (schedule, due time, job id) for each of these jobs."""
+    """Return the schedule, due time and job id of each of these jobs that a schedule has created."""
     fires = [job.options.fire for job in jobs]
     return tuple(Firing(fired.schedule, fired.due_at, job.id) for fired, job in zip(fires, jobs, strict=True) if fired)
 
 
 def _plan_firings(tx: Tx, rows: Sequence[ScheduleRow], now: int) -> tuple[list[_Planned], tuple[tuple[str, str], ...]]:
-    """Compute what each schedule should fire now.
+    """Decide which jobs each of these schedules should create now.
 
-    Also return (name, error) for the schedules that cannot be evaluated.
+    Also returns (name, error) for the schedules whose due times this host cannot compute.
     """
     taken = _fired_due_times(tx, rows, now)
     closed = _closed_queues(tx, rows)
@@ -134,7 +137,8 @@ def _plan_firings(tx: Tx, rows: Sequence[ScheduleRow], now: int) -> tuple[list[_
         live = len(row.live) - row.making_up
         times = frozenset(taken.get(schedule.name, ()))
         if live and schedule.mode is not Mode.CONTINUOUS:
-            # Ignore runs that are being cancelled, so that the next run waits for them and is not skipped as overlap.
+            # Do not count earlier runs that are being cancelled. The new run should wait for them to end, instead of
+            # being skipped because it would overlap.
             live = max(0, live - len(tx.each("firing_cancelled", [{"job_id": job_id} for job_id in row.live])))
         facts = ScheduleFacts(now, live, bool(row.unmet), schedule.queue in closed, times)
         try:
@@ -148,7 +152,7 @@ def _plan_firings(tx: Tx, rows: Sequence[ScheduleRow], now: int) -> tuple[list[_
 
 
 def _fired_due_times(tx: Tx, rows: Sequence[ScheduleRow], now: int) -> dict[str, list[int]]:
-    """Return, by schedule name, the due times that need no new job now because they have already been fired."""
+    """Return the due times that have already been handled and need no new job, by schedule name."""
     params = [
         {
             "schedule": row.definition.name,
@@ -171,8 +175,9 @@ def _closed_queues(tx: Tx, rows: Sequence[ScheduleRow]) -> frozenset[str]:
 
 
 def _write_progress(tx: Tx, planned: Sequence[_Planned], now: int) -> None:
-    """Store each schedule's progress through its due times, the due times that it skipped, and the time at which it
-    fired.
+    """Save the result of checking these schedules.
+
+    This stores how far each has got through its due times, which due times it skipped, and when it last created a job.
     """
     progress = [
         progress_params(row.definition.name, plan.progress) for row, plan in planned if _has_progressed(row, plan, now)
@@ -263,7 +268,8 @@ def _build_job(run: PlannedRun, job_id: bytes, before: NewJob | None) -> NewJob:
         schedule.priority,
         schedule.args,
         replace(schedule.options, fire=Fired(schedule.name, run.due_at, previous, run.missed, run.cause)),
-        # This worker may lack the key that encrypts the arguments, so require a worker that has it.
+        # The arguments may be encrypted with a key that not every worker has, so the job requires a worker with that
+        # key.
         needs_for(schedule.args, schedule.needs),
         run_at=start_at,
         after=(After(predecessor, ParentEnd.END),) if is_sequential and predecessor is not None else (),

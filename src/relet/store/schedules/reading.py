@@ -84,7 +84,10 @@ def unmet(schedule: Schedule, seen: Mapping[str, int], success_counts: Mapping[s
 
 
 def encode_seen_successes(schedule: Schedule, success_counts: Mapping[str, int]) -> str:
-    """Return the current success counts of a schedule's dependencies as JSON, to be stored when the schedule fires."""
+    """Return, as JSON, how many successful runs each schedule that this one depends on has had so far.
+
+    This is stored when the schedule creates a job, to tell later whether its dependencies have succeeded again.
+    """
     return msgspec.json.encode(
         {name: success_counts[name] for name in schedule.depends_on if name in success_counts}
     ).decode()

@@ -1,8 +1,8 @@
-"""Create, change, pause, trigger and fire schedules.
+"""Create, change, pause and trigger schedules, and create their jobs when they are due.
 
-A check for due times locks the schedule's row from the read until the commit. Only one of two workers therefore fires
-it, and a concurrent change happens entirely before or after the check. Each due time has one row in `firing`, which is
-written in the same transaction as its job.
+A worker locks a schedule's row while it checks for due times. Two workers therefore cannot both create the same job,
+and a change to the schedule happens entirely before or after the check. Each handled due time gets one row in the table
+`firing`, in the same transaction as its job.
 """
 
 from __future__ import annotations
@@ -91,8 +91,8 @@ class ScheduleMethods(StoreMethods, ABC):
     def _is_up_to_date(self, schedule: Schedule) -> bool:
         """Return whether the stored schedule already equals this one, so that writing it can be skipped.
 
-        On a replicated database, this read may be out of date. It is therefore used only for schedules declared in
-        code, and not for changes that an operator requests.
+        On a replicated database, this read may be out of date, and a change could then be skipped by mistake. Use it
+        only for schedules declared in code, never for a change that an operator requests.
         """
         with self._db.read() as tx:
             stored = read_schedule_rows(tx, [schedule.name])
@@ -152,7 +152,8 @@ class ScheduleMethods(StoreMethods, ABC):
                 return False
             now = now_in(tx)
             progress = restarted_progress(stored, now)
-            # A resumed schedule may still be disabled by failures, and may be due for a run that tests its recovery.
+            # A schedule can be both paused and disabled by failures. When it is resumed, check at once whether it is
+            # due for a trial run.
             next_at = now if statement == "schedule_resume" and stored.recovers else progress.next_at
             return tx.run(statement, schedule=name, settled_at=progress.settled_until, next_at=next_at) > 0
 
@@ -264,9 +265,9 @@ def _refuse_other_kind(row: ScheduleRow, schedule: Schedule) -> None:
 
 
 def _detect_takeover(tx: Tx, row: ScheduleRow, schedule: Schedule) -> tuple[ReassignedRoutine, ...]:
-    """Detect that a schedule declared in code now names another task, while live workers still have the old task.
+    """Detect two programs that declare a schedule of the same name with different tasks.
 
-    Those workers declare a schedule of the same name, so two programs are competing for it.
+    The sign is that the new declaration changes the schedule's task, while live workers still have the old task.
     """
     before = row.definition.task
     if schedule.kind is not ScheduleKind.ROUTINE or before in ("", schedule.task) or not _workers_knowing(tx, before):
@@ -349,9 +350,7 @@ def _schedule_params(schedule: Schedule, progress: ScheduleProgress) -> dict[str
 
 
 def _anchored(schedule: Schedule, now: int) -> Schedule:
-    """Return the schedule with its interval counted from `now`, if it repeats at an interval but has no anchor (start)
-    time.
-    """
+    """Give an interval schedule `now` as the time from which its intervals are counted, unless it already has one."""
     rule = schedule.rule
     if rule is None or not rule.every_us or rule.anchor_at:
         return schedule

@@ -1,6 +1,7 @@
-"""Check the schedules that failures have disabled: plan their trial runs, and enable those that have recovered.
+"""Let schedules recover after repeated failures have disabled them.
 
-A disabled schedule has no due times, so its `next_at` holds the time of the next such check instead.
+Such a schedule gets an occasional trial run, and is enabled again when a run succeeds. It has no regular due times, so
+its column `next_at` holds the time of the next check for a trial run instead.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from relet.store.db.db_connection import Tx
 from relet.store.port.rows import ScheduleRow
 
 RECHECK_US = MINUTE
-"""How often a schedule that failures have disabled is rechecked while its trial run is unfinished or blocked."""
+"""How often to check a schedule that was disabled by failures, while its trial run is unfinished or cannot start."""
 
 
 class TrialChecks(NamedTuple):
@@ -44,7 +45,8 @@ def check_disabled(tx: Tx, rows: Sequence[ScheduleRow], closed_queues: Collectio
             )
             checks.recovered.append(schedule.name)
             continue
-        # A schedule without due times gets no automatic trial run. Its next trigger tests its recovery.
+        # A schedule that runs only when triggered gets no automatic trial run. Its next triggered run serves as the
+        # trial.
         check_at = None if schedule.mode is Mode.TRIGGERED else row.trial_at
         if check_at is not None and check_at <= now:
             if not (row.live or row.unmet or schedule.queue in closed_queues):
@@ -62,9 +64,10 @@ def _trial_due_time(tx: Tx, schedule: Schedule, trial_at: int, now: int) -> int:
 
 
 def unused_due_time(tx: Tx, schedule: Schedule, now: int) -> int:
-    """Choose the due time under which a run outside the schedule is recorded, such as a trial or a manual trigger.
+    """Choose a due time under which to record an extra run of a schedule, such as a trial run or a manual trigger.
 
-    Each due time can have only one run, so the result differs from all regular due times and all earlier runs.
+    A schedule can have only one run per due time. The result is therefore the first time from `now` on that is neither
+    a regular due time nor used by an earlier run.
     """
     at = now
     while _is_regular_due_time(schedule, at) or tx.all("firing_at", schedule=schedule.name, due_at=at):

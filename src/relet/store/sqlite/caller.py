@@ -1,6 +1,7 @@
-"""Detect a self-deadlock: Relet waits for SQLite's write lock while the calling code holds it through `sqlite3`.
+"""Detect when Relet waits for SQLite's write lock while the calling code itself holds that lock.
 
-The check runs only after a call has already waited for the lock, so it can afford to take some milliseconds.
+This deadlock happens if the application has a transaction open on the same file through `sqlite3`. The check runs only
+after a call has already waited for the lock, so it can afford to take some milliseconds.
 """
 
 from __future__ import annotations
@@ -58,9 +59,10 @@ def _driver_connection(ref: weakref.ref[Any]) -> Any:
 
 
 def _django_write_lock_holders() -> list[object]:
-    """Return this thread's Django connections that are in an `atomic()` block that took the write lock at its start.
+    """Return this thread's Django connections that are certain to hold SQLite's write lock.
 
-    Connections in other transaction modes may only have read.
+    They are inside an `atomic()` block with the transaction mode IMMEDIATE or EXCLUSIVE. In other modes, the
+    transaction may only have read.
     """
     db: Any = sys.modules.get("django.db")
     if db is None or not sys.modules["django.conf"].settings.configured:
@@ -73,10 +75,10 @@ def _django_write_lock_holders() -> list[object]:
 
 
 def close_abandoned() -> None:
-    """Collect garbage if an unreferenced `sqlite3` connection may still be holding the write lock.
+    """Run the garbage collector if a forgotten `sqlite3` connection may still be holding the write lock.
 
-    That happens, for example, when a task raises before its commit. Connections are part of reference cycles, so they
-    keep the lock until the garbage collector runs, and a process that only waits never triggers it.
+    For example, a task may have raised before its commit. Its connection is part of a reference cycle, so it stays open
+    until the garbage collector runs. In a process that is only waiting for the lock, that would never happen.
     """
     # After `gc.freeze`, the search below cannot see frozen connections, so always collect garbage.
     frozen_count = gc.get_freeze_count()
@@ -92,7 +94,8 @@ def caller_has_open_transaction(file: str, origins: Mapping[int, tuple[str, int]
     `origins` maps the `id` of each known connection to its file and to the task or thread that created it.
     """
     caller = caller_id()
-    # Count the whole thread's connections as the caller's, because a blocking call stalls all its async tasks.
+    # Also count connections that this thread created outside the async task, because a blocking call stalls the whole
+    # thread.
     caller_ids = (caller, threading.get_ident())
     pooled = [
         _driver_connection(ref) for ref, owner in _CHECKOUTS.get() if owner == caller

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from relet.store.db.cipher import Cipher
 
 POLLING_US = 50 * MS
-"""How long a connection polls for the write lock, before it leaves the waiting to SQLite's cheaper busy handler."""
+"""How long to poll rapidly for the write lock. After that, SQLite's own busy handler waits, which uses less CPU."""
 LONG_WAIT_US = SECOND
 MAX_RECORDED_WAITS = 100
 """The maximum number of waits for the write lock that a connection remembers until its `delays` method is called."""
@@ -279,7 +279,8 @@ class SqliteDbConnection:
             self._transactions.begin(self)
             try:
                 if self._in_greenlets:
-                    # SQLite's own wait would also block the greenlet that holds the lock, whereas `pause` lets it run.
+                    # With greenlets, do not let SQLite wait for the lock. That would block the whole thread, including
+                    # the greenlet that holds the lock. `pause` below lets that greenlet run.
                     driver.execute_without_waiting(begin)
                 elif not (begin == _BEGIN_WRITE and self._poll_for_write_lock(driver, began)):
                     driver.execute(begin)
@@ -297,7 +298,8 @@ class SqliteDbConnection:
                 waited_until = now = self._real.steady()
                 self._fair_lock.keep_waiting(now - began)
                 if now > deadlock_check_at:
-                    # Check for a deadlock again later, when the connection with the lock may have been leaked.
+                    # Repeat the deadlock check at growing intervals, because the connection that holds the lock may be
+                    # abandoned later on.
                     deadlock_check_at = now + (now - began)
                     self.raise_if_caller_holds_lock()
                 if now > deadline:

@@ -86,9 +86,10 @@ class Driver(ABC):
     def abandon(self) -> None:
         """Close a connection that this process inherited through a fork, without writing to the file.
 
-        SQLite tracks file locks per process. While an inherited connection is open, SQLite assumes that this process
-        holds the parent's locks, and takes none for new connections. The last other process to close the file would
-        then delete the write-ahead log that this process is still writing, and acknowledged commits would be lost.
+        It must be closed because SQLite tracks file locks per process. While it is open, SQLite believes that this
+        process already holds the parent's locks, and takes none for new connections. Another process could then think
+        that it is the file's last user, and delete the write-ahead log when it closes. Commits of this process would be
+        lost.
         """
 
 

@@ -86,7 +86,8 @@ def _insert_with_tenants(tx: SqliteTx, jobs: Sequence[NewJob], now: int) -> None
         (*row[:2], positions[row[3]], *row[3:], job.options.fair or "") for row, job in zip(ready, jobs, strict=True)
     ]
     tx.each_row("fresh_job", rows)
-    # Jobs of different tenants can share a queue position. The bulk insert skips those, so add them separately.
+    # Two tenants' jobs can get the same queue position. The bulk insert skips a job whose position is taken, so insert
+    # those separately.
     if tx.each_row("fresh_placed", positioned_rows) < len(positioned_rows):
         tx.many("fresh_shared", [dict(zip(_READY_COLUMNS, row, strict=True)) for row in positioned_rows])
 
@@ -123,8 +124,8 @@ def build_rows(jobs: Sequence[NewJob], first: int, now: int) -> tuple[Rows, Rows
 def _flags(job: NewJob, flags: int) -> int:
     """Return `flags` plus the PARENT and FAIR flags, if they apply to the job.
 
-    PARENT marks a job that other jobs depend on. FAIR marks a job that has no tenant but is in a queue that tenants
-    share.
+    PARENT marks a job that other jobs depend on. FAIR is added for a job that has no tenant, but must still take turns
+    with the tenants' jobs in a fair-share queue.
     """
     flags = flags | _PARENT if job.is_parent else flags
     return flags | _FAIR if job.is_shared else flags

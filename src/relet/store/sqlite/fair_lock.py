@@ -1,10 +1,10 @@
 """Keep a connection that writes without pause from starving the other writers of a SQLite file.
 
-SQLite has no queue for its write lock. Waiters poll, and rarely hit the short gap between two commits of a busy
-producer. A connection that has waited for a while therefore announces itself by binding a socket address, and a
-connection that has only just committed lets it go first.
+SQLite has no queue for its write lock. Waiting connections poll, and rarely hit the short gap between two commits of a
+busy writer. A connection that has waited for a while therefore signals this by binding a socket address. A writer that
+has only just committed checks for that signal, and pauses to let the waiting connection go first.
 
-This is only a hint, and SQLite's lock still decides. Like the notifier, it needs Linux's abstract socket addresses.
+The signal is only a hint, and SQLite's lock still decides. It works only on Linux, which has abstract socket addresses.
 """
 
 from __future__ import annotations
@@ -21,15 +21,19 @@ from relet.store.sqlite.notifier import datagram_socket
 ANNOUNCE_AFTER_US = 4 * MS
 """How long a connection waits for SQLite's write lock before it asks other writers to let it go first.
 
-Without the delay, a producer and a worker would alternate strictly, and the worker would commit once per job.
+Without this delay, an enqueueing process and a worker would take the lock strictly in turns. The worker would then need
+one commit for every job.
 """
 BACK_TO_BACK_US = 2 * MS
-"""A write counts as back to back if it begins this soon after the connection's previous one."""
+"""The longest gap between two writes for which a connection counts as writing without pause.
+
+Only such a connection lets waiting writers go first.
+"""
 MAX_YIELD_US = 10 * MS
 IGNORE_US = 20 * MAX_YIELD_US
-"""How long a writer stops giving way after a waiting connection failed to take the write lock.
+"""How long a writer ignores requests to let another connection go first, after one such request went unused.
 
-That happens, for example, if the waiting process is frozen.
+The waiting connection may fail to take the write lock, for example because its process is frozen.
 """
 POLL_US = 200
 

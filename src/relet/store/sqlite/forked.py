@@ -1,9 +1,9 @@
-"""After a fork, take the file locks that SQLite assumes the child already holds.
+"""After a fork, make the child take the file locks that SQLite believes it already holds.
 
-A child inherits its parent's connections, but not their file locks. SQLite still assumes that the child holds the
-shared lock that marks a WAL-mode file as in use. The last other process to close the file would then delete the
-write-ahead log that the child is still writing. So the child takes these locks right after the fork, and the parent
-waits for that.
+A child inherits its parent's connections, but not their file locks. One of these locks tells other processes that the
+database is in use. Without it, another process could think that it is the last user, and delete the write-ahead log
+that the child is still writing. The child therefore takes the locks right after the fork, and the parent waits until it
+has.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
-"""Ensure that only one SQLite library has a given file open in this process.
+"""Ensure that this process never has a database file open with both apsw and `sqlite3` at once.
 
-File locks belong to the process. Closing any descriptor of a file drops all of them, including those that another
-library relies on (sqlite.org, "How To Corrupt An SQLite Database File", 2.2). So Relet uses apsw, which bundles a
-recent SQLite, only while the application has not opened the file with `sqlite3`. An audit hook runs before `sqlite3`
-opens a file. It closes Relet's apsw connections between transactions, and Relet uses `sqlite3` for that file from then
-on.
+File locks belong to the process. When one library closes the file, that also drops the locks that the other library
+relies on, which can corrupt the database (sqlite.org, "How To Corrupt An SQLite Database File", 2.2).
+
+Relet prefers apsw, which bundles a recent SQLite. A Python audit hook notices when the application is about to open the
+same file with `sqlite3`. It then closes Relet's apsw connections between two transactions, and Relet uses `sqlite3` for
+that file from then on.
 """
 
 from __future__ import annotations

@@ -53,21 +53,23 @@ class ClaimLimits:
         return min(most, self._capacity.get(queue, most))
 
     def is_out_of_units(self, queue: str) -> bool:
-        """Return whether the queue has reached a rate limit. Workers may then claim only flows that are resuming."""
+        """Return whether the queue has used up a rate limit.
+
+        Workers may then claim only flows that continue after a wait, because those do not count as new starts.
+        """
         return queue in self._out_of_units
 
     def counted_marker(self, queue: str) -> int | None:
-        """Return 1 if the queue has a limit, and otherwise None.
+        """Return the value for the column `charge` of a job that is claimed from this queue.
 
-        This value is stored in a claimed job's `charge` column.
+        It is 1 if the queue has a limit, so that the job counts against it, and otherwise None.
         """
         return 1 if queue in self._rules else None
 
     def charge(self, claims: Sequence[Claim]) -> list[Claim]:
-        """Count jobs that were claimed from one queue towards its limit, and return the claims with the COUNTED flag
-        set.
+        """Count jobs that were just claimed from one queue against that queue's limit.
 
-        If the queue has no limit, the claims are returned unchanged.
+        Returns the claims with the flag COUNTED set, or unchanged if the queue has no limit.
         """
         if not claims or claims[0].queue not in self._rules:
             return list(claims)
@@ -80,7 +82,8 @@ class ClaimLimits:
     def remaining(self) -> tuple[LimitedQueue, ...]:
         """Return the remaining capacity of each queue that has a limit.
 
-        Full queues are also removed from `tx.freed`, the queues for which idle workers are woken after the commit.
+        As a side effect, full queues are removed from the set `tx.freed`, so that no idle worker is woken for them
+        after the commit.
         """
         left = self._capacity | dict.fromkeys(self._out_of_units, 0)
         self._tx.freed.difference_update([queue for queue, capacity in left.items() if capacity <= 0])

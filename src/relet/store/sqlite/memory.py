@@ -38,7 +38,7 @@ def copy_template(db: SqliteDbConnection) -> None:
 
 
 def _is_empty(driver: Driver) -> bool:
-    # A busy database is not empty, because other connections write only after it has been initialized.
+    # If the database is locked, another connection is writing to it, so it must already have been initialized.
     with suppress(apsw.BusyError):
         return driver.execute("pragma page_count") == [(0,)]
     return False

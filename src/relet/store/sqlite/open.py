@@ -243,9 +243,11 @@ def _configure(driver: Driver, synchronous: str, url: str, file: Path) -> None:
 def _pragma_with_retries(driver: Driver, sql: str, check_deadlock: Callable[[], None]) -> str:
     """Run a pragma and return its value, retrying while the file is locked.
 
-    Switching to WAL needs exclusive access for a moment, and other processes may be opening the file too. SQLite's busy
-    timeout is not enough, because SQLite fails at once if another connection is about to write in rollback-journal
-    mode. After a short wait, `check_deadlock` is called once and may raise.
+    Switching to WAL mode needs exclusive access for a moment, and other processes may be opening the file too. SQLite's
+    busy timeout does not always help here. Until the file is in WAL mode, SQLite fails at once if another connection is
+    about to write.
+
+    After a short wait, `check_deadlock` is called once and may raise.
     """
     clock = SystemClock()
     began = clock.steady()

@@ -71,7 +71,10 @@ class SqliteStore(RelationalStore):
     has_single_writer = True
 
     def __init__(self, db: SqliteDbConnection, get_channel: Callable[[], str]) -> None:
-        """`get_channel` returns the name of the channel on which idle workers are woken, or "" if there is none."""
+        """Create a store on this connection.
+
+        `get_channel` returns the socket name through which idle workers are woken, or "" if they cannot be.
+        """
         super().__init__(db)
         self._get_channel = get_channel
         self._notifier: SqliteNotifier | None = None
@@ -245,9 +248,9 @@ def _mark_succeeded(
 ) -> list[SettleAnswer]:
     """Mark the jobs as succeeded, and return for each whether its result was accepted.
 
-    A result is accepted only if the worker still holds the job. If the bulk statement misses some jobs, they are all
-    checked one by one. A job that gained a flag outside `allowed_flags` while it ran is written by the slower, general
-    code.
+    A result is accepted only if the worker still owns the job. One bulk statement normally handles all jobs. If it
+    misses some, all are checked one by one. A job may have gained a flag outside `allowed_flags` while it ran, for
+    example because another job now depends on it. Such a job is passed to the slower, general code.
     """
     settles = settles if tx.cipher is None else tx.cipher.encrypt_results(settles)
     endings = [(settle.job_id, settle.epoch, settle.result) for settle in settles]

@@ -1,6 +1,6 @@
-"""SQLite's bulk statements for a worker's turn, the transaction that writes the outcomes of runs and claims jobs.
+"""Fast bulk statements with which a worker on SQLite saves the outcomes of jobs and claims new ones.
 
-The functions work on raw rows instead of `Claim` objects, so that benchmarks can time the same statements alone.
+The functions work on raw rows instead of `Claim` objects, so that benchmarks can time the statements alone.
 """
 
 from __future__ import annotations
@@ -28,20 +28,21 @@ They require no follow-up work, apart from releasing the job's unique key.
 """
 
 ONLY_RESUMING = {"until_seq": 0, "flags": int(Flag.RESUMES)}
-"""The SQL parameters with which a worker claims only resuming flows, which wait at the front of their queue."""
+"""The SQL parameters that restrict a claim to flows that continue after a wait. These are at the front of their queue.
+"""
 _END_OF_LANE = 2**63 - 1
 
 MAX_SEPARATE_LANES = 64
-"""The maximum number of lanes (queue and priority pairs) that a claim queries one by one.
+"""The most (queue, priority) pairs that a worker searches for jobs with a separate query each.
 
-Separate queries are faster when the lanes hold many jobs. Above this number, one combined query is used.
+Separate queries are faster when there are many jobs. With more pairs than this, one combined query is used.
 """
 
 MANY_ROWS = 100
 PENDING_WORK_SHARE = 0.3
-"""The fraction of the worker's pending Python work (the `tx.meanwhile` callback) to run per large SQL statement.
+"""The fraction of its remaining Python work that a worker does before each large SQL statement.
 
-This lets Python and SQLite work at the same time.
+The work is run through the callback `tx.meanwhile`. Spreading it out lets Python and SQLite work at the same time.
 """
 
 Success = tuple[bytes, int, str | None]
@@ -83,10 +84,10 @@ def claim_from_lane(
     now: int,
     counted: int | None = None,
 ) -> list[Row]:
-    """Move up to `limit` jobs of one lane (queue and priority) from `ready` to `running`, in order, and return their
-    rows.
+    """Claim up to `limit` ready jobs of one queue and priority (`lane`), in order, and return their rows.
 
-    Most lanes are empty most of the time, so a cheap probe comes first. `counted` is 1 if the queue has a limit.
+    The jobs move from the table `ready` to `running`. There are usually none, so a cheap check comes first. Pass 1 as
+    `counted` if the jobs count against a limit of the queue.
     """
     if not tx.driver.execute(tx.sql("lane_any"), lane):
         return []

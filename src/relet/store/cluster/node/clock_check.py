@@ -24,7 +24,9 @@ class ClockWatch:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._confirmed_offset: int | None = None
-        """The wall clock minus the monotonic clock, as of the last time that another node confirmed this node's time.
+        """The difference between the wall clock and the monotonic clock when another node last confirmed the time.
+
+        If the difference changes, the wall clock has jumped.
         """
         self.error = ""
         """How the clock differs from the other nodes, or empty if it is not known to be wrong."""
@@ -39,11 +41,13 @@ class ClockWatch:
         return self._clock.now() - self._clock.steady()
 
     def compare(self, skews_us: Mapping[int, int], offset: int) -> None:
-        """Decide whether to trust the local clock, given how far each responding node's clock is ahead.
+        """Decide whether this node's clock is correct, by comparing it with the clocks of the other nodes.
 
-        `offset` is the wall clock minus the monotonic clock, read before those measurements. One node that agrees
-        confirms the clock. Only two nodes that agree with each other overrule a trusted clock, so a machine that boots
-        with a wrong clock does not stop its only peer.
+        `skews_us` tells how far each responding node's clock is ahead. `offset` is this node's wall clock minus its
+        monotonic clock, read before those measurements.
+
+        The clock becomes trusted if one other node agrees with it. It loses that trust only if both other nodes agree
+        on a different time. A machine that boots with a wrong clock therefore cannot stop the only other running node.
         """
         skews = list(skews_us.values())
         is_outvoted = len(skews) == 2 and abs(skews[0] - skews[1]) <= MAX_CLOCK_ERROR_US

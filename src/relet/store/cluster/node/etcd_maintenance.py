@@ -19,7 +19,7 @@ from relet.store.cluster.reports import NodeReport, trim_point
 INSPECT_US = 5 * SECOND
 SHRINK_TIMEOUT_US = 5 * MINUTE
 MAX_QUOTA_SHARE = 0.75
-"""The fraction of its storage quota below which etcd's out-of-space alarm is cleared.
+"""The fraction of etcd's storage quota to which its file must shrink before the out-of-space alarm is cleared.
 
 The margin keeps the alarm from returning at once.
 """
@@ -86,7 +86,7 @@ class EtcdMaintenance:
             with suppress(ErrorResponse):  # The log has been trimmed this far already.
                 self._etcd.call("kv/compaction", {"revision": revision, "physical": True}, SHRINK_TIMEOUT_US)
         max_bytes = self._etcd.quota_bytes() * MAX_QUOTA_SHARE
-        # etcd counts freed pages as used until its next write, so only shrinking the file shows what can be gained.
+        # Shrink the file without estimating the gain first. etcd reports freed pages as used until its next write.
         if node.status.etcd_file_bytes > max_bytes and node.clock.steady() >= self._shrink_at:
             self._shrink_file()
         if all(status.etcd_file_bytes <= max_bytes for status in statuses.values()):

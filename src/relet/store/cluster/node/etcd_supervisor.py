@@ -24,7 +24,7 @@ from relet.store.cluster.node.state import NodeContext
 from relet.store.cluster.obstacles import CannotStart, Obstacle
 
 STABLE_US = 10 * SECOND
-"""The minimum uptime of a healthy etcd. Each shorter run makes the node wait longer before the next start."""
+"""How long etcd must run to count as healthy. Each time it exits sooner, the node waits longer to restart it."""
 
 
 def keep_etcd_running(node: NodeContext, stop: Event) -> None:
@@ -55,7 +55,8 @@ def _run_etcd(node: NodeContext, process: EtcdProcess, stop: Event) -> EtcdExit:
     stable_at: int | None = node.clock.steady() + STABLE_US
     while process.is_running and not stop.wait(0.1):
         if stable_at is not None and node.clock.steady() > stable_at:
-            node.set_etcd_obstacle()  # The earlier failure is over, even if there is no majority yet.
+            # etcd has kept running, so clear the error of its last exit, even if it has not reached a majority yet.
+            node.set_etcd_obstacle()
             stable_at = None
     return process.stop()
 

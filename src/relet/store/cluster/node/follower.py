@@ -27,7 +27,10 @@ from relet.store.sqlite.file_identity import identity
 from relet.store.sqlite.notifier import notify_workers
 
 WATCH_TIMEOUT_US = 3 * SECOND
-"""The time after which a silent etcd watch is reopened, because etcd 3.4 can drop events after a compaction."""
+"""How long etcd's stream of changes may be silent before it is reopened.
+
+Silence may hide missed changes, because etcd 3.4 can drop them after it compacts its history.
+"""
 
 UNREADABLE = (apsw.CantOpenError, apsw.CorruptError, apsw.NotADBError, apsw.SQLError)
 """The SQLite errors which mean that a file is missing or is not a valid replica."""
@@ -108,7 +111,8 @@ class Follower:
                     ):
                         return
         except Trimmed:
-            # Ignore the trimmed log if the replica has advanced meanwhile, as the entry it now needs may still exist.
+            # The entries that were requested have been deleted from the log. That is an error only if the local
+            # database is still at the same position. If it has advanced, the entry that it needs next may still exist.
             if replica.position() == position:
                 raise
 
@@ -124,9 +128,9 @@ class Follower:
                 self._node.update_status(applied=pair.version)
 
     def _apply_events(self, replica: Replica, events: Sequence[KeyEvent]) -> bool:
-        """Apply a batch of etcd watch events to the replica and to the local view of the writer queue.
+        """Process changes that etcd has streamed: apply new log entries, and note which writers are waiting.
 
-        Returns False if a log entry is missing from the events.
+        Returns False if the stream has skipped a log entry.
         """
         for event in events:
             if event.kv.key != LOG_KEY:
@@ -140,10 +144,10 @@ class Follower:
         return True
 
     def _apply(self, replica: Replica, pair: KeyValue) -> None:
-        """Apply one log entry, and retry while the replica is locked.
+        """Apply one log entry to this node's database, and retry while the database is locked.
 
-        The lock may be held by the local process that appended this entry. That process then commits the entry to the
-        replica itself.
+        If a process on this machine wrote the entry, that process may still hold the lock. It then commits the changes
+        itself, and nothing is left to apply.
         """
         if replica.position().number >= pair.version:
             return
@@ -170,10 +174,10 @@ class Follower:
         node.set_obstacle(Obstacle.DISK_FULL, "")
 
     def _start_hashing(self, number: int, *, with_counters: bool) -> None:
-        """Hash a snapshot of the replica in a background thread, for comparison with the other nodes.
+        """Start hashing this node's database in a background thread, so that it can be compared with the other nodes.
 
-        Every node takes its snapshot at log entry `number`. No writer can commit a later change before that entry is
-        applied.
+        Every node must hash the same state, namely that at log entry `number`. The snapshot is therefore taken just
+        before that entry is applied, when no writer can have committed a later change.
         """
         node = self._node
         snapshot = Replica(connect(self._node.folder.replica))

@@ -23,14 +23,15 @@ from relet.store.cluster.reports import FULL_BYTES
 from relet.store.sqlite.driver import ApswDriver
 
 ELECTION_GRACE_US = 5 * SECOND
-"""The time for which writes wait when the log stops replying, which is long enough for a leader election.
+"""How long writes keep waiting after etcd has stopped replying. This is long enough for a leader election.
 
-After that, writes are refused at once.
+After that time, writes are refused at once.
 """
 MAX_UNLOCKED_CHECKS = 4
-"""The number of checks that must find the local database unlocked before this node loses its right to write next.
+"""How many checks it takes to conclude that the local process whose turn it is to write has died.
 
-A live writer locks the database as soon as it may write, so an unlocked database means that the writer has died.
+A live process locks the database as soon as its turn comes. If this many checks find the database unlocked, the turn
+passes to the next writer.
 """
 
 
@@ -73,7 +74,7 @@ class Monitor:
 
     def _report_etcd_errors(self, status: Reply) -> None:
         has_space_alarm = any("NOSPACE" in error for error in status.errors)
-        # A missing leader is reported as a missing majority, after the time that an election needs.
+        # Ignore "no leader" here. If it lasts longer than an election, it is reported separately as a missing majority.
         errors = sorted(error.strip() for error in status.errors if "NOSPACE" not in error and "no leader" not in error)
         full = ""
         if has_space_alarm:
@@ -110,9 +111,10 @@ class Monitor:
         self._role = role
 
     def _remove_stale_tickets(self, holder: FrontNode) -> None:
-        """Remove the node at the front of the queue of waiting writers if it is blocking the others.
+        """Take the right to write away from a node that is blocking the other waiting nodes.
 
-        That is the case if it has exceeded its time to write, it is unreachable, or its writing process has died.
+        `holder` is the first node in the queue of writers. It is removed from the queue if it has used up its time, if
+        it is unreachable, or if its writing process has died.
         """
         is_wanted = self._is_turn_in_use if holder.node == self._node.number else self._is_node_reachable
         if not holder.held_us or (holder.held_us <= holder.allowed_us and is_wanted(holder)):
@@ -122,9 +124,10 @@ class Monitor:
             self._etcd.transact(delete(ticket.key), when=[same_ticket])
 
     def _is_turn_in_use(self, holder: FrontNode) -> bool:
-        """Return whether the local process that may write next is really writing.
+        """Return whether the local process whose turn it is to write still seems to be alive.
 
-        A live writer locks the replica as soon as it may write.
+        A live process locks the database as soon as its turn comes. It counts as dead once several checks have found
+        the database unlocked.
         """
         join_revision = holder.tickets[0].create_revision
         with suppress(apsw.Error), closing(ApswDriver(f"{self._node.folder.replica.as_uri()}?mode=rw")) as driver:

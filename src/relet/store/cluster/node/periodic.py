@@ -38,11 +38,13 @@ class PeriodicTasks:
         self._quarantine = Quarantine("lapse leases", node.clock, node.emit)
         self._leases = LeaseWatch(self._db, node.clock.boot(), self._quarantine)
         self._last_reports: dict[int, NodeReport] = {}
-        """The last progress report of each node, kept to know its log format while the node replaces its database."""
-        self._checked_at: int | None = None
-        """The time at which the previous round of periodic tasks checked the leases, or None if it did not
-        check them.
+        """The last progress report of each node.
+
+        A node withdraws its report while it downloads a new database. This copy still tells which log format the node
+        can read.
         """
+        self._checked_at: int | None = None
+        """When the workers' leases were last checked, or None if the previous call of `step` did not check them."""
         self._reported_at = 0
         self._trimmed_revision = 0
         self._last_comparison = (0, node.clock.steady())
@@ -56,8 +58,8 @@ class PeriodicTasks:
         if node.status.applied is None:
             return
         if not node.status.obstacle:
-            # Count only a limited time towards lease expiry.
-            # A long gap between checks means an outage or a freeze, during which workers could not renew leases.
+            # Limit how much time counts towards the expiry of workers' leases. A long gap since the last check means
+            # that the cluster was down or frozen, so the workers had no chance to renew.
             with self._quarantine.run():
                 self._leases.check(0 if checked_at is None else min(node.clock.steady() - checked_at, 2 * ROUND_US))
             self._checked_at = node.clock.steady()
@@ -69,9 +71,10 @@ class PeriodicTasks:
         self._trim_log(reports)
 
     def _publish_report(self) -> dict[int, NodeReport]:
-        """Sync the local database to disk and publish its log position. Return the progress reports of all nodes.
+        """Flush this node's database to disk, and tell the other nodes which log entry it has reached.
 
-        The sync must come first, because the log is trimmed up to the reported positions.
+        The flush must come first, because log entries are deleted once the nodes have reported them. Returns the
+        reports of all nodes.
         """
         node = self._node
         with node.report_lock:
@@ -108,9 +111,9 @@ class PeriodicTasks:
             self._etcd.call("kv/compaction", {"revision": revision})
 
     def _request_comparison_if_due(self) -> None:
-        """Request the hourly check that all replicas are identical.
+        """Start the hourly check that the databases of all nodes are identical, if it is due.
 
-        The nodes' timers are a minute apart, so only one node requests it.
+        The nodes' timers are a minute apart. The first node's request resets the other timers, so only one check runs.
         """
         node = self._node
         now = self._node.clock.steady()

@@ -1,7 +1,7 @@
-"""Check a node's ports before it joins the cluster.
+"""Check that a node's ports work before the node joins the cluster.
 
-A new member counts towards the majority at once. If its etcd then could not listen or be reached, a cluster with one
-other member would lose its majority, and could not even remove the new member again.
+A new member counts towards the majority as soon as it joins. Suppose that it is the second member, and its etcd then
+cannot listen or be reached. The first member has lost the majority, and cannot even remove the new member again.
 """
 
 from __future__ import annotations

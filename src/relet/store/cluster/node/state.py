@@ -32,10 +32,10 @@ class NodeContext:
         self.tls = tls_context(folder)
         self.status = NodeStatus(obstacle=STARTING, next_step=next_step(Obstacle.STARTING, cluster, self.number))
         self.report_lock = Lock()
-        """A lock that keeps the node from publishing a progress report about a replica that has since been replaced.
+        """A lock that keeps the node from reporting the progress of a database that it has just replaced.
 
-        It is held from syncing the replica to disk until the report is published. It is also held while the report is
-        withdrawn before a replacement.
+        One thread holds it while it flushes the database and publishes the progress report. Another holds it while it
+        withdraws the report in order to download a new database.
         """
         self.outvoted = Event()
         """Set when this node's copy of the database differs from the other two nodes' copies, which match each other.
@@ -71,7 +71,10 @@ class NodeContext:
         self.set_obstacles({other: "" for other in Obstacle if other.prevents_etcd_start} | {kind: text})
 
     def set_obstacles(self, texts: Mapping[Obstacle, str]) -> None:
-        """Set or clear several reasons for refusing writes at once, so that no write is accepted in between."""
+        """Set or clear several reasons for which this node refuses writes.
+
+        The change is atomic, so that no write slips through when one reason replaces another.
+        """
         with self._lock:
             self._obstacles.update(texts)
             present = ((kind, text) for kind, text in self._obstacles.items() if text)

@@ -1,6 +1,6 @@
-"""A node's view of the writer queue, in which the nodes wait to append to the log.
+"""A node's local copy of the queue in which the cluster's nodes wait to write.
 
-The queue only gives the nodes equal turns. Correctness never depends on it.
+The queue exists only for fairness between the nodes. Writes are correct without it.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ class WriterQueue:
         self._tickets: dict[bytes, KeyValue] = {}
         self._revision = 0
         self._front = (0, 0)
-        """The etcd revision at which the first waiting writer joined the queue, and the time at which it
-        became first.
-        """
+        """The writer at the front of the queue: the etcd revision at which it joined, and when it reached the front."""
 
     def reset(self, tickets: Iterable[KeyValue], revision: int) -> None:
-        """Replace the known waiting writers with `tickets`, their keys as etcd had them at `revision`."""
+        """Replace the local copy of the writer queue with `tickets`, the etcd keys of all writers waiting at
+        `revision`.
+        """
         with self._lock:
             self._tickets = {ticket.key: ticket for ticket in tickets}
             self._revision = revision
@@ -57,10 +57,10 @@ class WriterQueue:
                 self._tickets[event.kv.key] = event.kv
 
     def barrier(self, seen: int) -> int:
-        """Return the etcd revision from which this machine's writers learn whether they may write.
+        """Return the etcd revision that tells waiting writers on this machine whether their turn has come.
 
-        A local writer that joined the queue before that revision has no other node ahead of it. `seen` is the revision
-        up to which all changes have been applied.
+        A writer may proceed if it joined the queue at a lower revision, because no other node is ahead of it then.
+        `seen` is the last revision whose changes this node has applied.
         """
         with self._lock:
             other_nodes = [
