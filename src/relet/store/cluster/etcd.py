@@ -163,11 +163,10 @@ class Etcd:
         return int(float(match[1])) if match else QUOTA_BYTES
 
     def watch(self, keys: Request, after: int, quiet_us: int) -> Generator[Sequence[KeyEvent]]:
-        """Yield the changes to `keys` after the revision `after`, in order. Changes of one revision are yielded
-        together.
+        """Yield the changes to `keys` after the etcd revision `after`, in order.
 
-        Raises Trimmed if etcd has compacted that revision. Raises NoAnswer when the stream ends or has been silent for
-        `quiet_us`.
+        The changes of one revision are yielded together. Raises Trimmed if etcd has already deleted that part of its
+        history. Raises NoAnswer when the stream ends or has been silent for `quiet_us`.
         """
         body = msgspec.json.encode({"create_request": keys | {"start_revision": after + 1}})
         with self._channel.post("/v3/watch", body, quiet_us) as response:

@@ -108,7 +108,7 @@ class LoggedEntry(NamedTuple):
 
 
 class WriterTicket(NamedTuple):
-    """A writer's position in the queue in which the cluster's nodes wait to append to the replicated log."""
+    """A writer's entry in the queue of writers, from all nodes, that are waiting to append to the replicated log."""
 
     name: str
     hold_us: int

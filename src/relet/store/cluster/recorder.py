@@ -129,10 +129,11 @@ class ChangeRecorder:
             self.replica.driver.execute(statement)
 
     def changes(self) -> tuple[tuple[str, ...], tuple[bytes | Replayed, ...], bytes]:
-        """Return the transaction's changes, from which its entry in the replicated log is built.
+        """Return the transaction's changes, in the form in which they are sent to the other nodes.
 
-        The tuple holds the schema statements, the earlier data changes (see `Entry.earlier`), and the final row changes
-        in SQLite's binary "patchset" format. Raises UsageError for changes that other nodes could not reproduce.
+        The tuple has three parts, in the order in which they are applied: the schema statements, the data changes up to
+        the last statement that is sent as SQL text (see `Entry.earlier`), and the remaining row changes in SQLite's
+        binary "patchset" format. Raises UsageError for changes that other nodes could not reproduce.
         """
         self._end_replayed()
         statements = tuple(self._script or self._effective_statements())
@@ -192,10 +193,10 @@ class ChangeRecorder:
                 self._earlier.append(Replayed(sql, tuple(values or ()), rows))
 
     def _effective_statements(self) -> list[str]:
-        """Return the schema statements that took effect, which are recognized by an increase of SQLite's schema
-        version.
+        """Return the schema statements of this transaction that really changed the schema.
 
-        Statements that failed, changed nothing or were rolled back are omitted.
+        They are recognized by an increase of SQLite's schema version. Statements that failed, changed nothing or were
+        rolled back are omitted.
         """
         effective: list[str] = []
         cookie = self.replica.cookie()

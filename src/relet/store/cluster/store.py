@@ -71,9 +71,7 @@ class ClusterStore(SqliteStore):
         return super().open_session(replace(info, host=host), lease_us)
 
     def _refuse_other_host(self, info: SessionInfo) -> None:
-        """Skip the SQLite store's check that all workers are on one host, because each host of a cluster has its own
-        replica file.
-        """
+        """Accept workers on other hosts. A plain SQLite store refuses them, but each cluster node has its own file."""
 
     @property
     def insights(self) -> Insights:

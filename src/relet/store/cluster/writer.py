@@ -126,7 +126,7 @@ class Writer:
         return queued
 
     def leave(self) -> None:
-        """Leave the writer queue if this writer is in it.
+        """Stop waiting for the right to write to the cluster, if this writer is queued for it.
 
         If the request fails, the nodes remove the writer from the queue later.
         """

@@ -1,7 +1,8 @@
 """Track whether the store is reachable.
 
-`Connectivity` reports each outage once for all connections of a worker, and distinguishes an unreachable store from a
-lost reply. `ReconnectWindow` limits how long code outside of workers waits for the database server to return.
+`Connectivity` reports when a worker loses and regains the store, once for all its connections. It distinguishes an
+unreachable store from a lost reply. `ReconnectWindow` limits how long code outside of workers waits for the database
+server to come back.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ RETRY_US = 6 * SECOND
 Two failures that are at most this far apart are counted as one period of unavailability.
 """
 MAX_OUTAGE_PERIODS = 100
-"""The maximum number of outage periods kept in memory.
+"""The most periods of store downtime that are kept in memory.
 
-The list is emptied only when it is read, and some processes never read it.
+A limit is needed because the list is emptied only when it is read, and some processes never read it.
 """
 
 _FAIL_FAST: ContextVar[bool] = ContextVar("relet_prompt", default=False)

@@ -153,8 +153,8 @@ class EventLoopDeadlock(SelfDeadlock):
 
 
 class EnqueueGaveWay(BaseException):
-    """Aborts an enqueue that is waiting for the write lock, to break a deadlock.
+    """Aborts an enqueue that is waiting for the write lock, in order to break a deadlock.
 
-    The transaction that holds the lock is itself waiting for this enqueue. Nothing has been written. This exception is
-    internal and never reaches user code.
+    The deadlock arises when one thread holds that lock in an open transaction and waits for the shared connection, on
+    which another thread's enqueue waits for the lock. Nothing has been written. This exception never reaches user code.
     """

@@ -32,7 +32,11 @@ def raise_if_closed(refusals: Sequence[Row]) -> None:
 
 
 def moved_error(driver_error: BaseException) -> StoreMoved | None:
-    """Return StoreMoved if a write failed because a move to another database has closed the store, or else None."""
+    """Return a StoreMoved error if `driver_error` means that the store is being moved, or was moved, to another
+    database.
+
+    Returns None for any other error.
+    """
     while driver_error.__cause__ is not None:  # SQLAlchemy and Django wrap the driver's error.
         driver_error = driver_error.__cause__
     match = _REFUSAL.match(str(driver_error))

@@ -58,7 +58,10 @@ _FREE_PLACE = """(with recursive free(n) as (
     select n + 1 from free
     where exists (select 1 from relet.ready t where t.queue = :queue and t.rank = :rank and t.seq = n))
 select max(n) from free)"""
-"""A SQL expression for the first unused position at or after `:seq` among the ready jobs of a queue and priority."""
+"""A SQL expression that finds a free position in a queue: the first from `:seq` on that no ready job has.
+
+Positions are counted separately for each queue and priority.
+"""
 
 
 def load(engine: str) -> dict[str, str]:

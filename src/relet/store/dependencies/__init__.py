@@ -1,3 +1,5 @@
-"""The effects of a job's state change on other jobs: its children, its batch, and the next job with its order key or
+"""Update other jobs when a job changes its state.
+
+This covers the jobs that depend on it, its batch, and jobs that wait for it because they have the same order key or
 unique key.
 """

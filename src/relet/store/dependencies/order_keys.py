@@ -128,7 +128,10 @@ def lock(job_ids: Sequence[bytes]) -> SqlScript[dict[bytes, str]]:
 
 
 def leave(job_ids: Sequence[bytes]) -> SqlScript[Heads]:
-    """Remove these jobs from the front of their sequences of ordered jobs. Return the jobs that are now first."""
+    """End the turn of these jobs, each of which is first in its order key. Return the jobs whose turn it is now.
+
+    Jobs with the same order key run one at a time.
+    """
     rows = yield SqlStep("order_leave", [{"job_id": job_id} for job_id in job_ids], fetch=True)
     return (yield from _advance(sorted(key for (key,) in rows)))
 

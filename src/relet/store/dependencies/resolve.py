@@ -48,7 +48,7 @@ Each job state has its own table, so a search can miss a job that changes its st
 """
 
 RETRY_DELAYS_US = (5_000, 25_000)
-"""The delays between attempts to resolve the dependencies of jobs whose parents were locked.
+"""The delays between attempts to connect new jobs to their parent jobs, while those parents are locked.
 
 After the last attempt, a periodic maintenance task takes over.
 """

@@ -15,8 +15,10 @@ from relet.store.port.flows import FlowFilter, FlowRow
 from relet.store.port.page import ANY_TEXT, LAST_ID, page_size
 
 _ABANDONED = 2
-"""The value of the column `flow.released` if the flow's undo job was cancelled or deleted before it succeeded. See
-the statement `undo_abandoned`.
+"""The value of the column `flow.released` that marks a flow's rollback as incomplete.
+
+It is set if the job that does the rollback is cancelled or deleted before it succeeds. See the statement
+`undo_abandoned`.
 """
 
 

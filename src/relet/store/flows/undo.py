@@ -1,5 +1,6 @@
-"""Create a flow's undo job, which reverses its completed steps, and refuse retries or deletions of the flow that would
-conflict with it.
+"""Create and start the job that rolls back a failed flow's completed steps (its "undo job").
+
+This module also refuses to retry or delete a flow if that would conflict with its rollback.
 """
 
 from __future__ import annotations

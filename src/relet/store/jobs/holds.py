@@ -64,7 +64,10 @@ class HoldMethods(StoreMethods):
 
 
 def mark_held(tx: Tx, claims: Sequence[Claim]) -> tuple[Claim, ...]:
-    """Return the claimed jobs, marking in `Claim.hold` each job whose customer is paused or throttled now."""
+    """Check newly claimed jobs for customers that are paused or throttled.
+
+    Returns all the claims, with the field `hold` set on those that the worker must postpone.
+    """
     return apply_holds(claims, starmap(CustomerHold, tx.all("hold_active"))) if claims else ()
 
 

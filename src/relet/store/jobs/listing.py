@@ -1,4 +1,4 @@
-"""Queries for jobs in any state, for their history, and for sequences of jobs that must run in order."""
+"""Queries for jobs in any state, for their history, and for jobs that run one at a time because of an order key."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ _GATED = int(Flag.GATED)
 
 
 class MaintenanceMethods(StoreMethods):
-    """Store methods for promoting due jobs, checking for pending maintenance, and pruning."""
+    """Store methods that make due jobs ready, check whether maintenance is needed, and delete old data."""
 
     def promote(self, limit: int) -> list[tuple[str, int]]:
         whole = partial(self._promote_together, limit)

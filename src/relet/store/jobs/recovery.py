@@ -33,7 +33,7 @@ _NO_SESSION = bytes(16)
 
 
 class SessionMethods(StoreMethods):
-    """Store methods for the lifecycle of a worker session."""
+    """Store methods that register a worker, renew its lease, and take back its jobs when it stops or dies."""
 
     def open_session(self, info: SessionInfo, lease_us: int) -> int:
         if info.former:

@@ -44,9 +44,10 @@ def single_job(jobs: Sequence[NewJob], batches: Sequence[NewBatch]) -> NewJob | 
 
 
 def enqueue_single(job: NewJob, *, external: bool, hold_notifications: bool = False) -> SqlScript[SingleResult]:
-    """Yield the one statement that enqueues the job.
+    """Yield the one SQL statement that enqueues the job.
 
-    `external` means that the transaction may stay open for long, so keyed limits are checked only after its commit.
+    Set `external` if the transaction is the application's own and may stay open for long. The job's per-key limits are
+    then checked only after the commit.
     """
     params = job_params(job) | {
         "key": job.options.unique,

@@ -1,7 +1,7 @@
-"""The engine-independent parts of a worker's "turn".
+"""Save the progress, logs and outcomes of a worker's jobs, in the same way on all database engines.
 
-A turn is the transaction that writes the progress and logs of running jobs, writes the outcomes of finished runs
-("settles" them), and claims new jobs.
+This is the first part of `Store.turn`, the transaction in which a worker reports on its jobs and then claims new ones.
+The code calls saving a job's outcome "settling" it.
 """
 
 from __future__ import annotations

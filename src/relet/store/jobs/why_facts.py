@@ -112,7 +112,7 @@ def _dependencies(tx: Tx, job_id: bytes) -> dict[str, Any]:
 
 
 def limit_wait_of(tx: Tx, job_id: bytes) -> LimitWait | None:
-    """Return a job's position among the jobs that wait for a keyed limit, or None if it is not waiting for one."""
+    """Return a job's place among the jobs that wait for a per-key concurrency or rate limit, or None if it is not one."""
     rows = tx.all("why_limit_position", job_id=job_id, cap=MAX_AHEAD_COUNTED)
     if not rows:
         return None
@@ -126,7 +126,7 @@ def limit_wait_of(tx: Tx, job_id: bytes) -> LimitWait | None:
 
 
 def _order_key_position(tx: Tx, job_id: bytes) -> OrderPosition | None:
-    """Return a job's position in its sequence of jobs that must run in order, or None if it is in no sequence."""
+    """Return a job's place among the jobs with its order key, which run one at a time. None if it has no such place."""
     for (key,) in tx.all("insight_line_of", job_id=job_id):
         return OrderPosition(
             key, is_head=True, others=int(tx.all("insight_line", key=key, cap=ORDER_KEY_COUNT_CAP)[0][1])

@@ -1,3 +1,1 @@
-"""The store's side of everything that throttles jobs: queue limits, keyed limits, tenant shares, circuit breakers and
-budgets.
-"""
+"""Store code for everything that throttles jobs: queue limits, per-key limits, fair sharing, breakers and budgets."""

@@ -35,7 +35,7 @@ COUNT_CAP = 10_000
 
 
 class KeyedLimitMethods(QueueLimitMethods):
-    """The store methods that change keyed limits, shared by all database engines."""
+    """The store methods that change per-key concurrency and rate limits, on all database engines."""
 
     def set_limit(self, name: str, rule: QueueRule, by: str, keep: Collection[str] = ()) -> QueueRule:
         if queue_of(name) is not None:
@@ -109,7 +109,8 @@ class KeyedLimitMethods(QueueLimitMethods):
         return VerifyResult(tuple(job_id for batch in freed for job_id in batch), bounds["least"])
 
     def _admit_waiting_jobs(self) -> None:
-        # The limit change is committed. If admitting jobs fails here, maintenance retries it and reports errors.
+        # The new limit is already committed. If releasing the waiting jobs fails here, a maintenance task tries again
+        # and reports any error.
         with suppress(Exception):
             self.promote(MAX_KEYS_TO_RECHECK)
 
@@ -133,7 +134,7 @@ def _free_lost_slots(slots: Sequence[Row], bounds: Mapping[str, bytes], tx: Tx, 
 
 
 class KeyedLimitReading(StoreMethods):
-    """The store methods that read keyed limits and their usage.
+    """The store methods that read per-key concurrency and rate limits, and their usage.
 
     Jobs are counted only up to `cap`, so a count equal to `cap` means "at least this many".
     """

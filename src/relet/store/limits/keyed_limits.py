@@ -65,7 +65,10 @@ class Admitted(NamedTuple):
     counted.
     """
     fair: list[bytes]
-    """The ids of admitted jobs in fair-share queues. They still need a position in their queue."""
+    """The ids of the jobs that passed their limits but are in a fair-share queue.
+
+    The caller must still give them their places among the other tenants' jobs.
+    """
 
 
 def pass_gates(
@@ -252,7 +255,7 @@ def _try_lock_gates(keys: Sequence[GateKey]) -> SqlScript[LockedGates]:
 
 
 def _read_usage(locked: LockedGates, rules: Mapping[str, _Rule], now: int) -> SqlScript[dict[GateKey, KeyedLimit]]:
-    """Return the occupied slots, the rate counters and the pause of each locked (limit name, key) pair."""
+    """Return the current state of each locked (limit name, key) pair: its reserved capacity, rate counters and pause."""
     keys = sorted(locked)
     counted = [key for key in keys if rules[key[0]].rule.concurrency is not None]
     slots = {(name, key): count for name, key, count in (yield SqlStep("gate_slots", _key_params(counted), fetch=True))}
@@ -266,9 +269,9 @@ def _read_usage(locked: LockedGates, rules: Mapping[str, _Rule], now: int) -> Sq
 
 
 def tallies_at(rules: Mapping[GateKey, QueueRule], now: int) -> SqlScript[defaultdict[GateKey, list[LimitTally]]]:
-    """Return the counts of recent job starts that the rate limits use, for each (limit name, key) pair.
+    """Return how many jobs have started recently under each (limit name, key) pair, for checking its rate limits.
 
-    A job that was admitted but has not started yet counts as if it started now.
+    A job that has passed the limit but has not started yet counts as if it started now.
     """
     rated = _key_params(key for key, rule in rules.items() if rule.rates)
     tallies = defaultdict[GateKey, list[LimitTally]](list)

@@ -41,7 +41,7 @@ and 11,531 at the greatest weight.
 
 
 class TenantJob(NamedTuple):
-    """A job that needs a position in a fair-share queue."""
+    """A job that is waiting to be given its place in a queue that interleaves the jobs of different tenants."""
 
     job_id: bytes
     queue: str
@@ -61,7 +61,7 @@ def mark_shared(jobs: Sequence[NewJob], fair: Iterable[str]) -> Sequence[NewJob]
 
 
 def has_share(job: NewJob) -> bool:
-    """Return whether the job's position in its queue is chosen so that tenants share the queue fairly.
+    """Return whether the job must take turns with other tenants' jobs, because it is in a fair-share queue.
 
     This gives the same result as testing the job's flags for `Flag.FAIR`, but is faster.
     """
@@ -116,9 +116,9 @@ def group_by_tenant(jobs: Iterable[TenantJob]) -> TenantGroups:
 
 
 def assign_positions(jobs: Sequence[TenantJob]) -> SqlScript[dict[bytes, int]]:
-    """Assign each job a queue position behind the other jobs of its tenant, in the given order.
+    """Compute the sort keys ("positions") that interleave these jobs with other tenants' jobs in their queues.
 
-    Return the positions by job id.
+    Each job goes behind the earlier jobs of its own tenant, in the given order. Returns the positions by job id.
     """
     rows, indexes = group_by_tenant(jobs)
     ranges = {group: (first, step) for group, first, step in (yield SqlStep("share_take", rows, fetch=True))}
@@ -130,9 +130,10 @@ def assign_positions(jobs: Sequence[TenantJob]) -> SqlScript[dict[bytes, int]]:
 
 
 def free_shared(children: Iterable[bytes]) -> SqlScript[None]:
-    """Move fair-share jobs that nothing blocks any more from `waiting` to `scheduled` or `ready`.
+    """Release jobs of fair-share queues from the state `waiting`, now that nothing blocks them.
 
-    The oldest job goes first, and each job is placed behind the other jobs of its tenant.
+    They become `scheduled` if they are not due yet, and otherwise `ready`. Each is placed behind the other jobs of its
+    tenant, the oldest first.
     """
     rows = [{"job_id": child} for child in sorted(set(children))]
     if not rows:

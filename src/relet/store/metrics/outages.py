@@ -109,7 +109,7 @@ def pauses_of(tx: Tx) -> dict[str, HealthPause]:
 
 
 class _Session(NamedTuple):
-    """A row of the statement `outage_workers`: a worker's session with its lease status."""
+    """A registered worker and the status of its lease, as read by the SQL statement `outage_workers`."""
 
     worker: str
     queues: str
@@ -126,7 +126,7 @@ class _Session(NamedTuple):
     """How far the wall clock was moved since the session last renewed its lease, in microseconds."""
 
     def adjusted_for_clock_change(self) -> _Session:
-        """Return the session with all its times adjusted for a change of the wall clock."""
+        """Return a copy of this worker's row with all times corrected for a change of the wall clock."""
         if abs(us := self.clock_change_us) < SECOND:
             return self
         return self._replace(
@@ -138,9 +138,9 @@ class _Session(NamedTuple):
 
 
 class OutageInputs:
-    """The facts from which outages are derived: which workers exist and which jobs are waiting.
+    """The data for detecting periods in which no worker could serve a queue: the workers and the waiting jobs.
 
-    Each fact is read once, on first use.
+    Each part is read from the database once, on first use.
     """
 
     def __init__(self, tx: Tx, check: OutageCheck, *, is_starting: bool = False, is_reader: bool = False) -> None:
@@ -160,7 +160,7 @@ class OutageInputs:
 
     @cached_property
     def _sessions(self) -> list[tuple[ServingWorker, bool]]:
-        """The workers whose sessions have not ended, each with whether it is currently taking jobs."""
+        """The workers that are still registered, each with whether it is currently taking jobs."""
         return [self._serving_worker(row) for row in self._tx.all("outage_workers")]
 
     @cached_property
@@ -308,7 +308,7 @@ def update_outages(tx: Tx, check: OutageCheck, *, is_starting: bool = False) -> 
 
 
 def _apply_clock_change(tx: Tx, check: OutageCheck) -> None:
-    """Shift the stored times after a change of the wall clock, so that open outages keep their duration."""
+    """Shift the stored times after the wall clock was changed, so that ongoing downtimes keep their true duration."""
     if check.clock_change_us:
         tx.run("outages_move", set_us=check.clock_change_us, now_at=check.now)
         tx.run("watch_move", set_us=check.clock_change_us, now_at=check.now)
@@ -326,7 +326,7 @@ def _is_worth_storing(outage: Outage, ended_at: int) -> bool:
 
 
 class OutageMethods(StoreMethods):
-    """The store method with which a worker reports its own downtime as the cause of an outage."""
+    """The store method with which a worker reports when and why it could not work, to explain unserved queues."""
 
     def record_downtime(self, worker: str, downtimes: Sequence[Downtime]) -> None:
         with self._db.write() as tx:
@@ -388,7 +388,7 @@ def _downtime_explains_outage(
 
 
 def outages_by_queue(tx: Tx, since_at: int) -> dict[str, list[Outage]]:
-    """Return, by queue, the outages that had not ended by `since_at`."""
+    """Return, by queue, the periods in which no worker could serve it. Periods that ended by `since_at` are left out."""
     by_queue: dict[str, list[Outage]] = {}
     for queue, *outage in tx.all("outages_since", since_at=since_at):
         by_queue.setdefault(queue, []).append(Outage(*outage))
@@ -396,7 +396,7 @@ def outages_by_queue(tx: Tx, since_at: int) -> dict[str, list[Outage]]:
 
 
 class OutageReading(StoreMethods):
-    """The store method that reads the outages of all tracked queues."""
+    """The store method that reads, for each monitored queue, the periods in which no worker could serve it."""
 
     def watched_queues(self, since_at: int) -> tuple[int, list[WatchedQueue]]:
         with self._db.read() as tx:
@@ -415,7 +415,7 @@ class OutageReading(StoreMethods):
 
 
 def _current_outages(inputs: OutageInputs, queue: str, known: list[Outage]) -> tuple[Outage, ...]:
-    """Return a queue's stored outages, updated with what has changed since the last health check."""
+    """Return the periods in which no worker could serve this queue, including changes since the last health check."""
     known = [_shifted(outage, inputs.check) for outage in known]
     open_outage = known[-1] if known and known[-1].ended_at is None else None
     ended_at, begun = inputs.evaluate(queue, open_outage)
@@ -431,9 +431,9 @@ def _current_outages(inputs: OutageInputs, queue: str, known: list[Outage]) -> t
 
 
 def _shifted(outage: Outage, check: OutageCheck) -> Outage:
-    """Return the outage with its times corrected for a change of the wall clock since the last health check.
+    """Return a queue's downtime period with its times corrected for a recent change of the wall clock.
 
-    The next health check corrects the stored times, in `_apply_clock_change`.
+    The stored times are not corrected until the next health check, in `_apply_clock_change`.
     """
     began_at, ended_at, because = outage
     if ended_at is None:

@@ -1,4 +1,4 @@
-"""Read the registry of workers: their sessions, and which jobs the live ones can run."""
+"""Read the list of registered workers, and find out which jobs the live ones can run."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from relet.store.port.store import Store
 
 
 def session_rows(tx: Tx, ended_within_us: int) -> list[SessionRow]:
-    """Return the open sessions, and the sessions that ended within the last `ended_within_us`."""
+    """Return the registered workers, including those that stopped or died within the last `ended_within_us`."""
     rows = tx.all("insight_sessions", ended_within_us=ended_within_us, limit=MAX_PAGE_SIZE)
     return [_session(SessionRow(*row)) for row in rows]
 
 
 def session_row(tx: Tx, session_id: bytes) -> SessionRow | None:
-    """Return a session, or None if it does not exist."""
+    """Return the registration of the worker with this session id, or None if it does not exist."""
     rows = tx.all("session_row", session_id=session_id)
     return _session(SessionRow(*rows[0])) if rows else None
 
@@ -35,9 +35,9 @@ def live_workers(tx: Tx, queue: QueueRow) -> tuple[LiveWorker, ...]:
 
 
 def live_worker(row: SessionRow, of_queue: int = 0) -> LiveWorker:
-    """Convert a worker's session row into a description of which jobs the worker can run.
+    """Convert a worker's database row into a description of which jobs the worker can run.
 
-    `of_queue` is the number of jobs that the worker is running from the queue that the caller is examining.
+    If the caller is examining one queue, `of_queue` is the number of that queue's jobs that the worker is running.
     """
     return LiveWorker(
         row.worker,
@@ -56,10 +56,11 @@ def live_worker(row: SessionRow, of_queue: int = 0) -> LiveWorker:
 
 
 def count_standby_workers(store: Store, row: ScheduleRow) -> int | None:
-    """Return how many live workers could take over the job of this continuously running schedule right now.
+    """Return how many live workers could take over the job of this continuous schedule right now.
 
-    Returns None if the schedule does not require standby workers. A worker counts if it is not running the task now,
-    has the task registered, serves its queue, meets its requirements, has a free slot, and is not about to stop.
+    Returns None if the schedule does not ask for such spare workers. A worker counts if it is not running the job
+    itself and could start it: it knows the task, serves the queue, has the required labels, has spare capacity, and is
+    not about to stop.
     """
     if not row.definition.standby:
         return None

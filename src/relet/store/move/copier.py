@@ -122,7 +122,8 @@ class Copier:
         job_count = PAGE_ROWS
         while (below := record.history_below) != LOWEST_ID:
             with self._source.read() as source:
-                # Finding a job's size requires reading the job, so try at most twice as many as the last page held.
+                # Try at most twice as many jobs as fitted on the last page. Each candidate must be read to find its
+                # size.
                 low, job_count = _next_range(source, below, min(2 * job_count, PAGE_ROWS))
                 for name in filter(DETAILS.__contains__, self._filled):
                     for page in _pages(self._history_rows(source, name, low, below)):

@@ -38,9 +38,9 @@ DETAILS = {
 """The tables with the details of finished jobs, such as logs. They may be copied separately, before their jobs."""
 
 JOBS = {"flow": "job_id", "finished": "job_id", "job": "id"}
-"""The tables whose rows for a finished job are copied in one commit.
+"""The main tables of a finished job. Its rows in all of them are copied in one commit.
 
-`job` is last so that no webhook fires: the webhook triggers ignore rows whose job does not exist yet.
+`job` comes last so that no webhook is sent. The webhook triggers ignore rows whose job does not exist yet.
 """
 
 OWNER_COLUMNS = DETAILS | JOBS

@@ -1,6 +1,6 @@
-"""Store methods for operators: bulk actions, pausing or throttling customers, failure causes, saved views and releases.
+"""Store methods for operators' tools. The rules for all store methods are in `store.py`.
 
-The rules for all store methods are in `store.py`.
+They cover bulk actions, pausing or throttling customers, groups of similar failures, saved searches and app releases.
 """
 
 from collections.abc import Mapping, Sequence
@@ -72,8 +72,8 @@ class DeadLetterFacts(NamedTuple):
 
 
 class AdminPort(Protocol):
-    """Store methods that change bulk actions, customer pauses and throttles, failure causes, saved views
-    and releases.
+    """Store methods that change bulk actions, customer pauses and throttles, failure groups, saved searches and
+    releases.
     """
 
     def begin_bulk(self, action_id: bytes, request: str, by: str) -> None:
@@ -175,7 +175,7 @@ class AdminPort(Protocol):
         ...
 
     def wake_held(self, limit: int) -> int:
-        """Make postponed jobs due if their customer's pause has ended or its throttle admits them.
+        """Wake jobs that were postponed for a paused or throttled customer, if they may run now.
 
         Wakes at most `limit` jobs per customer, and returns the total number.
         """
@@ -215,7 +215,7 @@ class AdminPort(Protocol):
 
 
 class AdminInsights(Protocol):
-    """Read-only queries for bulk actions, customer pauses and throttles, failure causes, saved views and releases."""
+    """Read-only queries for bulk actions, customer pauses and throttles, failure groups, saved searches and releases."""
 
     def bulk_actions(self, limit: int, only: bytes | None = None) -> list[BulkRow]:
         """Return the newest bulk actions, or just the one whose id is `only`."""

@@ -32,10 +32,11 @@ class ParentRow(msgspec.Struct, frozen=True):
     parent_id: bytes
     outcome: str | None
     task: str | None
-    """The parent's task, or None if the parent is a batch or was pruned."""
+    """The parent job's task name, or None if the parent is a batch or has been deleted."""
     result: str | None
     state: str | None
-    """The parent's state, "succeeded" or "cancelled". None if the parent is dead, was pruned, or is a batch."""
+    """The parent job's state, "succeeded" or "cancelled". None if the parent is dead, has been deleted, or is a batch.
+    """
 
 
 class BatchRow(NamedTuple):

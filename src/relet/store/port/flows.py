@@ -31,7 +31,7 @@ class WriteMode(StrEnum):
     REFUSE = "refuse"
     """Reject an event whose value is invalid, so that the flow goes on waiting for the next event."""
     FENCE = "fence"
-    """Check that the worker still owns the flow's job, and update that job without saving a step."""
+    """Save no step. Only check that the worker still owns the flow's job, and apply any changes to the job itself."""
     NUMBER = "number"
     """Update only a finished step's `result_no`, which records in what order the flow received its steps' results."""
     START = "start"
@@ -97,7 +97,7 @@ class Recorded(msgspec.Struct, frozen=True, gc=False):
     """The store's reply to a request to write a flow step."""
 
     row: StepRow | None = None
-    """The flow step as it is now stored, or None if nothing was written because the worker no longer holds the job.
+    """The flow step as it is now stored, or None if nothing was written because the worker no longer owns the job.
 
     For a step that has returned a value, `ended_at` may be missing.
     """
@@ -132,7 +132,7 @@ class FlowRow(NamedTuple):
     released: bool
     """True if the flow is in the dead letters and the job that undoes its steps has been allowed to run."""
     abandoned: bool = False
-    """True if the flow's rollback may be incomplete, because the undo job was cancelled or deleted."""
+    """True if the flow's rollback may be incomplete, because the job that performs it was cancelled or deleted."""
     round_at: int | None = None
     """The time at which the flow last restarted itself with `flow.again`, or None if it never has."""
     was_reset: bool = False
@@ -223,10 +223,10 @@ class FlowPort(Protocol):
         ...
 
     def undo_dead(self, job_id: bytes, by: str) -> bytes | None:
-        """Start undoing the steps of a flow that is in the dead letters, and return the id of the job that undoes them.
+        """Start rolling back the steps of a dead flow, and return the id of the job that does so.
 
-        Returns None if the flow is not in the dead letters. Raises Refused if it has no undo job waiting to be started,
-        and UniqueConflict if another job holds its unique key.
+        Returns None if the flow is not in the dead letters. Raises Refused if the flow has no rollback job that is
+        waiting to be started, and UniqueConflict if another job has the flow's unique key.
         """
         ...
 

@@ -141,15 +141,17 @@ class Insights(
         ...
 
     def limits(self, cap: int = 10_000) -> list[LimitRow]:
-        """Return all keyed limits. Their job counts stop at `cap`."""
+        """Return all per-key concurrency and rate limits. Their jobs are counted only up to `cap`."""
         ...
 
     def limit(self, name: str, cap: int = 10_000) -> LimitRow | None:
-        """Return the keyed limit with this name, or None."""
+        """Return the per-key concurrency or rate limit with this name, or None."""
         ...
 
     def limit_keys(self, name: str, after: str | None = None, limit: int = 50) -> list[GateRow]:
-        """Return a page of the keys of a keyed limit with their current usage, starting after the key `after`."""
+        """Return a page of a per-key limit's keys, such as customers, with their usage. It starts after the key
+        `after`.
+        """
         ...
 
     def shares(self, queue: str, cap: int = 100_000) -> list[ShareRow]:
@@ -284,14 +286,14 @@ class Insights(
         ...
 
     def sessions(self, ended_within_us: int = 0) -> list[SessionRow]:
-        """Return the worker sessions that have not ended, even if their lease has expired, and the recently ended ones.
+        """Return the registered workers, even if their lease has expired, and those that stopped recently.
 
-        `ended_within_us` specifies how recently a session must have ended to be included.
+        A stopped worker is included if its session ended within the last `ended_within_us`.
         """
         ...
 
     def leases(self, limit: int = 1000) -> list[LeaseRow]:
-        """Return the jobs that workers currently hold, oldest claim first."""
+        """Return the jobs that workers are currently running, the earliest claimed first."""
         ...
 
     def why(self, job_id: bytes) -> JobSituation | None:
@@ -303,7 +305,7 @@ class Insights(
         ...
 
     def why_schedule(self, schedule: str) -> ScheduleSituation | None:
-        """Return all facts that determine whether a schedule fires, or None if there is no schedule with this name.
+        """Return all facts that determine whether a schedule creates a job now, or None if it does not exist.
 
         `relet.job.why.schedule` turns them into an explanation.
         """

@@ -20,9 +20,9 @@ class Seat(msgspec.Struct, frozen=True):
     """How many times the active worker of this active/standby group has changed. 0 if no worker has been active yet."""
     since: int = 0
     holder: bytes | None = None
-    """The session id of the standby group's active worker, or None if no worker is active."""
+    """The session id of the one worker in the active/standby group that may claim jobs, or None if there is none."""
     worker: str = ""
-    """The name of the standby group's active worker."""
+    """The name of the one worker in the active/standby group that may claim jobs."""
     rank: int = 0
     lapsed: bool = False
     """True if the active worker's lease has expired, so that it is presumed dead.
@@ -45,7 +45,7 @@ class LeadershipPort(Protocol):
     """Store methods that decide which of several standby workers is the active one."""
 
     def seat(self, name: str) -> Seat:
-        """Return the active worker of the named standby group, and its designated successor."""
+        """Return which worker is active in the named active/standby group, and which one is chosen to follow it."""
         ...
 
     def take_seat(self, name: str, session_id: bytes) -> bool:
@@ -57,9 +57,9 @@ class LeadershipPort(Protocol):
         ...
 
     def leave_seat(self, name: str, session_id: bytes) -> None:
-        """Put this worker session back on standby, so that it claims no more jobs but finishes its running ones.
+        """Make this worker give up the active role in its active/standby group.
 
-        A claim request that the worker has already sent gets no jobs either.
+        It finishes its running jobs, but claims no more. Even a claim request that it has already sent gets no jobs.
         """
         ...
 

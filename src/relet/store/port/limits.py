@@ -37,36 +37,36 @@ class LimitPort(Protocol):
         ...
 
     def set_limit(self, name: str, rule: QueueRule, by: str, keep: Collection[str] = ()) -> QueueRule:
-        """Set the rule of a keyed limit, and return the resulting rule. The fields named in `keep` retain their stored
-        values.
+        """Set a per-key concurrency or rate limit, and return the resulting rule.
 
-        The rule applies to jobs admitted from now on, so jobs that are already ready or running are not affected.
-        Waiting jobs that the new rule admits are ready when this returns. Raises UsageError if `name` is reserved for a
-        queue's own limit (`queue:NAME`).
+        The fields named in `keep` retain their stored values. Jobs that are already ready or running are not affected.
+        Waiting jobs that the new rule allows are ready when this returns.
+
+        Raises UsageError if `name` is reserved for a queue's own limit (`queue:NAME`).
         """
         ...
 
     def declare_limits(self, rules: Mapping[str, QueueRule], by: str) -> int:
-        """Store the keyed limits declared in code, except where an operator has set one. Returns the number changed.
+        """Store the per-key limits declared in code, except where an operator has set one. Returns the number changed.
 
-        A limit that has been neither declared nor set admits no jobs.
+        Until a limit has been declared or set, the jobs that use it cannot run.
         """
         ...
 
     def forget_limit(self, name: str, by: str) -> bool:
-        """Remove a keyed limit until code declares it again. Returns False if there was none."""
+        """Remove a per-key concurrency or rate limit until code declares it again. Returns False if there was none."""
         ...
 
     def pause_limit(self, name: str, key: str | None, until: int | None, by: str, reason: str = "") -> bool:
-        """Stop a keyed limit from admitting jobs with this key, or with any key if `key` is None.
+        """Pause the jobs that use a per-key limit, for one key (such as a customer) or for all if `key` is None.
 
-        The pause lasts until `until`, or until `resume_limit` if that is None. Jobs that were already admitted
-        continue. Returns False if there is no such limit.
+        The pause lasts until the time `until`, or until `resume_limit` if that is None. Jobs that are already ready or
+        running continue. Returns False if there is no such limit.
         """
         ...
 
     def resume_limit(self, name: str, key: str | None, by: str) -> bool:
-        """End the pause of a keyed limit, or of one of its keys. Returns False if it was not paused."""
+        """End the pause of a per-key limit, or of one of its keys. Returns False if it was not paused."""
         ...
 
     # ── shares of tenants ─────────────────────────────────────────────────────────────────────────────────────────

@@ -13,14 +13,13 @@ class LineRow(NamedTuple):
     key: str
     head: JobRow
     waiting: int
-    """The number of jobs that wait behind the first one in this sequence of ordered jobs, counted up to 10,000."""
+    """The number of jobs with this order key that are waiting for the first one to finish, counted up to 10,000."""
 
 
 class OrderPort(Protocol):
-    """Store methods for order keys.
+    """Store methods for order keys. Jobs with the same order key run one at a time, in the order of their commits.
 
-    Jobs with the same order key form a queue (a "line") in the order of their commits. Only its first job (the head) is
-    ever scheduled, ready or running.
+    Only the first of them is ever scheduled, ready or running. Method names call the jobs of one key a "line".
     """
 
     def release_line(self, job_id: bytes) -> bool:
@@ -48,16 +47,15 @@ class OrderInsights(Protocol):
     """Read-only queries for jobs that run one at a time, in order, because they share an order key."""
 
     def lines(self, after: str = "", limit: int = 50, *, blocked: bool = False) -> list[LineRow]:
-        """Return a page of the sequences of jobs that must run in order, each with its first job, sorted by key.
+        """Return a page of order keys, sorted by key, each with its first job. Jobs with one key run one at a time.
 
-        With `blocked`, return only the sequences whose first job is in the dead letters.
+        With `blocked`, return only the keys whose first job is in the dead letters, and so holds up the rest.
         """
         ...
 
     def line(self, key: str, limit: int = 50) -> tuple[LineRow, list[JobRow]] | None:
-        """Return the status of the jobs that share this order key, and up to `limit` jobs that wait behind the first
-        one.
+        """Return the first job with this order key, and up to `limit` of the jobs that wait behind it.
 
-        Returns None if no job is currently first for the key.
+        Jobs with the same order key run one at a time. Returns None if the key has no first job at the moment.
         """
         ...

@@ -15,9 +15,9 @@ class PendingWork(Enum):
     """
 
     DUE = auto()
-    """Something is due soon: a scheduled job, the end of a pause, or a check of the jobs that wait for a keyed limit.
+    """Something is due soon: a scheduled job, the end of a pause, or a recheck of jobs that wait for a per-key limit.
 
-    Also set if jobs that a circuit breaker postponed are still waiting although the breaker has closed.
+    Also set if a circuit breaker has closed, but jobs that it postponed are still waiting.
     """
     SCHEDULES = auto()
     """A schedule is due soon, was triggered, or waits for another schedule."""
@@ -61,9 +61,10 @@ class PendingWork(Enum):
     Requests that wait for a closed queue do not count.
     """
     SESSION_CHANGED = auto()
-    """The worker must call `Store.poll_session` even if it is idle.
+    """An idle worker has news to fetch with `Store.poll_session`.
 
-    Set if the worker was requested to exit, its session is no longer live, or a circuit breaker is open.
+    Set if an operator has asked the worker to exit, if its registration has expired or ended, or if a circuit breaker
+    is open.
     """
     DEPTH = auto()
     """The job counts of the queues are due to be recorded."""

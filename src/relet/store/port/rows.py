@@ -15,7 +15,7 @@ from relet.job.trials import is_disabled_by_failures, next_trial_at
 
 
 class SessionRow(NamedTuple):
-    """One worker session, as listed in the worker registry."""
+    """One worker process, as listed in the store. Its registration is called a session."""
 
     id: bytes
     worker: str
@@ -41,9 +41,9 @@ class SessionRow(NamedTuple):
     turned_at: int
     verb: str
     live: bool
-    """True if the session has not ended and its lease has not lapsed, by the store's clock."""
+    """True if the worker is still registered and its lease has not expired, by the store's clock."""
     held: int
-    """The number of running jobs that this session holds."""
+    """The number of jobs that this worker has claimed and not finished yet."""
     seat: str = ""
     """The name of the worker's standby group, in which only one worker claims jobs at a time. Empty if it has none."""
     seat_rank: int = 0
@@ -195,11 +195,11 @@ class QueueRow(NamedTuple):
     oldest_ready_at: int | None = None
     limit: QueueLimit | None = None
     waiting: int = 0
-    """The number of jobs that wait for other jobs or for a keyed limit."""
+    """The number of jobs that wait for other jobs, or for a per-key concurrency or rate limit."""
 
 
 class LimitRow(msgspec.Struct, frozen=True):
-    """A keyed limit, with its rule and its usage over all keys."""
+    """A concurrency or rate limit that applies separately to each key, with its rule and its total usage."""
 
     name: str
     rule: QueueRule
@@ -214,7 +214,7 @@ class LimitRow(msgspec.Struct, frozen=True):
     changed_at: int
     keys: int
     passed: int
-    """The number of ready or running jobs that the limit has admitted, over all keys."""
+    """The number of jobs that have passed the limit and are now ready or running, summed over all its keys."""
     waiting: int
     """The number of jobs that wait for the limit to admit them."""
 
@@ -281,7 +281,7 @@ class ScheduleRow(NamedTuple):
     live: tuple[bytes, ...] = ()
     """The job ids of the schedule's unfinished runs."""
     unmet: tuple[str, ...] = ()
-    """The schedules that this one depends on and that have not succeeded since it last fired."""
+    """The schedules that this one depends on, and that have not succeeded since this one last created a job."""
     unreadable: str = ""
     """The reason why the schedule's definition cannot be read, for example because a newer Relet wrote it.
 
@@ -360,8 +360,7 @@ class FiringRow(msgspec.Struct, frozen=True):
     job_id: bytes | None
     """The job that was created, or None if the due time was skipped."""
     cause: str
-    """Why the schedule fired or did not fire: "due", the name of the user who triggered it, or the reason
-    for skipping.
+    """Why a job was or was not created: "due", the name of the user who triggered the run, or the reason for skipping.
     """
     fired_at: int
     ended_at: int | None
@@ -385,7 +384,7 @@ class BreakerRow(NamedTuple):
 
 
 class LeaseRow(NamedTuple):
-    """One job that a worker currently holds, with the lease of the worker's session."""
+    """One running job, with the worker that has claimed it and that worker's lease."""
 
     job_id: bytes
     task: str
@@ -396,7 +395,7 @@ class LeaseRow(NamedTuple):
     session_id: bytes
     claimed_at: int
     locked_until: int
-    """The wall-clock time at which the session's lease lapses, based on its last renewal."""
+    """The wall-clock time at which the worker's lease expires unless it is renewed again."""
     expired: bool
     percent: float | None
     message: str | None
@@ -412,7 +411,7 @@ class JobFilter(msgspec.Struct, frozen=True):
     created_after: int | None = None
     created_before: int | None = None
     stuck_us: int | None = None
-    """Match only jobs that have been running for longer than this, or whose session is not live."""
+    """Match only jobs that have been running for longer than this, or whose worker is presumed dead."""
     resolved: bool | None = None
     """For dead jobs, match only resolved (True) or unresolved (False) dead letters."""
     mentions: str | None = None

@@ -50,7 +50,7 @@ class SchedulePort(Protocol):
         ...
 
     def pause_schedule(self, schedule: str, by: str, reason: str) -> bool:
-        """Stop a schedule from firing until it is resumed. Users can still trigger it manually."""
+        """Stop a schedule from creating jobs until it is resumed. Users can still trigger it manually."""
         ...
 
     def resume_schedule(self, schedule: str) -> bool:
@@ -61,7 +61,7 @@ class SchedulePort(Protocol):
         ...
 
     def disable_schedule(self, schedule: str, by: str, reason: str) -> bool:
-        """Stop a schedule from firing until it is enabled. It cannot be triggered manually either."""
+        """Stop a schedule from creating jobs until it is enabled. It cannot be triggered manually either."""
         ...
 
     def enable_schedule(self, schedule: str) -> bool:
@@ -83,7 +83,10 @@ class SchedulePort(Protocol):
         ...
 
     def correct_retries(self, limit: int) -> int:
-        """Move up to `limit` retries earlier that were scheduled while the clock was ahead. Returns their number."""
+        """Correct the due times of job retries that were scheduled while the system clock was wrongly ahead.
+
+        Handles up to `limit` retries, and returns their number.
+        """
         ...
 
     def next_admission(self) -> int | None:

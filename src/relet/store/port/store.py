@@ -225,7 +225,10 @@ class Store(
 
     # ── worker sessions ───────────────────────────────────────────────────────────────────────────────────────────
     def open_session(self, info: SessionInfo, lease_us: int) -> int:
-        """Register a worker process with a new session and lease. Returns the store's current time."""
+        """Register a worker process and give it a lease. Returns the store's current time.
+
+        The registration is called the worker's session.
+        """
         ...
 
     def turn(
@@ -266,11 +269,11 @@ class Store(
         ...
 
     def set_session_tasks(self, session_id: bytes, tasks: Sequence[str], queues: Sequence[str]) -> None:
-        """Replace the tasks and the queues that an open session serves. The session keeps the jobs that it holds."""
+        """Replace the tasks and the queues that a registered worker serves. It keeps the jobs that it has claimed."""
         ...
 
     def set_session_waiting(self, session_id: bytes, waits: bool) -> None:
-        """Record whether a worker session is idle and must be notified of new jobs.
+        """Record whether a worker is idle and must be notified of new jobs.
 
         This is needed only if the worker listens for notifications on one connection and claims jobs through another.
         """
@@ -327,17 +330,17 @@ class Store(
         ...
 
     def set_session_offers(self, session_id: bytes, offers: Sequence[str]) -> None:
-        """Replace the capabilities that are listed for a session, including its encryption keys."""
+        """Replace the labels that a worker offers to jobs with requirements. They include its encryption keys."""
         ...
 
     def report_session_stats(self, session_id: bytes, beat: SessionStats) -> None:
-        """Update a session's counts of running and finished jobs between two lease renewals."""
+        """Update a worker's counts of running and finished jobs, without renewing its lease."""
         ...
 
     def extend_lease(self, session_id: bytes, lease_us: int) -> bool:
-        """Extend a session's lease on behalf of a worker that cannot renew the lease itself right now.
+        """Extend the lease of a worker that cannot renew it itself right now.
 
-        Returns False if the lease has already expired or the session has ended.
+        Returns False if the lease has already expired or the worker is no longer registered.
         """
         ...
 
@@ -350,20 +353,20 @@ class Store(
         ...
 
     def end_session(self, session_id: bytes, cause: str) -> Reclaimed | None:
-        """End the session of an exiting worker, and release its remaining jobs to the front of their queues.
+        """Deregister an exiting worker, and put its remaining jobs back at the front of their queues.
 
-        Returns None if the session had already ended.
+        Returns None if the worker was already deregistered.
         """
         ...
 
     # ── recovery and maintenance ──────────────────────────────────────────────────────────────────────────────────
     def reclaim_expired(self, cause: str = "lease expired") -> list[Reclaimed]:
-        """End every session whose lease has lapsed, and take back its jobs. Uses one transaction per session."""
+        """Deregister every worker whose lease has expired, and take back its jobs. Uses one transaction per worker."""
         ...
 
     def reclaim(self, session_id: bytes, cause: str) -> Reclaimed | None:
-        """End a session and take back its jobs regardless of its lease, because the caller knows that its process is
-        gone.
+        """Deregister a worker that the caller knows to be dead, and take back its jobs, even if its lease is still
+        valid.
         """
         ...
 
@@ -424,10 +427,10 @@ class Store(
         ...
 
     def verify_slots(self, after: bytes, limit: int) -> VerifyResult:
-        """Find and free leaked slots of keyed limits, so that waiting jobs are admitted.
+        """Repair per-key limits in which capacity has leaked, so that the jobs waiting for it can run.
 
-        A slot is leaked if its job is neither ready nor running. Checks the next `limit` jobs with slots after the id
-        `after`.
+        A reservation has leaked if its job is neither ready nor running. One call checks the next `limit` jobs with
+        reservations, starting after the id `after`.
         """
         ...
 

@@ -23,7 +23,7 @@ class Enqueued(NamedTuple):
 
 
 class SessionInfo(msgspec.Struct, frozen=True):
-    """The description of a worker process that opens a session. Each process start generates a new random `id`."""
+    """The description with which a worker process registers in the store. Each start generates a new random `id`."""
 
     id: bytes
     worker: str
@@ -42,14 +42,15 @@ class SessionInfo(msgspec.Struct, frozen=True):
     alive.
     """
     lock_place: str = ""
-    """The `device:inode` of the host-local directory that has the session's lock file, or empty if there is none."""
+    """The `device:inode` of the directory on the worker's host that contains its lock file, or empty if there is none.
+    """
     seat: str = ""
     """The name of a standby group, in which one worker claims jobs at a time. If set, the worker starts on standby."""
     seat_rank: int = 0
     former: bytes = b""
-    """The id of this process's previous worker session, if it lost that session without dying.
+    """The id under which this process was registered before, if it lost its lease and is now registering again.
 
-    The process did not crash, so the jobs of that session are not suspected of having caused a crash.
+    It shows that the process did not crash, so its earlier jobs are not suspected of having caused a crash.
     """
 
 
@@ -149,8 +150,7 @@ class QueuePause(NamedTuple):
 
 
 class LimitPause(NamedTuple):
-    """A running job's request to temporarily pause a keyed limit, but only for the job's own key (such as its
-    customer).
+    """A running job's request to pause a per-key limit for a while, only for the job's own key, such as its customer.
 
     The request never ends or shortens an existing pause.
     """
@@ -178,9 +178,9 @@ class JobUpdates(msgspec.Struct, frozen=True):
     usage: Sequence[JobUsage] = ()
     pauses: Sequence[QueuePause] = ()
     limit_pauses: Sequence[LimitPause] = ()
-    """Requests to pause keyed limits.
+    """Requests to pause per-key limits.
 
-    They are written after the outcomes of finished runs, because they take locks on the limits.
+    They lock the limits, so to avoid deadlocks they are written after the outcomes of finished jobs.
     """
     records: Sequence[StepRecord] = ()
 
@@ -222,9 +222,9 @@ class TurnResult(msgspec.Struct, frozen=True):
     """The result of `Store.turn`, the transaction that writes the outcomes of finished runs and claims new jobs."""
 
     live: bool
-    """False if the session has ended or its lease has lapsed.
+    """False if the worker's lease has expired or it was deregistered.
 
-    Nothing was claimed, and the session must not continue.
+    No jobs were claimed then, and the worker must stop using this session id.
     """
     now: int
     answers: tuple[SettleAnswer, ...] = ()
@@ -305,13 +305,13 @@ class SessionStats(msgspec.Struct, frozen=True):
 
 
 class SessionStatus(msgspec.Struct, frozen=True):
-    """The status of a worker session, as returned by a lease renewal or a poll."""
+    """What the store tells a worker when it renews its lease or polls: its jobs, and requests from operators."""
 
     live: bool
-    """False if the session is over, in which case all its jobs were released to other workers."""
+    """False if the worker is no longer registered, in which case all its jobs were released to other workers."""
     now: int
     held: tuple[tuple[bytes, int], ...] = ()
-    """The jobs that this worker session still holds, as (job id, number of times the job has been claimed)."""
+    """The jobs that this worker still owns, as (job id, number of times the job has been claimed)."""
     controls: tuple[RunControl, ...] = ()
     verb: str = ""
     """An operator's request to the worker itself: "drain", "stop", or empty if there is none."""
@@ -320,7 +320,7 @@ class SessionStatus(msgspec.Struct, frozen=True):
 
 
 class Reclaimed(NamedTuple):
-    """The number of jobs that were requeued, moved to the dead letters or cancelled when a session was ended."""
+    """What became of the jobs of a worker that stopped or died: how many were requeued, declared dead or cancelled."""
 
     session_id: bytes
     worker: str
@@ -330,7 +330,7 @@ class Reclaimed(NamedTuple):
 
 
 class VerifyResult(NamedTuple):
-    """The result of a consistency check of waiting jobs, limit slots or an open batch."""
+    """The result of a consistency check of waiting jobs, of the reservations in limits, or of an unfinished batch."""
 
     repaired: tuple[bytes, ...]
     """The ids of the jobs or batches that the check had to repair, for example a job that waited for nothing.

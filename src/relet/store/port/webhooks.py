@@ -143,9 +143,9 @@ class WebhookPort(Protocol):
         ...
 
     def create_deliveries(self, ids: Callable[[int], list[bytes]], limit: int) -> int:
-        """Turn up to `limit` events from the outbox into deliveries, each with a job that sends it.
+        """Create a webhook message, and a job that sends it, for each of up to `limit` recorded events.
 
-        Returns their number.
+        Returns the number of events handled.
         """
         ...
 

@@ -32,9 +32,10 @@ def read_session_state(tx: Tx, session_id: bytes, known: KnownClaims = None) -> 
 
 
 def read_idle_state(db: PostgresDbConnection, session_id: bytes) -> SessionStatus | None:
-    """Read the session status of a worker that holds no jobs, using one statement.
+    """Read the status of a worker that has no running jobs, using only one statement.
 
-    Returns None if the session is not live or a circuit breaker is open. The caller must then use `read_session_state`.
+    Returns None if the worker's registration has expired or ended, or if a circuit breaker is open. The caller must
+    then use `read_session_state`.
     """
     with db.single_read() as tx:
         state = tx.all("session_state", session_id=session_id)

@@ -97,7 +97,7 @@ def _read_status(connection: DeadlineConnection, server: _Server) -> None:
 
     sent = _CLOCK.now()
     now, server.standby, server.read_only, server.version = row("server_facts")
-    # Count only the part of the clock difference that the query's round-trip time cannot explain.
+    # The server read its clock at some point during the query. Report only the offset beyond that time span.
     server.clock_offset_us = now - min(max(now, sent), _CLOCK.now())
     if server.standby:
         server.position, server.streaming, server.timeline, server.slot = row("standby_facts")

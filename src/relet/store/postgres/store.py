@@ -302,7 +302,8 @@ class PostgresStore(RelationalStore):
                 answers = settle_and_admit_next(tx, self._schema, session_id, settles, before)
                 return self._turn_result(tx, run_turn_statement(tx, self._schema, session_id, (), request), answers)
         with self._db.write() as tx:
-            # Lock the worker's session until the commit, so that its jobs cannot be reclaimed between statements.
+            # Lock the worker's row in `session` until the commit, so that no other worker can declare it dead and take
+            # its jobs between these statements.
             tx.all("session_lock_shared", session_id=session_id)
             recorded = write_records(tx, session_id, updates.records) if updates.records else ()
             # Lock the running jobs before the cost totals and budgets. `ctx.transaction()` uses the same order, so the
@@ -349,9 +350,9 @@ class PostgresStore(RelationalStore):
     def _write_skipped_settles(
         self, session_id: bytes, settles: Sequence[Settle], result: TurnStatementResult
     ) -> TurnResult:
-        """Write the outcomes of finished runs that the single-statement fast path has skipped.
+        """Save the job outcomes that the fast single SQL statement has skipped.
 
-        The fast path skips a job if the worker no longer holds it. It also skips a job that needs extra work, for
+        That statement skips a job if the worker no longer owns it. It also skips a job that needs extra work, for
         example because another job has started to depend on it.
         """
         with self._db.write() as tx:

@@ -69,7 +69,7 @@ class TurnStatementResult(msgspec.Struct, frozen=True):
     """The result of the SQL statement that writes the outcomes of runs and claims new jobs."""
 
     now: int | None
-    """The store's time, or None if the worker session has ended."""
+    """The store's time, or None if the worker is no longer registered."""
     live: bool
     claims: tuple[Claim, ...]
     missing: list[int]
@@ -136,9 +136,10 @@ def run_turn_statement(
     request: ClaimRequest | None,
     before: Sequence[Bound] = (),
 ) -> TurnStatementResult:
-    """Write the outcomes of runs and claim new jobs with one statement.
+    """Save the outcomes of finished jobs and claim new jobs, with one SQL statement.
 
-    The outcomes (`settles`) must satisfy `all_plain`. The statements `before` run first, in the same round trip.
+    The outcomes (`settles`) must be simple successes, as checked by `all_plain`. The statements in `before` run first,
+    in the same round trip.
     """
     if tx.cipher is not None:
         settles = tx.cipher.encrypt_results(settles)
@@ -313,10 +314,10 @@ def settle_and_admit_next(
 def settle_any(
     tx: PostgresTx, session_id: bytes, settles: Sequence[Settle], pauses: Sequence[LimitPause] = ()
 ) -> tuple[SettleAnswer, ...]:
-    """Write the outcomes of finished runs, whatever they are, and then update the jobs that depend on them.
+    """Save job outcomes of any kind, and then update the jobs that depend on those jobs.
 
-    Successes are written in bulk, and other outcomes one by one. The transaction must already hold the lock on the
-    worker session.
+    Successes are written in bulk, and other outcomes one by one. The transaction must already have locked the worker's
+    row in the table `session`.
     """
     successes = sorted(
         (settle for settle in settles if settle.to is State.SUCCEEDED), key=lambda settle: (settle.job_id, settle.epoch)

@@ -52,7 +52,7 @@ class FlowMethods(EventRetentionMethods, ABC):
 
     @abstractmethod
     def _resolve_after_commit(self, jobs: Sequence[NewJob], answers: Sequence[Enqueued] = ()) -> None:
-        """Resolve the dependencies and limits of new jobs, after the enqueue has been committed."""
+        """After an enqueue has committed, connect its jobs to their parent jobs and check their limits."""
 
     @retry_transient
     def record_steps(

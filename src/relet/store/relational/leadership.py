@@ -1,6 +1,6 @@
-"""Seats in SQL. A seat is the active role among standby workers.
+"""The SQL implementation of active/standby groups, in which only one worker at a time claims jobs.
 
-`relet.store.port.leadership` documents each method.
+The active role is called the group's "seat". `relet.store.port.leadership` documents each method.
 """
 
 from __future__ import annotations

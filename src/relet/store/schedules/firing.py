@@ -65,7 +65,7 @@ def fire_due_schedules(
 
 
 def merge_rounds(rounds: Sequence[FiringRound]) -> FiringRound:
-    """Combine the results of several transactions that fired schedules into one result."""
+    """Combine the results of several transactions that created the jobs of due schedules into one result."""
     return FiringRound(
         fired=tuple(item for round_ in rounds for item in round_.fired),
         passed=tuple(item for round_ in rounds for item in round_.passed),
@@ -78,7 +78,10 @@ def merge_rounds(rounds: Sequence[FiringRound]) -> FiringRound:
 
 
 def check_schedules(tx: Tx, names: Sequence[str], ids: MakeIds) -> tuple[FiringRound, list[NewJob]]:
-    """Check these locked schedules and fire the due ones. Return a summary and the created jobs."""
+    """Create the jobs of those of these schedules that are due. Return a summary and the new jobs.
+
+    The caller must have locked the schedules.
+    """
     now = now_in(tx)
     rows = with_runs_and_dependencies(tx, read_schedule_rows(tx, names))
     planned, unreadable = _plan_firings(tx, [row for row in rows if row.disabled_at is None], now)

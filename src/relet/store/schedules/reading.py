@@ -1,4 +1,4 @@
-"""Read schedules, both for display and for the transactions that fire or change them."""
+"""Read schedules, both for display and for the transactions that create their jobs or change them."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def read_success_counts(tx: Tx, names: Iterable[str]) -> dict[str, int]:
 
 
 def unmet(schedule: Schedule, seen: Mapping[str, int], success_counts: Mapping[str, int]) -> tuple[str, ...]:
-    """Return the schedules that this one depends on and that have not succeeded since it last fired."""
+    """Return the schedules that this one depends on, and that have not succeeded since this one last created a job."""
     return tuple(name for name in schedule.depends_on if success_counts.get(name, 0) <= seen.get(name, 0))
 
 

@@ -68,7 +68,7 @@ MAX_BACKFILL_RUNS = 1_000
 
 
 class ScheduleMethods(StoreMethods, ABC):
-    """The store methods that change and fire schedules, shared by all database engines."""
+    """The store methods that change schedules and create their jobs, on all database engines."""
 
     def declare_schedules(self, schedules: Sequence[Schedule], by: str) -> DeclareResult:
         changed = 0
@@ -158,8 +158,8 @@ class ScheduleMethods(StoreMethods, ABC):
             return tx.run(statement, schedule=name, settled_at=progress.settled_until, next_at=next_at) > 0
 
     def next_firing(self) -> int | None:
-        # If a damaged schedule breaks this query, return the current time, so that `fire_due` runs.
-        # That call reports the damaged schedule and fires the others.
+        # If a damaged schedule breaks this query, return the current time, so that the worker calls `fire_due`. That
+        # method reports the damaged schedule and creates the jobs of the others.
         return self.isolation.with_fallback(
             "next firing", self._next_firing, lambda: int(self._read_rows("session_now")[0][0])
         )
@@ -170,7 +170,8 @@ class ScheduleMethods(StoreMethods, ABC):
             if unreported:
                 return int(now)
             for text, seen in tx.all("schedule_waiting"):
-                with suppress(UsageError):  # A later version wrote this schedule, and its workers fire it.
+                # Ignore a schedule that a newer version of Relet wrote. Workers of that version create its jobs.
+                with suppress(UsageError):
                     waiting = definition_of(text)
                     if not unmet(waiting, msgspec.json.decode(seen), read_success_counts(tx, waiting.depends_on)):
                         return int(now)
@@ -242,7 +243,7 @@ class ScheduleMethods(StoreMethods, ABC):
 
     @abstractmethod
     def _resolve_after_commit(self, jobs: Sequence[NewJob]) -> None:
-        """Resolve the dependencies of newly created jobs, after the commit."""
+        """After newly created jobs are committed, connect them to the jobs that they wait for."""
 
 
 def _refuse_other_kind(row: ScheduleRow, schedule: Schedule) -> None:

@@ -64,9 +64,9 @@ def _run_states(tx: Tx, row: ScheduleRow) -> tuple[tuple[bytes, str], ...]:
 
 
 def _limit_waits(tx: Tx, live: Sequence[tuple[bytes, str]]) -> Iterator[tuple[bytes, LimitWait]]:
-    """Yield (job id, limit status) for the schedule's runs that wait for a keyed limit.
+    """Yield (job id, limit status) for the schedule's jobs that wait for a per-key concurrency or rate limit.
 
-    Only the first few runs are checked.
+    Only the first few jobs are checked.
     """
     waiting = [job_id for job_id, state in live if state == State.WAITING][:MAX_LISTED]
     waits = ((job_id, limit_wait_of(tx, job_id)) for job_id in waiting)

@@ -20,9 +20,7 @@ from relet.store.connections.caller import caller_id
 from relet.store.connections.proxies import without_proxies
 
 _CHECKOUTS: ContextVar[tuple[tuple[weakref.ref[Any], int], ...]] = ContextVar("relet_pooled", default=())
-"""The connections checked out of SQLAlchemy pools in this context, each with the id of the task or thread
-that took it.
-"""
+"""The connections that this context has checked out of SQLAlchemy pools, each with the id of its task or thread."""
 
 
 def listen_to_pools() -> None:

@@ -52,9 +52,9 @@ Success = tuple[bytes, int, str | None]
 def move_to_succeeded(
     tx: SqliteTx, session_id: bytes, endings: Sequence[Success], flags: int = FAST_PATH_FLAGS
 ) -> bool:
-    """Move succeeded jobs from the `running` table to the `finished` table. Each job may appear only once.
+    """Move succeeded jobs from the table `running` to `finished`. Each job may appear only once.
 
-    Returns False if the worker no longer holds some of the jobs. The other jobs are then already in `finished`, but the
+    Returns False if the worker no longer owns some of the jobs. The others are then already in `finished`, but the
     caller must still delete them from `running`.
     """
     valid_count = tx.each_row("succeed_finished", endings, tx.clocks["now_us"], session_id, flags)

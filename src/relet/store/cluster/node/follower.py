@@ -117,7 +117,10 @@ class Follower:
                 raise
 
     def _apply_backlog(self, replica: Replica) -> Position:
-        """Catch up on missed log entries page by page, until few enough remain to stream. Return the new log position."""
+        """Apply missed log entries to the local database, page by page, until the rest are few enough to stream.
+
+        Returns how far the database has then applied the log.
+        """
         while True:
             heads = self._etcd.transact(get_metadata(LOG_KEY)).pairs()
             position = replica.position()

@@ -38,7 +38,8 @@ class NodeContext:
         withdraws the report in order to download a new database.
         """
         self.outvoted = Event()
-        """Set when this node's copy of the database differs from the other two nodes' copies, which match each other.
+        """Set when this node's copy of the database must be replaced, because the other two nodes agree on different
+        data.
         """
         self._emit = emit
         self._lock = Lock()

@@ -15,7 +15,7 @@ from relet.store.cluster.etcd_log import node_of
 
 
 class FrontNode(NamedTuple):
-    """The node that is at the front of the writer queue while another node is waiting."""
+    """The node whose turn it is to write to the cluster, at a time when another node is waiting behind it."""
 
     node: int
     held_us: int
