@@ -59,7 +59,7 @@ def find_etcd() -> EtcdProgram:
             [path, "--version"], capture_output=True, text=True, env=_environment(), check=False
         ).stdout
     if (match := re.search(r"etcd Version: (\d+\.\d+\.\d+)", output)) is None:
-        raise SettingsError(f"{path} does not run here, or is not etcd. {_INSTALL_HINT}")
+        raise SettingsError(f"The program {path} cannot be run on this machine, or is not etcd. {_INSTALL_HINT}")
     version = tuple(map(int, match[1].split(".")))
     if version < (3, 4, 22) or (3, 5) <= version < (3, 5, 6):
         raise SettingsError(

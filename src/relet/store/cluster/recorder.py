@@ -211,7 +211,8 @@ class ChangeRecorder:
                 cookie = before
         if cookie != self._cookie:
             raise UsageError(
-                "In a cluster, only create, alter and drop statements may change the schema. Nothing was written."
+                "In a cluster, only create, alter and drop statements may change the schema, and this transaction "
+                "changed it in another way. Nothing was written."
             )
         return effective
 

@@ -165,7 +165,9 @@ class Replica:
             try:
                 self._replay(entry)
             except (apsw.SQLError, apsw.AbortError, apsw.ConstraintError) as error:
-                raise Damaged(f"log entry {logged.number} cannot be applied: {error}") from error
+                raise Damaged(
+                    f"entry {logged.number} of the cluster's log cannot be applied on this node: {error}"
+                ) from error
             self.advance(logged, entry.layout)
 
     def _replay(self, entry: Entry) -> None:
@@ -179,8 +181,8 @@ class Replica:
                 self.driver.execute(part.sql, part.values)
                 if self.driver.changes() != part.rows:
                     raise Damaged(
-                        f"a replayed statement changed {self.driver.changes()} rows, not {part.rows} as on the node "
-                        "that first ran it"
+                        f"a replicated SQL statement changed {self.driver.changes()} rows on this node, but "
+                        f"{part.rows} rows on the node that first ran it"
                     )
             elif part:
                 apsw.Changeset.apply(part, self.raw)  # pyright: ignore[reportUnknownMemberType]  its stub needs 3.12

@@ -23,7 +23,8 @@ try:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 except ImportError as error:
     raise SettingsError(
-        "Keys are set, but encryption needs cryptography 42 or later. Install it with: pip install 'relet[encryption]'"
+        "Encryption keys are set, but encryption needs cryptography 42 or later. "
+        "Install it with: pip install 'relet[encryption]'"
     ) from error
 
 _NONCE_BYTES = 12
@@ -34,9 +35,9 @@ def _cipher(key: bytes) -> AESGCMSIV:
         return AESGCMSIV(key)
     except UnsupportedAlgorithm as error:
         raise SettingsError(
-            "Keys are set, but the package cryptography was built with an OpenSSL that lacks AES-GCM-SIV. The store "
-            "was not opened. Build the package with OpenSSL 3.2 or later, or install its wheel: "
-            "pip install --force-reinstall --only-binary cryptography cryptography"
+            "Encryption keys are set, but the package cryptography was built with an OpenSSL that lacks the "
+            "cipher AES-GCM-SIV. The store was not opened. Build the package with OpenSSL 3.2 or later, or install "
+            "its wheel: pip install --force-reinstall --only-binary cryptography cryptography"
         ) from error
 
 

@@ -80,8 +80,8 @@ def rejoin(jobs: Mapping[bytes, str], awaited: Collection[bytes]) -> SqlScript[H
     heads = yield SqlStep("order_held_back", [{"key": key} for key in keys], fetch=True)
     if not all(is_ours for *_, is_ours in heads):
         raise Contended(
-            "This job belongs to a sequence of jobs that run in order, and another call is changing the first of "
-            "them. Nothing was retried. Repeat the call."
+            "This job must run in order with other jobs that have the same order key, and another transaction is "
+            "changing the first of those jobs right now. Nothing was retried. Try again."
         )
     back = [{"job_id": job_id, "key": key} for key, job_id, _ in heads]
     yield SqlStep("order_step_back", back)

@@ -96,7 +96,8 @@ class SqlalchemyConnection:
         name = self._connection.dialect.name
         if name not in _ENGINES:
             raise UsageError(
-                f"SQLAlchemy's {name} is not a database that Relet can keep jobs in. Use SQLite or PostgreSQL."
+                f"The SQLAlchemy connection passed as tx uses {name}, in which Relet cannot store jobs. "
+                "Use SQLite or PostgreSQL."
             )
         return _ENGINES[name]
 

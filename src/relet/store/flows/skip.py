@@ -25,12 +25,12 @@ def skip_step(tx: Tx, job_id: bytes, step: str, by: str) -> StepRow:
     open_rows = [row for row in rows if row.state is StepState.OPEN]
     row = find_step(rows if any(row.label == step for row in rows) else open_rows, step, "unfinished step")
     if row.kind not in (StepKind.SLEEP, StepKind.WAIT):
-        raise Refused(f"{row.label} is neither a sleep nor a wait for an event, so it cannot be skipped.")
+        raise Refused(f"The step {row.label} cannot be skipped, because it is neither a sleep nor a wait for an event.")
     if row.due_at is None and row.state is StepState.OPEN:
         raise Refused(
             f"The wait for {row.label} has no timeout, so the flow needs a value in order to continue. Nothing was "
             f"changed. Emit the event {row.event!r} instead."
         )
     if not any(tx.many("step_skip", [wait_params_of(row) | {"by": storable(by)}])):
-        raise Refused(f"{row.label} has already ended. Nothing was changed.")
+        raise Refused(f"The step {row.label} has already ended. Nothing was changed.")
     return row

@@ -102,8 +102,8 @@ def enqueue_unique(job: NewJob) -> SqlScript[Enqueued]:
         if answer is not None:
             return answer
     raise Contended(
-        f"Unique key {job.options.unique!r} of task {job.task} was taken and released again {MAX_KEY_ATTEMPTS} times in a row. "
-        "Nothing was enqueued. Try again."
+        f"Could not check for a duplicate job: other jobs with the unique key {job.options.unique!r} of task "
+        f"{job.task} kept changing during {MAX_KEY_ATTEMPTS} attempts. Nothing was enqueued. Try again."
     )
 
 

@@ -108,7 +108,10 @@ class Address(msgspec.Struct, frozen=True):
         try:
             options = conninfo_to_dict(_join_url(parts._replace(query=rest)))
         except ProgrammingError as error:
-            raise SettingsError(f"Store URL {shown} is not one that PostgreSQL's client library accepts.") from error
+            raise SettingsError(
+                f"Store URL {shown} was rejected by libpq, PostgreSQL's client library. "
+                "Check its syntax and the names of its options."
+            ) from error
         with_defaults = {**_DEFAULTS, **{key: str(value) for key, value in options.items() if value is not None}}
         return cls(
             make_conninfo("", **with_defaults),

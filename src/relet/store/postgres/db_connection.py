@@ -357,9 +357,9 @@ class PostgresDbConnection(ReconnectingConnection):
         if self.unreplicated:
             self.suspect_failover()
             raise Unconfirmed(
-                f"PostgreSQL store {self.url}: committed on this server, but not confirmed by its standby "
-                f"({self.unreplicated}). A failover may undo it. To have it confirmed, repeat the call when the "
-                "standby is back."
+                f"PostgreSQL store {self.url}: the write was committed on the primary server, but not confirmed by "
+                f"its standby server ({self.unreplicated}). A failover may undo it. To have it confirmed, repeat the "
+                "call when the standby is back."
             )
 
     def _send_held_notifications(self) -> None:

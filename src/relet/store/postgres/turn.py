@@ -400,8 +400,8 @@ class TurnRunner:
             # Stop using the second connection for a while. If the retry fails too, it is then clear what was written.
             self._failed_at = self._clock.steady()
             raise OutcomeUnknown(
-                "Saving the worker's job outcomes and claiming new jobs failed, but a part may have been written. "
-                f"{error}"
+                "An error occurred while the worker was saving the outcomes of finished jobs and claiming new "
+                f"jobs. Some of these changes may have been written. {error}"
             ) from error
 
     def _second_is_ready(self) -> bool:
