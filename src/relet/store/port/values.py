@@ -180,7 +180,7 @@ class JobUpdates(msgspec.Struct, frozen=True):
     limit_pauses: Sequence[LimitPause] = ()
     """Requests to pause per-key limits.
 
-    They lock the limits, so to avoid deadlocks they are written after the outcomes of finished jobs.
+    They take effect before the finished jobs' capacity is passed on to waiting jobs.
     """
     records: Sequence[StepRecord] = ()
 
